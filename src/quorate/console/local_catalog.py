@@ -8,7 +8,7 @@ from quorate.common.environment import MILLISECOND
 from quorate.inspection.errors import UnreachableError
 from quorate.inspection.service_model import CheckInfo, InstanceInfo
 from quorate.registry.catalog.catalog import Catalog
-from quorate.registry.catalog.records import Instance
+from quorate.registry.catalog.records import Instance, Node
 from quorate.registry.registry import Registry
 
 _STALENESS: Final = 1000 * MILLISECOND
@@ -34,11 +34,17 @@ class LocalCatalog:
         return sorted((await self._current()).services())
 
     async def instances(self, service: str) -> Sequence[InstanceInfo]:
-        return [_instance(instance) for instance in (await self._current()).instances(service)]
+        catalog = await self._current()
+        return [_instance(instance, catalog.node_of(instance)) for instance in catalog.instances(service)]
 
     async def checks(self) -> Sequence[CheckInfo]:
-        services = (await self._current()).services().values()
-        return [check for service in services for instance in service.instances for check in _checks(instance)]
+        catalog = await self._current()
+        of_nodes = [check for node in catalog.nodes().values() for check in _node_checks(node)]
+        return [*of_nodes, *(check for instance in catalog.all().values() for check in _checks(instance))]
+
+
+def _node_checks(node: Node) -> list[CheckInfo]:
+    return [CheckInfo(check.name, check.status, check.output.strip(), node.name, "", "") for check in node.checks]
 
 
 def _checks(one: Instance) -> list[CheckInfo]:
@@ -47,6 +53,10 @@ def _checks(one: Instance) -> list[CheckInfo]:
     ]
 
 
-def _instance(one: Instance) -> InstanceInfo:
+def _instance(one: Instance, node: Node) -> InstanceInfo:
     notes = [(name, text) for name, text in (("Source", one.source), ("Override", one.override)) if text]
-    return InstanceInfo(one.id, one.node, one.address, one.port, one.health, one.tags, one.meta, _checks(one), notes)
+    status = one._replace(checks=(*node.checks, *one.checks)).health
+    checks = [*_node_checks(node), *_checks(one)]
+    return InstanceInfo(
+        one.id, one.node, one.address or node.address, one.port, status, one.tags, one.meta, checks, notes
+    )

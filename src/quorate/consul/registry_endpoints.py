@@ -1,9 +1,11 @@
 """The routes of Consul's API that the registry serves."""
 
-from quorate.consul.agent.checks import CheckEndpoints
+from functools import partial
+
+from quorate.consul.agent.catalog_state import CatalogState
 from quorate.consul.agent.events import EventEndpoints
 from quorate.consul.agent.registry_status import RegistryStatus
-from quorate.consul.agent.services import ServiceEndpoints
+from quorate.consul.agent.routes import agent_endpoints
 from quorate.consul.agent.status import status_endpoints
 from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.catalog.catalog_endpoints import CatalogEndpoints
@@ -15,24 +17,15 @@ from quorate.consul.query.prepared_queries import QueryEndpoints
 
 def endpoints(backend: CatalogBackend, query: QueryEndpoints) -> dict[str, Endpoint]:
     """Return the endpoints by path."""
-    agent, check, catalog = ServiceEndpoints(backend), CheckEndpoints(backend), CatalogEndpoints(backend)
+    catalog = CatalogEndpoints(backend)
     health, event, status = HealthEndpoints(backend), EventEndpoints(backend), RegistryStatus(backend)
     return {
-        "/v1/agent/service/register": Endpoint("PUT", agent.register),
-        "/v1/agent/service/deregister/": Endpoint("PUT", sync_if_not_found(backend, agent.deregister)),
-        "/v1/agent/service/maintenance/": Endpoint("PUT", sync_if_not_found(backend, agent.maintenance)),
-        "/v1/agent/maintenance": Endpoint("PUT", agent.host_maintenance),
-        "/v1/agent/services": Endpoint("GET", sync_first(backend, agent.services)),
-        "/v1/agent/service/": Endpoint("GET", agent.service),
-        "/v1/agent/health/service/id/": Endpoint("GET", sync_first(backend, agent.health_by_id)),
-        "/v1/agent/health/service/name/": Endpoint("GET", sync_first(backend, agent.health_by_name)),
-        "/v1/agent/checks": Endpoint("GET", sync_first(backend, check.list)),
-        "/v1/agent/check/register": Endpoint("PUT", sync_if_not_found(backend, check.register)),
-        "/v1/agent/check/deregister/": Endpoint("PUT", sync_if_not_found(backend, check.deregister)),
-        "/v1/agent/check/pass/": Endpoint("PUT", sync_if_not_found(backend, check.passing)),
-        "/v1/agent/check/warn/": Endpoint("PUT", sync_if_not_found(backend, check.warning)),
-        "/v1/agent/check/fail/": Endpoint("PUT", sync_if_not_found(backend, check.failing)),
-        "/v1/agent/check/update/": Endpoint("PUT", sync_if_not_found(backend, check.update)),
+        **agent_endpoints(
+            backend.env,
+            partial(CatalogState, backend),
+            partial(sync_first, backend),
+            partial(sync_if_not_found, backend),
+        ),
         "/v1/agent/members": Endpoint("GET", status.members),
         "/v1/agent/join/": Endpoint("PUT", status.no_op),
         "/v1/agent/reload": Endpoint("PUT", status.no_op),

@@ -18,7 +18,6 @@ from quorate.eureka.instance_info import (
     address_of,
     app_name,
     compact,
-    eureka_id,
     instance_info,
 )
 from quorate.eureka.statuses import DOWN, SOURCE, status
@@ -57,11 +56,11 @@ class _EncodedInstance:
 
     __slots__ = ("instance", "json", "node", "status", "xml")
 
-    def __init__(self, instance: Instance, node: Node | None) -> None:
+    def __init__(self, instance: Instance, node: Node) -> None:
         self.instance = instance
         self.node = node
         # If a node is critical, its instances are down.
-        lost = node is not None and node.health == CRITICAL
+        lost = node.health == CRITICAL
         found = status(instance)
         self.status = DOWN if lost and found == UP else found
         self.json = ""
@@ -69,7 +68,7 @@ class _EncodedInstance:
 
     def fields(self, action: str = "") -> dict[str, Any]:
         """Return the instance's ``InstanceInfo`` fields."""
-        fields = instance_info(self.instance, self.node.address if self.node is not None else "", action)
+        fields = instance_info(self.instance, self.node.address, action)
         fields["status"] = self.status
         return fields
 
@@ -129,9 +128,14 @@ class Applications:
     def find(self, app: str, id: str) -> Instance | None:
         """Return the instance with this Eureka ID, or None. ``app`` is in upper case."""
         for instance in self._catalog.with_id(id):
-            if app_name(instance.service) == app and eureka_id(instance) == id:
+            if app_name(instance.service) == app and instance.unique_id == id:
                 return instance
-        return next((instance for instance in self._instances(app) if eureka_id(instance) == id), None)
+        return next((instance for instance in self._instances(app) if instance.unique_id == id), None)
+
+    def duplicates(self, instance: Instance) -> list[Instance]:
+        """Return the records with this Eureka instance's application and ID, on any node."""
+        found = self._catalog.with_id(instance.id)
+        return [one for one in found if one.source == SOURCE and app_name(one.service) == app_name(instance.service)]
 
     def services(self, app: str) -> list[str]:
         """Return the services of an application. Their names differ only in case."""
@@ -139,10 +143,10 @@ class Applications:
 
     def with_id(self, id: str) -> Instance | None:
         """Return the instance with this Eureka ID in any application, or None."""
-        found = next((instance for instance in self._catalog.with_id(id) if eureka_id(instance) == id), None)
+        found = next((instance for instance in self._catalog.with_id(id) if instance.unique_id == id), None)
         if found is None and ":" in id:
             found = next(
-                (instance for app in self._names for instance in self._instances(app) if eureka_id(instance) == id),
+                (instance for app in self._names for instance in self._instances(app) if instance.unique_id == id),
                 None,
             )
         return found
@@ -151,7 +155,7 @@ class Applications:
         """Return the ``InstanceInfo`` fields of an instance, even if it has since changed or been removed."""
         known = self._encoded.get(instance.key)
         if known is None or known.instance is not instance:
-            known = _EncodedInstance(instance, self._catalog.nodes().get(instance.node))
+            known = _EncodedInstance(instance, self._catalog.node_of(instance))
         return known.fields()
 
     def _instances(self, app: str) -> Iterator[Instance]:
@@ -167,7 +171,7 @@ class Applications:
         if old is not None:
             self._count(old.status, -1)
         if instance is not None:
-            new = self._encoded[key] = _EncodedInstance(instance, self._catalog.nodes().get(key.node))
+            new = self._encoded[key] = _EncodedInstance(instance, self._catalog.node_of(instance))
             self._count(new.status, 1)
 
     def _count(self, status: str, change: int) -> None:
@@ -280,6 +284,9 @@ class Applications:
         encoded = self._encoded[key] if after is None else None
         self._write(key, after)
         self._changes.pop(key, None)
+        if after is None and own and self.duplicates(instance):
+            # For clients, the instance is still there.
+            return
         self._changes[key] = _Change(
             self._env.now() + DELTA_RETENTION, self._env.wall_ms(), encoded or self._encoded[key], action
         )
@@ -294,7 +301,10 @@ class Applications:
     def _node_changed(self, name: str, before: Node | None, after: Node | None) -> None:
         """Encode the node's instances again, because they inherit its address and health."""
         for instance in self._catalog.on_node(name):
-            self._write(instance.key, instance)
+            old, node = self._encoded.get(instance.key), self._catalog.node_of(instance)
+            if old is not None and (old.node.health, old.node.address) != (node.health, node.address):
+                # The change must be in the deltas too, or clients see it only after a wrong hash code.
+                self._changed(instance.key, instance, instance)
 
 
 def _gzip(body: bytes) -> Encoding:

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from quorate.eureka.statuses import SOURCE, UNKNOWN, status
-from quorate.registry.catalog.records import OWN_NODE, Instance
+from quorate.registry.catalog.records import Instance
 
 RENEWAL_S: Final = 30
 DURATION_S: Final = 90
@@ -55,11 +55,6 @@ def app_name(service: str) -> str:
     return service.upper()
 
 
-def eureka_id(instance: Instance) -> str:
-    """Return an ID that is unique within the application. Consul's IDs are unique only within a node."""
-    return instance.id if instance.node == OWN_NODE else f"{instance.node}:{instance.id}"
-
-
 def dirty_timestamp(instance: Instance) -> int:
     """Return the time at which the instance last changed its own data, in milliseconds since the Unix epoch."""
     return int(instance.extra.get(SOURCE, {}).get("lastDirtyTimestamp", instance.modified_ms))
@@ -81,7 +76,7 @@ def instance_info(instance: Instance, address: str, action: str = "") -> dict[st
     port = known.get("port", (instance.port, not instance.secure))
     secure_port = known.get("securePort", (instance.port, True) if instance.secure else (0, False))
     since = known.get("registrationTimestamp", instance.created_ms)
-    result: dict[str, Any] = {} if known.get("anonymous") else {"instanceId": eureka_id(instance)}
+    result: dict[str, Any] = {} if known.get("anonymous") else {"instanceId": instance.unique_id}
     result["hostName"] = known.get("hostName", ip)
     result["app"] = app_name(instance.service)
     result["ipAddr"] = ip

@@ -4,6 +4,7 @@ import logging
 from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
+from quorate.common.callbacks import recursive
 from quorate.common.environment import Environment
 from quorate.eureka.applications import Applications
 from quorate.eureka.edits import delete_status_override, heard_from, metadata_update, registration, status_update
@@ -49,16 +50,28 @@ class Leases:
         """Register an instance. Raises MalformedBodyError or InvalidInstanceError."""
         now = self._env.wall_ms()
         new = parse_instance(fields, app, now)
-        # Another API may have registered it under a name that differs in case.
         old = self._applications.find(app, new.id)
-        new = new if old is None else new._replace(service=old.service, node=old.node)
+        if old is not None and old.id == new.id:
+            # An ID is one instance, even if its address changes, so the record stays on its node.
+            new = new._replace(service=old.service, node=old.node)
+        else:
+            # Another API may have registered it from the same host, under a name that differs in case.
+            names = self._applications.services(app)
+            known = (name for name in names if self._registry.catalog.instance(new.key._replace(service=name)))
+            new = new._replace(service=next(known, new.service))
 
-        def written(error: str) -> None:
+        @recursive
+        def written(resume: Callable[[str], None], error: str) -> None:
+            # Two members may have registered the ID on different nodes at once. All keep the same, newest record.
+            found = sorted(self._applications.duplicates(new), key=lambda one: (dirty_timestamp(one), one.created))
             if error:
                 callback(_outcome(error))
+            elif len(found) > 1:
+                self._registry.deregister(found[0].key, lambda error: resume("" if error == ABSENT else error))
             else:
                 # A repeated registration renews the lease, even if nothing was written.
-                self._heartbeat(new.key, lambda error: callback(_outcome(error) if error else LeaseResult(NO_CONTENT)))
+                key = found[0].key if found else new.key
+                self._heartbeat(key, lambda error: callback(_outcome(error) if error else LeaseResult(NO_CONTENT)))
 
         self._registry.change(new.key, registration(new, self._registry.member, now, replicated), written)
 

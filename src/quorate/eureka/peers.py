@@ -15,7 +15,7 @@ from zlib import crc32
 
 from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.eureka.applications import Applications
-from quorate.eureka.instance_info import RENEWAL_S, app_name, dirty_timestamp, eureka_id
+from quorate.eureka.instance_info import RENEWAL_S, app_name, dirty_timestamp
 from quorate.eureka.leases import CONFLICT, NOT_FOUND, Leases
 from quorate.eureka.registrations import InvalidInstanceError, MalformedBodyError
 from quorate.eureka.settings import Peer
@@ -72,6 +72,8 @@ class Peers:
         if instance is None or not self._is_ours(instance):
             return
         actions = [_REGISTER]
+        if after is None and instance.source == SOURCE and self._applications.duplicates(instance):
+            return
         if after is None:
             actions = [_CANCEL]
         elif before is not None and before.override != after.override:
@@ -170,7 +172,7 @@ class _PeerNode:
         self._healthy = not error
 
     def _item(self, instance: Instance, action: str) -> dict[str, Any]:
-        item: dict[str, Any] = {"appName": app_name(instance.service), "id": eureka_id(instance), "action": action}
+        item: dict[str, Any] = {"appName": app_name(instance.service), "id": instance.unique_id, "action": action}
         if action == _CANCEL:
             return item
         fields = self._applications.fields(instance)

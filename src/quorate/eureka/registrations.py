@@ -5,6 +5,7 @@ from typing import Any, Final
 
 from quorate.eureka.instance_info import ADDRESSES, DATA_CENTER_CLASS, DURATION_S, RENEWAL_S
 from quorate.eureka.statuses import SOURCE, STATUSES, UNKNOWN, lease_id
+from quorate.registry.catalog.hosts import node_name
 from quorate.registry.catalog.records import PASSING, SECURE_TAG, TTL, UP, Check, Instance
 
 PORT: Final = 7001
@@ -75,6 +76,7 @@ def parse_instance(fields: object, app: str, now: int) -> Instance:
     return Instance(
         service=app.lower(),
         id=id,
+        node=node_name(text(given, "ipAddr")),
         address=text(given, "ipAddr"),
         # If both ports are enabled, Spring Cloud's clients use the secure one.
         port=secure_port[0] if secure_port[1] else port[0],

@@ -34,6 +34,7 @@ file::
     curator = "/services"           # the base path for Curator and Spring clients; "off" disables it
     spring = false                  # true publishes metadata in a form that only Spring Cloud clients can read
     enable_script_checks = false    # true lets any client that may register a service run programs on the nodes
+    trusted_proxies = []            # addresses or networks whose X-Forwarded-For names the client
     dns = "0.0.0.0:8600"            # serves DNS over UDP and TCP
     domain = "consul"               # with alt_domain, recursors and dns_config: see ``quorate.consul.dns.settings``
     http = "10.0.0.1:8500"          # the advertised address; only without [kv], whose address is used otherwise
@@ -57,6 +58,7 @@ New TLS files are reloaded without a restart.
 import os
 import re
 from collections.abc import Mapping, Sequence
+from ipaddress import IPv4Network, IPv6Network, ip_network
 from typing import Final, NamedTuple
 
 from quorate.cluster.services import SERVICES
@@ -156,6 +158,8 @@ class RegistryConfig(NamedTuple):
     """True if members may run programs as health checks."""
     datacenter: str = DEFAULT_DATACENTER
     dns_settings: DnsSettings = DnsSettings()
+    trusted_proxies: Sequence[IPv4Network | IPv6Network] = ()
+    """The proxies whose ``X-Forwarded-For`` names the client."""
 
 
 class NodeConfig(NamedTuple):
@@ -336,9 +340,17 @@ def _registry(
         script_checks=table.boolean("enable_script_checks", False),
         datacenter=datacenter,
         dns_settings=load_dns(table),
+        trusted_proxies=_networks(table, "trusted_proxies"),
     )
     table.reject_unknown_keys()
     return config
+
+
+def _networks(table: Table, key: str) -> Sequence[IPv4Network | IPv6Network]:
+    try:
+        return [ip_network(text) for text in table.texts(key, [])]
+    except ValueError as error:
+        raise ConfigError(f'{table.key(key)}: {error}, expected "10.0.0.9" or "10.0.0.0/24"', table.file) from None
 
 
 def _page(table: Table) -> Mapping[str, Sequence[tuple[str, int]]]:

@@ -33,7 +33,7 @@ from quorate.node.registry import RegistryPart, open_http
 from quorate.node.session_checks import SessionChecks
 from quorate.node.session_queries import SessionQueries
 from quorate.node.tls import NodeTls
-from quorate.registry.catalog.records import OWN_NODE
+from quorate.registry.catalog.records import LEGACY_NODE
 from quorate.runtime import loop
 from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.disk.secret_files import KeyFile, describe_access_error
@@ -118,7 +118,7 @@ class KvProcess:
         administration = AdminApi(self.host)
         metrics = Metrics(self.host, self.front, self._disks[0].syncs, usage)
         registry = self._registry
-        agent = OWN_NODE if registry is not None else ""
+        agent = LEGACY_NODE if registry is not None else ""
         backend = KvBackend(env, self.front, self.forwarder, f"node-{config.sid}", agent, config.datacenter)
         if registry is not None:
             self._session_checks = SessionChecks(env, backend, registry.consul)

@@ -71,7 +71,9 @@ class RegistryPart:
         self._eureka = EurekaEndpoints(env, self.registry, config.eureka, backlog)
         self._eureka_address = config.eureka.listen
         self._eureka_listener: Listener | None = None
-        backend = self.consul = CatalogBackend(env, self.registry, config.address, backlog, config.datacenter)
+        backend = self.consul = CatalogBackend(
+            env, self.registry, config.address, backlog, config.datacenter, config.trusted_proxies
+        )
         queries = self.queries = QueryEndpoints(backend, access)
         self.endpoints: dict[str, Endpoint] = endpoints(backend, queries)
         if access.enabled and config.credentials:

@@ -33,9 +33,13 @@ class SessionChecks:
         self._ending: set[int] = set()
         self._soon = False
         self._timer: Timer | None = None
-        store.check_status = services.check_status
+        store.check_status = self._status
         services.catalog.listeners.append(self._changed)
         self._tick()
+
+    def _status(self, check: str) -> str:
+        statuses = (self._services.node_check_status(node, check) for node in self._services.catalog.nodes())
+        return next(filter(None, statuses), "")
 
     def _tick(self) -> None:
         self._timer = self._env.call_at(self._env.now() + _POLL_INTERVAL, self._tick)
@@ -56,9 +60,7 @@ class SessionChecks:
             if _DEFAULT_CHECKS in lease.meta or lease.id in self._ending:
                 continue
             session = session_meta(lease)
-            failed = [
-                check for check in checks_of(session or {}) if self._services.check_status(check) in ("", CRITICAL)
-            ]
+            failed = [check for check in checks_of(session or {}) if self._status(check) in ("", CRITICAL)]
             if session is not None and failed:
                 log.info("session %s is invalidated by check %s", session["ID"], failed[0])
                 self._end(lease.id)

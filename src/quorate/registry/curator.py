@@ -2,9 +2,9 @@
 
 Curator's znodes are::
 
-    <base>/<service>/<id>     one instance, in Curator's JSON
+    <base>/<service>/<id>     one instance, in Curator's JSON; a published one has its ``unique_id``
 
-An instance that a Curator client registers is imported into the catalog, on the node ``CURATOR``, while its znode
+An instance that a Curator client registers is imported into the catalog, on its address's node, while its znode
 exists. A catalog instance that is not critical is published as a znode. That znode is persistent, so a member's failure
 does not affect it, and has the field ``registry``, which keeps it from being imported again. If both sides register the
 same ID, the Curator client keeps the znode and the catalog shows its own record.
@@ -26,6 +26,7 @@ from typing import Any, Final, NamedTuple
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.registry.catalog.catalog import Catalog
 from quorate.registry.catalog.ensemble import Ensemble
+from quorate.registry.catalog.hosts import node_name
 from quorate.registry.catalog.members import Members
 from quorate.registry.catalog.records import CRITICAL, SECURE_TAG, Instance, Key, Node, encode_name
 from quorate.registry.catalog.tree_cache import ChildData
@@ -36,7 +37,7 @@ from quorate.zookeeper.protocol.constants import Code
 log = logging.getLogger(__name__)
 
 CURATOR: Final = "curator"
-"""The node and the source of instances that Curator clients registered."""
+"""The source of instances that Curator clients registered. The bridge's own keys have it in place of a node."""
 _MARKER: Final = ("registry", "quorate")
 _REMOVAL_DELAY: Final = 1000 * MILLISECOND
 _FOREIGN_HOLD: Final = 600_000 * MILLISECOND
@@ -56,6 +57,11 @@ _URI: Final = {
         {"value": "port", "variable": True},
     ]
 }
+
+
+def is_imported(instance: Instance) -> bool:
+    """Return whether the instance comes from a Curator client's znode and has no record in the registry."""
+    return instance.source == CURATOR and instance.version < 0
 
 
 class _Published(NamedTuple):
@@ -104,9 +110,11 @@ class CuratorBridge:
         """The withheld services that the log has named."""
         ensemble.follow(base, self._found)
         catalog.listeners.append(self._changed)
+        catalog.node_listeners.append(self._node_changed)
 
     def remove(self, key: Key, done: Callable[[str], None]) -> None:
         """Delete the znodes of an imported instance."""
+        key = key._replace(node=CURATOR)
         paths = list(self._paths.get(key, ()))
         foreign = next((path for path in paths if self._formats[path] not in _WRITABLE), None)
         if foreign is not None:
@@ -210,41 +218,59 @@ class CuratorBridge:
     def _import(self, key: Key, zxid: int) -> None:
         """Update the catalog from the instance's current znodes."""
         paths = self._paths.get(key, {})
-        known = self._catalog.instance(key)
+        known, records = self._in_catalog(key)
         if not paths:
             self._paths.pop(key, None)
             if known is not None:
                 self._env.call_at(self._env.now() + _REMOVAL_DELAY, lambda: self._remove_imported(key, zxid))
-            return
-        newest = max((self._imported[path] for path in paths), key=lambda instance: instance.modified)
-        if self._catalog.instance(Key(key.service, key.id)) is not None:
-            self._catalog.remove(key, zxid)
-        elif known is None or _content(known) != _content(newest):
-            if CURATOR not in self._catalog.nodes():
-                self._catalog.put_node(Node(CURATOR, modified=newest.modified, created=newest.created))
-            self._catalog.put(newest)
+        else:
+            newest = max((self._imported[path] for path in paths), key=lambda instance: instance.modified)
+            newest = newest._replace(node=node_name(newest.address))
+            if known is not None and (records or known.key != newest.key):
+                self._catalog.remove(known.key, zxid)
+            if not records and (known is None or _content(known) != _content(newest)):
+                self._catalog.put(newest)
+        for record in records:
+            self._publish(record, True)
+
+    def _in_catalog(self, key: Key) -> tuple[Instance | None, list[Instance]]:
+        """Return the imported instance with the key's service and ID, and the registry's records with them."""
+        found = [one for one in self._catalog.with_id(key.id) if one.service == key.service]
+        return next(filter(is_imported, found), None), [one for one in found if not is_imported(one)]
 
     def _remove_imported(self, key: Key, zxid: int) -> None:
-        if key not in self._paths:
+        known, _ = self._in_catalog(key)
+        if key not in self._paths and known is not None:
             self._catalog.begin()
-            self._catalog.remove(key, zxid)
-            if not self._catalog.on_node(CURATOR):
-                self._catalog.remove_node(CURATOR, zxid)
+            self._catalog.remove(known.key, zxid)
 
     # ---- publishing
 
     def _changed(self, key: Key, before: Instance | None, after: Instance | None) -> None:
         """Handle a change in the catalog."""
-        if key.node == CURATOR:
-            return
-        twin = Key(key.service, key.id, CURATOR)
+        before, after = (None if one is None or is_imported(one) else one for one in (before, after))
+        twin = key._replace(node=CURATOR)
         if twin in self._paths and (before is None) != (after is None):
             # Update the twin at once, so that readers always see one of the two.
             self._import(twin, 0)
-        path = _path(key)
+        if before is not None and (after is None or after.unique_id != before.unique_id):
+            self._publish(before, False)
+        if after is not None:
+            self._publish(after, True)
+
+    def _node_changed(self, name: str, before: Node | None, after: Node | None) -> None:
+        """Publish the node's instances again, because they inherit its address and health."""
+        for instance in self._catalog.on_node(name):
+            if not is_imported(instance):
+                self._publish(instance, True)
+
+    def _publish(self, instance: Instance, exists: bool) -> None:
+        """Decide whether a record of the registry has a znode."""
+        key, path = instance.key, _path(instance)
         if not path:
             return
-        if after is not None and after.health != CRITICAL and after.port:
+        healthy = exists and CRITICAL not in (instance.health, self._catalog.node_of(instance).health)
+        if healthy and instance.port and key._replace(node=CURATOR) not in self._paths:
             self._wanted[path] = key
         elif self._wanted.get(path) == key:
             del self._wanted[path]
@@ -300,15 +326,14 @@ class CuratorBridge:
             self._send(requests.set_data(whole, data, published.version), path)
 
     def _data(self, instance: Instance) -> bytes:
-        node = self._catalog.nodes().get(instance.node)
         payload = None
         if self._service_format(instance.service) == _SPRING:
             metadata = {"instance_status": "UP", **instance.meta}
             payload = {"@class": _SPRING, "id": instance.service, "name": instance.service, "metadata": metadata}
         fields = {
             "name": instance.service,
-            "id": instance.id,
-            "address": instance.address or (node.address if node is not None else ""),
+            "id": instance.unique_id,
+            "address": instance.address or self._catalog.node_of(instance).address,
             "port": instance.port,
             "sslPort": instance.port if instance.secure else None,
             "payload": payload,
@@ -346,9 +371,9 @@ class CuratorBridge:
             return
 
 
-def _path(key: Key) -> str:
+def _path(instance: Instance) -> str:
     """Return the instance's path relative to the base; empty if Curator clients could not name the service."""
-    name, id = key.service, key.id
+    name, id = instance.service, instance.unique_id
     if "/" in name or not name.isprintable() or name in (".", "..", ""):
         return ""
     return f"{name}/{encode_name(id) if '/' in id or not id.isprintable() or id in ('.', '..') else id}"

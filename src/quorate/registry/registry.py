@@ -6,11 +6,11 @@ otherwise ``UNKNOWN``, ``UNAVAILABLE`` or another error text.
 
 The znodes are::
 
-    /quorate/registry/services/<service>/<id>     an instance
-                     /nodes/<name>                a node
-                     /members/<name>              a live member (ephemeral)
-                     /guards/<number>             its version counts removals of records
-                     /offset                      added to zxids after the ensemble was restored or emptied
+    /quorate/registry/services/<service>/<id>@<node>   an instance
+                     /nodes/<name>                     a node
+                     /members/<name>                   a live member (ephemeral)
+                     /guards/<number>                  its version counts removals of records
+                     /offset                           added to zxids after the ensemble was restored or emptied
 """
 
 from collections.abc import Callable, Sequence
@@ -36,7 +36,7 @@ from quorate.registry.catalog.records import (
 )
 from quorate.registry.catalog.tree_cache import ChildData
 from quorate.registry.catalog.writer import UNAVAILABLE, UNKNOWN, Done, EditRejectedError, Writer
-from quorate.registry.curator import CURATOR, CuratorBridge
+from quorate.registry.curator import CuratorBridge, is_imported
 from quorate.registry.health.checks import CheckRunner, RunScript, Secured
 from quorate.registry.health.deadlines import Deadlines
 from quorate.registry.health.links import CheckMessage
@@ -167,23 +167,36 @@ class Registry:
 
     def change(self, key: Key, edit: Edit, done: Done) -> None:
         """Apply ``edit`` to an instance. All other writes of instances use this method."""
-        if key.node == CURATOR and self._curator is not None:
-            self._change_curators(key, edit, done)
-            return
-        path = f"{ROOT}/services/{encode_name(key.service)}/{instance_name(key.id, key.node)}"
-        self._writer.change(path, lambda: self.catalog.instance(key), stamped(edit), done)
+        known = self.catalog.instance(key)
+        if known is not None and is_imported(known):
+            self._change_curators(known, edit, done)
+        else:
+            self._write(key, edit, done)
 
-    def _change_curators(self, key: Key, edit: Edit, done: Done) -> None:
-        """Apply ``edit`` to an instance that a Curator client registered. It can be removed but not changed."""
-        before = self.catalog.instance(key)
+    def _write(self, key: Key, edit: Edit, done: Done) -> None:
+        def read() -> Instance | None:
+            found = self.catalog.instance(key)
+            return None if found is None or is_imported(found) else found
+
+        path = f"{ROOT}/services/{encode_name(key.service)}/{instance_name(key.id, key.node)}"
+        self._writer.change(path, read, stamped(edit), done)
+
+    def _change_curators(self, before: Instance, edit: Edit, done: Done) -> None:
+        """Apply ``edit`` to an instance that a Curator client registered.
+
+        It can be removed, or hidden by a registration through another API, but not changed.
+        """
+        key = before.key
         try:
             after = edit(before)
         except EditRejectedError as error:
             done(str(error))
             return
-        if after is not None and after != before:
+        if after is not None and after.source != before.source:
+            self._write(key, edit, done)
+        elif after is not None and after != before:
             done(f"{key.id} was registered by a Curator client, and only that client can change it")
-        elif after is not None or before is None or self._curator is None:
+        elif after is not None or self._curator is None:
             done("")
         else:
             self._curator.remove(key, done)

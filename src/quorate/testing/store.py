@@ -14,7 +14,6 @@ from quorate.kv.client.aio import Client
 from quorate.testing.blocking_client import TIMEOUT_S
 from quorate.testing.members import HostsService
 
-_OWN_NODE: Final = "quorate"
 _CONCURRENCY: Final = 32
 """The number of concurrent deregistrations, which share the ensemble's syncs."""
 
@@ -132,14 +131,18 @@ class RegistryService(_Consul):
     def _remains(self) -> object:
         paths = ["query", "event/list", *(["acl/tokens", "acl/policies"] if self.token else [])]
         # The members register themselves in the background.
-        nodes = {node["Node"] for node in self._request("GET", "/v1/catalog/nodes?consistent")} - {_OWN_NODE}
+        nodes = {node["Node"] for node in self._request("GET", "/v1/catalog/nodes?consistent")} - self._member_nodes()
         checks = {check["CheckID"] for check in self._request("GET", "/v1/health/state/any")} - {"serfHealth"}
         return nodes, checks, [self._request("GET", f"/v1/{path}") for path in paths]
+
+    def _member_nodes(self) -> set[str]:
+        return {f"node-{number}" for number in range(1, len(self.members) + 1)}
 
     def reset(self) -> None:
         """Deregister all instances, and the nodes on which clients have registered them."""
         # The members list themselves and cannot be deregistered. Each attempt would wait for the ensemble.
-        own = {("consul", _OWN_NODE, f"consul-node-{number}") for number in range(1, len(self.members) + 1)}
+        members = self._member_nodes()
+        own = {("consul", node, "consul") for node in members}
         # Eureka instances in different services may share an ID, and each request removes only one of them.
         instances = Counter(
             (found["Node"], found["ServiceID"])
@@ -155,5 +158,6 @@ class RegistryService(_Consul):
 
         with ThreadPoolExecutor(_CONCURRENCY) as threads:
             list(threads.map(remove, instances))
-        for node in {node for node, _ in instances} - {_OWN_NODE}:
+        # A client's node disappears with its last instance, unless it has checks of its own.
+        for node in {node["Node"] for node in self._request("GET", "/v1/catalog/nodes", port=port)} - members:
             self._request("PUT", "/v1/catalog/deregister", {"Node": node}, port)

@@ -199,6 +199,9 @@ class Server:
             status = 403
         with contextlib.suppress(ValueError):
             body = visible_entries(json.loads(body))
+        if isinstance(body, list) and self.node != "node-1":
+            # Our client has no agent, so its node is not the server's.
+            body = [["Name", "NODE"] if one == ["Name", "node-1"] else one for one in body if one != ["Node", "node-1"]]
         return status, body
 
 

@@ -1,7 +1,7 @@
 """The same service calls go to Quorate's registry and to real Consul, and the responses must match field by field.
 
 Values that must differ are omitted or normalized: indexes, hashes, the name and ID of the agent's node, and the service
-``consul``.
+``consul``. Our client has no agent here, so its node has no ``serfHealth`` and is not the server's node.
 """
 
 import contextlib
@@ -29,7 +29,7 @@ HEADERS = (
 )
 """The headers that must match. Content-Type must also match if there is a body."""
 IGNORED_FIELDS = ("CreateIndex", "ModifyIndex", "ContentHash", "LTime")
-SERVERS = re.compile("consul(-node-[0-9]+)?")
+SERVERS = re.compile("consul")
 ID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}")
 
 
@@ -87,10 +87,16 @@ class ScriptRun:
             body = re.sub(r"evaluator: \d+:\d+.*", "evaluator: syntax", body)
         return status, body, headers
 
+    def _is_about_agent(self, item: Any) -> bool:
+        """Return whether a list's item is an agent's liveness check, or the node of our member."""
+        return isinstance(item, dict) and (
+            item.get("CheckID") == "serfHealth" or item.get("Node") == "node-1" != self.node
+        )
+
     def _normalize(self, found: Any) -> Any:
         if isinstance(found, list):
             # Consul returns a service's tags, and the checks in agent/health, in no fixed order.
-            return sorted((self._normalize(item) for item in found), key=json.dumps)
+            return sorted((self._normalize(item) for item in found if not self._is_about_agent(item)), key=json.dumps)
         if isinstance(found, dict):
             return {
                 name: self._normalize(item)
@@ -438,6 +444,8 @@ SCRIPTS: dict[str, list[Request]] = {
         *get("agent/checks"),
     ],
     "tags and filters": [
+        # Without an agent, this stands in for serfHealth.
+        put("agent/check/register", Name="alive", TTL="900s", Status="passing"),
         WEB,
         PLAIN,
         *get(
@@ -529,6 +537,7 @@ SCRIPTS: dict[str, list[Request]] = {
         *filtered("agent/checks", "Status == critical"),
     ],
     "hosts without an agent": [
+        PLAIN,
         put(
             "catalog/register",
             Node="ext",

@@ -15,13 +15,12 @@ from tests.support.registry import call, fresh, run
 
 from quorate.registry import curator
 from quorate.registry.catalog.records import CRITICAL, PASSING, Check, Instance, Key
-from quorate.registry.curator import CURATOR
 from quorate.registry.registry import Registry
 from quorate.zookeeper.client import Client, requests
 from quorate.zookeeper.protocol.constants import Code
 
 WEB = Instance("web", "w1", address="10.0.0.5", port=80, checks=(Check("c", status=PASSING),), source="consul")
-CURATOR_KEY = Key("db", "d1", CURATOR)
+CURATOR_KEY = Key("db", "d1", "addr-10-0-0-7")
 CURATOR_NODE = {"name": "db", "id": "d1", "address": "10.0.0.7", "port": 5432, "serviceType": "DYNAMIC"}
 
 
@@ -105,7 +104,7 @@ def test_curator_instances_are_imported(ensemble: Ensemble) -> None:
         client.stop()
         await wait_for_change(two, "db")
         assert two.catalog.instances("db") == ()
-        assert CURATOR not in two.catalog.nodes()
+        assert CURATOR_KEY.node not in two.catalog.nodes()
 
     run(ensemble, main, "/services")
 
@@ -216,7 +215,7 @@ def test_subtrees_of_other_programs_are_left_alone(
             assert f"/services/{name} is not updated" in caplog.text
             assert all([await exists(client, f"/services/{name}{path}") for path in znodes])
 
-        assert "belongs to another framework" in await call(two.deregister, Key("dubbo", "d1", CURATOR))
+        assert "belongs to another framework" in await call(two.deregister, Key("dubbo", "d1", "addr-10-0-0-7"))
         assert await exists(client, "/services/dubbo/d1")
 
         # Consumers keep reading while their providers restart, so publishing resumes only after a while.
@@ -259,7 +258,7 @@ def test_ssl_port_maps_to_a_secure_instance(ensemble: Ensemble) -> None:
         data = json.dumps({**CURATOR_NODE, "sslPort": 8443}).encode()
         await call(client.send, requests.create("/services/tls/d1", data, ephemeral=True))
         await fresh(two)
-        imported = two.catalog.instance(Key("tls", "d1", CURATOR))
+        imported = two.catalog.instance(Key("tls", "d1", "addr-10-0-0-7"))
         assert imported is not None
         assert (imported.port, imported.secure) == (8443, True)
         await call(client.send, requests.delete("/services/tls/d1"))

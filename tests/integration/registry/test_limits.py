@@ -53,7 +53,7 @@ def test_check_id_requires_permission_for_its_owner(node: str) -> None:
     assert put(node, WEB, "agent/service/register", {"Name": "web-1"}) == 200
     for id_, status in (("disk", 403), ("alive", 403), ("free", 200)):
         check = {"Name": id_, "ServiceID": "web-1"}
-        entry = {"Node": "quorate", "Address": "127.0.0.1", "SkipNodeUpdate": True, "Check": check}
+        entry = {"Node": "addr-127-0-0-1", "Address": "127.0.0.1", "SkipNodeUpdate": True, "Check": check}
         assert put(node, WEB, "agent/service/register", service("web-1", id_)) == status
         assert put(node, WEB, "agent/check/register", {**check, "TTL": "1h"}) == status
         assert put(node, WEB, "catalog/register", entry) == status

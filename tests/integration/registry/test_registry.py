@@ -7,7 +7,7 @@ import pytest
 from tests.support.ensembles import OURS, THEIRS, Ensemble
 from tests.support.registry import call, fresh, run, stop
 
-from quorate.registry.catalog.records import CRITICAL, OWN_NODE, PASSING, Check, Instance, Key, Node
+from quorate.registry.catalog.records import CRITICAL, PASSING, Check, Instance, Key, Node
 from quorate.registry.registry import ROOT, UNKNOWN, Registry
 from quorate.zookeeper.client import requests
 
@@ -88,10 +88,10 @@ def test_deregistering_a_node_removes_its_instances(ensemble: Ensemble) -> None:
             Key("pg", "x", "db 1"),
             Key("redis", "x", "db 1"),
         ]
-        assert list(two.catalog.nodes()) == [OWN_NODE, "db 1"]
+        assert list(two.catalog.nodes()) == ["db 1"]
         assert await call(two.deregister_node, "db 1") == ""
         await fresh(one)
-        assert list(one.catalog.nodes()) == [OWN_NODE]
+        assert not one.catalog.nodes()
         assert one.catalog.on_node("db 1") == ()
 
     run(ensemble, main)

@@ -132,7 +132,7 @@ def test_script_checks_require_enable_script_checks(
         node = allowed.nodes[0]
         wait_until(lambda: node.request("GET", "/v1/health/service/web?passing"), 30, "the program has passed")
         found = node.request("GET", "/v1/health/service/web")
-        assert found[0]["Checks"][1]["Output"] == "from a program\n"
+        assert found[0]["Checks"][0]["Output"] == "from a program\n"
 
 
 def test_go_client_manages_tokens(nodes: RegistryNodes) -> None:

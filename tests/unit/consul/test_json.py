@@ -1,50 +1,32 @@
-"""Consul's JSON for instances that run on different hosts but belong to one node.
+"""Consul's JSON for instances and their nodes.
 
 tests/compat compares individual responses with Consul's.
 """
 
-from typing import Any
-
 import pytest
 
 from quorate.consul.catalog.definitions import decode_definition, parse_agent_check, parse_service
-from quorate.consul.catalog.json import health_json, id_on_host
+from quorate.consul.catalog.json import health_json
 from quorate.consul.dns.names import Question, question
 from quorate.consul.errors import HttpError
-from quorate.registry.catalog.records import OWN_NODE, Check, Instance, Node, pack, unpack_instance
+from quorate.registry.catalog.hosts import implied_node, node_name
+from quorate.registry.catalog.records import Instance, Node, pack, unpack_instance
 
 
 def registered(host: str, body: bytes) -> Instance:
     """Return the instance as it is read back from the ensemble."""
-    return unpack_instance(pack(parse_service(decode_definition(body), host)))
-
-
-def host_check(host: str, id_: str = "disk") -> Check:
-    return Check(id_on_host(id_, host), "disk", "critical", definition={"id": id_, "host": host})
+    return unpack_instance(pack(parse_service(decode_definition(body))._replace(node=node_name(host))))
 
 
 def test_service_without_address_uses_its_host_address() -> None:
     found = registered("10.0.0.5", b'{"Name": "web", "Port": 80}')
-    assert found.address == "10.0.0.5"
-    entry = health_json(found, Node(OWN_NODE), "dc1")
+    entry = health_json(found, implied_node(found.node), "dc1")
     assert (entry["Node"]["Address"], entry["Service"]["Address"]) == ("10.0.0.5", "")
-
-
-def test_host_check_applies_only_to_services_on_that_host() -> None:
-    node = Node(OWN_NODE, checks=(host_check("10.0.0.5"), host_check("10.0.0.6")))
-
-    def checks(host: str) -> list[Any]:
-        entry = health_json(registered(host, b'{"Name": "web"}'), node, "dc1")
-        return [(check["CheckID"], check["Status"]) for check in entry["Checks"]]
-
-    serf = ("serfHealth", "passing")
-    assert checks("10.0.0.5") == checks("10.0.0.6") == [("disk", "critical"), serf]
-    assert checks("10.0.0.7") == [serf]
 
 
 def test_fields_of_newer_clients_are_preserved() -> None:
     body = b'{"Name": "web", "Ports": [{"Name": "http", "Port": 80, "Default": true}], "AI": {"Role": "agent"}}'
-    entry = health_json(registered("10.0.0.5", body), Node(OWN_NODE), "dc1")
+    entry = health_json(registered("10.0.0.5", body), Node("n1"), "dc1")
     assert entry["Service"]["Ports"][0]["Name"] == "http"
     assert entry["Service"]["AI"] == {"Role": "agent"}
 
@@ -53,7 +35,7 @@ def test_malformed_stored_fields_are_omitted() -> None:
     malformed = Instance(
         "web", "w", extra={"consul": {"Proxy": 5, "TaggedAddresses": "x", "host": None, "Address": []}}
     )
-    entry = health_json(malformed, Node(OWN_NODE), "dc1")
+    entry = health_json(malformed, Node("n1"), "dc1")
     assert entry["Service"]["Proxy"] == {"MeshGateway": {}, "Expose": {}}
 
 

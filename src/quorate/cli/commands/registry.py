@@ -122,6 +122,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "deregister", parents=[common], help="remove an instance; status 1 if the ID is unknown"
     )
     deregister.add_argument("id")
+    deregister.add_argument("--node", default="", help="the instance's node, if it is not this host's")
 
 
 def run(arguments: argparse.Namespace) -> int:
@@ -213,8 +214,11 @@ async def _register_with_ttl(client: aio.Client, arguments: argparse.Namespace) 
 
 
 def _deregister(client: Client, arguments: argparse.Namespace) -> int:
-    if not client.deregister(arguments.id):
-        raise QuorateError(f"there is no instance {arguments.id}")
+    if not client.deregister(arguments.id, node=arguments.node):
+        everywhere = (one for name in client.services() for one in client.instances(name, healthy=False))
+        nodes = sorted({one.node for one in everywhere if one.id == arguments.id})
+        where = f" on {arguments.node or 'this host'}; expected --node with one of: {', '.join(nodes)}" if nodes else ""
+        raise QuorateError(f"there is no instance {arguments.id}{where}")
     output.print_result(arguments, None, {"id": arguments.id, "deleted": True})
     return 0
 

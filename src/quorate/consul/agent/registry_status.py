@@ -2,14 +2,13 @@
 
 from typing import Any
 
-from quorate.consul.acl.resolver import Authorizer
 from quorate.consul.catalog.backend import CatalogBackend
-from quorate.consul.catalog.json import NODE_ID
 from quorate.consul.errors import HttpError
 from quorate.consul.http.blocking_query import ConstantQuery
 from quorate.consul.http.responses import VERSION, headers, json_response
 from quorate.net.http.message import Pending, Request, Response
-from quorate.registry.catalog.records import OWN_NODE
+from quorate.registry.catalog.hosts import implied_node
+from quorate.registry.catalog.records import Node
 
 
 class RegistryStatus:
@@ -30,23 +29,25 @@ class RegistryStatus:
         """Return the addresses of the live members."""
         return [address for _, address in sorted(self._backend.registry.members.alive.items())]
 
-    def describe_agent(self, authorizer: Authorizer) -> dict[str, Any]:
-        """Return the body of ``/v1/agent/self``. Raises HttpError."""
-        authorizer.require("agent", OWN_NODE)
+    def describe_agent(self, request: Request) -> dict[str, Any]:
+        """Return the body of ``/v1/agent/self``, which describes the caller's node. Raises HttpError."""
+        name = self._backend.node_of_request(request)
+        request.authorizer.require("agent", name)
+        node = self._backend.catalog.nodes().get(name) or implied_node(name)
         return {
             "Config": {
                 "Datacenter": self._backend.datacenter,
-                "NodeName": OWN_NODE,
-                "NodeID": NODE_ID,
+                "NodeName": name,
+                "NodeID": node.id,
                 "Revision": "",
                 "Server": True,
                 "Version": VERSION,
             },
             "DebugConfig": {},
             "Coord": None,
-            "Member": _member(self._backend.address, self._backend.datacenter),
+            "Member": _member(node, self._backend.address, self._backend.datacenter),
             "Stats": {
-                "agent": {"services": str(len(self._backend.agent_instances()))},
+                "agent": {"services": str(len(self._backend.catalog.on_node(name)))},
                 "build": {"prerelease": "", "revision": "", "version": VERSION},
                 "consul": {"acl": "disabled", "leader_addr": next(iter(self.peers()), ""), "server": "true"},
             },
@@ -56,8 +57,12 @@ class RegistryStatus:
 
     def members(self, request: Request, rest: str) -> Response:
         """Handle ``GET /v1/agent/members``."""
-        shown = not request.argument("wan") and request.authorizer.allows("node", OWN_NODE)
-        return json_response([_member(address, self._backend.datacenter) for address in self.peers()] if shown else [])
+        backend = self._backend
+        alive = {} if request.argument("wan") else backend.registry.members.alive
+        shown = [backend.node(name) for name in sorted(alive) if request.authorizer.allows("node", name)]
+        return json_response(
+            [_member(node, alive[node.name], backend.datacenter) for node in shown if node is not None]
+        )
 
     def empty(self, request: Request, rest: str) -> Pending:
         """Respond with an empty list, as a blocking query."""
@@ -65,7 +70,7 @@ class RegistryStatus:
 
     def no_op(self, request: Request, rest: str) -> Response:
         """Handle a join or a reload by doing nothing: members discover each other. Raises HttpError."""
-        request.authorizer.require("agent", OWN_NODE, write=True)
+        request.authorizer.require("agent", self._backend.node_of_request(request), write=True)
         return Response(200)
 
     def not_found(self, request: Request, rest: str) -> Pending:
@@ -78,18 +83,18 @@ class RegistryStatus:
         raise HttpError(500, f"agent: No node found with name '{rest}'")
 
 
-def _member(address: str, datacenter: str) -> dict[str, object]:
-    """Return a member's JSON. All members have the same name, because they act as one agent."""
-    host, _, port = address.rpartition(":")
+def _member(node: Node, address: str, datacenter: str) -> dict[str, object]:
+    """Return a node's JSON as a member, with the port of ``address``."""
+    port = address.rpartition(":")[2]
     return {
-        "Name": OWN_NODE,
-        "Addr": host.strip("[]"),
+        "Name": node.name,
+        "Addr": node.address,
         "Port": int(port or 0),
         "Tags": {
             "acls": "0",
             "build": f"{VERSION}:",
             "dc": datacenter,
-            "id": NODE_ID,
+            "id": node.id,
             "role": "consul",
             "segment": "",
             "vsn": "2",

@@ -7,7 +7,10 @@ agent. The handlers parse requests and check ACLs; an implementation stores reco
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple, Protocol
 
-from quorate.net.http.message import Request
+from quorate.consul.acl.resolver import Authorizer
+from quorate.consul.errors import HttpError
+from quorate.consul.http.responses import respond_later
+from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.catalog.records import Check, Instance, Node
 
 Done = Callable[[str], None]
@@ -75,3 +78,27 @@ class AgentState(Protocol):
 
 StateOf = Callable[[Request], AgentState]
 """Returns the state of the node that a request is about. An agent always returns its own."""
+
+
+def require_write(authorizer: Authorizer, state: AgentState, instance: Instance | None) -> None:
+    """Raise HttpError unless the client may change the service, or the node if ``instance`` is None."""
+    if instance is None:
+        authorizer.require_write("node", state.node().name)
+    else:
+        authorizer.require_write("service", instance.service)
+
+
+def require_check_ids(authorizer: Authorizer, state: AgentState, checks: Iterable[Check]) -> None:
+    """Raise HttpError unless the client may replace the existing checks that have the IDs of ``checks``."""
+    for check in checks if authorizer.restricted else ():
+        if (found := state.locate_check(check.id)) is not None:
+            require_write(authorizer, state, found.instance)
+
+
+def respond_when_done(start: Callable[[Done], None]) -> Pending:
+    """Start a write, and respond with its result."""
+
+    def run(callback: Callable[[str | HttpError], None]) -> None:
+        start(lambda error: callback(HttpError(500, error) if error else error))
+
+    return respond_later(run, lambda _: Response(200))

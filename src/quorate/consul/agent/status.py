@@ -2,9 +2,9 @@
 
 from typing import Any, Protocol
 
-from quorate.consul.acl.resolver import Authorizer
 from quorate.consul.http.responses import json_response
 from quorate.consul.http.router import Endpoint
+from quorate.net.http.message import Request
 
 AGENT_SELF = "/v1/agent/self"
 
@@ -18,7 +18,7 @@ class ClusterStatus(Protocol):
     def peers(self) -> list[str]:
         """Return the addresses of the members."""
 
-    def describe_agent(self, authorizer: Authorizer) -> dict[str, Any]:
+    def describe_agent(self, request: Request) -> dict[str, Any]:
         """Return the body of ``/v1/agent/self``. Raises HttpError if the client may not read the agent."""
 
 
@@ -27,5 +27,5 @@ def status_endpoints(status: ClusterStatus) -> dict[str, Endpoint]:
     return {
         "/v1/status/leader": Endpoint("GET", lambda request, rest: json_response(status.leader()), public=True),
         "/v1/status/peers": Endpoint("GET", lambda request, rest: json_response(status.peers()), public=True),
-        AGENT_SELF: Endpoint("GET", lambda request, rest: json_response(status.describe_agent(request.authorizer))),
+        AGENT_SELF: Endpoint("GET", lambda request, rest: json_response(status.describe_agent(request))),
     }

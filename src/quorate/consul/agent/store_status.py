@@ -3,10 +3,10 @@
 from typing import Any
 
 from quorate.common.go_duration import format_duration
-from quorate.consul.acl.resolver import Authorizer
 from quorate.consul.http.responses import VERSION
 from quorate.consul.kv.backend import KvBackend
 from quorate.consul.kv.settings import ConsulSettings
+from quorate.net.http.message import Request
 
 
 class StoreStatus:
@@ -25,12 +25,12 @@ class StoreStatus:
         leader = self._backend.front.shards.services[0].leader
         return self._backend.members().get(f"node-{leader}", {}).get("peer", "")
 
-    def describe_agent(self, authorizer: Authorizer) -> dict[str, Any]:
+    def describe_agent(self, request: Request) -> dict[str, Any]:
         """Return the body of ``/v1/agent/self``. Raises HttpError.
 
         ``Member.Addr`` is the address at which clients reach this member. Vault uses it as its own host's address.
         """
-        authorizer.require("agent", self._backend.agent)
+        request.authorizer.require("agent", self._backend.agent)
         node, settings = self._backend.node, self._settings
         http = self._backend.members().get(node, {}).get("http", "")
         return {

@@ -9,8 +9,7 @@
 ``backend``, ``blocking_queries``, ``read_barrier``, ``response_cache``
     ID lookup, reads and writes, and caching.
 
-Consul runs an agent on every host, and each agent registers its own services. Here all members together act as one
-agent, so any member accepts any ``/v1/agent`` request. The host of a service is taken from the client's address.
+A client without an agent may send ``/v1/agent`` requests to any member. They apply to the node of its address.
 
 Source: the behavior of Consul 1.8.7, and the requests of newer clients.
 """

@@ -1,23 +1,23 @@
-"""Adapts the registry for Consul's endpoints: resolves the IDs that clients give, and caches responses."""
+"""Adapts the registry for Consul's endpoints: finds nodes, services and checks, and caches responses."""
 
 import json
 from collections import OrderedDict
-from collections.abc import Callable, Iterable
-from ipaddress import ip_address
-from itertools import chain
-from typing import NamedTuple
+from collections.abc import Callable, Sequence
+from functools import lru_cache
+from ipaddress import IPv4Network, IPv6Network, ip_address
 
+from quorate.common.address import is_address, is_loopback
 from quorate.common.environment import Environment
-from quorate.consul.acl.resolver import ALLOW_ALL, Authorizer
 from quorate.consul.catalog.acl_filter import AclFilterCache
 from quorate.consul.catalog.definitions import SOURCE
-from quorate.consul.catalog.json import given_id, host_of, id_on_host, node_check_id
 from quorate.consul.catalog.topics import TopicWatches
 from quorate.consul.errors import NO_LEADER, HttpError
 from quorate.consul.http.responses import DEFAULT_DATACENTER, JSON, VERSION, headers, respond_later
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response
-from quorate.registry.catalog.records import CRITICAL, OWN_NODE, PASSING, SERF_HEALTH, Check, Instance, Key, Node
+from quorate.registry.catalog.hosts import canonical_host, derived_node, host_of_node, node_name
+from quorate.registry.catalog.legacy import legacy_host
+from quorate.registry.catalog.records import CRITICAL, LEGACY_NODE, PASSING, SERF_HEALTH, UP, Check, Instance, Key, Node
 from quorate.registry.registry import UNAVAILABLE, Done, Registry
 
 CACHE_BYTES_MAX = 32 << 20
@@ -33,6 +33,10 @@ Each is on the node that has the member's name, so a server's member must be nam
 """
 NODE_HEADER = "x-quorate-node"
 """The header in which an agent names its node when it forwards a request."""
+_MEMBER_ALIVE = Check(SERF_HEALTH, "Serf Health Status", PASSING, "Agent alive and reachable")
+
+
+_is_loopback = lru_cache(4096)(is_loopback)
 
 
 def _port(address: str) -> int:
@@ -40,26 +44,21 @@ def _port(address: str) -> int:
     return int(port) if port.isdigit() else 0
 
 
-class CheckLocation(NamedTuple):
-    """The record that holds a check: an instance, or ``OWN_NODE`` if ``key`` is None."""
-
-    key: Key | None
-    id: str
-
-    @property
-    def owner(self) -> tuple[str, str]:
-        """The type and name of the ACL resource that protects the check."""
-        return ("node", OWN_NODE) if self.key is None else ("service", self.key.service)
-
-
 class CatalogBackend:
     """The registry with the indexes and caches that Consul's endpoints need.
 
-    ``address`` is the "host:port" at which clients reach this member over HTTP.
+    ``address`` is the "host:port" at which clients reach this member over HTTP. Requests from ``trusted_proxies`` name
+    their client in ``X-Forwarded-For``.
     """
 
     def __init__(
-        self, env: Environment, registry: Registry, address: str, backlog: Backlog, datacenter: str = DEFAULT_DATACENTER
+        self,
+        env: Environment,
+        registry: Registry,
+        address: str,
+        backlog: Backlog,
+        datacenter: str = DEFAULT_DATACENTER,
+        trusted_proxies: Sequence[IPv4Network | IPv6Network] = (),
     ) -> None:
         self.datacenter = datacenter
         self.env = env
@@ -68,13 +67,9 @@ class CatalogBackend:
         self.address = address
         self.host = address.rpartition(":")[0].strip("[]")
         self.backlog = backlog
-        self._checks: dict[str, dict[CheckLocation, None]] = {}
-        """The locations of service checks, by check ID."""
-        self._node_checks: dict[str, list[CheckLocation]] = {}
-        """The locations of the checks in ``_indexed``, the latest record of ``OWN_NODE`` that was indexed."""
-        self._indexed: Node | None = None
-        self._ids: dict[str, dict[Key, None]] = {}
-        """The records whose catalog ID differs from the ID that the client gave, by the latter."""
+        self._trusted_proxies = trusted_proxies
+        self._checks: dict[tuple[str, str], dict[Key, None]] = {}
+        """The instances that have a check, by node and check ID."""
         self._names: dict[str, dict[str, None]] = {}
         """Service names by their lower-case form, because Consul ignores case."""
         self._cache: OrderedDict[tuple[str, ...], tuple[int, bytes]] = OrderedDict()
@@ -89,26 +84,16 @@ class CatalogBackend:
         self.catalog.listeners.append(self._changed)
 
     def _changed(self, key: Key, before: Instance | None, after: Instance | None) -> None:
-        if key.node == OWN_NODE:
-            for instance in (before, after):
-                given = "" if instance is None else given_id(instance)
-                if given and given != key.id:
-                    known = self._ids.setdefault(given, {})
-                    known.pop(key, None)
-                    if instance is after:
-                        known[key] = None
-                    elif not known:
-                        del self._ids[given]
-            old = [] if before is None else [check.id for check in before.checks]
-            new = [] if after is None else [check.id for check in after.checks]
-            for id_ in old:
-                places = self._checks.get(id_, {})
-                if id_ not in new:
-                    places.pop(CheckLocation(key, id_), None)
-                if not places:
-                    self._checks.pop(id_, None)
-            for id_ in new:
-                self._checks.setdefault(id_, {})[CheckLocation(key, id_)] = None
+        old = [] if before is None else [check.id for check in before.checks]
+        new = [] if after is None else [check.id for check in after.checks]
+        for id_ in old:
+            holders = self._checks.get((key.node, id_), {})
+            if id_ not in new:
+                holders.pop(key, None)
+            if not holders:
+                self._checks.pop((key.node, id_), None)
+        for id_ in new:
+            self._checks.setdefault((key.node, id_), {})[key] = None
         folded = key.service.lower()
         if key.service in self.catalog.services():
             self._names.setdefault(folded, {})[key.service] = None
@@ -128,144 +113,96 @@ class CatalogBackend:
     def instances(self, service: str) -> tuple[Instance, ...]:
         """Return a service's instances. For the service "consul", these include the members."""
         found = self.catalog.instances(service)
-        return (*found, *self._consul_instances()) if service == CONSUL_SERVICE else found
+        return (
+            (*found, *map(self._consul_instance, sorted(self.registry.members.alive)))
+            if service == CONSUL_SERVICE
+            else found
+        )
 
     def on_node(self, node: str) -> tuple[Instance, ...]:
-        """Return a node's instances. For ``OWN_NODE``, these include the members."""
+        """Return a node's instances. On a member's node, these include the service "consul"."""
         found = self.catalog.on_node(node)
-        return (*found, *self._consul_instances()) if node == OWN_NODE else found
+        return (*found, self._consul_instance(node)) if node in self.registry.members.alive else found
 
-    def _consul_instances(self) -> list[Instance]:
-        """Return the live members as instances of the service "consul", through which some clients find servers."""
-        found = []
-        for name, address in sorted(self.registry.members.alive.items()):
-            host, port = address.rpartition(":")[0].strip("[]"), _port(address)
-            extra = {SOURCE: {"Address": "", "host": host}}
-            meta = {"version": VERSION}
-            found.append(
-                Instance(
-                    CONSUL_SERVICE,
-                    f"{CONSUL_SERVICE}-{name}",
-                    OWN_NODE,
-                    host,
-                    port,
-                    meta=meta,
-                    source=SOURCE,
-                    extra=extra,
-                )
-            )
-        return found
+    def _consul_instance(self, member: str) -> Instance:
+        """Return a live member as an instance of the service "consul", through which some clients find servers."""
+        port = _port(self.registry.members.alive[member])
+        return Instance(CONSUL_SERVICE, CONSUL_SERVICE, member, port=port, meta={"version": VERSION}, source=SOURCE)
+
+    def _member_node(self, name: str) -> Node:
+        """Return a live member's node. Unless the member's process is also an agent, the node needs no record."""
+        host = self.registry.members.alive[name].rpartition(":")[0].strip("[]")
+        node = self.catalog.nodes().get(name)
+        if node is None or node.version < 0:
+            node = derived_node(name, host)
+        return node if node.agent else node.with_check(_MEMBER_ALIVE)
 
     def nodes(self) -> dict[str, Node]:
-        """Return the nodes by name, without internal records."""
-        return {name: node for name, node in self.catalog.nodes().items() if not name.startswith(INTERNAL_PREFIX)}
+        """Return the nodes by name, with those of the members and without internal records."""
+        found = {name: node for name, node in self.catalog.nodes().items() if not name.startswith(INTERNAL_PREFIX)}
+        return found | {name: self._member_node(name) for name in self.registry.members.alive}
 
     def node(self, name: str) -> Node | None:
         """Return the node with this name, ignoring case, or None."""
+        if name in self.registry.members.alive:
+            return self._member_node(name)
         found = self.catalog.nodes().get(name)
         if found is None:
             folded = name.lower()
-            found = next((node for key, node in self.catalog.nodes().items() if key.lower() == folded), None)
+            found = next((node for key, node in self.nodes().items() if key.lower() == folded), None)
         return None if found is None or found.name.startswith(INTERNAL_PREFIX) else found
 
     def node_of(self, instance: Instance) -> Node:
-        """Return the instance's node, or an empty node if the catalog has no record of it."""
-        return self.catalog.nodes().get(instance.node) or Node(instance.node)
+        """Return the node whose address and checks apply to the instance."""
+        is_member = instance.node in self.registry.members.alive
+        return self._member_node(instance.node) if is_member else self.catalog.node_of(instance)
 
-    def host_of(self, request: Request) -> str:
-        """Return the client's host, whose agent this member stands in for. Loopback means this member's host."""
-        address = ip_address(request.peer[0].partition("%")[0])
-        mapped = getattr(address, "ipv4_mapped", None) or address
-        return self.host if mapped.is_loopback and self.host else str(mapped)
+    def client_host(self, request: Request) -> str:
+        """Return the address of the client's host.
+
+        A loopback client is on this member's host, so it has the address under which the other members see it. If the
+        member's own address is loopback, all members share one machine, and the client's address stays as it is.
+        """
+        host = canonical_host(request.peer[0])
+        if self._trusted_proxies:
+            # Each proxy appends its client's address. Entries before that of the first untrusted one may be forged.
+            forwarded = request.headers.get("x-forwarded-for", "").replace(",", " ").split()
+            while forwarded and any(ip_address(host) in network for network in self._trusted_proxies):
+                given = forwarded.pop()
+                if not is_address(given):
+                    raise HttpError(400, f"Invalid X-Forwarded-For from the proxy {host}: expected IP addresses")
+                host = canonical_host(given)
+        own = canonical_host(self.host)
+        return own if _is_loopback(host) and not _is_loopback(own) else host
 
     def node_of_request(self, request: Request) -> str:
         """Return the name of the caller's node: the one that a forwarding agent names, or else the client address's.
 
-        The node of an address is in the catalog only while it has a service or a check.
+        The node of an address is in the catalog only while it has a service or a check. Raises HttpError.
         """
-        return request.headers.get(NODE_HEADER) or OWN_NODE
+        return request.headers.get(NODE_HEADER) or node_name(self.client_host(request))
+
+    def with_check(self, node: str, id_: str) -> list[Instance]:
+        """Return the node's instances that have a check with this ID."""
+        return [one for key in self._checks.get((node, id_), ()) if (one := self.catalog.instance(key)) is not None]
 
     def node_check_status(self, node: str, id_: str) -> str:
         """Return the status of a check of the node or of one of its services; empty if there is no such check.
 
-        For a client address's node, which has no agent, ``serfHealth`` counts as passing.
+        For a client address's node, which has no agent, ``serfHealth`` counts as passing. The check of a service that
+        is out of service counts as critical.
         """
-        if node == OWN_NODE:
-            return PASSING if id_ == SERF_HEALTH else self.check_status(id_)
-        holders = (self.catalog.nodes().get(node) or Node(node), *self.catalog.on_node(node))
-        return next((check.status for holder in holders if (check := holder.check(id_)) is not None), "")
-
-    def agent_instances(self) -> list[Instance]:
-        """Return the instances on ``OWN_NODE``, sorted by ID. For equal IDs, Consul registrations come first."""
-        found = self.catalog.on_node(OWN_NODE)
-        return sorted(found, key=lambda instance: (instance.id, instance.source != SOURCE, instance.service))
-
-    def with_given_id(self, id_: str) -> list[Instance]:
-        """Return the instances that were registered with this ID, on any host."""
-        records = {*self._ids.get(id_, ()), *[found.key for found in self.catalog.with_id(id_)]}
-        return [
-            one for key in sorted(records) if key.node == OWN_NODE and (one := self.catalog.instance(key)) is not None
-        ]
-
-    def agent_instance(self, id_: str, host: str) -> Instance | None:
-        """Return the instance with this ID. An instance on the client's ``host`` is preferred."""
-        found = self.with_given_id(id_)
-        return min(found, key=lambda one: (host_of(one) != host, one.source != SOURCE), default=None)
-
-    def locate_check(self, id_: str, host: str, authorizer: Authorizer = ALLOW_ALL) -> CheckLocation | None:
-        """Return the location of the check with this ID, or None.
-
-        If several checks have the ID, one that the client may write is preferred, on its own ``host`` if possible. A
-        node check comes before a service check, so that a service cannot take over its heartbeats by registering first.
-        """
-        places = self._places(id_)
-        if len(places) < 2:
-            return places[0] if places else None
-        own = (place for place in places if self._is_on(place, id_, host))
-        return next((place for place in chain(own, places) if authorizer.allows(*place.owner, write=True)), places[0])
-
-    def claim_checks(self, authorizer: Authorizer, checks: Iterable[Check], host: str) -> set[str]:
-        """Verify that the client may replace the host's existing checks that have the same IDs as ``checks``.
-
-        Returns:
-            The stored IDs of the node checks among them.
-
-        Raises:
-            HttpError: The client lacks write access to one of them.
-        """
-        replaced = set()
-        for id_ in dict.fromkeys(check.id for check in checks):
-            for place in self._places(id_):
-                if (place.key is None or authorizer.restricted) and self._is_on(place, id_, host):
-                    authorizer.require_write(*place.owner)
-                    if place.key is None:
-                        replaced.add(place.id)
-        return replaced
-
-    def _places(self, id_: str) -> list[CheckLocation]:
-        """Return the locations of all checks with this ID, node checks first."""
-        node = self.catalog.nodes()[OWN_NODE]
-        if node is not self._indexed:
-            self._indexed, self._node_checks = node, {}
-            for check in node.checks:
-                self._node_checks.setdefault(node_check_id(check), []).append(CheckLocation(None, check.id))
-        return [*self._node_checks.get(id_, ()), *self._checks.get(id_, ())]
-
-    def _is_on(self, place: CheckLocation, id_: str, host: str) -> bool:
-        if place.key is None:
-            return place.id == id_on_host(id_, host)
-        found = self.catalog.instance(place.key)
-        return found is not None and host_of(found) == host
-
-    def check_status(self, id_: str) -> str:
-        """Return a check's status, or an empty string if it does not exist."""
-        place = self.locate_check(id_, "")
-        if place is None:
-            return ""
-        holder = self.catalog.nodes()[OWN_NODE] if place.key is None else self.catalog.instance(place.key)
-        check = None if holder is None else holder.check(place.id)
-        overridden = isinstance(holder, Instance) and holder.override and holder.health == CRITICAL
-        return "" if check is None else CRITICAL if overridden else check.status
+        record = self._member_node(node) if node in self.registry.members.alive else self.catalog.nodes().get(node)
+        if record is not None and (check := record.check(id_)) is not None:
+            return check.status
+        host = host_of_node(node)
+        if id_ == SERF_HEALTH and (host or node == LEGACY_NODE):
+            return PASSING
+        legacy = [one for one in self.with_check(LEGACY_NODE, id_) if host and legacy_host(one) == host]
+        for instance in (*self.with_check(node, id_), *legacy):
+            if (check := instance.check(id_)) is not None:
+                return CRITICAL if instance.override not in ("", UP) else check.status
+        return ""
 
     # ---- reads
 
@@ -305,18 +242,6 @@ class CatalogBackend:
             start(lambda error: one(write_error(error) if error else error))
 
         return respond_later(callback, lambda _: response())
-
-    def write_replacing(self, replaced: set[str], start: Callable[[Done], None]) -> Pending:
-        """Like ``write``, but afterwards remove the node checks that ``claim_checks`` returned."""
-
-        def edit(before: Node | None) -> Node:
-            node = before or Node(OWN_NODE)
-            return node._replace(checks=tuple(check for check in node.checks if check.id not in replaced))
-
-        def both(done: Done) -> None:
-            start(lambda error: done(error) if error else self.registry.change_node(OWN_NODE, edit, done))
-
-        return self.write(both if replaced else start)
 
 
 def write_error(error: str) -> HttpError:

@@ -8,17 +8,18 @@ from quorate.consul.acl.resolver import DENIED, Authorizer, denied
 from quorate.consul.catalog import acl_filter, selectors, topics
 from quorate.consul.catalog.backend import CONSUL_SERVICE, INTERNAL_PREFIX, CatalogBackend, encode_json
 from quorate.consul.catalog.blocking_queries import SharedQuery, read_list
-from quorate.consul.catalog.json import JsonObject, catalog_service_json, host_of, node_json, service_json
+from quorate.consul.catalog.definitions import SOURCE
+from quorate.consul.catalog.json import JsonObject, catalog_service_json, node_json, service_json
 from quorate.consul.catalog.query_params import filter_of, has_meta, has_tags, node_meta, require_name, tags
-from quorate.consul.catalog.read_barrier import NotFoundError
-from quorate.consul.catalog.register_request import RegisterRequest, parse_deregister, parse_register
+from quorate.consul.catalog.read_barrier import sync_first
+from quorate.consul.catalog.register_request import RegisterRequest, name_conflict, parse_deregister, parse_register
 from quorate.consul.catalog.response_cache import EntryCache
-from quorate.consul.errors import HttpError
+from quorate.consul.errors import HttpError, NotFoundError
 from quorate.consul.http.responses import json_response
 from quorate.net.http.message import Pending, Request, Response
-from quorate.registry.catalog.records import OWN_NODE, Instance, Key
-from quorate.registry.catalog.writer import Record
-from quorate.registry.registry import UNKNOWN, Done
+from quorate.registry.catalog.hosts import unless_implied
+from quorate.registry.catalog.records import Instance, Key, Node, without_check
+from quorate.registry.registry import UNKNOWN, Done, EditRejectedError
 
 
 class CatalogEndpoints:
@@ -44,9 +45,7 @@ class CatalogEndpoints:
         def body() -> bytes:
             nodes = backend.nodes()
             found = [
-                node_json(nodes[name], backend.host, backend.datacenter)
-                for name in sorted(nodes)
-                if has_meta(nodes[name], meta)
+                node_json(nodes[name], backend.datacenter) for name in sorted(nodes) if has_meta(nodes[name], meta)
             ]
             return encode_json(found if predicate is None else [entry for entry in found if predicate(entry)])
 
@@ -137,7 +136,7 @@ class CatalogEndpoints:
                     # The ID of a Eureka instance is unique only within its service.
                     id_ = service["ID"]
                     found[id_ if id_ not in found else f"{instance.service}:{instance.id}"] = service
-            return encode_json(entry(node_json(node, backend.host, backend.datacenter), found))
+            return encode_json(entry(node_json(node, backend.datacenter), found))
 
         return read_list(
             backend, request, [topics.node(name)], lambda: (backend.catalog.index, body), acl_filter.services_of_node
@@ -145,23 +144,59 @@ class CatalogEndpoints:
 
     # ---- writes
 
-    def register(self, request: Request, rest: str) -> Pending:
+    def register(self, request: Request, rest: str) -> Response | Pending:
         """Handle ``PUT /v1/catalog/register``."""
         given = parse_register(request.body, self._backend.datacenter)
         _check_name(given.node.name)
+        known = self._backend.catalog.nodes().get(given.node.name)
+        if known is not None and (given.skip_node or given.node.id == known.id):
+            return self._register(request, given)
+        # Another member may have just registered this ID, or this name with another spelling.
+        return sync_first(self._backend, lambda request, rest: self._register(request, given))(request, rest)
+
+    def _register(self, request: Request, given: RegisterRequest) -> Pending:
+        backend, new = self._backend, given.node
+        holder = backend.node(new.name)
+        renamed = None
+        if new.id and (holder is None or (not given.skip_node and (holder.name, holder.id) != (new.name, new.id))):
+            renamed = next((node for node in backend.nodes().values() if node.id == new.id), None)
+        if holder is not None and renamed != holder:
+            given = given.on_node(holder.name)
         self._check_acls(request.authorizer, given)
+        if renamed is not None:
+            request.authorizer.require("node", renamed.name, write=True)
+        if not given.skip_node and (error := name_conflict(new, holder, renamed is not None)):
+            raise HttpError(500, error)
         self._check_services(given)
 
+        def edit(before: Node | None) -> Node | None:
+            if not given.skip_node and (error := name_conflict(new, before, False)):
+                raise EditRejectedError(error)
+            if before is None and holder is not None and holder.version < 0 and given.skip_node:
+                # The node exists without a record, and needs one only for checks.
+                return given.node_edit(holder._replace(checks=())) if given.node_checks else None
+            return given.node_edit(before)
+
         def start(done: Done) -> None:
+            def write_node(error: str) -> None:
+                if error:
+                    done(error)
+                else:
+                    backend.registry.change_node(given.node.name, edit, node_done)
+
             def node_done(error: str) -> None:
                 if error:
                     done(error)
                 else:
-                    self._write_instances(given, done)
+                    self._write_instances(request.authorizer, given, done)
 
-            self._backend.registry.change_node(given.node.name, given.node_edit, node_done)
+            if renamed is None:
+                write_node("")
+            else:
+                # As in Consul, a renamed node loses its services and checks.
+                backend.registry.deregister_node(renamed.name, write_node)
 
-        return self._backend.write(start, lambda: json_response(True))
+        return backend.write(start, lambda: json_response(True))
 
     def _check_acls(self, authorizer: Authorizer, given: RegisterRequest) -> None:
         """Check the ACLs. Write access to a service allows registering it on an existing, unchanged node."""
@@ -178,9 +213,12 @@ class CatalogEndpoints:
             known = self._instance_on_node(name, id_)
             if known is not None:
                 authorizer.require("service", known.service, write=True)
-            holder = instance if instance is not None and instance.id == id_ else known
-            if holder is not None and name == OWN_NODE:
-                self._backend.claim_checks(authorizer, given.service_checks.get(id_, ()), host_of(holder))
+        for checks in given.service_checks.values():
+            for check in checks:
+                if node is not None and node.check(check.id) is not None:
+                    authorizer.require("node", name, write=True)
+                for holder in self._backend.with_check(name, check.id):
+                    authorizer.require("service", holder.service, write=True)
 
     def _check_services(self, given: RegisterRequest) -> None:
         """Verify that each service check belongs to the service in this request or to an existing one."""
@@ -195,21 +233,31 @@ class CatalogEndpoints:
     def _instance_on_node(self, node: str, id_: str) -> Instance | None:
         return next((found for found in self._backend.catalog.with_id(id_) if found.node == node), None)
 
-    def _write_instances(self, given: RegisterRequest, done: Done) -> None:
-        """Write the service, and then the checks of other services, one after another."""
+    def _write_instances(self, authorizer: Authorizer, given: RegisterRequest, done: Done) -> None:
+        """Write the service and the checks of other services, and remove a service that had the ID, in this order."""
         keys: list[Key] = [] if given.instance is None else [given.instance.key]
         for id_ in given.service_checks:
             found = self._instance_on_node(given.node.name, id_)
             if found is not None and all(key.id != id_ for key in keys):
                 keys.append(found.key)
+        new = given.instance
+        replaced = [
+            old.key
+            for old in (() if new is None else self._backend.catalog.with_id(new.id))
+            if (old.node, old.source) == (given.node.name, SOURCE)
+            and old.key not in keys
+            and authorizer.allows("service", old.service, write=True)
+        ]
 
         @recursive
         def write_next(resume: Done, error: str) -> None:
-            if error or not keys:
+            if error or not (keys or replaced):
                 done(error)
-                return
-            key = keys.pop(0)
-            self._backend.registry.change(key, lambda before: given.instance_edit(key, before), resume)
+            elif keys:
+                key = keys.pop(0)
+                self._backend.registry.change(key, lambda before: given.instance_edit(key, before), resume)
+            else:
+                self._backend.registry.change(replaced.pop(), lambda before: None, resume)
 
         write_next("")
 
@@ -217,6 +265,7 @@ class CatalogEndpoints:
         """Handle ``PUT /v1/catalog/deregister``. Deregistration is idempotent."""
         node, service, check = parse_deregister(request.body, self._backend.datacenter)
         _check_name(node)
+        node = known.name if (known := self._backend.node(node)) is not None else node
         registry = self._backend.registry
         if not request.authorizer.allows("node", node, write=True):
             holder = self._instance_on_node(node, service) if service else self._holder(node, check) if check else None
@@ -238,9 +287,6 @@ class CatalogEndpoints:
                     registry.deregister(found.key, gone)
             elif check:
                 self._remove_check(node, check, gone)
-            elif node == OWN_NODE:
-                # This node is never removed. In Consul, a live agent would register itself again.
-                gone("")
             else:
                 registry.deregister_node(node, gone)
 
@@ -248,24 +294,17 @@ class CatalogEndpoints:
 
     def _holder(self, node: str, check: str) -> Instance | None:
         """Return the instance that has the check, or None if no instance on the node has it."""
-        return next((found for found in self._backend.catalog.on_node(node) if found.check(check) is not None), None)
+        return next(iter(self._backend.with_check(node, check)), None)
 
     def _remove_check(self, node: str, check: str, done: Done) -> None:
         holder = self._holder(node, check)
         if holder is not None:
             self._backend.registry.change(holder.key, lambda before: without_check(before, check), done)
         else:
-            self._backend.registry.change_node(node, lambda before: without_check(before, check), done)
+            self._backend.registry.change_node(node, lambda before: unless_implied(without_check(before, check)), done)
 
 
 def _check_name(node: str) -> None:
     """Raise HttpError if the node name is reserved."""
     if node.startswith(INTERNAL_PREFIX):
         raise HttpError(500, f"Invalid node name '{node}': names that begin with {INTERNAL_PREFIX} are reserved")
-
-
-def without_check(before: Record | None, check: str) -> Record | None:
-    """Return the record without the check, or the same object if it has no such check."""
-    if before is None or before.check(check) is None:
-        return before
-    return before._replace(checks=tuple(found for found in before.checks if found.id != check))

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Mapping
 from ipaddress import ip_address
 from typing import Any, Final
 
+from quorate.common.address import is_address
 from quorate.consul.errors import DECODE_FAILED, HttpError
 from quorate.consul.http.go_json import Fields, decode
 from quorate.consul.http.unsupported import check_scope_fields, warn_ignored
@@ -158,8 +159,8 @@ def _resolve_aliases(values: dict[str, Any]) -> Fields:
 # ---- services
 
 
-def parse_service(given: Fields, host: str) -> Instance:
-    """Return the instance for a service definition. ``host`` is the default address. Raises HttpError."""
+def parse_service(given: Fields) -> Instance:
+    """Return the instance for a service definition. The caller sets its node. Raises HttpError."""
     given.only(_SERVICE)
     check_scope_fields(given)
     name = given.text("Name")
@@ -172,27 +173,30 @@ def parse_service(given: Fields, host: str) -> Instance:
     meta = given.mapping("Meta", str)
     _check_meta(meta)
     checks = _checks(given, name, id_)
-    consul: dict[str, Any] = {"host": host}
+    consul: dict[str, Any] = {}
     if given.flag("EnableTagOverride"):
         consul["EnableTagOverride"] = True
     tagged = tagged_addresses(given)
+    if is_address(address):
+        # An agent adds these.
+        for network in ("lan", "wan"):
+            place = {"Address": address, "Port": given.integer("Port")}
+            tagged.setdefault(f"{network}_ipv{ip_address(address).version}", place)
     if tagged:
         consul["TaggedAddresses"] = tagged
-    if not address:
-        consul["Address"] = ""
     consul |= passthrough_fields(given)
     _check_proxy(given)
     return Instance(
         name,
         id_,
-        address=address or host,
+        address=address,
         port=given.integer("Port"),
         tags=tuple(given.texts("Tags")),
         meta=meta,
         weights=weights(given),
         checks=checks,
         source=SOURCE,
-        extra={SOURCE: consul},
+        extra={SOURCE: consul} if consul else {},
     )
 
 

@@ -131,7 +131,7 @@ class HealthEndpoints:
 
         def entries() -> list[JsonObject]:
             found: list[JsonObject] = []
-            for node in backend.catalog.nodes().values():
+            for node in backend.nodes().values():
                 found += node_checks_json(node)
             for service in backend.catalog.services().values():
                 for instance in service.instances:
@@ -148,7 +148,7 @@ class HealthEndpoints:
         predicate = filter_of(request, selectors.CHECK)
 
         def body() -> bytes:
-            nodes = backend.catalog.nodes()
+            nodes = backend.nodes()
             found = [entry for entry in entries() if not meta or has_meta(nodes.get(entry["Node"]), meta)]
             return encode_json(found if predicate is None else [entry for entry in found if predicate(entry)])
 

@@ -1,31 +1,19 @@
-"""Converts the registry's records to Consul's JSON.
-
-All instances that were registered through ``/v1/agent`` are on one node, ``OWN_NODE``. In each entry, that node has the
-address of the instance's host. A client that falls back to the node address therefore reaches the right host.
-"""
+"""Converts the registry's records to Consul's JSON."""
 
 from collections.abc import Iterable
-from ipaddress import ip_address
 from typing import Any, Final
 
 from quorate.consul.catalog.definitions import PASSTHROUGH_FIELDS, SOURCE
-from quorate.registry.catalog.records import CRITICAL, OWN_NODE, PASSING, UP, Check, Instance, Node
+from quorate.registry.catalog.records import CRITICAL, PASSING, UP, Check, Instance, Node
 
 JsonObject = dict[str, Any]
-NODE_ID: Final = "71756f72-6174-4500-8000-000000000000"
-"""The ID of ``OWN_NODE``, which is the same on all members."""
 NODE_MAINTENANCE: Final = "_node_maintenance"
 SERVICE_MAINTENANCE: Final = "_service_maintenance:"
 _NO_REASON: Final = "Maintenance mode is enabled for this {}, but no reason was provided. This is a default message."
 NODE_NO_REASON, SERVICE_NO_REASON = _NO_REASON.format("node"), _NO_REASON.format("service")
-SERF: Final = Check("serfHealth", "Serf Health Status", PASSING, "Agent alive and reachable")
-"""The check that every Consul agent has. Here it always passes."""
 _PROXY: Final[JsonObject] = {"MeshGateway": {}, "Expose": {}}
 _EXTRA: Final[dict[str, type]] = {
     **PASSTHROUGH_FIELDS,
-    "ID": str,
-    "Address": str,
-    "host": str,
     "EnableTagOverride": bool,
     "TaggedAddresses": dict,
 }
@@ -35,57 +23,21 @@ _TRAILING_FIELDS: Final = tuple(name for name in PASSTHROUGH_FIELDS if name not 
 # ---- nodes
 
 
-def node_json(node: Node, host: str, datacenter: str) -> JsonObject:
-    """Return a node's JSON. ``host`` is the address to show for ``OWN_NODE``."""
-    own = node.name == OWN_NODE
-    address = (host or node.address) if own else node.address
-    tagged = _own_addresses(address) if own else dict(node.tagged_addresses) or None
+def node_json(node: Node, datacenter: str) -> JsonObject:
+    """Return a node's JSON."""
     return {
-        "ID": NODE_ID if own else node.id,
+        "ID": node.id,
         "Node": node.name,
-        "Address": address,
+        "Address": node.address,
         "Datacenter": datacenter,
-        "TaggedAddresses": tagged,
-        "Meta": {"consul-network-segment": "", **node.meta} if own else dict(node.meta) or None,
+        "TaggedAddresses": dict(node.tagged_addresses) or None,
+        "Meta": dict(node.meta) or None,
         "CreateIndex": max(node.created, 1),
         "ModifyIndex": max(node.modified, 1),
     }
 
 
-def _own_addresses(address: str) -> dict[str, str]:
-    family = _family(address)
-    kinds = ("lan", f"lan_{family}", "wan", f"wan_{family}") if family else ("lan", "wan")
-    return dict.fromkeys(kinds, address)
-
-
-def _family(address: str) -> str:
-    """Return "ipv4" or "ipv6", or an empty string for a host name."""
-    try:
-        return f"ipv{ip_address(address).version}"
-    except ValueError:
-        return ""
-
-
 # ---- services
-
-
-def given_address(instance: Instance) -> str:
-    """Return the address that the client registered; empty if the instance uses its host's address."""
-    found: str = _extra(instance).get("Address", instance.address)
-    return found
-
-
-def given_id(instance: Instance) -> str:
-    """Return the service ID that the client registered.
-
-    Two hosts may use the same ID. The catalog ID of the second instance then has its host as a suffix.
-    """
-    return _extra(instance).get("ID") or instance.id
-
-
-def host_of(instance: Instance) -> str:
-    """Return the host on which the instance runs."""
-    return _extra(instance).get("host") or instance.address
 
 
 def _extra(instance: Instance) -> JsonObject:
@@ -97,14 +49,7 @@ def _extra(instance: Instance) -> JsonObject:
 
 
 def _tagged(instance: Instance) -> JsonObject:
-    """Return the tagged addresses, including those that a Consul agent adds."""
-    found: JsonObject = dict(_extra(instance).get("TaggedAddresses") or {})
-    address = given_address(instance)
-    family = _family(address) if instance.node == OWN_NODE else ""
-    if family:
-        for kind in (f"lan_{family}", f"wan_{family}"):
-            found.setdefault(kind, {"Address": address, "Port": instance.port})
-    return dict(sorted(found.items()))
+    return dict(sorted(_extra(instance).get("TaggedAddresses", {}).items()))
 
 
 def service_meta(instance: Instance) -> dict[str, str]:
@@ -126,12 +71,12 @@ def agent_service_json(instance: Instance) -> JsonObject:
     extra, tagged = _extra(instance), _tagged(instance)
     entry: JsonObject = {"Kind": extra["Kind"]} if extra.get("Kind") else {}
     entry |= {
-        "ID": given_id(instance),
+        "ID": instance.id,
         "Service": instance.service,
         "Tags": list(instance.tags),
         "Meta": service_meta(instance),
         "Port": instance.port,
-        "Address": given_address(instance),
+        "Address": instance.address,
     }
     if tagged:
         entry["TaggedAddresses"] = tagged
@@ -148,10 +93,10 @@ def service_json(instance: Instance) -> JsonObject:
     extra, tagged = _extra(instance), _tagged(instance)
     entry: JsonObject = {"Kind": extra["Kind"]} if extra.get("Kind") else {}
     entry |= {
-        "ID": given_id(instance),
+        "ID": instance.id,
         "Service": instance.service,
         "Tags": list(instance.tags),
-        "Address": given_address(instance),
+        "Address": instance.address,
     }
     if tagged:
         entry["TaggedAddresses"] = tagged
@@ -170,7 +115,7 @@ def service_json(instance: Instance) -> JsonObject:
 
 def catalog_service_json(instance: Instance, node: Node, datacenter: str) -> JsonObject:
     """Return an entry of ``/v1/catalog/service``, which combines the node's and the service's fields."""
-    of_node, of_service = node_json(node, host_of(instance), datacenter), service_json(instance)
+    of_node, of_service = node_json(node, datacenter), service_json(instance)
     entry = {
         "ID": of_node["ID"],
         "Node": of_node["Node"],
@@ -208,33 +153,8 @@ def checks_of(instance: Instance) -> list[Check]:
     if instance.override not in ("", UP):
         name, reason = "Service Maintenance Mode", instance.reason or SERVICE_NO_REASON
         kind = {"type": "maintenance"}
-        found.append(Check(SERVICE_MAINTENANCE + given_id(instance), name, CRITICAL, notes=reason, definition=kind))
+        found.append(Check(SERVICE_MAINTENANCE + instance.id, name, CRITICAL, notes=reason, definition=kind))
     return sorted(found, key=lambda check: check.id)
-
-
-def node_checks(node: Node, instance: Instance | None = None) -> list[Check]:
-    """Return the node's checks, sorted by ID.
-
-    Each check of ``OWN_NODE`` belongs to one host. With ``instance``, only the checks of its host are returned.
-    """
-    found = list(node.checks)
-    if node.name == OWN_NODE:
-        if instance is not None:
-            host = host_of(instance)
-            found = [check for check in found if check.definition.get("host") == host]
-        found = [SERF, *[check._replace(id=node_check_id(check)) for check in found]]
-    return sorted(found, key=lambda check: check.id)
-
-
-def id_on_host(id_: str, host: str) -> str:
-    """Return a catalog ID for a service or check whose ID may be used on several hosts."""
-    return f"{id_}@{host}"
-
-
-def node_check_id(check: Check) -> str:
-    """Return a node check's ID as the client gave it, without the host suffix."""
-    found = check.definition.get("id")
-    return found if isinstance(found, str) else check.id
 
 
 def check_json(check: Check, node: str, instance: Instance | None, created: int, modified: int) -> JsonObject:
@@ -247,7 +167,7 @@ def check_json(check: Check, node: str, instance: Instance | None, created: int,
         "Status": check.status,
         "Notes": check.notes,
         "Output": check.output,
-        "ServiceID": "" if instance is None else given_id(instance),
+        "ServiceID": "" if instance is None else instance.id,
         "ServiceName": "" if instance is None else instance.service,
         "ServiceTags": [] if instance is None else list(instance.tags),
         "Type": check.definition.get("type", check.kind),
@@ -263,18 +183,21 @@ def instance_checks_json(instance: Instance) -> list[JsonObject]:
     return [check_json(check, instance.node, instance, created, modified) for check in checks_of(instance)]
 
 
-def node_checks_json(node: Node, instance: Instance | None = None) -> list[JsonObject]:
-    """Return the JSON of each check that ``node_checks`` returns."""
+def node_checks_json(node: Node) -> list[JsonObject]:
+    """Return the JSON of each check of the node, sorted by ID."""
     created, modified = max(node.created, 1), max(node.modified, 1)
-    return [check_json(check, node.name, None, created, modified) for check in node_checks(node, instance)]
+    return [
+        check_json(check, node.name, None, created, modified)
+        for check in sorted(node.checks, key=lambda check: check.id)
+    ]
 
 
 def health_json(instance: Instance, node: Node, datacenter: str) -> JsonObject:
     """Return an entry of ``/v1/health/service``."""
     return {
-        "Node": node_json(node, host_of(instance), datacenter),
+        "Node": node_json(node, datacenter),
         "Service": service_json(instance),
-        "Checks": [*node_checks_json(node, instance), *instance_checks_json(instance)],
+        "Checks": [*node_checks_json(node), *instance_checks_json(instance)],
     }
 
 

@@ -7,24 +7,15 @@ request for a list syncs first.
 import logging
 from collections.abc import Callable
 from functools import partial
-from typing import Final
 
 from quorate.consul.catalog.backend import CatalogBackend
-from quorate.consul.errors import NO_LEADER, HttpError
+from quorate.consul.errors import NO_LEADER, HttpError, NotFoundError
 from quorate.consul.http.blocking_query import HOLD_TIMEOUT, RETRY_DELAY
 from quorate.net.http.message import Pending, Request, Response, error_response
 
 log = logging.getLogger(__name__)
 
 Handler = Callable[[Request, str], Response | Pending]
-
-
-class NotFoundError(HttpError):
-    """The object is not in this member's catalog. The client gets this error only if a sync confirms it."""
-
-
-NOTHING_TO_DO: Final = (200, "")
-"""The arguments of ``NotFoundError`` for a deregistration, which is idempotent."""
 
 
 def sync_if_not_found(backend: CatalogBackend, call: Handler) -> Handler:
@@ -79,6 +70,7 @@ class _ReadBarrier:
             log.exception("a request failed")
             found = error_response(500)
         if isinstance(found, Pending):
+            self.pending.cancelled = found.cancel
             found.attach(self.pending.respond)
         else:
             self.pending.respond(found)

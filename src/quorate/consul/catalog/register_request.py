@@ -10,7 +10,7 @@ from uuid import UUID
 from quorate.consul.catalog.definitions import PASSTHROUGH_FIELDS, SOURCE, passthrough_fields, tagged_addresses, weights
 from quorate.consul.errors import DECODE_FAILED, HttpError
 from quorate.consul.http.go_json import Fields, decode
-from quorate.registry.catalog.records import CRITICAL, OWN_NODE, Check, Instance, Key, Node
+from quorate.registry.catalog.records import CRITICAL, SERF_HEALTH, Check, Instance, Key, Node
 
 _BODY = frozenset(
     [
@@ -84,13 +84,18 @@ class RegisterRequest(NamedTuple):
     service_checks: Mapping[str, tuple[Check, ...]]
     """The service checks, by service ID."""
 
+    def on_node(self, name: str) -> "RegisterRequest":
+        """Return the request with another spelling of its node's name."""
+        instance = None if self.instance is None else self.instance._replace(node=name)
+        return self._replace(node=self.node._replace(name=name), instance=instance)
+
     def node_edit(self, before: Node | None) -> Node:
         """Return the node after this request, or the same object if nothing changes."""
         after = self.node if before is None else before
-        if before is not None and not self.skip_node and before.name != OWN_NODE:
+        if before is not None and not self.skip_node:
             new = self.node
             after = before._replace(
-                id=new.id or before.id, address=new.address, tagged_addresses=new.tagged_addresses, meta=new.meta
+                id=new.id, address=new.address, tagged_addresses=new.tagged_addresses, meta=new.meta
             )
         for check in self.node_checks:
             after = after.with_check(check)
@@ -112,6 +117,24 @@ class RegisterRequest(NamedTuple):
         for check in self.service_checks.get(key.id, ()):
             after = after.with_check(check)
         return after if before is None or after != before else before
+
+
+def name_conflict(new: Node, holder: Node | None, renaming: bool) -> str:
+    """Return Consul's error if ``new`` may not take the name of ``holder``, or else an empty string.
+
+    A node whose ``serfHealth`` is not critical reserves its name against other IDs. If it has no ID, it may get one,
+    but not from a node that is ``renaming``. Source: ``ensureNodeTxn`` in Consul's state store.
+    """
+    serf = None if holder is None else holder.check(SERF_HEALTH)
+    if holder is None or serf is None or serf.status == CRITICAL or new.id in ("", holder.id):
+        return ""
+    if not holder.id and not renaming:
+        return ""
+    who = f'"{new.id}" ({new.address})' if renaming else f'"{new.id}"'
+    return (
+        f"failed inserting node: Error while renaming Node ID: {who}: "
+        f"Node name {new.name} is reserved by node {holder.id} with name {holder.name} ({holder.address})"
+    )
 
 
 def parse_register(body: bytes, datacenter: str) -> RegisterRequest:
@@ -139,6 +162,8 @@ def parse_register(body: bytes, datacenter: str) -> RegisterRequest:
     service_checks: dict[str, tuple[Check, ...]] = {}
     for definition in [*checks, *([] if single is None else [single])]:
         check, of_service = _check(definition)
+        if definition.text("Node") not in ("", name):
+            raise HttpError(500, f'check node "{definition.text("Node")}" does not match node "{name}"')
         if of_service:
             service_checks[of_service] = (*service_checks.get(of_service, ()), check)
         else:

@@ -56,19 +56,16 @@ class EntryCache:
                     self._entry(instance)
             yield
 
-    def _node(self, instance: Instance) -> Node:
-        return self._catalog.nodes().get(instance.node) or Node(instance.node)
-
     def _known(self, instance: Instance) -> _Entry | None:
         found = self._entries.get(instance.key)
-        # Nodes are compared by value, because a node without a record is a new, empty object each time.
-        good = found is not None and found.instance is instance and found.node == self._node(instance)
+        # Nodes are compared by value, because a legacy instance's node is a new object each time.
+        good = found is not None and found.instance is instance and found.node == self._catalog.node_of(instance)
         return found if good else None
 
     def _entry(self, instance: Instance) -> _Entry:
         found = self._known(instance)
         if found is None:
-            node = self._node(instance)
+            node = self._catalog.node_of(instance)
             entry = self._build_entry(instance, node)
             found = _Entry(instance, node, self._encode(entry), is_passing(entry.get("Checks", ())))
             self._entries[instance.key] = found

@@ -63,7 +63,7 @@ def service(block: Value, settings: Settings) -> Definition:
     if checks:
         body["Checks"] = [_service_check(item) for item in checks]
     try:
-        parse_service(decode_definition(json.dumps(body).encode()), "")
+        parse_service(decode_definition(json.dumps(body).encode()))
     except HttpError as error:
         raise block.error(str(error)) from None
     return Definition(body, token, f"{block.source}:{block.line}")

@@ -25,7 +25,6 @@ import dns.rrset
 
 from quorate.consul.acl.resolver import ALLOW_ALL, Authorizer
 from quorate.consul.catalog.backend import CatalogBackend
-from quorate.consul.catalog.json import given_address, host_of, node_checks
 from quorate.consul.dns.names import (
     NODE,
     QUERY,
@@ -38,7 +37,7 @@ from quorate.consul.dns.names import (
 from quorate.consul.dns.settings import DnsSettings
 from quorate.consul.errors import HttpError
 from quorate.consul.query.prepared_queries import QueryEndpoints
-from quorate.registry.catalog.records import CRITICAL, OWN_NODE, WARNING, Instance, Node
+from quorate.registry.catalog.records import CRITICAL, LEGACY_NODE, WARNING, Instance, Node
 
 UDP_SIZE_MAX: Final = 512
 """The size limit of a response, in bytes, unless the client announces a larger one."""
@@ -180,14 +179,12 @@ class DnsServer:
         """Return the instance's health including its node's checks, or an empty string if it is critical."""
         if instance.health == CRITICAL:
             return ""
-        checks = node_checks(self._backend.node_of(instance), instance)
+        checks = self._backend.node_of(instance).checks
         statuses = {instance.health, *[check.status for check in checks]}
         return "" if CRITICAL in statuses else WARNING if WARNING in statuses else "passing"
 
     def _address(self, instance: Instance) -> str:
-        return given_address(instance) or (
-            host_of(instance) if instance.node == OWN_NODE else self._backend.node_of(instance).address
-        )
+        return instance.address or self._backend.node_of(instance).address
 
     def _address_entries(
         self, instance: Instance, name: dns.name.Name, kind: dns.rdatatype.RdataType
@@ -197,14 +194,14 @@ class DnsServer:
     def _srv_entries(self, instance: Instance, name: dns.name.Name) -> "list[_Entry]":
         """Return the SRV record of an instance.
 
-        The target is the node's name, unless the instance has its own address or is on ``OWN_NODE``, which stands for
-        many hosts. The target is then an ``addr`` name, or the address itself if that is a host name.
+        The target is the node's name, unless the instance has its own address or is on ``LEGACY_NODE``, which stands
+        for many hosts. The target is then an ``addr`` name, or the address itself if that is a host name.
         """
         text = self._address(instance)
         address = _parsed(text)
         if address is None:
             target = f"{text.rstrip('.')}."
-        elif instance.node == OWN_NODE or given_address(instance):
+        elif instance.node == LEGACY_NODE or instance.address:
             target = address_name(address, self._backend.datacenter, self._domain)
         else:
             target = f"{instance.node}.{NODE}.{self._backend.datacenter}.{self._domain}."
@@ -217,7 +214,7 @@ class DnsServer:
         return [_Entry(records, glue)]
 
     def _node(self, node: Node, name: dns.name.Name, kind: dns.rdatatype.RdataType) -> "list[_Entry]":
-        found = _addresses(name, kind, self._backend.host if node.name == OWN_NODE else node.address)
+        found = _addresses(name, kind, node.address)
         if kind in (dns.rdatatype.TXT, dns.rdatatype.ANY):
             for key, value in node.meta.items():
                 text = value if key.startswith("rfc1035-") else f"{key}={value}"
@@ -232,7 +229,7 @@ class DnsServer:
         return dns.name.from_text(self._domain), dns.rdatatype.SOA, _SOA.format(self._domain, now & 0xFFFFFFFF)
 
     def _authority(self, response: dns.message.Message, kind: dns.rdatatype.RdataType) -> None:
-        host = dns.name.from_text(f"{OWN_NODE}.{NODE}.{self._backend.datacenter}.{self._domain}")
+        host = dns.name.from_text(f"{self._backend.registry.member}.{NODE}.{self._backend.datacenter}.{self._domain}")
         server = (dns.name.from_text(self._domain), dns.rdatatype.NS, str(host))
         if kind == dns.rdatatype.SOA:
             _add(response.answer, [self._soa()])

@@ -20,7 +20,7 @@ def parse_definitions(config: AgentConfig) -> Definitions:
     services, checks = [], []
     for definition in config.services:
         with _decoded(definition, "service") as fields:
-            instance = parse_service(fields, config.advertise_addr)
+            instance = parse_service(fields)
             _check_scripts(instance.checks, config)
         services.append(ServiceDefinition(instance, definition.token))
     for definition in config.checks:

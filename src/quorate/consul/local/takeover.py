@@ -57,7 +57,7 @@ def _fields(stored: dict[str, Any], without: tuple[str, ...], **renamed: str) ->
 def _service(stored: Any) -> _Entries:
     service = stored["Service"]
     unused = ("Service", "CreateIndex", "ModifyIndex", *(() if service.get("Kind") else ("Proxy",)))
-    instance = parse_service(_fields(service, unused, Name=service["Service"]), "")
+    instance = parse_service(_fields(service, unused, Name=service["Service"]))
     yield f"service/{instance.id}", {"record": to_fields(instance), "token": stored["Token"]}
 
 

@@ -11,7 +11,7 @@ from quorate.consul.acl.resolver import ACLS_DISABLED, HIDDEN, AclResolver, Auth
 from quorate.consul.catalog import acl_filter, topics
 from quorate.consul.catalog.backend import INTERNAL_PREFIX, CatalogBackend, encode_json
 from quorate.consul.catalog.blocking_queries import read_list, read_record
-from quorate.consul.catalog.json import JsonObject, checks_of, health_json, node_checks, service_meta
+from quorate.consul.catalog.json import JsonObject, checks_of, health_json, service_meta
 from quorate.consul.catalog.query_params import has_meta
 from quorate.consul.errors import DECODE_FAILED, HttpError
 from quorate.consul.http.go_json import Fields, decode
@@ -241,7 +241,7 @@ class QueryEndpoints:
                 continue
             if any((tag[1:] in own) if tag[:1] == "!" else (tag not in own) for tag in tags):
                 continue
-            checks = [*node_checks(node, instance), *checks_of(instance)]
+            checks = [*node.checks, *checks_of(instance)]
             statuses = {check.status for check in checks if check.id not in ignored}
             if CRITICAL not in statuses and not (service["OnlyPassing"] and statuses - {PASSING}):
                 found.append(instance)

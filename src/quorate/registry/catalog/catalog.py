@@ -11,7 +11,9 @@ so that no blocking query misses it.
 from collections.abc import Callable, Mapping
 from types import MappingProxyType
 
-from quorate.registry.catalog.records import OWN_NODE, Instance, Key, Node
+from quorate.registry.catalog.hosts import implied_node
+from quorate.registry.catalog.legacy import legacy_host, legacy_node
+from quorate.registry.catalog.records import LEGACY_NODE, Instance, Key, Node
 
 Listener = Callable[[Key, Instance | None, Instance | None], None]
 """Receives the key and the instance before and after a change. None means that the instance does not exist."""
@@ -82,7 +84,7 @@ class Catalog:
         self._shown = 0
         """The index before the current batch of changes."""
         self._services: dict[str, Service] = {}
-        self._nodes: dict[str, Node] = {OWN_NODE: Node(OWN_NODE)}
+        self._nodes: dict[str, Node] = {}
         self._node_indexes: dict[str, int] = {}
         self._by_node: dict[str, dict[Key, Instance]] = {}
         self._by_id: dict[str, dict[Key, Instance]] = {}
@@ -126,8 +128,13 @@ class Catalog:
         return MappingProxyType(self._all)
 
     def nodes(self) -> Mapping[str, Node]:
-        """Return the nodes by name. ``OWN_NODE`` is always present; any member's address serves as its address."""
+        """Return the nodes by name. Each instance's node is among them; one without a znode has the version -1."""
         return MappingProxyType(self._nodes)
+
+    def node_of(self, instance: Instance) -> Node:
+        """Return the node whose address and checks apply to the instance."""
+        node = self._nodes.get(instance.node) or implied_node(instance.node)
+        return legacy_node(node, legacy_host(instance)) if node.name == LEGACY_NODE else node
 
     def __len__(self) -> int:
         """Return the number of instances."""
@@ -187,12 +194,15 @@ class Catalog:
             self._node_changed(node.name, before, node, node.modified)
 
     def remove_node(self, name: str, index: int) -> None:
-        """Remove a node. ``OWN_NODE`` is reset to an empty record instead."""
-        before = self._nodes.pop(name, None)
-        if before is not None:
-            if name == OWN_NODE:
-                self._nodes[name] = Node(name)
-            self._node_changed(name, before, None, index)
+        """Remove a node's record. While the node has instances, the node that its name implies takes its place."""
+        before = self._nodes.get(name)
+        after = implied_node(name) if name in self._by_node else None
+        if before is not None and before != after:
+            if after is None:
+                del self._nodes[name]
+            else:
+                self._nodes[name] = after
+            self._node_changed(name, before, after, index)
 
     def reached(self, index: int, service: str) -> None:
         """Advance the indexes to the zxid of a change that left no record, such as a removal from ``service``."""
@@ -203,6 +213,9 @@ class Catalog:
         self.index = max(self.index, index)
 
     def _replace(self, key: Key, before: Instance | None, after: Instance | None, index: int) -> None:
+        if after is not None and key.node not in self._nodes:
+            node = self._nodes[key.node] = implied_node(key.node)
+            self._node_changed(key.node, None, node, index)
         service = self._services.get(key.service)
         if service is None:
             service = self._services[key.service] = Service(key.service)
@@ -221,6 +234,8 @@ class Catalog:
         self._changed([service], index)
         for listener in self.listeners:
             listener(key, before, after)
+        if after is None and key.node in self._nodes and self._nodes[key.node] == implied_node(key.node):
+            self.remove_node(key.node, index)
 
     def _node_changed(self, name: str, before: Node | None, after: Node | None, index: int) -> None:
         touched = {key.service: None for key in self._by_node.get(name, ())}

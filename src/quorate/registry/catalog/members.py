@@ -9,8 +9,10 @@ import logging
 from collections.abc import Callable
 from hashlib import blake2b
 
+from quorate.common.address import is_loopback
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.registry.catalog.ensemble import Ensemble
+from quorate.registry.catalog.hosts import LOCALHOST, canonical_host
 from quorate.registry.catalog.records import Instance, Node, encode_name
 from quorate.zookeeper.client import Reply, UnsentError, requests
 from quorate.zookeeper.protocol.constants import Code
@@ -46,6 +48,11 @@ class Members:
         if record.owner in self.alive or not self.alive:
             return record.owner if self.alive else ""
         return self._choose("/".join(record.key) if isinstance(record, Instance) else record.name)
+
+    def on_host(self, host: str) -> list[str]:
+        """Return the sorted names of the live members that run on a host, given as ``canonical_host`` spells it."""
+        hosts = {name: canonical_host(address.rpartition(":")[0].strip("[]")) for name, address in self.alive.items()}
+        return sorted(name for name, own in hosts.items() if own == host or (host == LOCALHOST and is_loopback(own)))
 
     def chosen(self, what: str) -> bool:
         """Return whether this member is the one that is responsible for the task ``what``."""

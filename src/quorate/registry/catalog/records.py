@@ -6,13 +6,13 @@ only one API uses is in ``extra`` under that API's name, so each API returns wha
 
 import json
 from collections.abc import Mapping
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar
 from urllib.parse import quote, unquote
 
 from quorate.errors import QuorateError
 
-OWN_NODE: Final = "quorate"
-"""The node of all instances that name no node. All members together act as its agent."""
+LEGACY_NODE: Final = "quorate"
+"""The node that all hosts shared in earlier versions (see ``legacy``). Records and znode names omit it."""
 
 PASSING: Final = "passing"
 WARNING: Final = "warning"
@@ -50,7 +50,7 @@ class Key(NamedTuple):
 
     service: str
     id: str
-    node: str = OWN_NODE
+    node: str = LEGACY_NODE
 
 
 class Check(NamedTuple):
@@ -92,7 +92,7 @@ class Instance(NamedTuple):
 
     service: str
     id: str
-    node: str = OWN_NODE
+    node: str = LEGACY_NODE
     address: str = ""
     """Empty if the instance uses its node's address."""
     port: int = 0
@@ -126,6 +126,11 @@ class Instance(NamedTuple):
         return Key(self.service, self.id, self.node)
 
     @property
+    def unique_id(self) -> str:
+        """An ID that is unique within the service, for Eureka and Curator. Consul's are unique only within a node."""
+        return self.id if self.source == "eureka" or self.node == LEGACY_NODE else f"{self.node}:{self.id}"
+
+    @property
     def health(self) -> str:
         """The worst status of the instance's own checks, or CRITICAL if an override takes it out of service."""
         return worst(self.checks) if self.override in ("", UP) else CRITICAL
@@ -145,7 +150,7 @@ class Instance(NamedTuple):
 
 
 class Node(NamedTuple):
-    """A host. ``/v1/catalog/register`` creates nodes for hosts without an agent, and ``OWN_NODE`` always exists."""
+    """A host. An agent or ``/v1/catalog/register`` writes it, or its name implies it (see ``hosts``)."""
 
     name: str
     id: str = ""
@@ -177,6 +182,16 @@ class Node(NamedTuple):
         return self._replace(checks=_with(self.checks, check))
 
 
+_Record = TypeVar("_Record", Instance, Node)
+
+
+def without_check(before: _Record | None, check: str) -> _Record | None:
+    """Return the record without the check, or the same object if it has no such check."""
+    if before is None or before.check(check) is None:
+        return before
+    return before._replace(checks=tuple(found for found in before.checks if found.id != check))
+
+
 def worst(checks: tuple[Check, ...]) -> str:
     """Return the worst status of the checks. An unknown status counts as CRITICAL."""
     return _BY_SEVERITY[max((_SEVERITY.get(check.status, 2) for check in checks), default=0)]
@@ -203,14 +218,14 @@ def decode_name(part: str) -> str:
 
 
 def instance_name(id: str, node: str) -> str:
-    """Return an instance's znode name: its ID, followed by "@node" unless the node is ``OWN_NODE``."""
-    return encode_name(id) if node == OWN_NODE else f"{encode_name(id)}@{encode_name(node)}"
+    """Return an instance's znode name: its ID, followed by "@node" unless the node is ``LEGACY_NODE``."""
+    return encode_name(id) if node == LEGACY_NODE else f"{encode_name(id)}@{encode_name(node)}"
 
 
 def split_instance_name(part: str) -> tuple[str, str]:
     """Return the ID and the node in an instance's znode name."""
     id, separator, node = part.partition("@")
-    return decode_name(id), decode_name(node) if separator else OWN_NODE
+    return decode_name(id), decode_name(node) if separator else LEGACY_NODE
 
 
 # ---- JSON

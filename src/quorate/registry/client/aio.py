@@ -139,8 +139,17 @@ class Client:
         require_registry(await self._request("PUT", "/v1/agent/service/register", body=definition))
         return str(definition["ID"])
 
-    async def deregister(self, id: str) -> bool:
-        """Deregister the instance with this ID, and return whether it existed."""
+    async def deregister(self, id: str, *, node: str = "") -> bool:
+        """Deregister the instance with this ID, and return whether it existed.
+
+        The instance is on this host, or on ``node``. If that node has an agent, the agent registers it again.
+        """
+        if node:
+            found = require_registry(await self._request("GET", f"/v1/catalog/node/{escaped(node)}")).json()
+            if found is None or id not in found["Services"]:
+                return False
+            await self._request("PUT", "/v1/catalog/deregister", body={"Node": node, "ServiceID": id})
+            return True
         name = escaped(id)
         if (await self._request("GET", f"/v1/agent/service/{name}")).missing:
             return False

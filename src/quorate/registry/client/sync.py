@@ -143,9 +143,9 @@ class Client:
             self._inner.define(service, port=port, address=address, id=id, tags=tags, meta=meta, check=check)
         )
 
-    def deregister(self, id: str) -> bool:
-        """Deregister the instance with this ID, and return whether it existed."""
-        return self.run(self._inner.deregister(id))
+    def deregister(self, id: str, *, node: str = "") -> bool:
+        """Deregister the instance with this ID on this host or on ``node``, and return whether it existed."""
+        return self.run(self._inner.deregister(id, node=node))
 
     def services(self) -> Mapping[str, Sequence[str]]:
         """Return the tags of each service's instances, by service name."""

@@ -2,7 +2,8 @@
 
 Every member receives every heartbeat and tracks every TTL in memory. When a TTL runs out, the member requests votes
 (``witnesses``) and writes the expiry. The record's owner (``catalog.members``) does so first. Only the owner runs the
-record's other checks, and removes it after it has been critical for too long.
+record's other checks, and removes it after it has been critical for too long. A member on the record's own host
+runs them in the owner's place. On a node with an agent, the agent does all this, and only ``serfHealth`` expires here.
 
 A vote is a promise: the voter vouches for no further heartbeat of that check until the check's stamp changes. A late
 heartbeat is then written to the record. That raises the stamp, and an expiry is written only if the stamp is still the
@@ -18,6 +19,7 @@ from typing import Final, NamedTuple, TypeVar
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.registry.catalog.catalog import Catalog
 from quorate.registry.catalog.ensemble import Ensemble
+from quorate.registry.catalog.hosts import host_of_node
 from quorate.registry.catalog.members import Members
 from quorate.registry.catalog.records import CRITICAL, SERF_HEALTH, TTL, Check, Instance, Key, Node
 from quorate.registry.catalog.writer import Done
@@ -148,13 +150,14 @@ class HealthMonitor:
         """The decisions that are being written, or that wait for the record's next write."""
         self._preservation: SelfPreservation[_Timeout] | None = SelfPreservation(env) if self_preservation else None
         catalog.listeners.append(lambda key, before, after: self._changed(key, before, after))
-        catalog.node_listeners.append(lambda name, before, after: self._changed(node_key(name), before, after))
+        catalog.node_listeners.append(self._node_changed)
 
     def hear(self, heartbeat: CheckMessage) -> None:
         """Restart the check's TTL."""
         record, check = self._find(heartbeat)
-        if record is not None and check is not None and expires(check):
-            self._renew(_Timeout(_EXPIRY, heartbeat.key, check.id), record, check)
+        timeout = _Timeout(_EXPIRY, heartbeat.key, heartbeat.check)
+        if record is not None and check is not None and expires(check) and self._is_monitored(heartbeat.key, check):
+            self._renew(timeout, record, check)
 
     def vouch(self, heartbeat: CheckMessage) -> bool:
         """Return whether, as far as this member knows, a received heartbeat needs no write."""
@@ -209,30 +212,52 @@ class HealthMonitor:
             and self._env.now() - self._last_heartbeat[timeout] + slack >= check.ttl_ms * MILLISECOND
         )
 
+    def _is_monitored(self, key: Key, check: Check) -> bool:
+        """Return whether the members, and not an agent, run or expire the check."""
+        node = self._catalog.nodes().get(key.node)
+        return node is None or not node.agent or (not key.service and check.id == SERF_HEALTH)
+
+    def _node_changed(self, name: str, before: Node | None, after: Node | None) -> None:
+        self._changed(node_key(name), before, after)
+        if (before is not None and before.agent) != (after is not None and after.agent):
+            for instance in self._catalog.on_node(name):
+                self._changed(instance.key, instance, instance)
+
+    def _run_checks(self, key: Key, record: Record | None, checks: list[Check]) -> None:
+        """Run the checks here if this member is responsible for them, and otherwise stop them."""
+        if record is None or not checks:
+            self._probes.set(key, [])
+            return
+        host, owner = host_of_node(key.node), self._members.owner(record)
+        local = self._members.on_host(host) if host else []
+        runner = owner if not local or owner in local else local[0]
+        self._probes.set(key, checks if runner == self._members.name else [], "" if local else host)
+
     def _changed(self, key: Key, before: Record | None, after: Record | None) -> None:
         old = self._timeouts.pop(key, [])
         new: list[_Timeout] = []
         run: list[Check] = []
         if after is not None and after.checks:
             mine = self._members.mine(after)
-            run = [check for check in after.checks if mine and check.kind in KINDS]
+            checks = [check for check in after.checks if self._is_monitored(key, check)]
+            run = [check for check in checks if check.kind in KINDS]
             same = before is not None and before.created == after.created
             known = {check.id: check for check in before.checks} if before is not None and same else {}
-            for check in after.checks:
+            for check in checks:
                 timeout = _Timeout(_EXPIRY, key, check.id)
                 if expires(check):
                     new.append(timeout)
                     was = known.get(check.id)
                     if was is None or was.stamp != check.stamp:
                         self._voted.discard(timeout)
-                    if was is None or was._replace(output=check.output) != check:
+                    if was is None or was._replace(output=check.output) != check or timeout not in old:
                         self._renew(timeout, after, check)
                 if mine and check.status == CRITICAL and check.remove_after_ms > 0:
                     removal = timeout._replace(kind=_REMOVAL)
                     new.append(removal)
                     if removal not in self._deadlines:
                         self._deadlines.set(removal, self._env.now() + check.remove_after_ms * MILLISECOND)
-        self._probes.set(key, run)
+        self._run_checks(key, after, run)
         for timeout in old:
             if timeout not in new:
                 self._forget(timeout, before.check(timeout.check) if before is not None else None)
