@@ -175,6 +175,7 @@ VALID = [
     'datacenter = ["a"]',
     "server = true bootstrap_expect = 1 bootstrap = true",
     'primary_datacenter = "other"',
+    'client_addr = "[::]", client_addr = "0.0.0.0", addresses = { http = "unix:///run/consul.sock" },',
     'service { name = "web" connect { sidecar_service {} } }',
     'dns_config "service_ttl" { "*" = "5s" }',
     "watches = [] auto_config { enabled = false }",

@@ -87,6 +87,7 @@ def test_wildcard_bind_advertises_the_only_private_address() -> None:
         ('{{ GetInterfaceIP "eth0" }}', "10.1.2.3"),
         ("{{ GetInterfaceIPs `^eth\\d` }}", "10.1.2.3 203.0.113.9"),
         ('{{ GetPrivateInterfaces | include "network" "172.16.0.0/12" | attr "address" }}', "172.17.0.1"),
+        ('{{ GetAllInterfaces | include "rfc" "1918" | sort "default,-size" | attr "address" }}', "10.1.2.3"),
         ('{{ GetDefaultInterfaces | exclude "type" "IPv6" | limit 1 | attr "address" }}', "10.1.2.3"),
         ('{{ GetAllInterfaces | include "flags" "forwardable|up" | join "address" " " }}',
          "172.17.0.1 10.1.2.3 203.0.113.9"),

@@ -120,10 +120,9 @@ def _rule(kind: str, name: str | None, policy: Any) -> Rule:
 def _parse_hcl(text: str) -> Iterator[Rule]:
     for kind, value, line in hcl.parse(text).entries:
         named = value.entries if isinstance(value, hcl.Block) else []
+        found: list[tuple[str | None, Any]] = [(None, value)]
         if named and all(isinstance(entry.value, hcl.Block) for entry in named):
             found = [(name, _policy(settings)) for name, settings, _ in named]
-        else:
-            found = [(None, value)]
         try:
             yield from [_rule(kind, name, policy) for name, policy in found]
         except ValueError as error:

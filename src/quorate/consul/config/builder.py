@@ -282,7 +282,7 @@ def _tls(settings: Settings, protocol: str) -> TlsConfig:
         incoming.insert(1, flat)
     hostname = internal and settings.get(*keys("verify_server_hostname"), default=False)
     tls = TlsConfig(
-        *(settings.get(*keys(name)) for name in ("ca_file", "ca_path", "cert_file", "key_file")),
+        **{name: settings.get(*keys(name)) for name in ("ca_file", "ca_path", "cert_file", "key_file")},
         verify_incoming=settings.get(*incoming, default=False),
         verify_outgoing=hostname or (internal and settings.get(*keys("verify_outgoing"), default=False)),
         verify_server_hostname=hostname,

@@ -6,7 +6,7 @@ Source: the documentation of hashicorp/go-sockaddr, and Consul's of ``bind_addr`
 import re
 from collections.abc import Callable, Sequence
 from ipaddress import IPv4Interface, IPv6Interface, ip_interface, ip_network
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from quorate.runtime.process import syscalls
 
@@ -19,8 +19,8 @@ _PRIVATE: Final = (
 """The special-purpose networks (RFC 6890) that count as private."""
 _SUPPORTED: Final = (
     "GetPrivateIP, GetPublicIP or GetInterfaceIP (each also with s), or GetAllInterfaces, GetDefaultInterfaces, "
-    "GetPrivateInterfaces or GetPublicInterfaces followed by include or exclude (name, network, type, flags), limit, "
-    'and attr "address" or join "address"'
+    "GetPrivateInterfaces or GetPublicInterfaces followed by include or exclude (name, network, type, flags, rfc 1918), "
+    'sort, limit, and attr "address" or join "address"'
 )
 
 
@@ -42,6 +42,13 @@ class Interface(NamedTuple):
 
 
 Interfaces = Callable[[], Sequence[Interface]]
+_ORDERS: Final[dict[str, Callable[[Interface], Any]]] = {
+    "address": lambda item: (item.address.version, item.address.ip),
+    "default": lambda item: not item.default,
+    "name": lambda item: item.name,
+    "size": lambda item: item.address.network.prefixlen,
+    "type": lambda item: item.address.version,
+}
 
 
 def host_interfaces() -> list[Interface]:
@@ -112,6 +119,9 @@ def _pipeline(found: list[Interface], stages: list[list[str]]) -> str:
         match stage:
             case ["include" | "exclude" as verb, selector, wanted]:
                 found = [item for item in found if _matches(item, selector, wanted) == (verb == "include")]
+            case ["sort", order] if _ORDERS.keys() >= {name.strip("+- ") for name in order.split(",")}:
+                for name in reversed(order.replace(" ", "").split(",")):
+                    found = sorted(found, key=_ORDERS[name.lstrip("+-")], reverse=name.startswith("-"))
             case ["limit", count] if count.isdecimal():
                 found = found[: int(count)]
             case _:
@@ -131,6 +141,8 @@ def _matches(item: Interface, selector: str, wanted: str) -> bool:
         return bool(re.search(wanted, item.name))
     if selector == "network":
         return any(item.address.ip in ip_network(network, strict=False) for network in choices)
+    if (selector, wanted) == ("rfc", "1918"):
+        return _matches(item, "network", "10.0.0.0/8|172.16.0.0/12|192.168.0.0/16")
     if selector == "type":
         return "ip" in choices or f"ipv{item.address.version}" in choices
     if selector in ("flag", "flags") and flags.keys() >= set(choices):
