@@ -48,8 +48,8 @@ def test_http_check_keeps_its_request_options() -> None:
     assert (check.kind, check.target, check.interval_ms, check.remove_after_ms) == ("http", "http://a/", 1000, 60_000)
     assert check.definition == {"method": "PUT", "header": {"A": ["1"]}}
     assert service == ""
-    with pytest.raises(HttpError, match="AliasService is not supported"):
-        parse_agent_check(decode_definition(b'{"Name": "c", "AliasService": "web"}'))
+    with pytest.raises(HttpError, match="DockerContainerID is not supported"):
+        parse_agent_check(decode_definition(b'{"Name": "c", "DockerContainerID": "web"}'))
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ from quorate.consul.errors import HttpError
 from quorate.net.http.message import Request
 from quorate.registry.catalog.hosts import implied_node, node_name, unless_implied
 from quorate.registry.catalog.legacy import legacy_host, legacy_id, legacy_node
-from quorate.registry.catalog.records import LEGACY_NODE, SCRIPT, Check, Instance, Node, without_check
+from quorate.registry.catalog.records import ALIAS, LEGACY_NODE, SCRIPT, Check, Instance, Node, without_check
 from quorate.registry.health.checks import needs_host
 from quorate.registry.registry import UNKNOWN
 
@@ -89,6 +89,10 @@ class CatalogState:
         if self._own_node().agent:
             raise HttpError(400, f"node {self._name} has an agent, expected the request at that agent")
         for check in checks:
+            if check.kind == ALIAS:
+                raise HttpError(
+                    400, f'Invalid check: "{check.id}" is an alias, expected "quorate consul agent" on this host'
+                )
             if needs_host(check, self._host) and not self._registry.members.on_host(self._host):
                 what, remedy = (
                     ("is a script", "a check of another kind")

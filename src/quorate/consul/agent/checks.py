@@ -13,13 +13,13 @@ from quorate.consul.http.go_json import Fields, decode
 from quorate.consul.http.responses import json_response
 from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.catalog.records import CRITICAL, PASSING, TTL, WARNING
-from quorate.registry.health.checks import OUTPUT_MAX
 
 
 class CheckEndpoints:
     """The agent's check endpoints. Each may raise HttpError."""
 
-    def __init__(self, state_of: StateOf) -> None:
+    def __init__(self, state_of: StateOf, output_max: int) -> None:
+        self._output_max = output_max
         self._state_of = state_of
 
     def list(self, request: Request, rest: str) -> Response:
@@ -45,8 +45,7 @@ class CheckEndpoints:
         if service and instance is None:
             raise NotFoundError(500, f'ServiceID "{service}" does not exist')
         require_write(request.authorizer, state, instance)
-        if instance is not None:
-            require_check_ids(request.authorizer, state, [check])
+        require_check_ids(request.authorizer, state, [check])
         return respond_when_done(partial(state.add_check, instance, check, token_of(request)))
 
     def deregister(self, request: Request, rest: str) -> Pending:
@@ -90,12 +89,13 @@ class CheckEndpoints:
             require_write(request.authorizer, state, found.instance)
         if found is None or found.check.kind != TTL:
             raise NotFoundError(500, f'CheckID "{id_}" does not have associated TTL')
-        return respond_when_done(partial(state.heartbeat, found.instance, id_, status, _truncate(output)))
+        output = _truncate(output, self._output_max)
+        return respond_when_done(partial(state.heartbeat, found.instance, id_, status, output))
 
 
-def _truncate(output: str) -> str:
+def _truncate(output: str, limit: int) -> str:
     size = len(output.encode())
-    if size <= OUTPUT_MAX:
+    if size <= limit:
         return output
-    kept = output.encode()[:OUTPUT_MAX].decode(errors="ignore")
-    return f"{kept} ... (captured {OUTPUT_MAX} of {size} bytes)"
+    kept = output.encode()[:limit].decode(errors="ignore")
+    return f"{kept} ... (captured {limit} of {size} bytes)"

@@ -8,6 +8,7 @@ from quorate.consul.agent.services import ServiceEndpoints
 from quorate.consul.agent.state import StateOf
 from quorate.consul.http.router import Endpoint
 from quorate.net.http.message import Pending, Request, Response
+from quorate.registry.health.checks import OUTPUT_MAX
 
 Handler = Callable[[Request, str], Response | Pending]
 Wrapper = Callable[[Handler], Handler]
@@ -18,7 +19,11 @@ def _unchanged(handler: Handler) -> Handler:
 
 
 def agent_endpoints(
-    env: Environment, state_of: StateOf, read: Wrapper = _unchanged, write: Wrapper = _unchanged
+    env: Environment,
+    state_of: StateOf,
+    read: Wrapper = _unchanged,
+    write: Wrapper = _unchanged,
+    output_max: int = OUTPUT_MAX,
 ) -> dict[str, Endpoint]:
     """Return the endpoints by path.
 
@@ -27,8 +32,9 @@ def agent_endpoints(
         state_of: Finds the state for a request.
         read: Wraps the handlers that read the state.
         write: Wraps the handlers that change it. They raise ``NotFoundError`` if the service or check is missing.
+        output_max: The most bytes of a heartbeat's output that are kept.
     """
-    service, check = ServiceEndpoints(env, state_of), CheckEndpoints(state_of)
+    service, check = ServiceEndpoints(env, state_of), CheckEndpoints(state_of, output_max)
     return {
         "/v1/agent/service/register": Endpoint("PUT", write(service.register)),
         "/v1/agent/service/deregister/": Endpoint("PUT", write(service.deregister)),

@@ -13,6 +13,7 @@ from quorate.consul.errors import DECODE_FAILED, HttpError
 from quorate.consul.http.go_json import Fields, decode
 from quorate.consul.http.unsupported import check_scope_fields, warn_ignored
 from quorate.registry.catalog.records import (
+    ALIAS,
     CRITICAL,
     GRPC,
     H2PING,
@@ -124,7 +125,7 @@ _CHECK = frozenset(
     ]
 )
 _SERVICE_CHECK = _CHECK | {"checkid"}
-_KINDS = "TTL, HTTP, TCP, GRPC, H2PING or Args"
+_KINDS = "TTL, HTTP, TCP, GRPC, H2PING, Args, AliasService or AliasNode"
 _SCRIPTS = "Scripts are disabled on this agent from remote calls; to enable, configure 'enable_script_checks' to true"
 
 
@@ -326,13 +327,20 @@ def check(given: Fields, id_: str, name: str, bad_status: str) -> Check:
         raise HttpError(400, "Invalid check: Interval must be > 0 for Script, HTTP, or TCP checks")
     if interval > 0 and ttl > 0:
         raise HttpError(400, "Invalid check: Interval and TTL cannot both be specified")
-    for other in ("DockerContainerID", "AliasNode", "AliasService", "UDP", "OSService"):
+    for other in ("DockerContainerID", "UDP", "OSService"):
         if given.text(other):
             raise HttpError(400, f"Invalid check: {other} is not supported, expected {_KINDS}")
     for other in ("Shell", "ProxyHTTP", "ProxyGRPC"):
         if given.text(other):
             warn_ignored(f"a check's {other}", "it belongs to Docker checks or to the service mesh")
     check_scope_fields(given)
+    if given.text("AliasNode") or given.text("AliasService"):
+        if interval > 0 or ttl > 0:
+            raise HttpError(
+                400, f"Invalid check: {'Interval' if interval > 0 else 'TTL'} cannot be set for Alias checks"
+            )
+        kind = ALIAS
+    is_periodic = kind not in (TTL, ALIAS)
     if kind == TTL and ttl <= 0:
         raise HttpError(400, "Invalid check: TTL must be > 0 for TTL checks")
     remove_after = given.duration("DeregisterCriticalServiceAfter") // 1_000_000
@@ -344,9 +352,9 @@ def check(given: Fields, id_: str, name: str, bad_status: str) -> Check:
         kind=kind,
         target=targets.get(kind, ""),
         ttl_ms=-(-ttl // 1_000_000) if kind == TTL else 0,
-        interval_ms=max(interval // 1_000_000, INTERVAL_MIN_MS) if kind != TTL else 0,
+        interval_ms=max(interval // 1_000_000, INTERVAL_MIN_MS) if is_periodic else 0,
         timeout_ms=(max(timeout // 1_000_000, 1) if timeout > 0 else _TIMEOUTS_MS.get(kind, TIMEOUT_MS))
-        if kind != TTL
+        if is_periodic
         else 0,
         remove_after_ms=max(remove_after, REMOVE_AFTER_MIN_MS) if remove_after > 0 else NEVER,
         passing_after=max(given.integer("SuccessBeforePassing"), 0),
@@ -373,6 +381,8 @@ def _run_settings(given: Fields, kind: str, args: list[str], authorization: str)
     how: dict[str, Any] = {"output_max": min(limit, OUTPUT_MAX), "warning_after": warning_after}
     if kind == SCRIPT:
         how["args"] = args
+    elif kind == ALIAS:
+        how |= {"alias_node": given.text("AliasNode"), "alias_service": given.text("AliasService")}
     elif kind != TTL:
         how |= {"skip_verify": given.flag("TLSSkipVerify"), "server_name": given.text("TLSServerName")}
     if kind == HTTP:

@@ -1,11 +1,11 @@
 """An agent without I/O: its state, its checks, its link to the servers, and the router of its HTTP API."""
 
-import logging
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final
 
 from quorate.common.environment import Environment
+from quorate.consul.agent.routes import agent_endpoints
 from quorate.consul.config.model import AgentConfig
 from quorate.consul.http.responses import VERSION, json_response
 from quorate.consul.http.router import Endpoint, Router
@@ -20,8 +20,6 @@ from quorate.consul.local.state import LocalState
 from quorate.consul.local.tokens import AgentTokens
 from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.health.checks import RunScript, Secured
-
-log = logging.getLogger(__name__)
 
 _LOCAL: Final = "/v1/agent/"
 
@@ -65,6 +63,7 @@ class LocalAgent:
         self._aliases = AliasChecks(env, self.state, self.link.forward)
         self.state.restore(*definitions)
         own = {
+            **agent_endpoints(env, lambda request: self.state, output_max=config.check_output_max_size),
             "/v1/agent/self": Endpoint("GET", self._describe),
             "/v1/agent/token/": Endpoint("PUT", self._tokens.update),
         }

@@ -2,8 +2,8 @@
 
 import os
 from collections.abc import Callable
-from uuid import UUID
 
+from quorate.common.uuid_text import format_uuid
 from quorate.consul.config.model import AgentConfig
 from quorate.consul.local.journal import FOLDER, Journal
 from quorate.consul.local.takeover import read_consul_data
@@ -27,7 +27,7 @@ class DataDir:
     def __init__(self, env: AsyncioEnvironment, config: AgentConfig, failed: Callable[[str], None]) -> None:
         """Open the directory. ``failed`` receives the reason if the journal cannot be written later."""
         self._disk = disk = FileDisk(config.data_dir, env.loop) if config.data_dir and not config.dev else None
-        self.node_id = config.node_id or str(UUID(bytes=env.secret(16)))
+        self.node_id = config.node_id or format_uuid(env.secret(16))
         try:
             if disk is not None:
                 disk.lock()
@@ -58,6 +58,6 @@ def _keep_node_id(disk: FileDisk, new: str) -> str:
     if not disk.exists(_NODE_ID):
         atomic_write.replace(f"{disk.root}/{_NODE_ID}", new.encode())
     try:
-        return str(UUID(disk.read(_NODE_ID).decode().strip()))
+        return format_uuid(bytes.fromhex(disk.read(_NODE_ID).decode().replace("-", "")))
     except ValueError:
         raise CorruptionError(_NODE_ID, 0, "expected the node's ID, a UUID") from None

@@ -33,6 +33,8 @@ from quorate.runtime.process.scripts import Script
 log = logging.getLogger(__name__)
 
 _HOSTS_SETTING: Final = "QUORATE_HTTP_HOSTS in the agent's environment"
+_STOP_TIMEOUT_S: Final = 30.0
+"""Longer than an attempt to leave the cluster."""
 
 
 def run(config: AgentConfig) -> int:
@@ -40,7 +42,7 @@ def run(config: AgentConfig) -> int:
 
     Raises UsageError or StorageError if the agent cannot start.
     """
-    return loop.run(lambda env: AgentProcess(env, config).stop)
+    return loop.run(lambda env: AgentProcess(env, config).stop, _STOP_TIMEOUT_S)
 
 
 class AgentProcess:
