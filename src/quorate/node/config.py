@@ -84,6 +84,7 @@ from quorate.kv.protocol.wire import ADDRESS_NAMES
 CLIENT_CERTIFICATES: Final = ("none", "optional", "required")
 SHARDS_MAX: Final = 64
 OFF: Final = "off"
+CURATOR_PATH: Final = "/services"
 
 
 class TlsConfig(NamedTuple):
@@ -103,25 +104,28 @@ class KvConfig(NamedTuple):
     sid: int
     data_dir: str
     members: Members
-    cluster: str
-    cluster_key: str
+    cluster: str = "quorate"
+    cluster_key: str = ""
     """The path of the key file, or empty if the cluster has no key."""
-    shards: tuple[bytes, ...]
-    join: bool
-    override_addresses: bool
-    accept_quorum: int
-    heartbeat_ms: int
-    election_timeout_ms: int
-    lease_ms: int
-    clock_error_ppm: int
-    snapshot_mib: int
-    journal_segment_mib: int
-    history: int
+    shards: tuple[bytes, ...] = (b"",)
+    join: bool = False
+    override_addresses: bool = False
+    accept_quorum: int = 0
+    heartbeat_ms: int = 0
+    """0 derives it from the election timeout."""
+    election_timeout_ms: int = 500
+    lease_ms: int = 0
+    clock_error_ppm: int = 1000
+    snapshot_mib: int = 64
+    journal_segment_mib: int = 64
+    history: int = 10_000
     """The number of revisions that are kept for historical reads and watches."""
-    listen: Mapping[str, str]
-    consul: ConsulSettings
-    tls: TlsConfig | None
+    listen: Mapping[str, str] = {}
+    consul: ConsulSettings = ConsulSettings()
+    tls: TlsConfig | None = None
     datacenter: str = DEFAULT_DATACENTER
+    sync: bool = True
+    """False skips every fsync. Only an agent with ``-dev`` does so, because it keeps nothing."""
 
     @property
     def myself(self) -> PaxosMember:
@@ -237,8 +241,9 @@ def _kv(table: Table, sid: int, data_dir: str, tls: TlsConfig | None, datacenter
     if sid not in sids:
         raise ConfigError(f"node.id: {sid} is not listed in kv.members ({sids})", table.file)
     shards = _shards(table)
+    default = KvConfig(table.file, sid, data_dir, members)
     accept_quorum = table.number("accept_quorum", 0, len(sids), 0)
-    election = table.number("election_timeout_ms", 10, 600_000, 500)
+    election = table.number("election_timeout_ms", 10, 600_000, default.election_timeout_ms)
     lease = table.number("lease_ms", 0, election, 0)
     usual = default_heartbeat(election * MILLISECOND, lease * MILLISECOND) // MILLISECOND
     heartbeat = table.number("heartbeat_ms", 1, 60_000, usual)
@@ -253,7 +258,7 @@ def _kv(table: Table, sid: int, data_dir: str, tls: TlsConfig | None, datacenter
         sid,
         data_dir,
         members,
-        cluster=table.text("cluster", "quorate"),
+        cluster=table.text("cluster", default.cluster),
         cluster_key=_path(table, "cluster_key") if table.has("cluster_key") else "",
         shards=shards,
         join=table.boolean("join", False),
@@ -262,10 +267,10 @@ def _kv(table: Table, sid: int, data_dir: str, tls: TlsConfig | None, datacenter
         heartbeat_ms=heartbeat,
         election_timeout_ms=election,
         lease_ms=lease,
-        clock_error_ppm=table.number("clock_error_ppm", 0, 500_000, 1000),
-        snapshot_mib=table.number("snapshot_mib", 1, 1 << 16, 64),
-        journal_segment_mib=table.number("journal_segment_mib", 1, 1024, 64),
-        history=table.number("history", 0, 1 << 40, 10_000),
+        clock_error_ppm=table.number("clock_error_ppm", 0, 500_000, default.clock_error_ppm),
+        snapshot_mib=table.number("snapshot_mib", 1, 1 << 16, default.snapshot_mib),
+        journal_segment_mib=table.number("journal_segment_mib", 1, 1024, default.journal_segment_mib),
+        history=table.number("history", 0, 1 << 40, default.history),
         listen=_listen(table.table("listen")) if table.has("listen") else {},
         consul=load_consul(table.table("consul")) if table.has("consul") else ConsulSettings(),
         tls=tls,
@@ -312,7 +317,7 @@ def _registry(
 ) -> RegistryConfig:
     """Parse ``[registry]``. ``shared_address`` is the store's HTTP address, or empty if the node has no store."""
     ensemble = _address_list(table, "ensemble")
-    curator = table.text("curator", "/services")
+    curator = table.text("curator", CURATOR_PATH)
     if curator != OFF and (not curator.startswith("/") or curator.endswith("/")):
         raise ConfigError(
             f'{table.key("curator")}: expected "{OFF}" or a path like "/services", found {curator!r}', table.file

@@ -2,7 +2,7 @@
 
 import logging
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 from quorate.common.address import split_host_port
@@ -55,36 +55,43 @@ def run(
     return loop.run(lambda env: KvProcess(env, config, registry, access, hosts).stop)
 
 
-class KvProcess:
-    """The resources of a key-value store process. The constructor starts it."""
+class StorePart:
+    """A member of the store with its HTTP API, but without ports for clients. The constructor starts it.
+
+    Args:
+        env: The process's environment.
+        members_env: The environment for connections between members.
+        config: The member's settings.
+        registry: The registry member in the same process, or None. ``stop`` stops it too.
+        access: Resolves the tokens of HTTP clients.
+        backlog: The queue in which large responses are built.
+        report_role: Called with the member's role whenever a leader changes.
+    """
 
     def __init__(
         self,
         env: AsyncioEnvironment,
+        members_env: Environment,
         config: KvConfig,
-        registry: RegistryConfig | None = None,
-        access: AclResolver = ACLS_DISABLED,
-        hosts: Sequence[str] = (),
+        registry: RegistryPart | None,
+        access: AclResolver,
+        backlog: Backlog,
+        report_role: Callable[[str], None],
     ) -> None:
-        """Start the member. ``hosts`` are the host names of its HTTP port, besides those in ``config``."""
         self._env = env
+        self._members_env = members_env
         self._config = config
-        self._listeners: list[Listener] = []
         self._disks: list[FileDisk] = []
-        self._tls = NodeTls(env, config.tls)
-        self._backlog = Backlog(env)
+        self._backlog = backlog
+        self._report_role = report_role
         self._keys: Keys = KeyFile(config.cluster_key) if config.cluster_key else no_key
         self.front = KvServer(env, self._describe, self._backlog, self._keys, config.cluster_key)
-        self.forwarder = Forwarder(self._tls.members, self._client_addresses, self._keys)
+        self.forwarder = Forwarder(members_env, self._client_addresses, self._keys)
         self.host: Host | None = None
-        self._registry: RegistryPart | None = None
-        self._registry_config = registry
+        self._registry = registry
         self._access = access
-        self._hosts = [*hosts, *[split_host_port(member.addresses["http"])[0] for member in config.members]]
         self._session_checks: SessionChecks | None = None
         self._session_queries: SessionQueries | None = None
-        if registry is not None:
-            self._registry = RegistryPart(env, self._tls.members, registry, access, self._backlog)
         try:
             self._start()
         except BaseException:
@@ -100,11 +107,11 @@ class KvProcess:
                 f"{config.file}: node.data_dir: {config.data_dir}: {describe_access_error(config.data_dir, error)}"
             ) from None
         # Two disks share the directory, so that snapshots do not delay the journal.
-        self._disks = [FileDisk(config.data_dir, env.loop), FileDisk(config.data_dir, env.loop)]
+        self._disks = [FileDisk(config.data_dir, env.loop, sync=config.sync) for _ in range(2)]
         self._disks[0].lock()
         journal, snapshots = self._disks
         self.host = Host(
-            self._tls.members,
+            self._members_env,
             journal,
             snapshots,
             host_settings(config, self._keys),
@@ -115,7 +122,7 @@ class KvProcess:
         self.front.serve([self._service_of(group) for group in self.host.groups])
         self.host.start()
         env.advanced += [self._service_of(group).age for group in self.host.groups]
-        administration = AdminApi(self.host)
+        administration = self.administration = AdminApi(self.host)
         metrics = Metrics(self.host, self.front, self._disks[0].syncs, usage)
         registry = self._registry
         agent = LEGACY_NODE if registry is not None else ""
@@ -124,7 +131,7 @@ class KvProcess:
             self._session_checks = SessionChecks(env, backend, registry.consul)
             self._session_queries = SessionQueries(env, backend, registry.registry, registry.queries)
         store = endpoints(backend, config.consul)
-        consul = create_router(
+        consul = self.consul = create_router(
             env, self._access, config.datacenter, store=store, registry=None if registry is None else registry.endpoints
         )
 
@@ -137,22 +144,7 @@ class KvProcess:
                 return consul(request)
             return not_found() if registry is None else registry.route(request)
 
-        self._administer(administration)
-        self._listeners.append(self._tls.clients.listen(*config.address("client"), self.front.accept))
-        http = create_http_server(env, route, consul, self._hosts, self._backlog)
-        self._listeners.append(self._tls.clients.listen(*config.address("http"), http.accept))
-        if registry is not None:
-            registry.listen_for_eureka(self._tls.clients, http)
-        http_address = config.address("http")
-        exposure.warn([*open_ports(config), *open_http(http_address, config.tls, self._access, self._registry_config)])
-
-    def _administer(self, administration: AdminApi) -> None:
-        path = os.path.join(self._config.data_dir, SOCKET)
-        try:
-            self._listeners.append(self._env.listen_locally(path, HttpServer(self._env, administration).accept))
-        except UsageError as error:
-            # The file system may not support sockets, for example. Reads and writes work without this one.
-            log.warning("members cannot be changed here with `quorate member`: %s", error)
+        self.route = route
 
     def _service(self, env: Environment, replica: LogReplica) -> KvService:
         shards = self._config.shards
@@ -171,9 +163,9 @@ class KvProcess:
         assert self.host is not None
         groups = self.host.groups.values()
         if all(group.leader for group in groups):
-            self._env.report_role("leader" if any(group.leading for group in groups) else "follower")
+            self._report_role("leader" if any(group.leading for group in groups) else "follower")
         else:
-            self._env.report_role(ELECTING)
+            self._report_role(ELECTING)
 
     def _members(self) -> list[PaxosMember]:
         """Return the current members. The file may have newer client and HTTP addresses than a snapshot."""
@@ -199,9 +191,7 @@ class KvProcess:
         log.error("%s", reason)
         self._env.end(1)
 
-    def stop(self, stopped: Any) -> None:
-        for listener in self._listeners:
-            listener.close()
+    def stop(self, stopped: Callable[[], None]) -> None:
         if self.host is not None:
             self.host.stop()
             self.front.close()
@@ -210,7 +200,6 @@ class KvProcess:
                 self._service_of(group).stop()
         for disk in self._disks:
             disk.close()
-        self._tls.close()
         if self._session_checks is not None:
             self._session_checks.close()
         if self._session_queries is not None:
@@ -219,6 +208,53 @@ class KvProcess:
             self._registry.stop(stopped)
         else:
             stopped()
+
+
+class KvProcess:
+    """The resources of a key-value store process. The constructor starts it."""
+
+    def __init__(
+        self,
+        env: AsyncioEnvironment,
+        config: KvConfig,
+        registry_config: RegistryConfig | None = None,
+        access: AclResolver = ACLS_DISABLED,
+        hosts: Sequence[str] = (),
+    ) -> None:
+        """Start the member. ``hosts`` are the host names of its HTTP port, besides those in ``config``."""
+        self._env = env
+        self._config = config
+        self._listeners: list[Listener] = []
+        tls = self._tls = NodeTls(env, config.tls)
+        backlog = Backlog(env)
+        registry = None if registry_config is None else RegistryPart(env, tls.members, registry_config, access, backlog)
+        store = self._store = StorePart(env, tls.members, config, registry, access, backlog, env.report_role)
+        hosts = [*hosts, *[split_host_port(member.addresses["http"])[0] for member in config.members]]
+        try:
+            self._administer(store.administration)
+            self._listeners.append(tls.clients.listen(*config.address("client"), store.front.accept))
+            http = create_http_server(env, store.route, store.consul, hosts, backlog)
+            self._listeners.append(tls.clients.listen(*config.address("http"), http.accept))
+            if registry is not None:
+                registry.listen_for_eureka(tls.clients, http)
+        except BaseException:
+            self.stop(lambda: None)
+            raise
+        exposure.warn([*open_ports(config), *open_http(config.address("http"), config.tls, access, registry_config)])
+
+    def _administer(self, administration: AdminApi) -> None:
+        path = os.path.join(self._config.data_dir, SOCKET)
+        try:
+            self._listeners.append(self._env.listen_locally(path, HttpServer(self._env, administration).accept))
+        except UsageError as error:
+            # The file system may not support sockets, for example. Reads and writes work without this one.
+            log.warning("members cannot be changed here with `quorate member`: %s", error)
+
+    def stop(self, stopped: Callable[[], None]) -> None:
+        for listener in self._listeners:
+            listener.close()
+        self._tls.close()
+        self._store.stop(stopped)
 
 
 def open_ports(config: KvConfig) -> Iterator[OpenPort]:

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 
 from quorate.common.address import split_host_port
-from quorate.common.environment import Listener
+from quorate.common.environment import Environment, Listener
 from quorate.console.local_catalog import LocalCatalog
 from quorate.console.query import ROOT
 from quorate.console.router import Console
@@ -44,15 +44,19 @@ _ROLE = "member"
 
 
 class RegistryPart:
-    """A registry member with its Consul, Eureka, DNS and console endpoints."""
+    """A registry member with its Consul, Eureka, DNS and console endpoints.
+
+    ``private_ensemble`` is the environment that reaches an ensemble to which no other client has access, or None.
+    """
 
     def __init__(
         self,
         env: AsyncioEnvironment,
-        members_env: AsyncioEnvironment,
+        members_env: Environment,
         config: RegistryConfig,
         access: AclResolver,
         backlog: Backlog,
+        private_ensemble: Environment | None = None,
     ) -> None:
         self.registry = Registry(
             env,
@@ -67,6 +71,7 @@ class RegistryPart:
             config.spring,
             access.management_token,
             partial(Script, env.loop) if config.script_checks else None,
+            private_ensemble,
         )
         self._eureka = EurekaEndpoints(env, self.registry, config.eureka, backlog)
         self._eureka_address = config.eureka.listen
@@ -76,7 +81,7 @@ class RegistryPart:
         )
         queries = self.queries = QueryEndpoints(backend, access)
         self.endpoints: dict[str, Endpoint] = endpoints(backend, queries)
-        if access.enabled and config.credentials:
+        if access.enabled and (config.credentials or private_ensemble is not None):
             self.endpoints.update(managed_endpoints.endpoints(backend, access))
         self._console = Console(Sources(env, config.page, LocalCatalog(self.registry), on_node=True))
         self._console_router = access.protect(self._show_console, _sees_all)

@@ -53,17 +53,30 @@ def run(config: MemberConfig) -> int:
 
 
 class MemberProcess:
-    """The resources of a ZooKeeper process. The constructor starts it."""
+    """The resources of a ZooKeeper member. The constructor starts it.
 
-    def __init__(self, env: AsyncioEnvironment, config: MemberConfig) -> None:
+    A process that embeds the member passes ``ports``, which it secures itself, and gets the role in ``report_role``.
+    """
+
+    def __init__(
+        self,
+        env: AsyncioEnvironment,
+        config: MemberConfig,
+        ports: Ports | None = None,
+        report_role: Callable[[str], None] | None = None,
+    ) -> None:
         self._env = env
         self._config = config
         self._listeners: list[Listener] = []
         self._tls: list[ContextBuilder] = []
         self._admin = env
-        exposure.warn(open_ports(config))
-        _warn_of_passwords(config)
-        ports = self._secure()
+        report_role = report_role or env.report_role
+        if ports is None:
+            exposure.warn(open_ports(config))
+            _warn_of_passwords(config)
+            if not config.force_sync:
+                log.warning("forceSync is off: acknowledged writes may be lost when the machine stops")
+            ports = self._secure()
         self._disks = self._open_disks()
         log_disk, data_disk = self._disks[-1], self._disks[0]
         settings = StoreSettings(
@@ -85,7 +98,7 @@ class MemberProcess:
             store,
             lambda word, argument, secure: execute(word, report, config.four_letter_words, argument, secure),
             self._fail,
-            lambda: env.report_role(report.role.value if self.member.role.serving else ELECTING),
+            lambda: report_role(report.role.value if self.member.role.serving else ELECTING),
             ports,
         )
         report.attach(self.member)
@@ -169,8 +182,6 @@ class MemberProcess:
             for disk in disks:
                 disk.close()
             raise
-        if not config.force_sync:
-            log.warning("forceSync is off: acknowledged writes may be lost when the machine stops")
         return disks
 
     def _serve_http(self, env: AsyncioEnvironment, host: str, port: int, router: Router) -> None:

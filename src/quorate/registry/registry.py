@@ -75,6 +75,7 @@ class Registry:
         spring: Publishes metadata for Spring Cloud's Curator clients.
         token: The ACL token for requests to other members.
         script: Runs script checks; None if they are disabled.
+        ensemble_env: The environment for the connection to the ensemble.
     """
 
     def __init__(
@@ -91,11 +92,12 @@ class Registry:
         spring: bool = False,
         token: str = "",
         script: RunScript | None = None,
+        ensemble_env: Environment | None = None,
     ) -> None:
         self.env = env
         self.member = member
         self.catalog = Catalog()
-        self._ensemble = Ensemble(env, servers, self._opened, self._read, ROOT, credentials)
+        self._ensemble = Ensemble(ensemble_env or env, servers, self._opened, self._read, ROOT, credentials)
         self._writer = Writer(env, self._ensemble, Guards(self._ensemble, ROOT))
         self.members = Members(env, self._ensemble, f"{ROOT}/members", member, address, self._members_changed)
         self._offset = IndexOffset(self._ensemble, self.catalog, ROOT)

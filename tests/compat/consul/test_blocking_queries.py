@@ -242,7 +242,9 @@ def test_the_same_queries_wake_as_in_consul(ours: str, tmp_path: Path) -> None:
             for row in CHANGES:
                 found, expected = our_queries.observe(*row), their_queries.observe(*row)
                 missed = (found.changed | expected.changed) - found.woken
-                needless = found.woken - found.changed - expected.changed - (BROAD & (expected.woken | expected.advanced))
+                needless = (
+                    found.woken - found.changed - expected.changed - (BROAD & (expected.woken | expected.advanced))
+                )
                 if missed or needless:
                     differences.append(f"{row[1:]}: missed {sorted(missed)}, needless {sorted(needless)}")
         assert not differences, "\n".join(differences)

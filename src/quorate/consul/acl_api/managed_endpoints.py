@@ -16,7 +16,15 @@ from uuid import UUID
 
 from quorate.consul.acl.resolver import HIDDEN, AclResolver, acl_not_found, denied, token_of
 from quorate.consul.acl.rules import parse
-from quorate.consul.acl_api.token_store import ACL_RECORD, GLOBAL_MANAGEMENT_ID, Edit, ObjectsById, TokenStore, digest
+from quorate.consul.acl_api.token_store import (
+    ACL_RECORD,
+    BOOTSTRAPPED,
+    GLOBAL_MANAGEMENT_ID,
+    Edit,
+    ObjectsById,
+    TokenStore,
+    digest,
+)
 from quorate.consul.catalog.backend import CatalogBackend, encode_json
 from quorate.consul.catalog.blocking_queries import read_record
 from quorate.consul.catalog.json import JsonObject
@@ -59,7 +67,7 @@ def endpoints(backend: CatalogBackend, access: AclResolver) -> dict[str, Endpoin
     tokens = TokenStore(backend, access)
     policy, token = _PolicyEndpoints(backend, tokens), _TokenEndpoints(backend, tokens)
     return {
-        "/v1/acl/bootstrap": Endpoint("PUT", _bootstrap, public=True),
+        "/v1/acl/bootstrap": Endpoint("PUT", token.bootstrap, public=True),
         "/v1/acl/policies": Endpoint("GET", policy.list_all),
         "/v1/acl/policy": Endpoint("PUT", policy.create),
         "/v1/acl/policy/": Endpoint("GET,PUT,DELETE", policy.by_id),
@@ -69,10 +77,6 @@ def endpoints(backend: CatalogBackend, access: AclResolver) -> dict[str, Endpoin
         "/v1/acl/token/": Endpoint("GET,PUT,DELETE", token.by_id),
         "/v1/acl/token/self": Endpoint("GET", token.read_self),
     }
-
-
-def _bootstrap(request: Request, rest: str) -> Response:
-    raise denied(": ACL bootstrap no longer allowed (reset index: 1)")
 
 
 class _Endpoints:
@@ -93,9 +97,9 @@ class _Endpoints:
 
         return read_record(self._backend, request, ACL_RECORD, respond)
 
-    def _write(self, edit: Edit, shown: Callable[[], object]) -> Pending:
+    def _write(self, edit: Edit, shown: Callable[[], object], bootstrap: bool = False) -> Pending:
         def start(done: Done) -> None:
-            self._tokens.change(edit, done)
+            self._tokens.change(edit, done, bootstrap)
 
         return self._backend.write(start, lambda: json_response(shown()))
 
@@ -209,7 +213,25 @@ class _TokenEndpoints(_Endpoints):
         given = _parse_token(request.body)
         return self._create(given, _policy_links(given), given.flag("Local"), given.text("Description"))
 
-    def _create(self, given: Fields, links: list[tuple[str, str]], local: bool, description: str) -> Pending:
+    def bootstrap(self, request: Request, rest: str) -> Pending:
+        """Handle ``PUT /v1/acl/bootstrap``: create the first management token, unless the configuration has one."""
+        if self._tokens.static_tokens:
+            raise HttpError(403, BOOTSTRAPPED.format(1))
+        given = Fields({}, "")
+        if request.body:
+            error_prefix = "Bad request: Request decoding failed"
+            secret = Fields(decode(request.body, error_prefix, dict), error_prefix).text("BootstrapSecret")
+            given = Fields({"SecretID": secret}, error_prefix)
+        links = [(GLOBAL_MANAGEMENT_ID, "")]
+        created = self._create(given, links, False, "Bootstrap Token (Global Management)", bootstrap=True)
+        pending = Pending(created.cancel)
+        refused = BOOTSTRAPPED.partition("{")[0].encode()
+        created.attach(lambda one: pending.respond(Response(403, one.body) if one.body.startswith(refused) else one))
+        return pending
+
+    def _create(
+        self, given: Fields, links: list[tuple[str, str]], local: bool, description: str, bootstrap: bool = False
+    ) -> Pending:
         id_, secret = given.text("AccessorID") or self._new_id(), given.text("SecretID") or self._new_id()
         if not _is_id(id_):
             raise HttpError(500, f"Failed acl token lookup by accessor: failed acl token lookup: {_NO_ID}")
@@ -235,7 +257,7 @@ class _TokenEndpoints(_Endpoints):
                 "Digest": digest(secret),
             }
 
-        return self._write(edit, lambda: self._token_json(id_, secret))
+        return self._write(edit, lambda: self._token_json(id_, secret), bootstrap)
 
     def by_id(self, request: Request, rest: str) -> Pending:
         """Handle GET, PUT and DELETE of ``/v1/acl/token/<id>``, and ``PUT /v1/acl/token/<id>/clone``."""

@@ -16,7 +16,7 @@ from quorate.consul.catalog.backend import INTERNAL_PREFIX, CatalogBackend
 from quorate.consul.catalog.json import JsonObject
 from quorate.consul.errors import NO_LEADER, HttpError
 from quorate.registry.catalog.records import Node
-from quorate.registry.registry import Done
+from quorate.registry.registry import Done, EditRejectedError
 
 log = logging.getLogger(__name__)
 
@@ -29,6 +29,8 @@ _ALL_RULES: Final = "\n".join(
         *[f'{kind}_prefix "" {{ policy = "write" }}' for kind in NAMED_RESOURCES],
     ]
 )
+BOOTSTRAPPED: Final = "Permission denied: ACL bootstrap no longer allowed (reset index: {})"
+_BOOTSTRAP_INDEX: Final = "bootstrap_index"
 _STATIC_DESCRIPTION: Final = "In the nodes' files"
 ObjectsById = dict[str, JsonObject]
 """Tokens or policies, by ID."""
@@ -65,15 +67,19 @@ class TokenStore:
         backend.catalog.node_listeners.append(self._changed)
         self._reload()
 
-    def change(self, edit: Edit, done: Done) -> None:
-        """Apply ``edit`` to the stored record with a compare-and-set."""
+    def change(self, edit: Edit, done: Done, bootstrap: bool = False) -> None:
+        """Apply ``edit`` to the stored record with a compare-and-set. A ``bootstrap`` succeeds only once."""
 
         def change(before: Node | None) -> Node:
             place = before or Node(ACL_RECORD)
             policies, tokens = dict(_part(place, "policies")), dict(_part(place, "tokens"))
             indexes = [one["ModifyIndex"] for one in (*policies.values(), *tokens.values())]
-            edit(policies, tokens, max([place.modified, *indexes]) + 1)
-            return place._replace(extra={"policies": policies, "tokens": tokens})
+            index = max([place.modified, *indexes]) + 1
+            if bootstrap and _BOOTSTRAP_INDEX in place.extra:
+                raise EditRejectedError(BOOTSTRAPPED.format(place.extra[_BOOTSTRAP_INDEX]))
+            edit(policies, tokens, index)
+            marks = {_BOOTSTRAP_INDEX: index} if bootstrap else {}
+            return place._replace(extra={**place.extra, **marks, "policies": policies, "tokens": tokens})
 
         self._backend.registry.change_node(ACL_RECORD, change, done)
 

@@ -29,6 +29,10 @@ class RegistryStatus:
         """Return the addresses of the live members."""
         return [address for _, address in sorted(self._backend.registry.members.alive.items())]
 
+    def servers(self) -> dict[str, str]:
+        """Return the addresses of the live members by name."""
+        return dict(sorted(self._backend.registry.members.alive.items()))
+
     def describe_agent(self, request: Request) -> dict[str, Any]:
         """Return the body of ``/v1/agent/self``, which describes the caller's node. Raises HttpError."""
         name = self._backend.node_of_request(request)

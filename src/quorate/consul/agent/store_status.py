@@ -20,6 +20,10 @@ class StoreStatus:
         """Return the members' peer addresses."""
         return sorted(member.get("peer", "") for member in self._backend.members().values())
 
+    def servers(self) -> dict[str, str]:
+        """Return the members' peer addresses by name."""
+        return {name: member.get("peer", "") for name, member in self._backend.members().items()}
+
     def leader(self) -> str:
         """Return the address of the first shard's leader, or an empty string."""
         leader = self._backend.front.shards.services[0].leader

@@ -5,7 +5,7 @@ import signal
 from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from quorate.consul import config as configuration
 from quorate.consul.config.model import AgentConfig
@@ -30,6 +30,9 @@ from quorate.runtime import loop
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process.scripts import Script
 
+if TYPE_CHECKING:
+    from quorate.node.consul_agent.server import ServerPart
+
 log = logging.getLogger(__name__)
 
 _HOSTS_SETTING: Final = "QUORATE_HTTP_HOSTS in the agent's environment"
@@ -52,7 +55,12 @@ class AgentProcess:
         self._env = env
         self._loaded = config
         """The settings as they are in the files, without the generated node ID."""
-        # These two can reject the configuration, so they come before any change on disk.
+        self._server: ServerPart | None = None
+        # These steps can reject the configuration, so they come before any change on disk.
+        if config.server:
+            from quorate.node.consul_agent import server
+
+            server.check_config(config)
         definitions = parse_definitions(config)
         self._tls = AgentTls(env, config)
         self._monitor = LogMonitor(env, config.log_level)
@@ -76,10 +84,14 @@ class AgentProcess:
                 env.end,
             )
             self._listen(config, ports)
+            if config.server:
+                self._server = server.ServerPart(env, config, self._tls, self._backlog)
+                self.agent.link.join_as_server = self._server.join
+                self.agent.link.before_leaving = self._server.leave
             # Last, so that a second agent that fails to start leaves the first one's file alone.
             if config.pid_file:
                 resources.enter_context(pid_file(config.pid_file))
-            self.agent.start()
+            self.agent.start(None if self._server is None else self._server.route)
             self._resources, self._ports = resources.pop_all(), ports.pop_all()
         env.loop.add_signal_handler(signal.SIGHUP, self._hangup)
         if not config.log.json:
@@ -161,7 +173,10 @@ class AgentProcess:
 
         def saved(error: str) -> None:
             self._resources.close()
-            stopped()
+            if self._server is None:
+                stopped()
+            else:
+                self._server.stop(stopped)
 
         leave = any(wanted for number, wanted in leaves.items() if number == self._env.stop_signal)
         self.agent.stop(leave, lambda: self._data.journal.commit(saved))

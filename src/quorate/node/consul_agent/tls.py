@@ -17,6 +17,8 @@ from quorate.security.tls_settings import NONE, REQUIRED, PemFiles
 class AgentTls:
     """The environments ``https`` for the HTTPS port, and ``internal`` for the agent port and connections to it.
 
+    ``servers`` is for the server port. With ``verify_server_hostname``, it accepts only the certificates of servers.
+
     Raises UsageError if a file cannot be loaded.
     """
 
@@ -33,6 +35,9 @@ class AgentTls:
         outgoing = self._reloadable(_to_servers) if internal.verify_outgoing else None
         self.https = env.secured(https, None)
         self.internal = env.secured(incoming, outgoing, allow_plaintext=not internal.verify_incoming)
+        if serves and internal.verify_server_hostname:
+            incoming = self._reloadable(lambda new: _server(new.internal_tls, frozenset([_server_name(new)])))
+        self.servers = env.secured(incoming, outgoing, allow_plaintext=not internal.verify_incoming)
 
     def _reloadable(self, make: Callable[[AgentConfig], ssl.SSLContext]) -> ReloadableContext:
         self._contexts.append((ReloadableContext(partial(make, self._config)), make))
@@ -81,13 +86,17 @@ class _Files(PemSource):
             PemSource(PemFiles("", "", path)).load(context)
 
 
-def _server(config: TlsConfig) -> ssl.SSLContext:
+def _server_name(config: AgentConfig) -> str:
+    return f"server.{config.datacenter}.{config.domain}"
+
+
+def _server(config: TlsConfig, clients: frozenset[str] = frozenset()) -> ssl.SSLContext:
     def make() -> ssl.SSLContext:
         context = accepting(REQUIRED if config.verify_incoming else NONE)
         context.minimum_version = ssl.TLSVersion[config.min_version]
         return context
 
-    return Tls(_Files(config)).context(make)
+    return Tls(_Files(config)).context(make, clients)
 
 
 def _client(config: TlsConfig, name: str) -> ssl.SSLContext:
@@ -102,6 +111,6 @@ def _client(config: TlsConfig, name: str) -> ssl.SSLContext:
 
 
 def _to_servers(config: AgentConfig) -> ssl.SSLContext:
-    context = _client(config.internal_tls, f"server.{config.datacenter}.{config.domain}")
+    context = _client(config.internal_tls, _server_name(config))
     context.check_hostname = config.internal_tls.verify_server_hostname
     return context

@@ -1,0 +1,164 @@
+"""Adds and removes servers, one at a time (docs/decisions/0038).
+
+The store's Paxos log decides the member list, and each server restarts its Zab member when the list changes. Zab
+members connect only to members with the same list. The store's leader starts a change only while its own Zab member
+serves with the current list, which shows that a majority has adopted it. So at most two lists can have a quorum, and
+they differ by one server: their majorities overlap.
+"""
+
+import logging
+from collections.abc import Callable
+from functools import partial
+from itertools import count
+from typing import Final
+
+from quorate.common.environment import MILLISECOND, Environment
+from quorate.consensus.paxos.host import Host
+from quorate.consul.errors import NO_LEADER
+from quorate.consul.server.membership import Membership
+from quorate.consul.server.state import Contact, Status, Voter, Voters
+from quorate.errors import QuorateError
+from quorate.net.http.message import Pending, Request, Response
+
+log = logging.getLogger(__name__)
+
+GROUP: Final = 1
+"""The store's only Paxos group."""
+_CATCH_UP_TIMEOUT: Final = 60_000 * MILLISECOND
+_REMOVE_PATH: Final = "/remove"
+_REMOVE_TIMEOUT_MS: Final = 7000
+_RETRY_DELAY: Final = 100 * MILLISECOND
+_REFUSED, _RETRY = 409, 503
+
+
+class Autopilot:
+    """Changes the member list while this server leads the store, and forwards removals otherwise.
+
+    Args:
+        env: The clock.
+        membership: This server's view of the others.
+        host: The store's member.
+        ensemble_serves: Returns whether this server's Zab member is serving with the given list.
+    """
+
+    def __init__(
+        self, env: Environment, membership: Membership, host: Host, ensemble_serves: Callable[[Voters], bool]
+    ) -> None:
+        self._env = env
+        self._membership = membership
+        self._host = host
+        self._group = host.groups[GROUP]
+        self._ensemble_serves = ensemble_serves
+        self._changing = False
+        membership.discovery.routes[_REMOVE_PATH] = self._forwarded
+
+    def leader(self) -> Contact | None:
+        """Return the server that leads the store, or None."""
+        state = self._membership.state
+        return next((state.contact(one.id) for one in state.voters if one.store_id == self._group.leader), None)
+
+    def step(self) -> None:
+        """Report the store's member list to ``membership``, and admit a waiting server. Call this regularly."""
+        if voters := self._chosen():
+            self._membership.chosen(voters, self._group.peer.acceptor.log.members_at)
+        if not self._may_change():
+            return
+        membership = self._membership
+        statuses = membership.statuses()
+        for id_, status in statuses.items():
+            if membership.state.voter(id_) is None and status.state.voter(id_) is None and not status.state.removed:
+                self._admit(status, statuses)
+                if self._changing:
+                    return
+
+    def _chosen(self) -> Voters:
+        """Return the store's member list, or nothing while a change is not chosen yet."""
+        entries = self._group.peer.acceptor.log
+        return tuple(map(Voter.of, entries.members)) if entries.members_at <= entries.decided else ()
+
+    def _may_change(self) -> bool:
+        voters = self._membership.state.voters
+        return self._group.leading and not self._changing and self._chosen() == voters and self._ensemble_serves(voters)
+
+    def _admit(self, joiner: Status, statuses: dict[str, Status]) -> None:
+        """Add a server, after removing the one that it replaces."""
+        state, new = self._membership.state, joiner.contact
+        old = next((one for one in state.contacts if one.name == new.name or one.address == new.address), None)
+        if old is not None:
+            refusal = "it is still running; expected unique node names" if old.id in statuses else self._refusal(old.id)
+            if refusal:
+                self._membership.discovery.warn(f"{new.name} at {new.address} cannot replace {old.name}: {refusal}")
+            else:
+                self._start_removal(old.id, lambda error: None)
+            return
+        log.info("adding server %s at %s", new.name, new.address)
+        zab_id = next(number for number in count(1) if all(voter.zab_id != number for voter in state.voters))
+        self._changing = True
+        member = Voter(new.id, joiner.state.store_id, zab_id).store_member()
+        self._host.add_member(GROUP, member, _CATCH_UP_TIMEOUT, self._ended)
+
+    def _ended(self, error: QuorateError | None) -> None:
+        self._changing = False
+        if error is not None:
+            self._membership.discovery.warn(f"the list of servers was not changed: {error}")
+        else:
+            self._env.call_soon(self.step)
+
+    def _refusal(self, id_: str) -> str:
+        """Return why the removal of a voter would stop the cluster, or an empty string."""
+        rest = [voter.id for voter in self._membership.state.voters if voter.id != id_]
+        running = len(self._membership.statuses().keys() & rest)
+        if not rest:
+            return "it is the only server"
+        return "" if running > len(rest) // 2 else f"only {running} of the other {len(rest)} servers respond"
+
+    def _start_removal(self, id_: str, done: Callable[[QuorateError | None], None]) -> None:
+        state = self._membership.state
+        voter, contact = state.voter(id_), state.contact(id_)
+        assert voter is not None
+        log.info("removing server %s", id_ if contact is None else f"{contact.name} at {contact.address}")
+
+        def ended(error: QuorateError | None) -> None:
+            self._ended(error)
+            done(error)
+
+        self._changing = True
+        self._host.remove_member(GROUP, voter.store_id, 0, ended)
+
+    def remove(self, id_: str, done: Callable[[str], None]) -> None:
+        """Remove a server. ``done`` receives an error text, which is empty on success."""
+        deadline = self._env.now() + _REMOVE_TIMEOUT_MS * MILLISECOND
+        self._attempt(id_, deadline, done)
+
+    def _attempt(self, id_: str, deadline: int, done: Callable[[str], None]) -> None:
+        def responded(status: int, body: bytes) -> None:
+            if status == 200 or self._membership.state.voter(id_) is None:
+                done("")
+            elif status == _REFUSED or self._env.now() >= deadline:
+                done(body.decode(errors="replace"))
+            else:
+                self._env.call_at(self._env.now() + _RETRY_DELAY, partial(self._attempt, id_, deadline, done))
+
+        leader = self.leader()
+        if leader is None or self._group.leading:
+            self._remove_here(id_, responded)
+        else:
+            request = self._membership.discovery.request
+            request(leader.address, _REMOVE_PATH, id_.encode(), _REMOVE_TIMEOUT_MS, responded)
+
+    def _forwarded(self, request: Request) -> Pending:
+        pending = Pending()
+        self._remove_here(request.body.decode("latin-1"), lambda status, body: pending.respond(Response(status, body)))
+        return pending
+
+    def _remove_here(self, id_: str, respond: Callable[[int, bytes], None]) -> None:
+        if not self._may_change():
+            respond(
+                _RETRY, b"another change of the servers is in progress" if self._group.leading else NO_LEADER.encode()
+            )
+        elif self._membership.state.voter(id_) is None:
+            respond(200, b"")
+        elif refusal := self._refusal(id_):
+            respond(_REFUSED, f"the server cannot be removed: {refusal}".encode())
+        else:
+            self._start_removal(id_, lambda error: respond(_RETRY, str(error).encode()) if error else respond(200, b""))

@@ -1,0 +1,236 @@
+"""Forms a new cluster or finds an existing one, and keeps this server's copy of the member list.
+
+A new cluster needs a two-phase commit among all servers that know one another:
+
+1. The coordinator is the server with the lowest ID among those that have ``bootstrap_expect``. It stores a proposal
+   when at least that many servers respond, and none of them has a cluster or another proposal.
+2. Each founder stores the proposal. It supports no other one until the coordinator has aborted this one.
+3. When all have stored it, the coordinator commits. The others commit when they see any server that has.
+
+So a server founds at most one cluster, whatever crashes. Servers act only on the stored state in one another's status.
+A server that sees a cluster joins it instead, and ``autopilot`` makes it a voter.
+"""
+
+import logging
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from quorate.common.disk import Disk
+from quorate.common.environment import MILLISECOND, Environment
+from quorate.consensus.paxos.members import MEMBERS_MAX
+from quorate.consul.server import state as records
+from quorate.consul.server.discovery import Discovery
+from quorate.consul.server.multiplexer import Multiplexer
+from quorate.consul.server.state import Contact, Proposal, State, Status, Voter, Voters
+from quorate.errors import StorageError
+
+log = logging.getLogger(__name__)
+
+_ABORT_AFTER: Final = 10_000 * MILLISECOND
+"""The time that the founders have to store a proposal."""
+_ORPHANED_AFTER: Final = 20_000 * MILLISECOND
+"""The time after which no status of a replaced coordinator is still in flight, or counts as current."""
+_JOINER_IDS: Final = (MEMBERS_MAX + 1, 1 << 16)
+"""The range of store IDs from which a joining server draws its own."""
+
+
+class Membership:
+    """One server's place in the cluster.
+
+    Args:
+        env: The environment for connections to agent ports.
+        multiplexer: The server port.
+        disk: The directory of the state file.
+        stored: The state in that file, or None.
+        describe: Returns this server's status for a state.
+        changed: Called when a new ``state`` is durable, and after each poll.
+        failed: Called with the reason if the disk fails.
+    """
+
+    def __init__(
+        self,
+        env: Environment,
+        multiplexer: Multiplexer,
+        disk: Disk,
+        stored: State | None,
+        describe: Callable[[State], Status],
+        changed: Callable[[], None],
+        failed: Callable[[str], None],
+    ) -> None:
+        self.state = stored or State(env.secret(8).hex())
+        """The durable state."""
+        self.discovery = Discovery(env, multiplexer, self.status, self._step)
+        self._env = env
+        self._disk = disk
+        self._describe = describe
+        self._changed = changed
+        self._failed = failed
+        self._saving = False
+        self._stopped = False
+        self._saved_at = env.now()
+
+    def start(self, joins: Iterable[tuple[str, int]]) -> None:
+        """Start looking for other servers at the agent ports ``joins``. A removed server joins again with a new ID."""
+        old = self.state
+        if old.removed:
+            new = old._replace(id=self._env.secret(8).hex(), removed=False, previous_id=old.id)
+            self._save(new._replace(store_id=self._draw_store_id(old)))
+        self.discovery.start(joins)
+
+    def stop(self) -> None:
+        self._stopped = True
+        self.discovery.stop()
+
+    def status(self) -> Status:
+        """Return this server's status."""
+        return self._describe(self.state)
+
+    def statuses(self) -> dict[str, Status]:
+        """Return the status of this server and of the responding servers of its cluster, by ID."""
+        everybody = [*self.discovery.statuses(), self.status()]
+        return {status.contact.id: status for status in everybody if status.state.cluster == self.state.cluster}
+
+    def contacts(self) -> dict[str, Contact]:
+        """Return the voters and the servers that want to join, by ID."""
+        stored = {contact.id: contact for contact in self.state.contacts}
+        return stored | {id_: status.contact for id_, status in self.statuses().items()}
+
+    def chosen(self, voters: Voters, index: int) -> None:
+        """Report that ``voters`` is the chosen member list at ``index`` of the store's log. Repeat this regularly."""
+        if not self._saving and not self._stopped and index > self.state.index:
+            self._save(self._with_voters(voters, index))
+
+    def _step(self) -> None:
+        if self._stopped:
+            return
+        if not self._saving and not self.state.removed:
+            others = self.discovery.statuses()
+            after = self._follow(others) if self.state.cluster else self._bootstrap(others)
+            if after != self.state:
+                self._save(after)
+        self._changed()
+
+    def _save(self, state: State) -> None:
+        state = state._replace(version=self.state.version + 1)
+
+        def saved(error: StorageError | None) -> None:
+            if error is not None:
+                self._failed(str(error))
+            elif not self._stopped:
+                self.state, self._saving, self._saved_at = state, False, self._env.now()
+                self._step()
+                self.discovery.announce()
+
+        self._saving = True
+        try:
+            records.save(self._disk, state, saved)
+        except StorageError as error:
+            saved(error)
+
+    # ---- in a cluster
+
+    def _follow(self, others: list[Status]) -> State:
+        for other in others:
+            if other.state.cluster not in ("", self.state.cluster):
+                self.discovery.warn(
+                    f"server {other.contact.name} at {other.contact.address} belongs to another cluster; to make it"
+                    " join this one, empty its data_dir and start it without -bootstrap or -bootstrap-expect=1"
+                )
+        newest = max([status.state for status in self.statuses().values()], key=lambda state: state.index)
+        newest = newest if newest.index > self.state.index else self.state
+        return self._with_voters(newest.voters, newest.index)
+
+    def _with_voters(self, voters: Voters, index: int) -> State:
+        before = self.state
+        hearsay = {one.id: one for status in self.statuses().values() for one in status.state.contacts}
+        known = hearsay | self.contacts()
+        contacts = tuple([known[voter.id] for voter in voters if voter.id in known])
+        after = before._replace(voters=voters, index=index, contacts=contacts)
+        removed = before.voter(before.id) is not None and after.voter(before.id) is None
+        return after._replace(removed=before.removed or removed)
+
+    def _draw_store_id(self, cluster: State) -> int:
+        taken = [cluster.store_id, *[voter.store_id for voter in cluster.voters]]
+        while (store_id := self._env.random.randrange(*_JOINER_IDS)) in taken:
+            """Draw again."""
+        return store_id
+
+    # ---- before there is a cluster
+
+    def _bootstrap(self, others: list[Status]) -> State:
+        own, proposal = self.state, self.state.proposal
+        coordinating = proposal is not None and proposal.founders[0].id == own.id
+        clusters = [other.state for other in others if other.state.cluster]
+        if proposal is not None and not coordinating:
+            clusters = [state for state in clusters if state.cluster == proposal.cluster]
+        if clusters:
+            return self._enter(max(clusters, key=lambda state: state.index))
+        if proposal is None:
+            return self._offered(others) or self._propose(others) or own
+        states = {other.state.id: other.state for other in others}
+        if not coordinating:
+            return own._replace(proposal=None, contacts=()) if self._is_aborted(proposal, states) else own
+        if all(voter.id in states and states[voter.id].proposal == proposal for voter in proposal.founders[1:]):
+            return self._enter(
+                own._replace(cluster=proposal.cluster, founders=proposal.founders, voters=proposal.founders)
+            )
+        return own._replace(proposal=None, contacts=()) if self._env.now() - self._saved_at > _ABORT_AFTER else own
+
+    def _enter(self, cluster: State) -> State:
+        """Return this server's first state in a cluster."""
+        founder = next((voter for voter in cluster.founders if voter.id == self.state.id), None)
+        count = len(cluster.founders)
+        log.info("%s", f"forming a new cluster of {count} servers" if founder else "joining an existing cluster")
+        known = {contact.id: contact for contact in (*self.state.contacts, *cluster.contacts)}
+        known[self.state.id] = self.status().contact
+        voters = cluster.voters if founder is None else cluster.founders
+        return self.state._replace(
+            proposal=None,
+            cluster=cluster.cluster,
+            store_id=self._draw_store_id(cluster) if founder is None else founder.store_id,
+            founders=cluster.founders,
+            voters=voters,
+            index=cluster.index if founder is None else 0,
+            contacts=tuple([known[voter.id] for voter in voters if voter.id in known]),
+        )
+
+    def _offered(self, others: list[Status]) -> State | None:
+        """Return the state in which this server supports a coordinator's proposal that names it."""
+        for other in others:
+            proposal = other.state.proposal
+            ids = [] if proposal is None else [voter.id for voter in proposal.founders]
+            if self.state.id in ids and ids[0] == other.state.id:
+                return self.state._replace(proposal=proposal, contacts=other.state.contacts)
+        return None
+
+    def _propose(self, others: list[Status]) -> State | None:
+        """Return the state with a new proposal, if this server is the coordinator and enough servers are ready."""
+        own = self.status()
+        servers = sorted([own, *others], key=lambda status: (not status.expect, status.contact.id))
+        names = [status.contact.name for status in servers]
+        if len({status.expect for status in servers if status.expect}) > 1:
+            values = ", ".join(sorted(f"{status.contact.name} has {status.expect}" for status in servers))
+            self.discovery.warn(f"not forming a cluster: {values}; expected the same bootstrap_expect on all servers")
+        elif len(set(names)) < len(names):
+            self.discovery.warn(f"not forming a cluster: found {', '.join(names)}; expected unique node names")
+        elif (
+            servers[0] is own
+            and 0 < own.expect <= len(servers)
+            and self.discovery.complete
+            and all(status.state.proposal is None for status in servers)
+        ):
+            contacts = tuple([status.contact for status in servers[:MEMBERS_MAX]])
+            founders = tuple([Voter(contact.id, number, number) for number, contact in enumerate(contacts, 1)])
+            proposal = Proposal(self._env.secret(8).hex(), self.state.version + 1, founders)
+            return self.state._replace(proposal=proposal, contacts=contacts)
+        return None
+
+    def _is_aborted(self, proposal: Proposal, states: dict[str, State]) -> bool:
+        """Return whether the coordinator will never commit ``proposal``, and no founder has done so."""
+        coordinator = states.get(proposal.founders[0].id)
+        if coordinator is not None:
+            return coordinator.version >= proposal.version and coordinator.proposal != proposal
+        # The coordinator has lost its data if another server has its address.
+        settled = self._env.now() - _ORPHANED_AFTER
+        peers = [self.discovery.peers.get(one.address) for one in self.state.contacts if one.id != self.state.id]
+        return all(peer is not None and peer.status is not None and peer.since < settled for peer in peers)

@@ -1,0 +1,436 @@
+"""The server of ``quorate consul agent -server``: a Zab member, a store member and a registry member in one process.
+
+It has two ports. The server port carries all traffic between servers. The agent port serves the HTTP API to agents.
+Nothing else reaches the ensemble or the store, because their protocols have no ACL tokens.
+"""
+
+import logging
+import os
+import shutil
+import tempfile
+from collections.abc import Callable, Iterator
+from typing import Final
+
+from quorate.common.address import is_host_port, join_host_port, split_host_port
+from quorate.common.environment import MILLISECOND, Listener, Timer
+from quorate.consul.acl.resolver import ACLS_DISABLED, MANAGEMENT, AclResolver, Authorizer
+from quorate.consul.acl.rules import Rules
+from quorate.consul.config import AgentConfig
+from quorate.consul.errors import NO_LEADER, HttpError
+from quorate.consul.http.router import Endpoint, Router
+from quorate.consul.kv.settings import ConsulSettings
+from quorate.consul.link.authentication import with_key
+from quorate.consul.server import state as records
+from quorate.consul.server.autopilot import GROUP, Autopilot
+from quorate.consul.server.discovery import ADDRESS_PATH
+from quorate.consul.server.in_process import ADDRESS, InProcessNetwork
+from quorate.consul.server.membership import Membership
+from quorate.consul.server.multiplexer import Channel, Multiplexer, Route
+from quorate.consul.server.operator import OperatorEndpoints
+from quorate.consul.server.state import Contact, State, Status, Voter, Voters, fingerprint
+from quorate.errors import QuorateError, UsageError
+from quorate.eureka.settings import EurekaSettings
+from quorate.net.backlog import Backlog
+from quorate.net.http.message import Pending, Request, Response, not_found
+from quorate.net.http.server import HttpServer
+from quorate.node import open_ports
+from quorate.node.config import CURATOR_PATH, OFF, KvConfig, RegistryConfig
+from quorate.node.consul_agent.tls import AgentTls
+from quorate.node.http_server import create_http_server
+from quorate.node.kv import StorePart
+from quorate.node.open_ports import OpenPort
+from quorate.node.registry import RegistryPart
+from quorate.node.zookeeper import MemberProcess
+from quorate.registry.health.witnesses import PATHS
+from quorate.runtime.disk.file_disk import FileDisk
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+from quorate.runtime.process.sd_notify import ELECTING
+from quorate.zookeeper.config.member_config import Address, MemberConfig, ServerSpec
+from quorate.zookeeper.server.member import Ports
+
+log = logging.getLogger(__name__)
+
+FOLDER: Final = "server"
+"""The server's directory in ``data_dir``."""
+_LEAVE_TIMEOUT: Final = 2_000 * MILLISECOND
+"""How long a server that was removed at its own request waits for the new member list."""
+
+
+def check_config(config: AgentConfig) -> None:
+    """Raise UsageError if a server cannot start with these settings. This changes nothing on disk."""
+    _external_ensemble(config)
+    raft = os.path.join(config.data_dir, "raft")
+    if not config.dev and os.path.isdir(raft):
+        raise UsageError(
+            f"{raft} holds the data of a Consul server, which Quorate cannot read; expected another data_dir. To move"
+            " the keys, run `consul kv export` against Consul and `consul kv import` against the new servers. Agents"
+            " register their services again; ACL tokens, prepared queries and external nodes must be created again"
+        )
+
+
+class ServerPart:
+    """The resources of a server. The constructor starts it, and raises UsageError or StorageError.
+
+    ``config`` must have a ``node_id``. Until the server has a cluster, its API responds "No cluster leader".
+    """
+
+    def __init__(self, env: AsyncioEnvironment, config: AgentConfig, tls: AgentTls, backlog: Backlog) -> None:
+        self._env = env
+        self._config = config
+        self._backlog = backlog
+        self._external = _external_ensemble(config)
+        self.access = _access(config)
+        self._agents_env = with_key(tls.internal, config.encrypt)
+        self._servers_env = with_key(tls.servers, config.encrypt)
+        self._multiplexer = Multiplexer(self._servers_env)
+        self._members_env = self._multiplexer.environment(self._route_to_member)
+        self._in_process = InProcessNetwork(env)
+        self._listeners: list[Listener] = []
+        self._zab: MemberProcess | None = None
+        self._zab_voters: Voters = ()
+        self._registry: RegistryPart | None = None
+        self._store: StorePart | None = None
+        self._autopilot: Autopilot | None = None
+        self._left: Callable[[], None] | None = None
+        self._join_timer: Timer | None = None
+        self._healthy = self._stopped = self._started = False
+        self._folder = tempfile.mkdtemp(prefix="quorate-dev-") if config.dev else os.path.join(config.data_dir, FOLDER)
+        self._disk = FileDisk(self._folder, env.loop, sync=not config.dev)
+        try:
+            self._start()
+        except BaseException:
+            self.stop(lambda: None)
+            raise
+
+    def _start(self) -> None:
+        env, config, agents = self._env, self._config, self._agents_env
+        self._disk.lock()
+        stored = records.load(self._disk, self._folder)
+        self._membership = Membership(
+            agents, self._multiplexer, self._disk, stored, self._describe, self._update, self._fail
+        )
+        self._operator = OperatorEndpoints(env, self._membership, self.leader, self.remove).endpoints()
+        self._leaderless = Router({**self._operator, "/": Endpoint("GET,PUT,POST,DELETE", _no_leader, public=True)})
+        self.max_body = min(self._leaderless.max_body, config.limits.kv_max_value_size)
+        http = create_http_server(env, self.route, self, [config.node_name, *_join_hosts(config)], self._backlog)
+        self._listeners.append(agents.listen(config.bind_addr, config.serf_lan_port, http.accept))
+        accept = self._multiplexer.accept
+        self._listeners.append(self._servers_env.listen(config.bind_addr, config.server_port, accept, members=True))
+        open_ports.warn(_open_ports(config))
+        self._start_parts()
+        self._started = True
+        self._membership.start([*config.start_join, *config.retry_join])
+        self._expect_join()
+
+    def route(self, request: Request) -> Response | Pending:
+        """Handle a request of the HTTP API. This is the local agent's ``Upstream``, and serves the agent port."""
+        if request.path == ADDRESS_PATH:
+            return Response(200, self._membership.status().contact.address.encode())
+        if self._store is None:
+            return self._leaderless(request)
+        return not_found() if request.path in PATHS else self._store.route(request)
+
+    def larger(self, request: Request, size: int) -> Response | None:
+        """Return the 413 response if a body above ``max_body`` is too large for its endpoint, or None."""
+        return (self._leaderless if self._store is None else self._store.consul).larger(request, size)
+
+    def leader(self) -> Contact | None:
+        """Return the store's leader if this server can read and write both keys and the catalog, or else None."""
+        state, part = self._membership.state, self._registry
+        if self._autopilot is None or part is None or state.voter(state.id) is None:
+            return None
+        registry = part.registry
+        listed = registry.loaded and not registry.silent_ms and registry.member in registry.members.alive
+        return self._autopilot.leader() if listed else None
+
+    def join(self, address: str, done: Callable[[str], None]) -> None:
+        """Contact the server whose agent port is "host:port". ``done`` receives an error text, or an empty one."""
+        self._membership.discovery.join(split_host_port(address), done)
+
+    def remove(self, id_: str, done: Callable[[str], None]) -> None:
+        """Remove the server with this ID from the cluster. ``done`` receives an error text, or an empty one."""
+        if self._autopilot is None:
+            done(NO_LEADER)
+        else:
+            self._autopilot.remove(id_, done)
+
+    def leave(self, done: Callable[[], None]) -> None:
+        """Remove this server from the cluster, unless it is the only one or the others would have no quorum."""
+        state = self._membership.state
+        if state.voter(state.id) is None or len(state.voters) == 1:
+            done()
+            return
+
+        def finish() -> None:
+            if self._left is finish:
+                self._left = lambda: None
+                done()
+
+        def removed(error: str) -> None:
+            if error:
+                log.warning("this server stays in the list of servers: %s", error)
+            self._env.call_at(self._env.now() + (0 if error else _LEAVE_TIMEOUT), finish)
+
+        self._left = finish
+        self.remove(state.id, removed)
+
+    def stop(self, stopped: Callable[[], None]) -> None:
+        self._stopped = True
+        for listener in self._listeners:
+            listener.close()
+        if self._started:
+            self._membership.stop()
+        if self._join_timer is not None:
+            self._join_timer.cancel()
+        finished = False
+
+        def finish() -> None:
+            nonlocal finished
+            if not finished:
+                finished = True
+                self._stop_zab()
+                self._disk.close()
+                if self._config.dev:
+                    shutil.rmtree(self._folder, ignore_errors=True)
+                stopped()
+
+        if self._store is None:
+            finish()
+        else:
+            # The Zab member stops last, so that the registry can close its session.
+            self._store.stop(lambda: self._env.call_soon(finish))
+            self._in_process.refuse_waiting()
+            if self._config.dev or not self._started:
+                finish()
+
+    # ---- joining
+
+    def _expect_join(self) -> None:
+        """Exit if no address of ``start_join`` responds, or none of ``retry_join`` within ``retry_max`` retries."""
+        config, errors = self._config, []
+
+        def responded(error: str) -> None:
+            errors.append(error)
+            if len(errors) == len(config.start_join) and all(errors):
+                self._fail(f"no address of start_join responds: {'; '.join(errors)}")
+
+        def expired() -> None:
+            if not self._membership.discovery.joined:
+                self._fail(f"no address of retry_join has responded within retry_max = {config.retry_max} retries")
+
+        for address in config.start_join:
+            self._membership.discovery.join(address, responded)
+        if config.retry_join and config.retry_max:
+            duration = int(config.retry_max * config.retry_interval * 1000) * MILLISECOND
+            self._join_timer = self._env.call_at(self._env.now() + duration, expired)
+
+    def _describe(self, state: State) -> Status:
+        config = self._config
+        address, agent_address = (
+            join_host_port(config.advertise_addr, port) for port in (config.server_port, config.serf_lan_port)
+        )
+        contact = Contact(state.id, config.node_name, config.node_id, address, agent_address)
+        status = Status(contact, config.datacenter, config.bootstrap_expect, not self._external, state)
+        if self._store is None or self._store.host is None:
+            return status
+        group = self._store.host.groups[GROUP]
+        healthy = self.leader() is not None
+        return status._replace(healthy=healthy, applied=group.applied, term=group.peer.acceptor.promised)
+
+    def _update(self) -> None:
+        """Bring the parts in line with the membership's state."""
+        if self._stopped:
+            return
+        state = self._membership.state
+        if state.removed and self._store is not None:
+            if self._left is None:
+                self._fail("this server was removed from the cluster; at its next start, it joins as a new server")
+            else:
+                self._left()
+            return
+        try:
+            self._start_parts()
+        except QuorateError as error:
+            self._fail(str(error))
+            return
+        if self._autopilot is not None:
+            self._autopilot.step()
+        healthy = self.leader() is not None
+        if healthy != self._healthy:
+            self._healthy = healthy
+            self._membership.discovery.announce()
+            if healthy and state.previous_id:
+                shutil.rmtree(os.path.join(self._folder, state.previous_id), ignore_errors=True)
+
+    def _update_soon(self, *_: object) -> None:
+        self._env.call_soon(self._update)
+
+    def _fail(self, reason: str) -> None:
+        if not self._stopped:
+            log.error("%s", reason)
+            self._env.end(1)
+
+    # ---- the three members
+
+    def _start_parts(self) -> None:
+        state = self._membership.state
+        if not state.cluster or state.removed:
+            return
+        own = state.voter(state.id)
+        if own is not None and not self._external and state.voters != self._zab_voters:
+            self._stop_zab()
+            self._zab_voters = state.voters
+            ports = Ports(self._in_process, None, self._members_env)
+            self._zab = MemberProcess(self._env, self._zab_config(state, own), ports, self._zab_role_changed)
+        if self._store is None:
+            self._start_store(state)
+
+    def _stop_zab(self) -> None:
+        zab, self._zab = self._zab, None
+        self._in_process.set_ready(False)
+        if zab is not None:
+            zab.stop(lambda: None)
+
+    def _zab_role_changed(self, role: str) -> None:
+        self._in_process.set_ready(role != ELECTING)
+        self._update_soon()
+
+    def _ensemble_serves(self, voters: Voters) -> bool:
+        return bool(self._external) or (
+            self._zab is not None and self._zab_voters == voters and self._zab.member.role.serving
+        )
+
+    def _start_store(self, state: State) -> None:
+        env, access, backlog = self._env, self.access, self._backlog
+        witnesses = self._multiplexer.environment(self._route_to_witness)
+        private = None if self._external else self._in_process
+        part = RegistryPart(env, witnesses, self._registry_config(), access, backlog, private)
+        part.endpoints.update(self._operator)
+        config = self._store_config(state)
+        store = StorePart(env, self._members_env, config, part, access, backlog, self._update_soon)
+        assert store.host is not None
+        self._registry, self._store = part, store
+        self._autopilot = Autopilot(env, self._membership, store.host, self._ensemble_serves)
+        witness = HttpServer(env, part.registry.health.witnesses.route)
+        self._listeners.append(self._members_env.listen(state.id, Channel.WITNESS, witness.accept))
+        self._listeners.append(self._members_env.listen(state.id, Channel.FORWARDING, store.front.accept))
+
+    def _route_to_member(self, name: str, channel: int) -> Route | None:
+        """Resolve a host name of a Zab or store member, which starts with its server's ID."""
+        contact = self._membership.contacts().get(name.partition(".")[0])
+        return None if contact is None else Route(contact.address, channel, name)
+
+    def _route_to_witness(self, host: str, port: int) -> Route | None:
+        """Resolve the address of a registry member, which is its server's agent port."""
+        for contact in reversed(self._membership.contacts().values()):
+            if split_host_port(contact.agent_address) == (host, port):
+                return Route(contact.address, Channel.WITNESS, contact.id)
+        return None
+
+    def _zab_config(self, state: State, own: Voter) -> MemberConfig:
+        # The host names contain the member list, so only members with the same list connect (see ``autopilot``).
+        hosts = {voter.zab_id: f"{voter.id}.{fingerprint(state.voters)}" for voter in state.voters}
+        servers = [
+            ServerSpec(zab_id, Address(host, int(Channel.QUORUM)), Address(host, int(Channel.ELECTION)))
+            for zab_id, host in sorted(hosts.items())
+        ]
+        folder = os.path.join(self._folder, state.id, records.ENSEMBLE)
+        return MemberConfig(
+            "",
+            folder,
+            folder,
+            own.zab_id,
+            tick_time=500,
+            init_limit_ticks=60,
+            sync_limit_ticks=8,
+            servers=tuple(servers),
+            standalone_enabled=False,
+            client_address=Address(*ADDRESS),
+            max_client_connections=0,
+            min_session_timeout=1_000,
+            max_session_timeout=60_000,
+            preallocate=(1 if self._config.dev else 16) << 20,
+            purge_interval=600_000,
+            force_sync=not self._config.dev,
+            admin_enabled=False,
+        )
+
+    def _store_config(self, state: State) -> KvConfig:
+        config = self._config
+        founder = any(voter.id == state.id for voter in state.founders)
+        others = [voter for voter in state.voters if voter.id != state.id]
+        voters = state.founders if founder else (*others, Voter(state.id, state.store_id, 0))
+        limits = config.limits
+        store = KvConfig(
+            os.path.join(self._folder, records.FILE),
+            state.store_id,
+            os.path.join(self._folder, state.id, records.STORE),
+            tuple([voter.store_member() for voter in voters]),
+            cluster=state.cluster,
+            join=not founder,
+            consul=ConsulSettings(int(config.session_ttl_min * 1e9), limits.kv_max_value_size, limits.txn_max_req_len),
+            datacenter=config.datacenter,
+        )
+        return store._replace(sync=False, journal_segment_mib=4) if config.dev else store
+
+    def _registry_config(self) -> RegistryConfig:
+        config = self._config
+        curator = config.zookeeper.curator_path or CURATOR_PATH
+        return RegistryConfig(
+            self._external or [ADDRESS],
+            member=config.node_name,
+            address=join_host_port(config.advertise_addr, config.serf_lan_port),
+            listen="",
+            # Curator's clients cannot reach an embedded ensemble.
+            curator=curator if self._external and curator != OFF else "",
+            dns="",
+            eureka=EurekaSettings(),
+            page={},
+            credentials=config.zookeeper.credentials if self._external else "",
+            spring=False,
+            script_checks=False,
+            datacenter=config.datacenter,
+        )
+
+
+def _no_leader(request: Request, rest: str) -> Response:
+    raise HttpError(500, NO_LEADER)
+
+
+def _join_hosts(config: AgentConfig) -> list[str]:
+    return [host for host, _ in (*config.start_join, *config.retry_join)]
+
+
+def _external_ensemble(config: AgentConfig) -> list[tuple[str, int]]:
+    """Return the servers in ``zookeeper.ensemble``. Raises UsageError."""
+    text = config.zookeeper.ensemble
+    addresses = [address.strip() for address in text.split(",")] if text else []
+    if not all(map(is_host_port, addresses)):
+        raise UsageError(f'zookeeper.ensemble: expected "host:port,host:port", found {text!r}')
+    return [split_host_port(address) for address in addresses]
+
+
+def _access(config: AgentConfig) -> AclResolver:
+    acl = config.acl
+    if not acl.enabled:
+        return ACLS_DISABLED
+    allowed, secret = acl.default_policy == "allow", acl.initial_management_token
+    tokens = {secret: Authorizer(MANAGEMENT, secret)} if secret else {}
+    return AclResolver(tokens, Authorizer("anonymous", "", Rules([], allowed)), allowed)
+
+
+def _open_ports(config: AgentConfig) -> Iterator[OpenPort]:
+    """Yield the server's ports that do not require authentication."""
+    tls = config.internal_tls
+    if not config.encrypt and not tls.verify_incoming:
+        may = "join as a server, and read and write all data without a token,"
+        yield OpenPort(
+            config.bind_addr, config.server_port, may, "encrypt, or verify_incoming and verify_server_hostname"
+        )
+        if not config.acl.enabled:
+            yield OpenPort(
+                config.bind_addr, config.serf_lan_port, "use the HTTP API", "encrypt, verify_incoming or acl"
+            )
+    elif config.acl.enabled and not (tls.verify_incoming and tls.verify_server_hostname):
+        may = "use a client agent's key or certificate to bypass the ACLs"
+        yield OpenPort(config.bind_addr, config.server_port, may, "verify_incoming and verify_server_hostname")

@@ -1,0 +1,217 @@
+"""``quorate consul agent -server`` and ``-dev`` as real processes: bootstrap, crashes, replacement and security."""
+
+import contextlib
+import shutil
+import signal
+import socket
+import ssl
+import subprocess
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trustme
+from tests.support import consul
+from tests.support.consul_agents import QUORATE, TIMEOUT_S, Agent, Agents, Reply
+from tests.support.processes import wait_until
+
+from quorate.consul.server.multiplexer import Channel
+
+KEY = "cg8StVXbQJ0gPvMd9o7yrg=="
+"""A gossip key for tests."""
+
+
+@pytest.fixture
+def agents(tmp_path: Path) -> Iterator[Agents]:
+    with Agents(tmp_path, QUORATE) as started:
+        yield started
+
+
+def address(server: Agent) -> str:
+    return f"{server.host}:{server.ports['server']}"
+
+
+def succeed(server: Agent, method: str, target: str, body: object = None) -> Reply:
+    """Repeat an idempotent request until it succeeds. There may be no leader for a while."""
+    replies: list[Reply] = []
+
+    def attempt() -> bool:
+        assert server.alive, server.output()[-3000:]
+        with contextlib.suppress(OSError):
+            replies[:] = [server.request(method, target, body)]
+        return bool(replies) and replies[0].status == 200
+
+    wait_until(attempt, TIMEOUT_S, f"{server.name}: {method} {target}")
+    return replies[0]
+
+
+def wait_for_servers(servers: Sequence[Agent]) -> None:
+    """Wait until each server is healthy, and lists exactly these voters."""
+    expected = sorted(map(address, servers))
+
+    def is_ready(server: Agent) -> bool:
+        peers, leader = (succeed(server, "GET", f"/v1/status/{name}").json for name in ("peers", "leader"))
+        return sorted(peers) == expected and leader in expected
+
+    wait_until(lambda: all(map(is_ready, servers)), TIMEOUT_S, f"the servers are {expected}")
+
+
+def write(server: Agent, name: str) -> str:
+    """Write a key, a service and a session, and return the session's ID."""
+    succeed(server, "PUT", f"/v1/kv/data/{name}", name.encode())
+    succeed(server, "PUT", "/v1/catalog/register", {"Node": name, "Address": "10.0.0.1", "Service": {"Service": "web"}})
+    return str(succeed(server, "PUT", "/v1/session/create", {"Checks": []}).json["ID"])
+
+
+def assert_has(server: Agent, written: dict[str, str]) -> None:
+    assert succeed(server, "GET", "/v1/kv/data/?keys").json == sorted(f"data/{name}" for name in written)
+    assert {one["Node"] for one in succeed(server, "GET", "/v1/catalog/service/web").json} == set(written)
+    assert {one["ID"] for one in succeed(server, "GET", "/v1/session/list").json} >= set(written.values())
+
+
+def cli(server: Agent, *arguments: str) -> str:
+    """Run Consul's own command against a server."""
+    environment = {"CONSUL_HTTP_ADDR": server.http, "CONSUL_HTTP_TOKEN": server.token}
+    done = subprocess.run(
+        [consul.program(), *arguments], env=environment, capture_output=True, text=True, timeout=TIMEOUT_S, check=False
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+def test_dev_mode_serves_and_leaves_nothing_behind(agents: Agents, tmp_path: Path) -> None:
+    temporary = tmp_path / "tmp"
+    temporary.mkdir()
+    server = agents.start("dev", "-dev", prefix=["env", f"TMPDIR={temporary}"])
+    wait_for_servers([server])
+    assert_has(server, {"a": write(server, "a")})
+    server.signal(signal.SIGINT)
+    wait_until(lambda: not server.alive, TIMEOUT_S, "the agent exits")
+    assert list(temporary.iterdir()) == []
+    assert "Traceback" not in server.output()
+
+
+def test_three_servers_keep_their_writes_through_crashes_and_a_lost_disk(agents: Agents) -> None:
+    servers = [agents.create(f"s{n}", "-server", "-bootstrap-expect=3", settings={"encrypt": KEY}) for n in (1, 2, 3)]
+    first, second, third = servers
+    for server in servers:
+        server.configure("join", {"retry_join": [first.lan]})
+    for server in (second, third):
+        server.start()
+    second.wait_for_http()
+    assert second.get("/v1/status/leader") == ""
+    assert second.request("PUT", "/v1/kv/early", b"")[:2] == (500, b"No cluster leader")
+    first.start()
+    wait_for_servers(servers)
+    written = {"start": write(first, "start")}
+
+    for victim, other in ((first, second), (second, third), (third, first)):
+        written[f"at-{victim.name}"] = write(victim, f"at-{victim.name}")
+        victim.kill()
+        written[f"without-{victim.name}"] = write(other, f"without-{victim.name}")
+        victim.start()
+        assert_has(victim, written)
+
+    for server in servers:
+        server.kill()
+        server.configure("join", {})
+    for server in servers:
+        server.start()
+    wait_for_servers(servers)
+    assert_has(second, written)
+
+    third.kill()
+    shutil.rmtree(third.data_dir)
+    third.start()
+    wait_for_servers(servers)
+    succeed(first, "GET", "/v1/operator/autopilot/health")
+    first.kill()
+    written["replaced"] = write(third, "replaced")
+    assert_has(third, written)
+    assert not any("Traceback" in server.output() for server in servers)
+
+
+@pytest.mark.skipif(bool(consul.why_no_consul()), reason="Consul is not installed")
+def test_a_cluster_grows_and_shrinks(agents: Agents) -> None:
+    first = agents.start("s1", "-server", "-bootstrap")
+    written = {"alone": write(first, "alone")}
+    second, third = (agents.start(name, "-server", f"-retry-join={first.lan}") for name in ("s2", "s3"))
+    wait_for_servers([first, second, third])
+    assert succeed(third, "GET", "/v1/operator/autopilot/health").json["FailureTolerance"] == 1
+    succeed(second, "GET", "/v1/operator/raft/configuration")
+    rows = [line.split() for line in cli(second, "operator", "raft", "list-peers", "-stale").splitlines()[1:]]
+    assert sorted((row[0], row[2], row[4]) for row in rows) == [(one.name, address(one), "true") for one in agents.all]
+
+    first.kill()
+    written["two"] = write(second, "two")
+    refused = second.request("DELETE", f"/v1/operator/raft/peer?address={address(third)}")
+    assert refused.status == 500, "the removal would leave no quorum"
+
+    def is_removed() -> bool:
+        second.request("DELETE", f"/v1/operator/raft/peer?address={address(first)}")
+        return address(first) not in second.get("/v1/status/peers")
+
+    wait_until(is_removed, TIMEOUT_S, "s1 is removed")
+    wait_for_servers([second, third])
+    first.start()
+    wait_until(lambda: not first.alive, TIMEOUT_S, "the removed server exits")
+    assert "was removed from the cluster" in first.output()
+    first.start()
+    wait_for_servers([first, second, third])
+    assert_has(first, written)
+
+
+@pytest.mark.skipif(bool(consul.why_no_consul()), reason="Consul is not installed")
+def test_acl_bootstrap_works_once(agents: Agents) -> None:
+    server = agents.start("s1", "-server", "-bootstrap", settings={"acl": {"enabled": True, "default_policy": "deny"}})
+    wait_for_servers([server])
+    assert server.request("PUT", "/v1/kv/a", b"").status == 403
+    server.token = cli(server, "acl", "bootstrap").split("SecretID:")[1].split()[0]
+    policy = server.put("/v1/acl/policy", {"Name": "a", "Rules": 'key "a" { policy = "write" }'})
+    token = server.put("/v1/acl/token", {"Policies": [{"ID": policy["ID"]}]})["SecretID"]
+    server.kill()
+    server.start()
+    wait_for_servers([server])
+    assert [server.request("PUT", f"/v1/kv/{key}", b"", token).status for key in "ab"] == [200, 403]
+    again = server.request("PUT", "/v1/acl/bootstrap")
+    assert (again.status, again.body.partition(b" (")[0]) == (
+        403,
+        b"Permission denied: ACL bootstrap no longer allowed",
+    )
+
+
+def test_the_server_port_admits_only_the_certificates_of_servers(agents: Agents, tmp_path: Path) -> None:
+    authority = trustme.CA()
+    authority.cert_pem.write_to_path(tmp_path / "ca.pem")
+    for role in ("server", "client"):
+        authority.issue_cert(f"{role}.dc1.consul").private_key_and_cert_chain_pem.write_to_path(tmp_path / role)
+    files = {"ca_file": "ca.pem", "cert_file": "server", "key_file": "server"}
+    settings: dict[str, Any] = {name: str(tmp_path / file) for name, file in files.items()}
+    settings |= dict.fromkeys(("verify_incoming", "verify_outgoing", "verify_server_hostname"), True)
+    first = agents.start("s1", "-server", "-bootstrap-expect=2", settings=settings)
+    second = agents.start("s2", "-server", "-bootstrap-expect=2", f"-retry-join={first.lan}", settings=settings)
+    wait_for_servers([first, second])
+    assert_has(first, {"a": write(second, "a")})
+
+    def is_served(role: str) -> bool:
+        context = ssl.create_default_context(cafile=tmp_path / "ca.pem")
+        with contextlib.ExitStack() as stack, contextlib.suppress(OSError):
+            sock = stack.enter_context(socket.create_connection((first.host, first.ports["server"]), TIMEOUT_S))
+            if role:
+                context.load_cert_chain(tmp_path / role)
+                sock = stack.enter_context(context.wrap_socket(sock, server_hostname="server.dc1.consul"))
+            sock.sendall(bytes((Channel.DISCOVERY, 0)) + b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+            return sock.recv(100).startswith(b"HTTP")
+        return False
+
+    assert [is_served(role) for role in ("server", "client", "")] == [True, False, False]
+
+
+def test_the_data_of_consuls_server_is_refused(agents: Agents) -> None:
+    server = agents.create("s1", "-server", "-bootstrap")
+    (server.data_dir / "raft").mkdir(parents=True)
+    server.start()
+    wait_until(lambda: not server.alive, TIMEOUT_S, "the agent exits")
+    assert "consul kv export" in server.output()
+    assert [path.name for path in server.data_dir.iterdir()] == ["raft"]
