@@ -13,8 +13,8 @@ The znodes are::
                      /offset                           added to zxids after the ensemble was restored or emptied
 """
 
-from collections.abc import Callable, Sequence
-from typing import Any, Final
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final, NamedTuple, TypeVar
 
 from quorate.common.callbacks import recursive
 from quorate.common.environment import MILLISECOND, Environment
@@ -33,7 +33,9 @@ from quorate.registry.catalog.records import (
     Node,
     encode_name,
     instance_name,
+    pack,
 )
+from quorate.registry.catalog.transaction import Step, Transaction
 from quorate.registry.catalog.tree_cache import ChildData
 from quorate.registry.catalog.writer import UNAVAILABLE, UNKNOWN, Done, EditRejectedError, Writer
 from quorate.registry.curator import CuratorBridge, is_imported
@@ -42,7 +44,7 @@ from quorate.registry.health.deadlines import Deadlines
 from quorate.registry.health.links import CheckMessage
 from quorate.registry.health.monitor import HealthMonitor, Record, expires, node_key, renews, stamped
 
-__all__ = ["ROOT", "UNAVAILABLE", "UNKNOWN", "Done", "Edit", "EditNode", "EditRejectedError", "Registry"]
+__all__ = ["ROOT", "UNAVAILABLE", "UNKNOWN", "Changes", "Done", "Edit", "EditNode", "EditRejectedError", "Registry"]
 
 ROOT: Final = "/quorate/registry"
 OUTPUT_EVERY: Final = 300_000 * MILLISECOND
@@ -53,6 +55,30 @@ Edit = Callable[[Instance | None], Instance | None]
 It may be called more than once, and may raise EditRejectedError.
 """
 EditNode = Callable[[Node | None], Node | None]
+_Record = TypeVar("_Record", Instance, Node)
+
+
+class Changes(NamedTuple):
+    """The records of a transaction: the catalog's own object for one that it only reads, and None to remove one."""
+
+    nodes: Mapping[str, Node | None]
+    instances: Mapping[Key, Instance | None]
+
+
+def _instance_path(key: Key) -> str:
+    return f"{ROOT}/services/{encode_name(key.service)}/{instance_name(key.id, key.node)}"
+
+
+def _node_path(name: str) -> str:
+    return f"{ROOT}/nodes/{encode_name(name)}"
+
+
+def _step(before: _Record | None, after: _Record | None) -> tuple[_Record | None, _Record | None]:
+    """Return one step of a transaction. A record without a znode counts as absent."""
+    stored = before if before is not None and before.version >= 0 else None
+    if after is before or (before is not None and after is not None and pack(after) == pack(before)):
+        return stored, stored
+    return stored, stamped(lambda _: after)(stored)
 
 
 def _ignore(_: str) -> None:
@@ -180,8 +206,7 @@ class Registry:
             found = self.catalog.instance(key)
             return None if found is None or is_imported(found) else found
 
-        path = f"{ROOT}/services/{encode_name(key.service)}/{instance_name(key.id, key.node)}"
-        self._writer.change(path, read, stamped(edit), done)
+        self._writer.change(_instance_path(key), read, stamped(edit), done)
 
     def _change_curators(self, before: Instance, edit: Edit, done: Done) -> None:
         """Apply ``edit`` to an instance that a Curator client registered.
@@ -210,7 +235,28 @@ class Registry:
             found = self.catalog.nodes().get(name)
             return found if found is not None and found.version >= 0 else None
 
-        self._writer.change(f"{ROOT}/nodes/{encode_name(name)}", read, stamped(edit), done)
+        self._writer.change(_node_path(name), read, stamped(edit), done)
+
+    def transact(self, plan: Callable[[], Changes], committed: Callable[[int], None], done: Done) -> None:
+        """Change several records atomically, provided that none of those that ``plan`` read has changed.
+
+        ``plan`` runs after a sync, and again after each conflict. If something is written, ``committed`` receives the
+        new ``modified`` index of the records before ``done`` is called.
+        """
+
+        def steps() -> dict[str, Step]:
+            changes = plan()
+            found: dict[str, Step] = {}
+            for name, node in changes.nodes.items():
+                found[_node_path(name)] = _step(self.catalog.nodes().get(name), node)
+            for key, instance in changes.instances.items():
+                before = self.catalog.instance(key)
+                if before is not None and is_imported(before) and instance is not before:
+                    raise EditRejectedError(f"{key.id} was registered by a Curator client, and only it can change it")
+                found[_instance_path(key)] = _step(before, instance)
+            return found
+
+        self._writer.start(Transaction(self._writer, steps, committed, done), done)
 
     def register(
         self,

@@ -5,6 +5,7 @@ a guard, an empty znode that is never deleted. A removal increments the guard's 
 fails if the guard has changed since the member read the record.
 """
 
+from collections.abc import Mapping
 from typing import Final
 from zlib import crc32
 
@@ -52,12 +53,20 @@ class Guards:
         return self._guarded(requests.delete(path, version), removes=True)
 
     def _guarded(self, write: Request, removes: bool) -> Request:
-        name = f"{_FOLDER}/{crc32(write.path.encode()) % _COUNT}"
-        guard, version = f"{self._root}/{name}", self._versions.get(name)
-        if version is not None:
-            first = [requests.set_data(guard, b"", version) if removes else requests.check(guard, version)]
-        else:
-            # This fails if a removal has created the guard meanwhile.
-            missing = [guard] if _FOLDER in self._versions else [f"{self._root}/{_FOLDER}", guard]
-            first = [self._ensemble.create(path) for path in missing]
-        return requests.multi([*first, write])
+        return requests.multi([*self.protect({write.path: removes}), write])
+
+    def protect(self, paths: Mapping[str, bool]) -> list[Request]:
+        """Return the first requests of a multi that uses these existing znodes. True means that it deletes one."""
+        removals: dict[str, bool] = {}
+        for path, removes in paths.items():
+            name = f"{_FOLDER}/{crc32(path.encode()) % _COUNT}"
+            removals[name] = removes or removals.get(name, False)
+        first = [self._ensemble.create(f"{self._root}/{_FOLDER}")] if paths and _FOLDER not in self._versions else []
+        for name, removes in removals.items():
+            guard, version = f"{self._root}/{name}", self._versions.get(name)
+            if version is None:
+                # This fails if a removal has created the guard meanwhile.
+                first.append(self._ensemble.create(guard))
+            else:
+                first.append(requests.set_data(guard, b"", version) if removes else requests.check(guard, version))
+        return first

@@ -111,6 +111,8 @@ class Instance(NamedTuple):
     """API-specific data, by API name."""
     owner: str = ""
     """The member that runs the checks and is the first to expire them. The registry sets it."""
+    recoveries: Mapping[str, int] = {}
+    """See ``Node.recoveries``."""
     created: int = 0
     """The zxid of the creation. This field and the following ones come from the znode's stat and are not stored."""
     modified: int = 0
@@ -162,6 +164,11 @@ class Node(NamedTuple):
     owner: str = ""
     agent: bool = False
     """True if an agent runs the checks of the node and its services. Members then only expire ``SERF_HEALTH``."""
+    recoveries: Mapping[str, int] = {}
+    """By check ID: the record's version at which the check was added or last stopped being critical; 0 is left out.
+
+    It shows a failure to a reader who missed the critical state. ``with_recoveries`` sets it on each write.
+    """
     created: int = 0
     modified: int = 0
     created_ms: int = 0
@@ -190,6 +197,18 @@ def without_check(before: _Record | None, check: str) -> _Record | None:
     if before is None or before.check(check) is None:
         return before
     return before._replace(checks=tuple(found for found in before.checks if found.id != check))
+
+
+def with_recoveries(before: _Record | None, after: _Record) -> _Record:
+    """Return ``after`` with the ``recoveries`` that it must have if it replaces ``before``."""
+    recoveries = {}
+    if before is not None:
+        healthy = {check.id for check in before.checks if check.status != CRITICAL}
+        for check in after.checks:
+            version = before.recoveries.get(check.id, 0) if check.id in healthy else before.version + 1
+            if version and check.status != CRITICAL:
+                recoveries[check.id] = version
+    return after if after.recoveries == recoveries else after._replace(recoveries=recoveries)
 
 
 def worst(checks: tuple[Check, ...]) -> str:
@@ -234,7 +253,7 @@ _INSTANCE_FIELDS = Instance._fields[: Instance._fields.index("created")]
 _NODE_FIELDS = Node._fields[: Node._fields.index("created")]
 _TUPLES = ("tags", "weights")
 _WEIGHTS = Instance._field_defaults["weights"]
-_INNER: dict[str, type] = {"tags": str, "weights": int, "meta": str, "tagged_addresses": str}
+_INNER: dict[str, type] = {"tags": str, "weights": int, "meta": str, "tagged_addresses": str, "recoveries": int}
 
 
 def pack(record: Instance | Node) -> bytes:

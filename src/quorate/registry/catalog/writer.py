@@ -6,6 +6,7 @@ A write whose connection was lost before the reply may have been committed. It i
 result already in place writes nothing.
 """
 
+from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable
 from typing import Final, Generic, TypeVar
@@ -13,7 +14,7 @@ from typing import Final, Generic, TypeVar
 from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.registry.catalog.ensemble import Ensemble
 from quorate.registry.catalog.guards import Guards
-from quorate.registry.catalog.records import Instance, Node, pack
+from quorate.registry.catalog.records import Instance, Node, pack, with_recoveries
 from quorate.zookeeper.client import Reply, UnsentError, requests
 from quorate.zookeeper.client.requests import Request
 from quorate.zookeeper.protocol.constants import Code
@@ -61,10 +62,14 @@ class Writer:
         ``read`` returns the catalog's record. ``edit`` returns the record to write: the same object for no change, or
         None to remove it.
         """
+        self.start(_Change(self, path, read, edit, done), done)
+
+    def start(self, operation: "Operation", done: Done) -> None:
+        """Run or queue the operation. If the queue is full, ``done`` receives an error instead."""
         if len(self._queue) >= _QUEUE_MAX:
             done(f"the write queue is full ({_QUEUE_MAX} changes)")
         else:
-            self.run(_Change(self, path, read, edit, done).attempt)
+            self.run(operation.attempt)
 
     def run(self, work: Callable[[], None]) -> None:
         """Run ``work`` when a slot is free. It must call ``ended`` once."""
@@ -96,22 +101,12 @@ class Writer:
             work()
 
 
-class _Change(Generic[Record]):
-    def __init__(
-        self,
-        writer: Writer,
-        path: str,
-        read: Callable[[], Record | None],
-        edit: Callable[[Record | None], Record | None],
-        done: Done,
-    ) -> None:
+class Operation(ABC):
+    """A write that is tried until it succeeds, is rejected, or has waited too long for a connection."""
+
+    def __init__(self, writer: Writer, done: Done) -> None:
         self._writer = writer
-        self._path = path
-        self._read: Callable[[], Record | None] = read
-        self._edit: Callable[[Record | None], Record | None] = edit
         self._done = done
-        self._occupied = False
-        """True if the last write found an existing znode at the path or at its guard's path."""
         self._fresh = False
         """True once a quorum sync has completed for this change."""
         self._tries = 0
@@ -121,7 +116,7 @@ class _Change(Generic[Record]):
         self._finished = False
 
     def attempt(self) -> None:
-        """Run the edit on the current record and send the write."""
+        """Try the write, or wait for a connection."""
         if self._finished:
             return
         if self._timer is not None:
@@ -135,33 +130,11 @@ class _Change(Generic[Record]):
             # On a restored ensemble, the version that this member knows may belong to another record.
             self._hold()
             return
-        before = self._read()
-        if before is not None and self._writer.ensemble.behind(self._path):
-            # The guard may have been read after a removal that the catalog does not show yet.
-            self._writer.ensemble.after(lambda _: self.attempt())
-            return
-        try:
-            after = self._edit(before)
-        except EditRejectedError as error:
-            self._end_if_synced(str(error))
-            return
-        data = b"" if after is None else pack(after)
-        size = len(self._path) + len(data)
-        if after is before or (after is not None and before is not None and data == pack(before)):
-            self._end_if_synced("")
-        elif size > RECORD_MAX:
-            # The server would close the connection, which would fail all other changes on it.
-            self._end(f"the record is too large: {size} bytes, expected at most {RECORD_MAX}")
-        elif after is None:
-            assert before is not None
-            self._send(self._writer.guards.delete(self._path, before.version), self._on_reply)
-        elif before is None and self._occupied:
-            # The existing znode is not a valid record, or the catalog would have it.
-            self._send(requests.get_data(self._path), lambda reply: self._replace(reply, data))
-        elif before is None:
-            self._send(self._writer.ensemble.create(self._path, data), self._on_reply)
-        else:
-            self._send(self._writer.guards.set_data(self._path, data, before.version), self._on_reply)
+        self._run()
+
+    @abstractmethod
+    def _run(self) -> None:
+        """Build the write from the current catalog and send it."""
 
     def _end_if_synced(self, error: str) -> None:
         """Finish without a write if the catalog was synced; otherwise sync and try again."""
@@ -182,6 +155,72 @@ class _Change(Generic[Record]):
             self._writer.ensemble.submit(request, on_reply)
         except UnsentError:
             self._hold()
+
+    def _hold(self) -> None:
+        env = self._writer.env
+        self._until = self._until or env.now() + HOLD_TIMEOUT
+        if env.now() >= self._until:
+            self._end(UNAVAILABLE)
+        elif not self._finished:
+            self._writer.hold(self.attempt)
+            self._timer = env.call_at(self._until, self._on_timeout)
+
+    def _on_timeout(self) -> None:
+        self._timer = None
+        self._writer.drop(self.attempt)
+        self._end(UNAVAILABLE)
+
+    def _end(self, error: str) -> None:
+        if not self._finished:
+            self._finished = True
+            self._writer.ended()
+            self._done(error)
+
+
+class _Change(Operation, Generic[Record]):
+    def __init__(
+        self,
+        writer: Writer,
+        path: str,
+        read: Callable[[], Record | None],
+        edit: Callable[[Record | None], Record | None],
+        done: Done,
+    ) -> None:
+        super().__init__(writer, done)
+        self._path = path
+        self._read: Callable[[], Record | None] = read
+        self._edit: Callable[[Record | None], Record | None] = edit
+        self._occupied = False
+        """True if the last write found an existing znode at the path or at its guard's path."""
+
+    def _run(self) -> None:
+        before = self._read()
+        if before is not None and self._writer.ensemble.behind(self._path):
+            # The guard may have been read after a removal that the catalog does not show yet.
+            self._writer.ensemble.after(lambda _: self.attempt())
+            return
+        try:
+            after = self._edit(before)
+        except EditRejectedError as error:
+            self._end_if_synced(str(error))
+            return
+        data = b"" if after is None else pack(with_recoveries(before, after))
+        size = len(self._path) + len(data)
+        if after is before or (after is not None and before is not None and data == pack(before)):
+            self._end_if_synced("")
+        elif size > RECORD_MAX:
+            # The server would close the connection, which would fail all other changes on it.
+            self._end(f"the record is too large: {size} bytes, expected at most {RECORD_MAX}")
+        elif after is None:
+            assert before is not None
+            self._send(self._writer.guards.delete(self._path, before.version), self._on_reply)
+        elif before is None and self._occupied:
+            # The existing znode is not a valid record, or the catalog would have it.
+            self._send(requests.get_data(self._path), lambda reply: self._replace(reply, data))
+        elif before is None:
+            self._send(self._writer.ensemble.create(self._path, data), self._on_reply)
+        else:
+            self._send(self._writer.guards.set_data(self._path, data, before.version), self._on_reply)
 
     def _replace(self, reply: Reply, data: bytes) -> None:
         if reply.code:
@@ -223,23 +262,3 @@ class _Change(Generic[Record]):
                 self._on_reply(reply)
 
         self._send(self._writer.ensemble.create(path, container=True), on_created)
-
-    def _hold(self) -> None:
-        env = self._writer.env
-        self._until = self._until or env.now() + HOLD_TIMEOUT
-        if env.now() >= self._until:
-            self._end(UNAVAILABLE)
-        elif not self._finished:
-            self._writer.hold(self.attempt)
-            self._timer = env.call_at(self._until, self._on_timeout)
-
-    def _on_timeout(self) -> None:
-        self._timer = None
-        self._writer.drop(self.attempt)
-        self._end(UNAVAILABLE)
-
-    def _end(self, error: str) -> None:
-        if not self._finished:
-            self._finished = True
-            self._writer.ended()
-            self._done(error)
