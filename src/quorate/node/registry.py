@@ -15,6 +15,8 @@ from quorate.consul.acl_api import managed_endpoints
 from quorate.consul.api import create_router
 from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.http.router import Endpoint
+from quorate.consul.link.protocol import PREFIX as AGENTS
+from quorate.consul.link.server_endpoints import AgentEndpoints
 from quorate.consul.query.prepared_queries import QueryEndpoints
 from quorate.consul.registry_endpoints import endpoints
 from quorate.errors import UsageError
@@ -83,6 +85,8 @@ class RegistryPart:
         self.endpoints: dict[str, Endpoint] = endpoints(backend, queries)
         if access.enabled and (config.credentials or private_ensemble is not None):
             self.endpoints.update(managed_endpoints.endpoints(backend, access))
+        self.agents = AgentEndpoints(backend, access)
+        self.endpoints.update(self.agents.endpoints())
         self._console = Console(Sources(env, config.page, LocalCatalog(self.registry), on_node=True))
         self._console_router = access.protect(self._show_console, _sees_all)
         self._eureka_router = access.protect(self._eureka)
@@ -106,6 +110,8 @@ class RegistryPart:
         """Handle a request that is not part of Consul's API."""
         if request.path.startswith(EUREKA):
             return self._eureka_router(request)
+        if request.path.startswith(AGENTS):
+            return self.agents.route(request)
         return self._peer_router(request) if request.path in PATHS else self._console_router(request)
 
     def _show_console(self, request: Request) -> Response | Pending:

@@ -3,7 +3,6 @@
 from typing import Any
 
 from quorate.consul.catalog.backend import CatalogBackend
-from quorate.consul.errors import HttpError
 from quorate.consul.http.blocking_query import ConstantQuery
 from quorate.consul.http.responses import VERSION, headers, json_response
 from quorate.net.http.message import Pending, Request, Response
@@ -12,7 +11,7 @@ from quorate.registry.catalog.records import Node
 
 
 class RegistryStatus:
-    """The registry's ``ClusterStatus``, and the handlers of the membership and coordinate endpoints."""
+    """The registry's ``ClusterStatus``, and the handlers of the join and coordinate endpoints."""
 
     def __init__(self, backend: CatalogBackend) -> None:
         self._backend = backend
@@ -59,15 +58,6 @@ class RegistryStatus:
             "xDS": {"SupportedProxies": {}},
         }
 
-    def members(self, request: Request, rest: str) -> Response:
-        """Handle ``GET /v1/agent/members``."""
-        backend = self._backend
-        alive = {} if request.argument("wan") else backend.registry.members.alive
-        shown = [backend.node(name) for name in sorted(alive) if request.authorizer.allows("node", name)]
-        return json_response(
-            [_member(node, alive[node.name], backend.datacenter) for node in shown if node is not None]
-        )
-
     def empty(self, request: Request, rest: str) -> Pending:
         """Respond with an empty list, as a blocking query."""
         return ConstantQuery(self._backend.env, request, json_response([], 1)).start()
@@ -80,11 +70,6 @@ class RegistryStatus:
     def not_found(self, request: Request, rest: str) -> Pending:
         """Respond with 404, as a blocking query."""
         return ConstantQuery(self._backend.env, request, Response(404, headers=headers(1))).start()
-
-    def force_leave(self, request: Request, rest: str) -> Response:
-        """Handle ``PUT /v1/agent/force-leave/<node>``, which never finds the node."""
-        request.authorizer.require("operator", write=True)
-        raise HttpError(500, f"agent: No node found with name '{rest}'")
 
 
 def _member(node: Node, address: str, datacenter: str) -> dict[str, object]:

@@ -87,7 +87,7 @@ class AgentProcess:
             if config.server:
                 self._server = server.ServerPart(env, config, self._tls, self._backlog)
                 self.agent.link.join_as_server = self._server.join
-                self.agent.link.before_leaving = self._server.leave
+                self.agent.link.leave_as_server = self._server.leave
             # Last, so that a second agent that fails to start leaves the first one's file alone.
             if config.pid_file:
                 resources.enter_context(pid_file(config.pid_file))

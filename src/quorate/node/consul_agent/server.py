@@ -20,6 +20,7 @@ from quorate.consul.errors import NO_LEADER, HttpError
 from quorate.consul.http.router import Endpoint, Router
 from quorate.consul.kv.settings import ConsulSettings
 from quorate.consul.link.authentication import with_key
+from quorate.consul.link.protocol import PREFIX as AGENTS
 from quorate.consul.server import state as records
 from quorate.consul.server.autopilot import GROUP, Autopilot
 from quorate.consul.server.discovery import ADDRESS_PATH
@@ -128,6 +129,8 @@ class ServerPart:
             return Response(200, self._membership.status().contact.address.encode())
         if self._store is None:
             return self._leaderless(request)
+        if self._registry is not None and request.path.startswith(AGENTS):
+            return self._registry.agents.route(request, agent_port=True)
         return not_found() if request.path in PATHS else self._store.route(request)
 
     def larger(self, request: Request, size: int) -> Response | None:

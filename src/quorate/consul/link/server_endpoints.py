@@ -1,0 +1,361 @@
+"""The server's side of ``protocol``, and the membership endpoints of Consul's API.
+
+On the agent port, membership needs no ACL token, just as gossip needs none in Consul: ``encrypt`` or TLS protects that
+port. On any other port, it needs ``node:write``. Everything else that an agent writes is authorized item by item.
+"""
+
+import json
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Any, Final, TypeVar
+
+from quorate.common.address import join_host_port
+from quorate.consul.acl.resolver import AclResolver, Authorizer, denied
+from quorate.consul.catalog.backend import CONSUL_SERVICE, INTERNAL_PREFIX, CatalogBackend, write_error
+from quorate.consul.errors import NO_LEADER, HttpError
+from quorate.consul.http.parameters import BOOLEANS, has
+from quorate.consul.http.responses import json_response, respond_later
+from quorate.consul.http.router import Endpoint
+from quorate.consul.link import protocol
+from quorate.consul.link.membership import RECONNECT_TIMEOUT_MS, Membership, epoch_of, is_alive, member_of
+from quorate.consul.link.protocol import AGENT, ALIVE, CONFLICT, NODE_ITEM, SOURCE, Item, Member, Record, for_catalog
+from quorate.net.http.message import Pending, Request, Response
+from quorate.registry.catalog.hosts import host_of_node
+from quorate.registry.catalog.records import (
+    SERF_HEALTH,
+    Instance,
+    InvalidRecordError,
+    Key,
+    Node,
+    pack,
+    unpack_instance,
+    unpack_node,
+)
+from quorate.registry.registry import UNKNOWN, Changes, Done, EditRejectedError
+
+_BODY_MAX: Final = 4 << 20
+_TEXT_MAX: Final = 256
+"""The length limit for a node's name, ID and address, and for the IDs of processes and epochs."""
+_OLD_EPOCH: Final = "the node's record has another epoch"
+_Value = TypeVar("_Value")
+_Write = tuple[Item, Record | None, bool]
+"""An item, its new record or None, and whether the catalog's tags are kept."""
+
+
+class AgentEndpoints:
+    """What a server offers to agents. Add ``endpoints`` to its router, and pass ``protocol.PREFIX`` to ``route``."""
+
+    def __init__(
+        self, backend: CatalogBackend, access: AclResolver, reconnect_timeout_ms: int = RECONNECT_TIMEOUT_MS
+    ) -> None:
+        self.membership = Membership(backend, reconnect_timeout_ms)
+        self._backend = backend
+        self._registry = backend.registry
+        self._access = access
+        self._handlers: dict[str, Callable[[Request, dict[str, Any], bool], Response | Pending]] = {
+            protocol.HEARTBEAT: self._heartbeat,
+            protocol.INVENTORY: self._inventory,
+            protocol.SYNC: self._sync,
+            protocol.LEAVE: self._leave,
+            protocol.MEMBERS: self._members,
+            protocol.TOKEN: self._token,
+        }
+
+    def endpoints(self) -> dict[str, Endpoint]:
+        """Return the endpoints for Consul's router. The entry for ``protocol.PREFIX`` sets the body limit."""
+        return {
+            "/v1/agent/members": Endpoint("GET", self._list_members),
+            "/v1/agent/force-leave/": Endpoint("PUT", self._force_leave),
+            protocol.PREFIX: Endpoint("POST", lambda request, rest: self.route(request), _BODY_MAX, public=True),
+        }
+
+    def route(self, request: Request, agent_port: bool = False) -> Response | Pending:
+        """Handle a request whose path starts with ``protocol.PREFIX``."""
+        handler = self._handlers.get(request.path)
+        if handler is None or request.method != "POST":
+            return Response(404)
+        try:
+            return handler(request, _typed(_decode(request.body), dict), agent_port)
+        except HttpError as error:
+            return error.response()
+
+    def _admit(self, request: Request, name: str, agent_port: bool) -> None:
+        if not agent_port:
+            self._access.resolve_request(request).require_write("node", name)
+
+    def _authorizer(self, token: str) -> Authorizer:
+        return self._access.resolve(token) if token else self._access.anonymous
+
+    # ---- membership
+
+    def _heartbeat(self, request: Request, body: dict[str, Any], agent_port: bool) -> Response | Pending:
+        member, process, membership = _member(body.get("member")), _text(body.get("process")), self.membership
+        if (given := _text(body.get("datacenter"))) != (own := self._backend.datacenter):
+            raise HttpError(CONFLICT, f"Member '{member.name}' part of wrong datacenter '{given}', expected '{own}'")
+        known = body.get("cluster")
+
+        def respond(accepted: bool) -> Response:
+            # A server that is down stays on the list, because it may be the first to return from an outage.
+            servers = [join_host_port(one.address, one.port) for one in membership.servers() if agent_port]
+            return json_response(
+                {
+                    "cluster": membership.cluster,
+                    "servers": sorted({*servers, *self._registry.members.alive.values()}),
+                    "acls": self._access.enabled,
+                    "accepted": accepted,
+                    "fingerprint": membership.fingerprint(member.name),
+                }
+            )
+
+        def renewed(error: str) -> Response:
+            if error and error == membership.refusal(member, process):
+                raise HttpError(CONFLICT, error)
+            return respond(not error)
+
+        if not self._registry.loaded:
+            return respond(False)
+        self._admit(request, member.name, agent_port)
+        if known and known != membership.cluster:
+            # The agent decides whether this cluster has replaced its own, and needs the ID for that.
+            return respond_later(membership.create_cluster, lambda _: respond(False))
+        return respond_later(partial(membership.heartbeat, member, process), renewed)
+
+    def _leave(self, request: Request, body: dict[str, Any], agent_port: bool) -> Pending:
+        name, epoch, process = _text(body.get("node")), _epoch(body), _text(body.get("process"))
+        self._admit(request, name, agent_port)
+        remove = partial(self.membership.remove, name, lambda node: epoch_of(node) == epoch, process)
+        return self._backend.write(remove, lambda: json_response({}))
+
+    def _force_leave(self, request: Request, name: str) -> Pending:
+        """Handle ``PUT /v1/agent/force-leave/<node>``. A live agent stays, as it would refute this in Consul."""
+        request.authorizer.require("operator", write=True)
+
+        def start(done: Done) -> None:
+            def synced(fresh: bool) -> None:
+                if not fresh:
+                    done(NO_LEADER)
+                elif all(member.name != name for member, _ in self._all_members()):
+                    done(f"agent: No node found with name '{name}'")
+                else:
+                    self.membership.remove(
+                        name,
+                        lambda node: node.agent and not is_alive(node),
+                        None if has(request, "prune") else "",
+                        lambda error: done("" if error == UNKNOWN else error),
+                    )
+
+            self._registry.sync_read(synced)
+
+        return self._backend.write(start)
+
+    def _all_members(self) -> list[tuple[Member, int]]:
+        """Return the agents, and the registry's members that have no agent."""
+        found = {member.name: (member, status) for member, status in self.membership.members()}
+        for name, address in self._registry.members.alive.items():
+            node = self._backend.node(name)
+            if name not in found and node is not None:
+                found[name] = Member(name, node.id, node.address, int(address.rpartition(":")[2] or 0), True), ALIVE
+        return sorted(found.values())
+
+    def _visible_members(self, authorizer: Authorizer | None) -> list[dict[str, Any]]:
+        return [
+            member.json(self._backend.datacenter, status, self._access.enabled)
+            for member, status in self._all_members()
+            if authorizer is None or authorizer.allows("node", member.name)
+        ]
+
+    def _members(self, request: Request, body: dict[str, Any], agent_port: bool) -> Pending:
+        authorizer = None if agent_port else self._access.resolve_request(request)
+        return respond_later(self._registry.sync_read, lambda _: json_response(self._visible_members(authorizer)))
+
+    def _list_members(self, request: Request, rest: str) -> Response | Pending:
+        """Handle ``GET /v1/agent/members`` for a client without an agent."""
+        if BOOLEANS.get(request.argument("wan") or ""):
+            return json_response([])
+        return respond_later(
+            self._registry.sync_read, lambda _: json_response(self._visible_members(request.authorizer))
+        )
+
+    def _token(self, request: Request, body: dict[str, Any], agent_port: bool) -> Pending:
+        secret = _typed(body.get("token"), str)
+
+        def respond(fresh: bool) -> Response:
+            if not fresh:
+                raise HttpError(500, NO_LEADER)
+            found = self._authorizer(secret)
+            rules = None if found.rules is None else found.rules.rules
+            return json_response(
+                {"name": found.name, "rules": rules, "allow": found.rules and found.rules.default_allow}
+            )
+
+        if not secret or self._access.is_static(secret) or not self._access.enabled:
+            return respond_later(lambda done: done(True), respond)
+        return respond_later(self._registry.sync_read, respond)
+
+    # ---- anti-entropy
+
+    def _inventory(self, request: Request, body: dict[str, Any], agent_port: bool) -> Pending:
+        name, id_, epoch = _text(body.get("node")), _text(body.get("id")), _epoch(body)
+        self._admit(request, name, agent_port)
+
+        def edit(before: Node | None) -> Node:
+            member = member_of(before)
+            if before is None or member is None or member.id != id_:
+                raise EditRejectedError(f"node {name!r} is not registered with the ID {id_}")
+            return before._replace(extra={**before.extra, AGENT: {"member": list(member), "epoch": epoch}})
+
+        def respond() -> Response:
+            items = self._list_items(name, request)
+            return json_response({"fingerprint": self.membership.fingerprint(name), "items": items})
+
+        return self._backend.write(partial(self._registry.change_node, name, edit), respond)
+
+    def _list_items(self, name: str, request: Request) -> list[list[Any]]:
+        """Return the items that the agent's token may see, as [name, ID, digest, overridable tags or None]."""
+        try:
+            authorizer = self._access.resolve_request(request)
+        except HttpError:
+            return []
+        node = self._backend.catalog.nodes().get(name)
+        if node is None or not authorizer.allows("node", name):
+            return []
+        owner = authorizer.allows("node", name, write=True)
+        found: list[tuple[Item, Record, object]] = [(item, one, None) for item, one in protocol.node_items(node)]
+        found += [
+            ((one.service, one.id), one, one.tags if protocol.overrides_tags(one) else None)
+            for one in self._backend.catalog.on_node(name)
+            if one.source == SOURCE
+            and one.id != CONSUL_SERVICE
+            and (owner or authorizer.allows("service", one.service))
+        ]
+        return [[*item, protocol.digest(for_catalog(record, name)), tags] for item, record, tags in found]
+
+    def _sync(self, request: Request, body: dict[str, Any], agent_port: bool) -> Pending:
+        name, epoch = _text(body.get("node")), _epoch(body)
+        drift = body.get("fingerprint") != self.membership.fingerprint(name)
+        writes: list[_Write] = []
+        errors: list[list[str]] = []
+        for entry in _typed(body.get("items"), list):
+            if len(_typed(entry, list)) != 5:
+                raise _malformed()
+            item = _typed(entry[0], str), _typed(entry[1], str)
+            try:
+                self._authorize(request, name, item, _typed(entry[3], str), removal=entry[2] is None)
+                writes.append((item, None if entry[2] is None else _record(item, entry[2], name), bool(entry[4])))
+            except HttpError as error:
+                if error.status == 500:
+                    raise
+                errors.append([*item, str(error)])
+
+        def respond(error: str) -> Response:
+            if "too large" in error:
+                errors.extend([*item, error] for item, _, _ in writes)
+            elif error:
+                raise HttpError(CONFLICT, error) if error == _OLD_EPOCH else write_error(error)
+            return json_response({"fingerprint": self.membership.fingerprint(name), "drift": drift, "errors": errors})
+
+        def start(done: Done) -> None:
+            if writes:
+                self._registry.transact(partial(self._plan, name, epoch, writes), lambda index: None, done)
+            else:
+                done("")
+
+        return respond_later(start, respond)
+
+    def _authorize(self, request: Request, node: str, item: Item, token: str, removal: bool) -> None:
+        """Raise HttpError unless the item's token may write it. As in Consul, the node's token may remove anything."""
+        if not self._access.enabled:
+            return
+        kind, name = ("service", item[0]) if item[0] else ("node", node)
+        try:
+            self._authorizer(token).require(kind, name, write=True)
+        except HttpError:
+            if not removal:
+                raise
+            own = self._access.resolve_request(request)
+            if not own.allows("node", node, write=True) and not own.allows(kind, name, write=True):
+                raise denied() from None
+
+    def _plan(self, name: str, epoch: str, writes: list[_Write]) -> Changes:
+        """Return a batch's changes. They include the node's record, so the ensemble verifies the epoch atomically."""
+        catalog = self._backend.catalog
+        node = catalog.nodes().get(name)
+        if node is None or epoch_of(node) != epoch:
+            raise EditRejectedError(_OLD_EPOCH)
+        instances: dict[Key, Instance | None] = {}
+        for item, record, keep_tags in writes:
+            if isinstance(record, Node) or not item[0]:
+                node = _with_item(node, item, record)
+                continue
+            key = Key(*item, name)
+            before = catalog.instance(key) if keep_tags else None
+            instances[key] = record if record is None or before is None else record._replace(tags=before.tags)
+        return Changes({name: node}, instances)
+
+
+def _with_item(node: Node, item: Item, record: Record | None) -> Node:
+    if item == NODE_ITEM:
+        return (
+            node._replace(tagged_addresses=record.tagged_addresses, meta=record.meta)
+            if isinstance(record, Node)
+            else node
+        )
+    if record is not None:
+        return node.with_check(record.checks[0])
+    return node._replace(checks=tuple(one for one in node.checks if one.id != item[1] or one.id == SERF_HEALTH))
+
+
+def _record(item: Item, text: object, node: str) -> Record:
+    """Decode an item's record. Raises HttpError unless it is the record of that item, which has been authorized."""
+    try:
+        data = _typed(text, str).encode()
+        record = for_catalog(unpack_instance(data) if item[0] else unpack_node(data), node)
+        if b"\\u" in data:
+            pack(record)  # This rejects half of a surrogate pair.
+    except (InvalidRecordError, UnicodeError) as error:
+        raise HttpError(400, f"invalid record: {error}") from None
+    if isinstance(record, Instance):
+        matches = (record.service, record.id) == item and bool(record.id)
+    else:
+        matches = item == NODE_ITEM or [check.id for check in record.checks] == [item[1]]
+    if not matches:
+        raise HttpError(400, "invalid record: it has another name or ID than its item")
+    return record
+
+
+def _member(value: object) -> Member:
+    if len(found := _typed(value, list)) != len(Member._fields):
+        raise _malformed()
+    member = Member(_text(found[0]), _text(found[1]), _text(found[2]), _typed(found[3], int), _typed(found[4], bool))
+    if not member.name or member.name.startswith(INTERNAL_PREFIX) or host_of_node(member.name):
+        raise HttpError(CONFLICT, f"the node name {member.name!r} is reserved, expected another node_name")
+    return member
+
+
+def _epoch(body: Mapping[str, Any]) -> str:
+    if not (epoch := _text(body.get("epoch"))):
+        raise _malformed()
+    return epoch
+
+
+def _decode(data: bytes) -> object:
+    try:
+        return json.loads(data)
+    except (ValueError, RecursionError):
+        raise _malformed() from None
+
+
+def _typed(value: object, kind: type[_Value]) -> _Value:
+    if not isinstance(value, kind):
+        raise _malformed()
+    return value
+
+
+def _text(value: object) -> str:
+    if not isinstance(value, str) or len(value) > _TEXT_MAX or not value.isprintable():
+        raise _malformed()
+    return value
+
+
+def _malformed() -> HttpError:
+    return HttpError(400, "malformed request, expected one from an agent of this version")

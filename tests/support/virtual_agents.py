@@ -1,0 +1,270 @@
+"""Client agents, three registry members and one ZooKeeper server, in virtual time and on a virtual network."""
+
+import json
+from collections.abc import Callable
+from random import Random
+from typing import Any
+from urllib.parse import parse_qsl
+from uuid import NAMESPACE_DNS, uuid5
+
+from tests.support.virtual_consul import OPTIONS, Exchange
+
+from quorate.consul import registry_endpoints
+from quorate.consul.acl.resolver import ACLS_DISABLED, AclResolver
+from quorate.consul.api import create_router
+from quorate.consul.catalog.backend import CatalogBackend
+from quorate.consul.config import AgentConfig
+from quorate.consul.link.authentication import with_key
+from quorate.consul.link.protocol import PREFIX
+from quorate.consul.link.server_endpoints import AgentEndpoints
+from quorate.consul.local.agent import LocalAgent
+from quorate.consul.local.journal import FOLDER, Journal
+from quorate.consul.query.prepared_queries import QueryEndpoints
+from quorate.net.backlog import Backlog
+from quorate.net.http.message import Pending, Request, Response
+from quorate.net.http.server import HttpServer
+from quorate.registry.health.witnesses import PATHS
+from quorate.registry.registry import Registry
+from quorate.simulation.engine.disk.device import VirtualDisk
+from quorate.simulation.engine.disk.files import VirtualFiles
+from quorate.simulation.engine.machine import Machine
+from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
+from quorate.simulation.paxos.options import complete
+from quorate.simulation.paxos.world import World
+from quorate.simulation.zookeeper.member import CLIENT_PORT, member_config
+from quorate.zookeeper.persistence.store import Store, StoreSettings
+from quorate.zookeeper.server.member import ZooKeeperMember
+
+PORT = 8301
+_ZOOKEEPER = {
+    "tick": SECOND,
+    "init_limit": 5,
+    "sync_limit": 2,
+    "snap_count": 10_000,
+    "preallocate": 4096,
+    "commit_log": 9,
+}
+
+
+class VirtualWorld:
+    """The clock and the network."""
+
+    def __init__(self) -> None:
+        self.world = World(1, complete(1, OPTIONS), keep_trace=False)
+        self.network = self.world.network
+        self.random = Random(1)
+
+    @property
+    def now(self) -> float:
+        return self.world.scheduler.now / SECOND
+
+    def until(self, condition: Callable[[], object], seconds: float = 30.0) -> float:
+        """Run until ``condition`` holds, which it must within ``seconds``. Return the time that it took."""
+        start = self.now
+        while not condition():
+            assert self.world.scheduler.step(), "no events are left"
+            self.check()
+            assert self.now < start + seconds, f"not within {seconds:g} s"
+        return self.now - start
+
+    def check(self) -> None:
+        """Raise the first exception that a process has raised."""
+        if self.world.failure:
+            raise AssertionError(self.world.failure) from self.world.error
+
+    def advance(self, seconds: float) -> None:
+        awake: list[bool] = []
+        self.world.scheduler.after(int(seconds * SECOND), awake.append, True)
+        self.until(lambda: awake, seconds + 1)
+
+    def partition(self, one: "Host", *others: "Host") -> None:
+        """Block all traffic between ``one`` and the others, until ``network.heal``."""
+        for other in others:
+            self.network.block(one.machine, other.machine)
+            self.network.block(other.machine, one.machine)
+
+
+class Host:
+    """A machine that runs one process."""
+
+    route: Callable[[Request], Response | Pending]
+
+    def __init__(self, world: VirtualWorld, name: str, address: str) -> None:
+        self.world, self.name, self.address = world, name, address
+        self.machine: Machine = world.world.machine(name, address, "host")
+        self.disk = self.new_disk()
+
+    def new_disk(self) -> VirtualDisk:
+        files = VirtualFiles(RandomStream(1, "files"))
+        return VirtualDisk(self.world.world.scheduler, RandomStream(1, "disk"), files, MILLISECOND)
+
+    def start(self) -> None:
+        self.env = self.machine.start(Random(self.world.random.random()))
+        self.disk.open(lambda call, env=self.env: self.machine.enter(env, call))
+        self.run(self._start)
+
+    def _start(self) -> None:
+        raise NotImplementedError
+
+    def run(self, call: Callable[[], object]) -> None:
+        self.machine.enter(self.env, call)
+        self.world.check()
+
+    def kill(self, powered: bool = True) -> None:
+        self.machine.end(powered)
+        self.disk.crash(power_lost=False)
+
+    def hang(self, seconds: float) -> None:
+        self.machine.pause(int((self.world.now + seconds) * SECOND))
+
+    def send(self, method: str, target: str, body: object = None, token: str = "") -> "Call":
+        """Start a request to this host's HTTP API."""
+        path, _, query = target.partition("?")
+        data = b"" if body is None else json.dumps(body).encode()
+        headers = {"x-consul-token": token} if token else {}
+        request = Request(method, path, parse_qsl(query, keep_blank_values=True), headers, data, ("127.0.0.1", 1))
+        call = Call()
+
+        def respond(response: Response) -> None:
+            call.response, call.at = response, self.world.now
+
+        def dispatch() -> None:
+            found = self.route(request)
+            if isinstance(found, Pending):
+                call.cancel = found.cancel
+                found.attach(respond)
+            else:
+                respond(found)
+
+        self.run(dispatch)
+        return call
+
+    def request(self, method: str, target: str, body: object = None, token: str = "") -> Exchange:
+        call = self.send(method, target, body, token)
+        self.world.until(lambda: call.response)
+        return call
+
+    def get(self, target: str, token: str = "") -> Any:
+        return self._expect_success("GET", target, None, token).json
+
+    def put(self, target: str, body: object = None, token: str = "") -> None:
+        self._expect_success("PUT", target, body, token)
+
+    def _expect_success(self, method: str, target: str, body: object, token: str) -> Exchange:
+        call = self.request(method, target, body, token)
+        assert call.response is not None
+        assert call.status == 200, call.response.body
+        return call
+
+
+class Call(Exchange):
+    cancel: Callable[[], None]
+
+
+class Ensemble(Host):
+    def _start(self) -> None:
+        store = Store(self.disk, self.disk, self.env, StoreSettings(preallocate=4096))
+        config = member_config(_ZOOKEEPER, 9, [9], [9])
+        failed = self.world.world.report_violation
+        ZooKeeperMember(self.env, config, store, lambda word, argument, secure: "", failed).start()
+
+
+class Server(Host):
+    """A registry member with an agent port. ``requests`` lists what has reached its Consul API."""
+
+    def __init__(self, cluster: "Cluster", name: str, address: str) -> None:
+        super().__init__(cluster.world, name, address)
+        self.cluster = cluster
+        self.requests: list[Request] = []
+
+    def _start(self) -> None:
+        env, cluster, address = self.env, self.cluster, f"{self.address}:{PORT}"
+        keyed = with_key(env, cluster.key)
+        self.registry = Registry(env, [(cluster.ensemble.address, CLIENT_PORT)], self.name, address, keyed)
+        backend = CatalogBackend(env, self.registry, address, Backlog(env))
+        self.agents = AgentEndpoints(backend, cluster.access, cluster.reconnect_timeout_ms)
+        endpoints = registry_endpoints.endpoints(backend, QueryEndpoints(backend)) | self.agents.endpoints()
+        consul = create_router(env, cluster.access, backend.datacenter, registry=endpoints)
+
+        def route(request: Request) -> Response | Pending:
+            if request.path in PATHS:
+                return self.registry.health.witnesses.route(request)
+            self.requests.append(request)
+            return consul(request)
+
+        def agent_port(request: Request) -> Response | Pending:
+            return self.agents.route(request, agent_port=True) if request.path.startswith(PREFIX) else route(request)
+
+        self.route = route
+        self.http = HttpServer(env, agent_port, max_body=consul.max_body, on_oversize=consul.larger)
+        keyed.listen("", PORT, self.http.accept)
+        self.registry.start()
+
+
+class Agent(Host):
+    """A client agent. ``exit_status`` is set when it asks to end its process."""
+
+    def __init__(self, world: VirtualWorld, config: AgentConfig) -> None:
+        super().__init__(world, f"{config.node_name}@{config.advertise_addr}", config.advertise_addr)
+        self.config = config
+        self.exit_status: int | None = None
+        self.disk.make_folder(FOLDER)
+
+    def _start(self) -> None:
+        env = self.env
+        journal = Journal(env, self.disk)
+        self.agent = LocalAgent(env, self.config, ([], []), journal, lambda *_: env, None, {}, env, self._end)
+        self.route, self.link = self.agent.route, self.agent.link
+        self.agent.start()
+
+    def _end(self, status: int) -> None:
+        self.exit_status = status
+
+
+class Cluster:
+    """The servers, whose addresses are 10.<number>.0.1 to 3."""
+
+    def __init__(
+        self,
+        world: VirtualWorld | None = None,
+        number: int = 1,
+        *,
+        key: bytes = b"",
+        access: AclResolver = ACLS_DISABLED,
+        reconnect_timeout_ms: int = 3_600_000,
+    ) -> None:
+        self.world = world or VirtualWorld()
+        self.number, self.key, self.access, self.reconnect_timeout_ms = number, key, access, reconnect_timeout_ms
+        self.ensemble = Ensemble(self.world, f"zookeeper-{number}", f"10.{number}.0.9")
+        self.servers = [Server(self, f"s{number}{one}", f"10.{number}.0.{one}") for one in (1, 2, 3)]
+        self._agents = 0
+        self.start()
+
+    def start(self) -> None:
+        for host in (self.ensemble, *self.servers):
+            host.start()
+        self.world.until(lambda: all(len(one.registry.members.alive) == 3 for one in self.servers))
+
+    def kill(self) -> None:
+        for host in (self.ensemble, *self.servers):
+            host.kill()
+
+    def agent(self, name: str, *, joins: bool = True, **settings: Any) -> Agent:
+        """Start an agent that knows the first server. With ``joins``, wait until it is in the catalog."""
+        self._agents += 1
+        address = f"10.{self.number}.1.{self._agents}"
+        defaults = {"retry_join": ((self.servers[0].address, PORT),), "encrypt": self.key}
+        config = AgentConfig(name, str(uuid5(NAMESPACE_DNS, address)), advertise_addr=address)
+        agent = Agent(self.world, config._replace(**defaults | settings))
+        agent.start()
+        if joins:
+            self.world.until(lambda: agent.link.pool.healthy)
+        return agent
+
+    def server_of(self, agent: Agent) -> Server:
+        current = agent.link.pool.current
+        assert current is not None
+        return next(one for one in self.servers if current.address == f"{one.address}:{PORT}")
+
+    def others(self, server: Server) -> list[Server]:
+        return [one for one in self.servers if one is not server]

@@ -1,0 +1,347 @@
+"""Agents and their servers, in virtual time: failover, anti-entropy, liveness, membership and ACLs."""
+
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+from tests.support.virtual_agents import PORT, Agent, Cluster, Server
+
+from quorate.consul.acl.resolver import AclResolver, Authorizer
+from quorate.consul.acl.rules import Rules, parse
+from quorate.consul.config.model import AclConfig
+from quorate.consul.link import protocol
+from quorate.registry.catalog.records import CRITICAL, PASSING, SERF_HEALTH, Instance, Key, Node, pack
+
+REGISTER = "/v1/agent/service/register"
+WEB = {"Name": "web", "Port": 80, "Check": {"TTL": "1h", "Status": PASSING}}
+FAULTS: dict[str, Callable[[Cluster, Server, Agent], None]] = {
+    "killed": lambda cluster, server, agent: server.kill(),
+    "without power": lambda cluster, server, agent: server.kill(powered=False),
+    "hung": lambda cluster, server, agent: server.hang(60),
+    "cut off from the agent": lambda cluster, server, agent: cluster.world.partition(server, agent),
+    "without a leader": lambda cluster, server, agent: cluster.world.partition(
+        server, cluster.ensemble, *cluster.others(server)
+    ),
+}
+
+
+def settled(**options: Any) -> tuple[Cluster, Agent]:
+    """Return a cluster with the agent "a", which has the service "web" and has chosen its server."""
+    cluster = Cluster()
+    agent = cluster.agent("a", **options)
+    agent.put(REGISTER, WEB)
+    cluster.world.advance(3)
+    return cluster, agent
+
+
+def web(server: Server) -> Instance | None:
+    return server.registry.catalog.instance(Key("web", "web", "a"))
+
+
+def serf(server: Server, name: str = "a") -> str:
+    check = (server.registry.catalog.nodes().get(name) or Node(name)).check(SERF_HEALTH)
+    return "" if check is None else check.status
+
+
+def record_serf(server: Server) -> list[str]:
+    seen: list[str] = []
+    server.registry.catalog.node_listeners.append(lambda *_: seen.append(serf(server)))
+    return seen
+
+
+def members(agent: Agent, token: str = "") -> dict[str, int]:
+    return {
+        one["Name"]: one["Status"] for one in agent.get("/v1/agent/members", token) if one["Tags"]["role"] == "node"
+    }
+
+
+# ---- forwarding
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+def test_a_failed_server_costs_neither_liveness_nor_a_blocking_query(fault: str) -> None:
+    cluster, agent = settled()
+    world, failed = cluster.world, cluster.server_of(agent)
+    other = cluster.others(failed)[0]
+    seen = record_serf(other)
+    response = agent.request("GET", "/v1/health/checks/web").response
+    assert response is not None
+    parked = agent.send("GET", f"/v1/health/checks/web?index={dict(response.headers)['X-Consul-Index']}")
+    world.advance(0.1)
+    FAULTS[fault](cluster, failed, agent)
+    start = world.now
+    agent.put("/v1/agent/check/warn/service:web")
+    world.until(lambda: parked.response)
+    assert parked.at - start < 4
+    assert [check["Status"] for check in parked.json] == ["warning"]
+    world.advance(15)
+    assert CRITICAL not in seen
+
+
+def test_a_write_that_may_have_been_applied_is_not_repeated() -> None:
+    cluster, agent = settled()
+    server = cluster.server_of(agent)
+    agent.get("/v1/catalog/nodes")
+    cluster.world.network.block(server.machine, agent.machine)
+    assert agent.request("PUT", "/v1/event/fire/deploy").status == 500
+    assert [one["Name"] for one in agent.get("/v1/event/list")] == ["deploy"]
+
+
+def test_a_write_that_was_not_sent_goes_to_another_server() -> None:
+    cluster, agent = settled()
+    cluster.server_of(agent).kill()
+    cluster.world.advance(0.01)
+    agent.put("/v1/event/fire/deploy")
+
+
+def test_a_cancelled_query_frees_the_server() -> None:
+    cluster, agent = settled()
+    server, parked = cluster.server_of(agent), agent.send("GET", "/v1/catalog/services?index=999999999999999")
+    cluster.world.advance(0.1)
+    before = server.http.connections
+    agent.run(parked.cancel)
+    cluster.world.until(lambda: server.http.connections == before - 1, 0.1)
+
+
+def test_clients_cannot_send_an_agents_requests_or_name_another_node() -> None:
+    cluster, agent = settled()
+    assert agent.request("POST", protocol.MEMBERS, {}).status == 404
+    agent.get("/v1/catalog/nodes")
+    assert cluster.server_of(agent).requests[-1].headers[protocol.NODE_HEADER] == "a"
+
+
+@pytest.mark.parametrize(
+    "settings", [{"retry_join": ()}, {"datacenter": "dc2"}, {"encrypt": b""}, {"encrypt": b"x" * 32}]
+)
+def test_an_agent_that_may_not_join_gets_nothing(settings: dict[str, Any]) -> None:
+    cluster = Cluster(key=b"k" * 32)
+    cluster.agent("a")
+    stranger = cluster.agent("b", joins=False, **settings)
+    response = stranger.request("GET", "/v1/status/leader").response
+    assert response is not None
+    assert (response.status, response.body) == (500, b"No known Consul servers")
+    assert (serf(cluster.servers[0], "b"), members(stranger)) == ("", {"b": 1})
+
+
+def test_start_join_and_retry_max_end_an_agent_without_servers() -> None:
+    cluster, nowhere = Cluster(), (("10.1.0.9", PORT),)
+    once = cluster.agent("a", joins=False, retry_join=(), start_join=nowhere)
+    retrying = cluster.agent("b", joins=False, retry_join=nowhere, retry_max=2, retry_interval=1.0)
+    joined = cluster.agent("c", retry_max=2, retry_interval=1.0, start_join=(*nowhere, ("10.1.0.2", PORT)))
+    cluster.world.advance(3)
+    assert (once.exit_status, retrying.exit_status, joined.exit_status) == (1, 1, None)
+
+
+def test_an_agent_remembers_its_servers_and_refuses_another_cluster() -> None:
+    cluster, agent = settled()
+    neighbor = Cluster(cluster.world, 2)
+    assert agent.request("PUT", "/v1/agent/join/10.2.0.1").status == 500
+    agent.kill()
+    cluster.kill()
+    agent.config = agent.config._replace(retry_join=(("10.1.0.1", PORT), ("10.2.0.1", PORT)))
+    agent.start()
+    cluster.world.advance(8)
+    assert (agent.link.pool.current, serf(neighbor.servers[0])) == (None, "")
+    cluster.start()
+    cluster.servers[0].kill()
+    cluster.world.until(lambda: agent.link.pool.healthy)
+
+
+# ---- anti-entropy
+
+
+def test_registrations_are_batched_and_visible_when_acknowledged() -> None:
+    cluster, agent = settled()
+    calls = [agent.send("PUT", REGISTER, {"Name": f"s{number % 7}", "ID": f"i{number}"}) for number in range(200)]
+    cluster.world.until(lambda: all(call.status == 200 for call in calls))
+    found = cluster.server_of(agent).registry.catalog.on_node("a")
+    assert len(found) == 201
+    assert len({one.modified for one in found}) <= 4
+    agent.put("/v1/agent/leave")
+    assert not cluster.servers[0].get("/v1/catalog/node/a")
+
+
+@pytest.mark.parametrize("restart", [False, True])
+def test_a_delayed_write_does_not_overwrite_a_newer_one(restart: bool) -> None:
+    cluster, agent = settled()
+    world, slow = cluster.world, cluster.server_of(agent)
+    other = cluster.others(slow)[0]
+    # The server has checked the write and sent it to the ensemble, where it arrives late.
+    world.partition(slow, cluster.ensemble)
+    agent.send("PUT", REGISTER, {"Name": "old"})
+    world.advance(0.1)
+    world.partition(slow, agent)
+    if restart:
+        agent.kill()
+        agent.start()
+    agent.put("/v1/agent/service/deregister/old")
+    agent.put(REGISTER, WEB | {"Port": 81})
+    world.until(lambda: (found := web(other)) and found.port == 81)
+    changes: list[Key] = []
+    other.registry.catalog.listeners.append(lambda key, *_: changes.append(key))
+    world.network.heal()
+    world.advance(10)
+    assert (changes, list(other.registry.catalog.services())) == ([], ["web"])
+
+
+def test_a_full_sync_repairs_the_catalog_and_adopts_overridden_tags() -> None:
+    cluster, agent = settled(node_meta={"rack": "1"})
+    server, entry = cluster.servers[0], {"Node": "a", "Address": agent.address, "SkipNodeUpdate": True}
+    agent.put(REGISTER, {"Name": "db", "Tags": ["replica"], "EnableTagOverride": True, "Check": {"TTL": "1h"}})
+    agent.put("/v1/agent/check/register", {"Name": "disk", "TTL": "1h"})
+    server.put("/v1/catalog/register", entry | {"Service": {"Service": "stray"}, "Check": {"Name": "stray"}})
+    server.put("/v1/catalog/deregister", {"Node": "a", "ServiceID": "web"})
+    server.put(
+        "/v1/catalog/register", entry | {"Service": {"Service": "db", "Tags": ["primary"], "EnableTagOverride": True}}
+    )
+    agent.put("/v1/agent/check/pass/service:db")
+    cluster.world.advance(5)
+    found = server.get("/v1/catalog/node/a")
+    assert {id_: one["Tags"] for id_, one in found["Services"].items()} == {"db": ["primary"], "web": []}
+    assert found["Node"]["Meta"]["rack"] == "1"
+    assert agent.get("/v1/agent/service/db")["Tags"] == ["primary"]
+    checks = {one["CheckID"]: one["Type"] for one in server.get("/v1/health/node/a")}
+    assert checks == {SERF_HEALTH: "", "disk": "ttl", "service:db": "ttl", "service:web": "ttl"}
+
+
+def test_output_is_deferred_and_an_idle_agent_writes_nothing() -> None:
+    cluster, agent = settled(check_update_interval=10.0)
+    server = cluster.servers[0]
+    index = server.registry.catalog.index
+    agent.run(agent.link.syncer.sync_fully)
+    agent.put("/v1/agent/check/pass/service:web?note=later")
+    cluster.world.advance(4)
+    assert server.registry.catalog.index == index
+    cluster.world.until(lambda: (found := web(server)) and found.checks[0].output == "later", 14)
+
+
+@pytest.mark.parametrize("data_lost", [False, True])
+def test_an_agent_survives_an_outage_of_all_servers(data_lost: bool) -> None:
+    cluster, agent = settled()
+    cluster.kill()
+    if data_lost:
+        cluster.ensemble.disk = cluster.ensemble.new_disk()
+    cluster.world.advance(20)
+    agent.put(REGISTER, {"Name": "db"})
+    assert agent.request("GET", "/v1/catalog/nodes").status == 500
+    cluster.start()
+    server = cluster.servers[1]
+    seen = record_serf(server)
+    cluster.world.until(lambda: len(server.registry.catalog.on_node("a")) == 2, 4)
+    cluster.world.advance(12)
+    assert serf(server) == PASSING
+    assert CRITICAL not in seen
+
+
+# ---- liveness and membership
+
+
+def test_a_partitioned_host_is_critical_within_ten_seconds_and_recovers() -> None:
+    cluster, agent = settled()
+    cluster.world.advance(8)
+    server = cluster.servers[0]
+    cluster.world.partition(agent, *cluster.servers)
+    cluster.world.until(lambda: serf(server) == CRITICAL, 10)
+    check = next(one for one in server.get("/v1/health/node/a") if one["CheckID"] == SERF_HEALTH)
+    assert (check["Name"], check["Output"]) == ("Serf Health Status", "Agent not live or unreachable")
+    cluster.world.network.heal()
+    cluster.world.until(lambda: serf(server) == PASSING, 5)
+
+
+def test_a_quick_restart_is_not_noticed() -> None:
+    cluster, agent = settled()
+    agent.put("/v1/agent/check/pass/service:web")
+    seen, before = record_serf(cluster.servers[0]), web(cluster.servers[0])
+    agent.kill()
+    cluster.world.advance(4)
+    agent.start()
+    cluster.world.advance(10)
+    assert CRITICAL not in seen
+    assert web(cluster.servers[0]) == before
+
+
+def test_a_name_is_taken_until_its_agent_has_failed() -> None:
+    cluster, first = settled()
+    second, server = cluster.agent("a", joins=False), cluster.servers[0]
+    cluster.world.advance(3)
+    assert second.request("GET", "/v1/catalog/nodes").status == 500
+    assert web(server) is not None
+    first.kill()
+    cluster.world.until(lambda: web(server) is None)
+    assert server.get("/v1/catalog/node/a")["Node"]["Address"] == second.address
+
+
+def test_leave_force_leave_and_reaping() -> None:
+    cluster = Cluster(reconnect_timeout_ms=15_000)
+    a, b, c, d = (cluster.agent(name) for name in "abcd")
+    b.put("/v1/agent/leave")
+    c.kill()
+    d.kill()
+    cluster.world.until(lambda: serf(cluster.servers[0], "c") == serf(cluster.servers[0], "d") == CRITICAL)
+    assert (b.exit_status, members(a)) == (0, {"a": 1, "b": 3, "c": 4, "d": 4})
+    for target in ("a", "b?prune=1", "c"):
+        a.put(f"/v1/agent/force-leave/{target}")
+    assert a.request("PUT", "/v1/agent/force-leave/nobody").status == 500
+    assert (members(a), serf(cluster.server_of(a), "c")) == ({"a": 1, "c": 3, "d": 4}, "")
+    cluster.world.until(lambda: not serf(cluster.servers[0], "d"), 35)
+    b.kill()
+    b.start()
+    cluster.world.until(lambda: b.link.pool.healthy)
+    assert members(a) == {"a": 1, "b": 1, "c": 3}
+
+
+# ---- ACLs
+
+
+def secured() -> Cluster:
+    rules = {"web": 'service "web" { policy = "write" }', "reader": 'node_prefix "" { policy = "read" }'}
+    tokens = {name: Authorizer(name, name, Rules(parse(text), False)) for name, text in rules.items()}
+    tokens["root"] = Authorizer("root", "root")
+    return Cluster(access=AclResolver(tokens, Authorizer("anonymous", "", Rules([], False))))
+
+
+def test_an_agent_without_tokens_or_an_acl_block_is_alive_and_enforces_the_servers_rules() -> None:
+    cluster = secured()
+    early = cluster.agent("early", joins=False, retry_join=(), acl=AclConfig(agent_token="root"))
+    early.put(REGISTER, {"Name": "smuggled"})
+    early.put("/v1/agent/join/10.1.0.1")
+    agent, server = cluster.agent("a"), cluster.servers[0]
+    statuses = [agent.request("PUT", REGISTER, WEB, token).status for token in ("", "reader", "unknown", "web")]
+    assert statuses == [403, 403, 403, 200]
+    assert (members(agent), members(agent, "reader")) == ({}, {"a": 1, "early": 1})
+    cluster.world.advance(10)
+    assert (serf(server), list(server.registry.catalog.services())) == (PASSING, ["web"])
+    agent.put("/v1/agent/service/deregister/web", token="web")
+    assert web(cluster.server_of(agent)) is None
+    agent.kill()
+    cluster.kill()
+    agent.start()
+    assert agent.request("PUT", REGISTER, WEB).status == 403
+
+
+def test_another_port_needs_a_token_for_membership_and_a_record_must_match_its_item() -> None:
+    cluster = secured()
+    agent, server = cluster.agent("a"), cluster.servers[0]
+    heartbeat = {"member": agent.link.member, "datacenter": "dc1", "process": "p"}
+    assert server.request("POST", protocol.HEARTBEAT, heartbeat).status == 403
+    assert server.request("POST", protocol.HEARTBEAT, heartbeat, "root").status == 200
+    item = ["web", "web", pack(Instance("db", "web")).decode(), "web", False]
+    assert server.request("POST", protocol.SYNC, {"node": "a", "epoch": "e", "items": [item]}).json["errors"]
+    for body in ([], {"member": [1]}, {"member": ["a", "b", "c", "d", "e"]}):
+        assert server.request("POST", protocol.HEARTBEAT, body, "root").status == 400
+
+
+@pytest.mark.parametrize(
+    ("policy", "cached", "other"),
+    [("extend-cache", 200, 403), ("async-cache", 200, 403), ("deny", 403, 403), ("allow", 200, 200)],
+)
+def test_down_policy_and_the_recovery_token(policy: str, cached: int, other: int) -> None:
+    cluster = secured()
+    agent = cluster.agent("a", acl=AclConfig(True, down_policy=policy, token_ttl=5.0, agent_recovery_token="rescue"))
+    agent.put(REGISTER, WEB, "web")
+    cluster.kill()
+    agent.put(REGISTER, WEB, "web")
+    cluster.world.advance(10)
+    assert [agent.request("PUT", REGISTER, WEB, token).status for token in ("web", "root")] == [cached, other]
+    assert agent.get("/v1/agent/self", "rescue")["Config"]["NodeName"] == "a"
+    assert agent.request("PUT", REGISTER, WEB, "rescue").status == 403
