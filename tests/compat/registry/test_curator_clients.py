@@ -66,7 +66,7 @@ def test_curator_and_consul_clients_see_each_other(servers: tuple[Ensemble, Regi
     try:
         body = {"ID": "w1", "Name": "web", "Address": "10.0.0.5", "Port": 80}
         node.request("PUT", "/v1/agent/service/register", body)
-        shown = "w1=http://10.0.0.5:80"
+        shown = "addr-127-0-0-1:w1=http://10.0.0.5:80"
         wait_until(lambda: curator.execute("find web") == shown, TIMEOUT, "Curator finds the instance")
         wait_until(lambda: curator.execute("cached web") == shown, TIMEOUT, "Curator's cache has the instance")
         assert curator.execute("names") == "web"
@@ -78,7 +78,7 @@ def test_curator_and_consul_clients_see_each_other(servers: tuple[Ensemble, Regi
         assert curator.execute("register web c1 10.0.0.7 81") == "done"
         assert seen() == [("c1", 81), ("w1", 80)]
         wait_until(
-            lambda: curator.execute("cached web") == f"c1=http://10.0.0.7:81 {shown}", TIMEOUT, "the cache has both"
+            lambda: curator.execute("cached web") == f"{shown} c1=http://10.0.0.7:81", TIMEOUT, "the cache has both"
         )
         assert curator.execute("unregister c1") == "done"
         wait_until(lambda: seen() == [("w1", 80)], TIMEOUT, "the registry forgets Curator's instance")
@@ -95,7 +95,11 @@ def test_spring_clients_see_metadata(tmp_path: Path) -> None:
         try:
             instance = {"ID": "m1", "Name": "meta", "Port": 80, "Meta": {"zone": "a"}}
             nodes.nodes[0].request("PUT", "/v1/agent/service/register", instance)
-            wait_until(lambda: curator.execute("find meta").startswith("m1="), TIMEOUT, "Curator finds the instance")
+            wait_until(
+                lambda: curator.execute("find meta").startswith("addr-127-0-0-1:m1="),
+                TIMEOUT,
+                "Curator finds the instance",
+            )
             assert curator.execute("metadata meta") == "{instance_status=UP, zone=a}"
         finally:
             curator.close()

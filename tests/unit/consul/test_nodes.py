@@ -1,0 +1,285 @@
+"""The nodes of hosts without an agent, with two members on different hosts, in virtual time.
+
+tests/compat/consul/test_nodes.py compares with Consul.
+"""
+
+import json
+from collections.abc import Callable, Iterator
+from ipaddress import ip_network
+from random import Random
+from typing import Any
+from urllib.parse import parse_qsl
+
+import pytest
+
+from quorate.consul.acl.resolver import ALLOW_ALL
+from quorate.consul.catalog.backend import CatalogBackend
+from quorate.consul.http.router import Router
+from quorate.consul.query.prepared_queries import QueryEndpoints
+from quorate.consul.registry_endpoints import endpoints
+from quorate.eureka.endpoints import EurekaEndpoints
+from quorate.eureka.instance_info import DATA_CENTER_CLASS
+from quorate.eureka.settings import EurekaSettings
+from quorate.net.backlog import Backlog
+from quorate.net.http.message import Pending, Request, Response
+from quorate.net.http.server import HttpServer
+from quorate.registry.catalog.hosts import host_of_node, node_name
+from quorate.registry.catalog.records import LEGACY_NODE, PASSING, SERF_HEALTH, TCP, TTL, Check, Instance, Node
+from quorate.registry.health.checks import needs_host
+from quorate.registry.registry import Registry
+from quorate.simulation.engine.scheduler import SECOND
+from quorate.simulation.registry.nodes import PORT, RegistryNode
+from quorate.simulation.registry.options import complete
+from quorate.simulation.zookeeper.world import World
+
+A, B, PROXY = "10.1.0.5", "10.1.0.6", "10.1.0.9"
+NODE_A, NODE_B = "addr-10-1-0-5", "addr-10-1-0-6"
+WEB = {"Name": "web", "Port": 80, "Check": {"TTL": "30s", "Status": "passing"}}
+APP_PORT = 8080
+
+
+class Cluster:
+    """Two registry members with Consul's and Eureka's API. ``member`` arguments are 0 or 1."""
+
+    def __init__(self) -> None:
+        self.world = World(1, complete(1, {"voters": 1, "observers": 0, "curator": True, "enabled": []}), False)
+        self.world.start(1)
+        self.nodes = [RegistryNode(self.world, number, self) for number in (1, 2)]
+        self.registries: list[Registry] = []
+        self._routes: list[tuple[Router, EurekaEndpoints]] = []
+        for node in self.nodes:
+            node.start()
+            assert node.registry is not None
+            registry, env = node.registry, node.registry.env
+            address = f"{node.machine.address}:{PORT}"
+            backend = CatalogBackend(env, registry, address, Backlog(env), trusted_proxies=[ip_network(PROXY)])
+            eureka = EurekaEndpoints(env, registry, EurekaSettings(), Backlog(env))
+            self._routes.append((Router(endpoints(backend, QueryEndpoints(backend))), eureka))
+            self.registries.append(registry)
+        self.until(lambda: all(len(registry.members.alive) == 2 for registry in self.registries))
+
+    def heartbeat_forwarded(self, *_: object) -> None:
+        """Ignore the event."""
+
+    instance_changed = heartbeat_forwarded
+
+    def until(self, condition: Callable[[], object]) -> None:
+        end = self.world.scheduler.now + 300 * SECOND
+        while not condition():
+            assert self.world.scheduler.step()
+            assert self.world.scheduler.now < end
+            assert not self.world.failure
+
+    def advance(self, seconds: int) -> None:
+        end = self.world.scheduler.now + seconds * SECOND
+        self.until(lambda: self.world.scheduler.now >= end)
+
+    def run(self, member: int, call: Callable[..., None], *arguments: object) -> None:
+        self.nodes[member].machine.enter(self.registries[member].env, call, *arguments)  # type: ignore[arg-type]
+
+    def write(self, call: Callable[..., None], *arguments: object) -> None:
+        """Call a write method of the first member's registry, and wait for it."""
+        errors: list[str] = []
+        self.run(0, call, *arguments, errors.append)
+        self.until(lambda: errors)
+        assert errors == [""]
+
+    def start(
+        self, host: str, method: str, target: str, body: object = None, member: int = 0, **headers: str
+    ) -> list[Response]:
+        """Send a request. The returned list gets the response."""
+        path, _, query = target.partition("?")
+        headers |= {"content-type": "application/json", "accept": "application/json"}
+        data = b"" if body is None else json.dumps(body).encode()
+        request = Request(method, path, parse_qsl(query, keep_blank_values=True), headers, data, (host, 1))
+        responses: list[Response] = []
+
+        def dispatch() -> None:
+            consul, eureka = self._routes[member]
+            request.authorizer = ALLOW_ALL
+            found = consul(request) if path.startswith("/v1/") else eureka(request)
+            found.attach(responses.append) if isinstance(found, Pending) else responses.append(found)
+
+        self.run(member, dispatch)
+        return responses
+
+    def send(self, *arguments: Any, **options: Any) -> Response:
+        responses = self.start(*arguments, **options)
+        self.until(lambda: responses)
+        return responses[0]
+
+    def put(self, host: str, path: str, body: object = None, **options: Any) -> None:
+        response = self.send(host, "PUT", f"/v1/{path}", body, **options)
+        assert response.status == 200, response.body
+
+    def get(self, path: str, host: str = A, member: int = 1) -> Any:
+        return json.loads(self.send(host, "GET", path if path[0] == "/" else f"/v1/{path}", member=member).body)
+
+    def node_names(self) -> list[str]:
+        return [node["Node"] for node in self.get("catalog/nodes")]
+
+    def healthy(self) -> list[str]:
+        return [entry["Node"]["Address"] for entry in self.get("health/service/web?passing")]
+
+    def in_eureka(self, path: str = "/eureka/apps") -> dict[str, str]:
+        apps = self.get(path)["applications"]["application"]
+        return {one["instanceId"]: one["status"] for app in apps for one in app["instance"]}
+
+    def in_curator(self) -> list[str]:
+        self.advance(1)
+        member = self.world.member(1)
+        assert member is not None
+        return sorted(path.rpartition("/")[2] for path in member.server.tree.nodes if path.startswith("/services/web/"))
+
+
+@pytest.fixture
+def cluster() -> Iterator[Cluster]:
+    running = Cluster()
+    yield running
+    assert not running.world.failure
+
+
+def eureka_instance(address: str, dirty: int = 1) -> dict[str, object]:
+    center = {"@class": DATA_CENTER_CLASS, "name": "MyOwn"}
+    fields = {"instanceId": "e1", "app": "WEB", "hostName": "h", "ipAddr": address, "lastDirtyTimestamp": dirty}
+    return {"instance": {**fields, "dataCenterInfo": center}}
+
+
+@pytest.mark.parametrize(
+    ("host", "name", "address"),
+    [
+        ("10.0.0.5", "addr-10-0-0-5", "10.0.0.5"),
+        ("::ffff:10.0.0.5", "addr-10-0-0-5", "10.0.0.5"),
+        ("::1", "addr-127-0-0-1", "127.0.0.1"),
+        ("2001:DB8::", "addr-2001-db8-0-0-0-0-0-0", "2001:db8::"),
+        ("fe80::1%eth0", "addr-fe80-0-0-0-0-0-0-1", "fe80::1"),
+        ("DB-1.example", "addr-db-1.example", "db-1.example"),
+    ],
+)
+def test_node_name_and_address_determine_each_other(host: str, name: str, address: str) -> None:
+    assert (node_name(host), host_of_node(name)) == (name, address)
+
+
+@pytest.mark.parametrize("kind", ["http", "tcp", "grpc", "h2ping"])
+def test_every_spelling_of_a_loopback_target_needs_the_host(kind: str) -> None:
+    def needs(host: str) -> bool:
+        return needs_host(Check("c", kind=kind, target=f"http://u:p@{host}:80/" if kind == "http" else f"{host}:80"), A)
+
+    local = "localhost LocalHost. app.localhost ip6-localhost localhost.localdomain 127.0.0.1 127.8.0.1 127.1 0.0.0.0 0"
+    local += " 2130706433 0x7f.1 0177.0.0.1 [::1] [::] [::ffff:127.0.0.1] [0:0:0:0:0:0:0:1]"
+    assert [host for host in ("", *local.split()) if not needs(host)] == []
+    assert [host for host in (A, "localhost.example", "127.example", "1.127", "[2001:db8::1]") if needs(host)] == []
+
+
+def test_node_exists_only_while_it_has_a_service_or_check(cluster: Cluster) -> None:
+    assert cluster.node_names() == ["node-1", "node-2"]
+    members = [(one["Node"]["Address"], one["Checks"][0]["CheckID"]) for one in cluster.get("health/service/consul")]
+    assert members == [(node.machine.address, SERF_HEALTH) for node in cluster.nodes]
+    cluster.put(A, "agent/service/register", WEB)
+    cluster.put(A, "agent/check/register", {"Name": "disk", "TTL": "30s"}, member=1)
+    cluster.put(
+        B, "agent/service/register", {"Name": "db", "Check": {"TTL": "9s", "DeregisterCriticalServiceAfter": "1m"}}
+    )
+    assert cluster.node_names() == [NODE_A, NODE_B, "node-1", "node-2"]
+    cluster.put(A, "agent/service/deregister/web", member=1)
+    cluster.advance(62)
+    assert cluster.node_names() == [NODE_A, "node-1", "node-2"]
+    cluster.put(A, "agent/check/deregister/disk")
+    assert cluster.node_names() == ["node-1", "node-2"]
+
+
+def test_critical_node_check_shows_in_every_api(cluster: Cluster) -> None:
+    for host in (A, B):
+        cluster.put(host, "agent/service/register", WEB)
+    assert cluster.send(PROXY, "POST", "/eureka/apps/WEB", eureka_instance(B)).status == 204
+    ids = [f"{NODE_A}:web", f"{NODE_B}:web", "e1"]
+    assert (cluster.in_curator(), cluster.in_eureka()) == (ids, dict.fromkeys(ids, "UP"))
+    cluster.put(B, "agent/maintenance?enable=true")
+    assert (cluster.healthy(), cluster.in_curator()) == ([A], ids[:1])
+    assert (
+        cluster.in_eureka()
+        == cluster.in_eureka("/eureka/apps/delta")
+        == dict(zip(ids, ("UP", "DOWN", "DOWN"), strict=True))
+    )
+    cluster.put(B, "agent/maintenance?enable=false")
+    assert (cluster.in_curator(), cluster.in_eureka()) == (ids, dict.fromkeys(ids, "UP"))
+
+
+def test_eureka_id_is_one_instance_whichever_host_registers_it(cluster: Cluster) -> None:
+    first = cluster.start(A, "POST", "/eureka/apps/WEB", eureka_instance(A, 1))
+    second = cluster.start(B, "POST", "/eureka/apps/WEB", eureka_instance(B, 2), member=1)
+    cluster.until(lambda: first and second)
+    assert (first[0].status, second[0].status) == (204, 204)
+    assert [one["ServiceAddress"] for one in cluster.get("catalog/service/web")] == [B]
+    assert cluster.in_eureka("/eureka/apps/delta") == {"e1": "UP"}
+    assert cluster.send(A, "POST", "/eureka/apps/WEB", eureka_instance(A, 3)).status == 204
+    assert [one["ServiceAddress"] for one in cluster.get("catalog/service/web")] == [A]
+    assert cluster.send(PROXY, "PUT", "/eureka/apps/WEB/e1", member=1).status == 200
+
+
+def test_loopback_check_runs_only_on_its_host(cluster: Cluster) -> None:
+    host = cluster.nodes[0].machine.address
+    cluster.put("::1", "agent/service/register", WEB)
+    # The other member sees this client under the first member's address.
+    cluster.put(host, "agent/check/pass/service:web", member=1)
+    assert cluster.send("127.0.0.1", "PUT", "/v1/agent/check/pass/service:web", member=1).status == 500
+    cluster.put(
+        host, "agent/check/register", {"Name": "c", "TCP": "localhost:80", "Interval": "1s", "Timeout": "1s"}, member=1
+    )
+    cluster.advance(3)
+    assert cluster.get("agent/checks", host)["c"]["Output"].startswith("TCP connect localhost:80")
+    cluster.nodes[0].machine.end(True)
+    cluster.advance(15)
+    assert f"must run on {host}" in cluster.get("agent/checks", host)["c"]["Output"]
+
+
+def test_redirect_to_loopback_is_not_followed_for_another_host(cluster: Cluster) -> None:
+    redirect = Response(302, headers=(("Location", f"http://localhost:{APP_PORT}/"),))
+    machine = cluster.world.client_machine(50)
+    env = machine.start(Random(1))
+    machine.enter(env, env.listen, "", APP_PORT, HttpServer(env, lambda request: redirect).accept)
+    check = {"Name": "c", "HTTP": f"http://{machine.address}:{APP_PORT}/", "Interval": "1s"}
+    cluster.put(machine.address, "agent/check/register", check)
+    cluster.advance(3)
+    assert "redirected to a loopback address" in cluster.get("agent/checks", machine.address)["c"]["Output"]
+
+
+def test_only_a_trusted_proxy_names_the_client(cluster: Cluster) -> None:
+    cluster.put(PROXY, "agent/service/register", WEB, **{"x-forwarded-for": f"{B}, {A}"})
+    cluster.put(B, "agent/service/deregister/web", **{"x-forwarded-for": A})
+    assert cluster.healthy() == [A]
+    assert cluster.send(PROXY, "GET", "/v1/agent/services", **{"x-forwarded-for": "unknown"}).status == 400
+
+
+def test_members_leave_the_checks_of_a_node_with_an_agent_alone(cluster: Cluster) -> None:
+    registry = cluster.registries[0]
+    ttl = Check("ttl", status=PASSING, kind=TTL, ttl_ms=1000)
+    tcp = Check("tcp", status=PASSING, kind=TCP, target=f"{A}:1", interval_ms=1000, timeout_ms=1000)
+    node = Node("a", agent=True, checks=(ttl._replace(id=SERF_HEALTH), tcp._replace(id="node")))
+    cluster.write(registry.change_node, "a", lambda before: node)
+    cluster.write(registry.register, Instance("web", "web", "a", checks=(ttl, tcp)))
+    cluster.advance(10)
+    assert [check["CheckID"] for check in cluster.get("health/state/critical")] == [SERF_HEALTH]
+
+
+def test_records_of_the_shared_node_keep_working(cluster: Cluster) -> None:
+    registry = cluster.registries[0]
+    check = Check("service:web", status=PASSING, kind=TTL, ttl_ms=30_000)
+    for host, id_ in ((A, "web"), (B, f"web@{B}")):
+        extra = {"consul": {"host": host, "Address": "", "ID": "web"}}
+        cluster.write(
+            registry.register, Instance("web", id_, address=host, checks=(check,), source="consul", extra=extra)
+        )
+    disk = check._replace(id=f"disk@{B}", definition={"id": "disk", "host": B})
+    cluster.write(registry.change_node, LEGACY_NODE, lambda before: Node(LEGACY_NODE, checks=(disk,)))
+    assert cluster.healthy() == [A, B]
+    cluster.put(B, "agent/check/fail/disk")
+    assert cluster.healthy() == [A]
+    cluster.put(B, "agent/check/deregister/disk")
+    cluster.put(A, "agent/check/fail/service:web", member=1)
+    assert cluster.healthy() == [B]
+    cluster.put(B, "agent/service/deregister/web")
+    # A registration moves the record, with its status.
+    cluster.put(A, "agent/service/register", WEB)
+    assert [(one["Node"], one["Status"]) for one in cluster.get("health/checks/web")] == [(NODE_A, "critical")]
+    assert cluster.node_names() == [NODE_A, "node-1", "node-2"]
