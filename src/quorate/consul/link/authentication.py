@@ -8,6 +8,7 @@ import logging
 from collections.abc import Callable
 from typing import Final
 
+from quorate.common.delegating_environment import DelegatingEnvironment
 from quorate.common.environment import MILLISECOND, Connection, Environment, Handler, Listener, Timer
 from quorate.consensus.paxos.handshake import MAGIC, NONCE_SIZE, Handshake, HandshakeError
 
@@ -27,46 +28,27 @@ def with_key(env: Environment, key: bytes) -> Environment:
     return _KeyedEnvironment(env, key) if key else env
 
 
-class _KeyedEnvironment:
+class _KeyedEnvironment(DelegatingEnvironment):
     def __init__(self, env: Environment, key: bytes) -> None:
-        self._env = env
+        super().__init__(env)
         self._key = key
         self._quiet_until = 0
-        self.random = env.random
-
-    def now(self) -> int:
-        return self._env.now()
-
-    def wall_ms(self) -> int:
-        return self._env.wall_ms()
-
-    def secret(self, size: int) -> bytes:
-        return self._env.secret(size)
-
-    def call_soon(self, callback: Callable[[], None]) -> None:
-        self._env.call_soon(callback)
-
-    def next_period(self, period: int, phase: int = 0) -> int:
-        return self._env.next_period(period, phase)
-
-    def call_at(self, when: int, callback: Callable[[], None]) -> Timer:
-        return self._env.call_at(when, callback)
 
     def listen(
         self, host: str, port: int, accept: Callable[[], Handler], backlog: int = 0, *, members: bool = False
     ) -> Listener:
         def gate() -> Handler:
-            return _Gate(self._env, self._handshake(_LISTENER, 0), _ACCEPT_TIMEOUT, accept, self._refused)
+            return _Gate(self.inner, self._handshake(_LISTENER, 0), _ACCEPT_TIMEOUT, accept, self._refused)
 
-        return self._env.listen(host, port, gate, backlog, members=members)
+        return self.inner.listen(host, port, gate, backlog, members=members)
 
     def connect(self, host: str, port: int, handler: Handler, timeout_ms: int) -> None:
         handshake = self._handshake(_DIALLER, _LISTENER)
-        gate = _Gate(self._env, handshake, timeout_ms * MILLISECOND, lambda: handler, handler.closed)
-        self._env.connect(host, port, gate, timeout_ms)
+        gate = _Gate(self.inner, handshake, timeout_ms * MILLISECOND, lambda: handler, handler.closed)
+        self.inner.connect(host, port, gate, timeout_ms)
 
     def _handshake(self, own: int, expected: int) -> Handshake:
-        return Handshake(_PROTOCOL, own, expected, self._env.secret(NONCE_SIZE), (self._key,))
+        return Handshake(_PROTOCOL, own, expected, self.inner.secret(NONCE_SIZE), (self._key,))
 
     def _refused(self, reason: str) -> None:
         if reason.endswith(_MISMATCH) and self.now() >= self._quiet_until:

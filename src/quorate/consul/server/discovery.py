@@ -201,7 +201,7 @@ class Discovery:
             status = peer.status = self._parse(address, code, body)
         except ValueError as error:
             if not self._own().healthy:
-                self.warn(f"ignoring the server at {address}: {error}")
+                self.warn(f"no contact with the server at {address}: {error}")
         else:
             peer.heard_at = self._env.now()
             if before is None or before.contact.id != status.contact.id:

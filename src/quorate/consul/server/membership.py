@@ -170,17 +170,21 @@ class Membership:
         states = {other.state.id: other.state for other in others}
         if not coordinating:
             return own._replace(proposal=None, contacts=()) if self._is_aborted(proposal, states) else own
-        if all(voter.id in states and states[voter.id].proposal == proposal for voter in proposal.founders[1:]):
-            return self._enter(
-                own._replace(cluster=proposal.cluster, founders=proposal.founders, voters=proposal.founders)
-            )
-        return own._replace(proposal=None, contacts=()) if self._env.now() - self._saved_at > _ABORT_AFTER else own
+        supported = [states[voter.id].proposal if voter.id in states else None for voter in proposal.founders[1:]]
+        if all(other == proposal for other in supported):
+            founders = proposal.founders
+            return self._enter(own._replace(cluster=proposal.cluster, founders=founders, voters=founders))
+        if set(supported) - {None, proposal} or self._env.now() - self._saved_at > _ABORT_AFTER:
+            return own._replace(proposal=None, contacts=())
+        return own
 
     def _enter(self, cluster: State) -> State:
         """Return this server's first state in a cluster."""
         founder = next((voter for voter in cluster.founders if voter.id == self.state.id), None)
-        count = len(cluster.founders)
-        log.info("%s", f"forming a new cluster of {count} servers" if founder else "joining an existing cluster")
+        if founder is None:
+            log.info("joining an existing cluster")
+        else:
+            log.info("forming a new cluster; number of servers: %d", len(cluster.founders))
         known = {contact.id: contact for contact in (*self.state.contacts, *cluster.contacts)}
         known[self.state.id] = self.status().contact
         voters = cluster.voters if founder is None else cluster.founders
