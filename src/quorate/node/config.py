@@ -124,8 +124,6 @@ class KvConfig(NamedTuple):
     consul: ConsulSettings = ConsulSettings()
     tls: TlsConfig | None = None
     datacenter: str = DEFAULT_DATACENTER
-    sync: bool = True
-    """False skips every fsync. Only an agent with ``-dev`` does so, because it keeps nothing."""
 
     @property
     def myself(self) -> PaxosMember:

@@ -3,6 +3,7 @@
 import logging
 import os
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from typing import Any
 
 from quorate.common.address import split_host_port
@@ -36,6 +37,7 @@ from quorate.node.tls import NodeTls
 from quorate.registry.catalog.records import LEGACY_NODE
 from quorate.runtime import loop
 from quorate.runtime.disk.file_disk import FileDisk
+from quorate.runtime.disk.memory_disk import MemoryDisk, OpenDisk
 from quorate.runtime.disk.secret_files import KeyFile, describe_access_error
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process.sd_notify import ELECTING
@@ -66,6 +68,7 @@ class StorePart:
         access: Resolves the tokens of HTTP clients.
         backlog: The queue in which large responses are built.
         report_role: Called with the member's role whenever a leader changes.
+        open_disk: Opens the data directory, if it does not consist of files.
     """
 
     def __init__(
@@ -77,11 +80,13 @@ class StorePart:
         access: AclResolver,
         backlog: Backlog,
         report_role: Callable[[str], None],
+        open_disk: OpenDisk | None = None,
     ) -> None:
         self._env = env
         self._members_env = members_env
         self._config = config
-        self._disks: list[FileDisk] = []
+        self._disks: list[FileDisk | MemoryDisk] = []
+        self._open_disk = open_disk or partial(FileDisk, loop=env.loop)
         self._backlog = backlog
         self._report_role = report_role
         self._keys: Keys = KeyFile(config.cluster_key) if config.cluster_key else no_key
@@ -100,14 +105,8 @@ class StorePart:
 
     def _start(self) -> None:
         env, config = self._env, self._config
-        try:
-            os.makedirs(config.data_dir, exist_ok=True)
-        except OSError as error:
-            raise UsageError(
-                f"{config.file}: node.data_dir: {config.data_dir}: {describe_access_error(config.data_dir, error)}"
-            ) from None
         # Two disks share the directory, so that snapshots do not delay the journal.
-        self._disks = [FileDisk(config.data_dir, env.loop, sync=config.sync) for _ in range(2)]
+        self._disks = [self._open_disk(config.data_dir), self._open_disk(config.data_dir)]
         self._disks[0].lock()
         journal, snapshots = self._disks
         self.host = Host(
@@ -226,6 +225,12 @@ class KvProcess:
         self._config = config
         self._listeners: list[Listener] = []
         tls = self._tls = NodeTls(env, config.tls)
+        try:
+            os.makedirs(config.data_dir, exist_ok=True)
+        except OSError as error:
+            raise UsageError(
+                f"{config.file}: node.data_dir: {config.data_dir}: {describe_access_error(config.data_dir, error)}"
+            ) from None
         backlog = Backlog(env)
         registry = None if registry_config is None else RegistryPart(env, tls.members, registry_config, access, backlog)
         store = self._store = StorePart(env, tls.members, config, registry, access, backlog, env.report_role)

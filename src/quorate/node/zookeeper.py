@@ -6,6 +6,7 @@ import os
 import re
 import stat
 from collections.abc import Callable, Iterator
+from functools import partial
 
 from quorate.common import properties
 from quorate.common.environment import MILLISECOND, Listener
@@ -19,6 +20,7 @@ from quorate.node import open_ports as exposure
 from quorate.node.open_ports import OpenPort
 from quorate.runtime import loop
 from quorate.runtime.disk.file_disk import FileDisk, SyncStatistics
+from quorate.runtime.disk.memory_disk import MemoryDisk, OpenDisk
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process.sd_notify import ELECTING
 from quorate.runtime.process.usage import host_environment, usage
@@ -56,6 +58,7 @@ class MemberProcess:
     """The resources of a ZooKeeper member. The constructor starts it.
 
     A process that embeds the member passes ``ports``, which it secures itself, and gets the role in ``report_role``.
+    ``open_disk`` opens the data directories if they do not consist of files.
     """
 
     def __init__(
@@ -64,6 +67,7 @@ class MemberProcess:
         config: MemberConfig,
         ports: Ports | None = None,
         report_role: Callable[[str], None] | None = None,
+        open_disk: OpenDisk | None = None,
     ) -> None:
         self._env = env
         self._config = config
@@ -77,7 +81,7 @@ class MemberProcess:
             if not config.force_sync:
                 log.warning("forceSync is off: acknowledged writes may be lost when the machine stops")
             ports = self._secure()
-        self._disks = self._open_disks()
+        self._disks = self._open_disks(open_disk)
         log_disk, data_disk = self._disks[-1], self._disks[0]
         settings = StoreSettings(
             preallocate=config.preallocate,
@@ -161,18 +165,19 @@ class MemberProcess:
         stats.unsuccessful_handshake += 1
         stats.auth_failed_count += 1
 
-    def _open_disks(self) -> list[FileDisk]:
+    def _open_disks(self, open_disk: OpenDisk | None) -> list[FileDisk | MemoryDisk]:
         """Open the disks of dataDir and dataLogDir.
 
         They are separate even for the same directory, so that snapshots do not delay the log.
         """
         config, loop_ = self._config, self._env.loop
         slow = config.fsync_warning_threshold
-        disks: list[FileDisk] = []
+        open_disk = open_disk or partial(FileDisk, loop=loop_, sync=config.force_sync, slow_sync_ms=slow)
+        disks: list[FileDisk | MemoryDisk] = []
         locked: set[str] = set()
         try:
             for folder in (config.data_dir, config.data_log_dir):
-                disk = FileDisk(folder, loop_, sync=config.force_sync, slow_sync_ms=slow)
+                disk = open_disk(folder)
                 disks.append(disk)
                 place = os.path.realpath(folder)
                 if place not in locked:

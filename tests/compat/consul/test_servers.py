@@ -80,16 +80,21 @@ def cli(server: Agent, *arguments: str) -> str:
     return done.stdout
 
 
-def test_dev_mode_serves_and_leaves_nothing_behind(agents: Agents, tmp_path: Path) -> None:
+def test_dev_mode_serves_from_memory(agents: Agents, tmp_path: Path) -> None:
     temporary = tmp_path / "tmp"
     temporary.mkdir()
-    server = agents.start("dev", "-dev", prefix=["env", f"TMPDIR={temporary}"])
+    server = agents.start("dev", "-dev", prefix=["sh", "-c", f'cd {temporary} && TMPDIR=. exec "$@"', "sh"])
     wait_for_servers([server])
     assert_has(server, {"a": write(server, "a")})
+    (service,) = server.get("/v1/catalog/service/consul")
+    assert (service["Node"], service["ServicePort"]) == ("dev", server.ports["server"])
+    for number in range(12):  # more than a snapshot's worth
+        succeed(server, "PUT", "/v1/kv/large", bytes([number]) * 500_000)
+    assert succeed(server, "GET", "/v1/kv/large?raw").body == bytes([11]) * 500_000
+    assert list(temporary.iterdir()) == []
     server.signal(signal.SIGINT)
     wait_until(lambda: not server.alive, TIMEOUT_S, "the agent exits")
-    assert list(temporary.iterdir()) == []
-    assert "Traceback" not in server.output()
+    assert " ERROR " not in server.output()
 
 
 def test_three_servers_keep_their_writes_through_crashes_and_a_lost_disk(agents: Agents) -> None:
@@ -159,6 +164,18 @@ def test_a_cluster_grows_and_shrinks(agents: Agents) -> None:
     assert "was removed from the cluster" in first.output()
     first.start()
     wait_for_servers([first, second, third])
+    assert_has(first, written)
+
+    third.put("/v1/agent/leave")
+    wait_until(lambda: not third.alive, TIMEOUT_S, "the server exits")
+
+    def is_gone() -> bool:
+        # A server that cannot reach the leader in time exits without being removed.
+        first.request("PUT", "/v1/agent/force-leave/s3")
+        return address(third) not in first.get("/v1/status/peers")
+
+    wait_until(is_gone, TIMEOUT_S, "s3 is removed")
+    wait_for_servers([first, second])
     assert_has(first, written)
 
 

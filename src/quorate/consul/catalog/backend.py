@@ -67,6 +67,8 @@ class CatalogBackend:
         self.address = address
         self.host = address.rpartition(":")[0].strip("[]")
         self.backlog = backlog
+        self.server_port: Callable[[str], int] = lambda member: 0
+        """Returns a member's ``ports.server`` for the service "consul", or 0 if it is not an agent."""
         self._trusted_proxies = trusted_proxies
         self._checks: dict[tuple[str, str], dict[Key, None]] = {}
         """The instances that have a check, by node and check ID."""
@@ -126,7 +128,7 @@ class CatalogBackend:
 
     def _consul_instance(self, member: str) -> Instance:
         """Return a live member as an instance of the service "consul", through which some clients find servers."""
-        port = _port(self.registry.members.alive[member])
+        port = self.server_port(member) or _port(self.registry.members.alive[member])
         return Instance(CONSUL_SERVICE, CONSUL_SERVICE, member, port=port, meta={"version": VERSION}, source=SOURCE)
 
     def _member_node(self, name: str) -> Node:

@@ -5,7 +5,7 @@ Source: the responses of Consul 1.8.7.
 
 from collections.abc import Callable
 from datetime import UTC, datetime
-from typing import Any
+from typing import Any, Final
 
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.common.go_duration import format_duration
@@ -17,6 +17,8 @@ from quorate.consul.http.router import Endpoint
 from quorate.consul.server.membership import Membership
 from quorate.consul.server.state import Contact
 from quorate.net.http.message import Pending, Request, Response
+
+FORCE_LEAVE: Final = "/v1/agent/force-leave/"
 
 
 class OperatorEndpoints:
@@ -51,6 +53,30 @@ class OperatorEndpoints:
             "/v1/operator/raft/peer": Endpoint("DELETE", self._remove_peer),
             "/v1/operator/autopilot/health": Endpoint("GET", self._health),
         }
+
+    def also_removing(self, force_leave: Endpoint) -> Endpoint:
+        """Return the endpoint for ``FORCE_LEAVE``, which also removes the node's server unless that responds."""
+
+        def handle(request: Request, name: str) -> Response | Pending:
+            request.authorizer.require("operator", write=True)
+            running = self._membership.statuses()
+            dead = next((one for one in self._voters() if one.name == name and one.id not in running), None)
+            result = force_leave.handler(request, name)
+            if dead is None:
+                return result
+
+            def start(callback: Callable[[bool | HttpError], None]) -> None:
+                def remove(_: object) -> None:
+                    self._remove(dead.id, lambda error: callback(HttpError(500, error) if error else True))
+
+                if isinstance(result, Pending):
+                    result.attach(remove)
+                else:
+                    remove(result)
+
+            return respond_later(start, lambda _: Response(200))
+
+        return force_leave._replace(handler=handle)
 
     def _status_leader(self, request: Request, rest: str) -> Response:
         leader = self._leader()

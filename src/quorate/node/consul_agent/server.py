@@ -7,7 +7,6 @@ Nothing else reaches the ensemble or the store, because their protocols have no 
 import logging
 import os
 import shutil
-import tempfile
 from collections.abc import Callable, Iterator
 from typing import Final
 
@@ -27,7 +26,7 @@ from quorate.consul.server.discovery import ADDRESS_PATH
 from quorate.consul.server.in_process import ADDRESS, InProcessNetwork
 from quorate.consul.server.membership import Membership
 from quorate.consul.server.multiplexer import Channel, Multiplexer, Route
-from quorate.consul.server.operator import OperatorEndpoints
+from quorate.consul.server.operator import FORCE_LEAVE, OperatorEndpoints
 from quorate.consul.server.state import Contact, State, Status, Voter, Voters, fingerprint
 from quorate.errors import QuorateError, UsageError
 from quorate.eureka.settings import EurekaSettings
@@ -44,6 +43,7 @@ from quorate.node.registry import RegistryPart
 from quorate.node.zookeeper import MemberProcess
 from quorate.registry.health.witnesses import PATHS
 from quorate.runtime.disk.file_disk import FileDisk
+from quorate.runtime.disk.memory_disk import MemoryVolume
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process.sd_notify import ELECTING
 from quorate.zookeeper.config.member_config import Address, MemberConfig, ServerSpec
@@ -95,8 +95,9 @@ class ServerPart:
         self._left: Callable[[], None] | None = None
         self._join_timer: Timer | None = None
         self._healthy = self._stopped = self._started = False
-        self._folder = tempfile.mkdtemp(prefix="quorate-dev-") if config.dev else os.path.join(config.data_dir, FOLDER)
-        self._disk = FileDisk(self._folder, env.loop, sync=not config.dev)
+        self._folder = os.path.join(config.data_dir, FOLDER)
+        self._open_disk = MemoryVolume(env.loop).open if config.dev else None
+        self._disk = FileDisk(self._folder, env.loop) if self._open_disk is None else self._open_disk(self._folder)
         try:
             self._start()
         except BaseException:
@@ -106,12 +107,15 @@ class ServerPart:
     def _start(self) -> None:
         env, config, agents = self._env, self._config, self._agents_env
         self._disk.lock()
+        if not config.dev:
+            os.chmod(self._folder, 0o700)
         stored = records.load(self._disk, self._folder)
         self._membership = Membership(
             agents, self._multiplexer, self._disk, stored, self._describe, self._update, self._fail
         )
-        self._operator = OperatorEndpoints(env, self._membership, self.leader, self.remove).endpoints()
-        self._leaderless = Router({**self._operator, "/": Endpoint("GET,PUT,POST,DELETE", _no_leader, public=True)})
+        self._operator = OperatorEndpoints(env, self._membership, self.leader, self.remove)
+        others = Endpoint("GET,PUT,POST,DELETE", _no_leader, public=True)
+        self._leaderless = Router({**self._operator.endpoints(), "/": others}, self.access, config.datacenter)
         self.max_body = min(self._leaderless.max_body, config.limits.kv_max_value_size)
         http = create_http_server(env, self.route, self, [config.node_name, *_join_hosts(config)], self._backlog)
         self._listeners.append(agents.listen(config.bind_addr, config.serf_lan_port, http.accept))
@@ -185,17 +189,11 @@ class ServerPart:
             self._membership.stop()
         if self._join_timer is not None:
             self._join_timer.cancel()
-        finished = False
 
         def finish() -> None:
-            nonlocal finished
-            if not finished:
-                finished = True
-                self._stop_zab()
-                self._disk.close()
-                if self._config.dev:
-                    shutil.rmtree(self._folder, ignore_errors=True)
-                stopped()
+            self._stop_zab()
+            self._disk.close()
+            stopped()
 
         if self._store is None:
             finish()
@@ -203,8 +201,6 @@ class ServerPart:
             # The Zab member stops last, so that the registry can close its session.
             self._store.stop(lambda: self._env.call_soon(finish))
             self._in_process.refuse_waiting()
-            if self._config.dev or not self._started:
-                finish()
 
     # ---- joining
 
@@ -262,7 +258,7 @@ class ServerPart:
         if healthy != self._healthy:
             self._healthy = healthy
             self._membership.discovery.announce()
-            if healthy and state.previous_id:
+            if healthy and state.previous_id and not self._config.dev:
                 shutil.rmtree(os.path.join(self._folder, state.previous_id), ignore_errors=True)
 
     def _update_soon(self, *_: object) -> None:
@@ -270,6 +266,7 @@ class ServerPart:
 
     def _fail(self, reason: str) -> None:
         if not self._stopped:
+            self._stopped = True
             log.error("%s", reason)
             self._env.end(1)
 
@@ -284,7 +281,8 @@ class ServerPart:
             self._stop_zab()
             self._zab_voters = state.voters
             ports = Ports(self._in_process, None, self._members_env)
-            self._zab = MemberProcess(self._env, self._zab_config(state, own), ports, self._zab_role_changed)
+            config = self._zab_config(state, own)
+            self._zab = MemberProcess(self._env, config, ports, self._zab_role_changed, self._open_disk)
         if self._store is None:
             self._start_store(state)
 
@@ -308,15 +306,21 @@ class ServerPart:
         witnesses = self._multiplexer.environment(self._route_to_witness)
         private = None if self._external else self._in_process
         part = RegistryPart(env, witnesses, self._registry_config(), access, backlog, private)
-        part.endpoints.update(self._operator)
+        part.endpoints.update(self._operator.endpoints())
+        part.endpoints[FORCE_LEAVE] = self._operator.also_removing(part.endpoints[FORCE_LEAVE])
+        part.consul.server_port = self._server_port
         config = self._store_config(state)
-        store = StorePart(env, self._members_env, config, part, access, backlog, self._update_soon)
+        store = StorePart(env, self._members_env, config, part, access, backlog, self._update_soon, self._open_disk)
         assert store.host is not None
         self._registry, self._store = part, store
         self._autopilot = Autopilot(env, self._membership, store.host, self._ensemble_serves)
         witness = HttpServer(env, part.registry.health.witnesses.route)
         self._listeners.append(self._members_env.listen(state.id, Channel.WITNESS, witness.accept))
         self._listeners.append(self._members_env.listen(state.id, Channel.FORWARDING, store.front.accept))
+
+    def _server_port(self, name: str) -> int:
+        contacts = self._membership.contacts().values()
+        return next((split_host_port(contact.address)[1] for contact in contacts if contact.name == name), 0)
 
     def _route_to_member(self, name: str, channel: int) -> Route | None:
         """Resolve a host name of a Zab or store member, which starts with its server's ID."""
@@ -352,9 +356,8 @@ class ServerPart:
             max_client_connections=0,
             min_session_timeout=1_000,
             max_session_timeout=60_000,
-            preallocate=(1 if self._config.dev else 16) << 20,
+            preallocate=64 << 10 if self._config.dev else 16 << 20,
             purge_interval=600_000,
-            force_sync=not self._config.dev,
             admin_enabled=False,
         )
 
@@ -374,7 +377,7 @@ class ServerPart:
             consul=ConsulSettings(int(config.session_ttl_min * 1e9), limits.kv_max_value_size, limits.txn_max_req_len),
             datacenter=config.datacenter,
         )
-        return store._replace(sync=False, journal_segment_mib=4) if config.dev else store
+        return store._replace(journal_segment_mib=1, snapshot_mib=4) if config.dev else store
 
     def _registry_config(self) -> RegistryConfig:
         config = self._config
