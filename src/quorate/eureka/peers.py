@@ -50,6 +50,7 @@ class Peers:
     ) -> None:
         self._env = env
         self._registry = registry
+        self._applications = applications
         self._servers = [_PeerNode(env, registry, applications, leases, peer) for peer in peers]
         self._timer: Timer | None = None
         self._ticks = 0

@@ -237,7 +237,7 @@ def test_redirect_to_loopback_is_not_followed_for_another_host(cluster: Cluster)
     redirect = Response(302, headers=(("Location", f"http://localhost:{APP_PORT}/"),))
     machine = cluster.world.client_machine(50)
     env = machine.start(Random(1))
-    machine.enter(env, env.listen, "", APP_PORT, HttpServer(env, lambda request: redirect).accept)
+    env.listen("", APP_PORT, HttpServer(env, lambda request: redirect).accept)
     check = {"Name": "c", "HTTP": f"http://{machine.address}:{APP_PORT}/", "Interval": "1s"}
     cluster.put(machine.address, "agent/check/register", check)
     cluster.advance(3)
@@ -247,7 +247,8 @@ def test_redirect_to_loopback_is_not_followed_for_another_host(cluster: Cluster)
 def test_only_a_trusted_proxy_names_the_client(cluster: Cluster) -> None:
     cluster.put(PROXY, "agent/service/register", WEB, **{"x-forwarded-for": f"{B}, {A}"})
     cluster.put(B, "agent/service/deregister/web", **{"x-forwarded-for": A})
-    assert cluster.healthy() == [A]
+    cluster.put(PROXY, "agent/service/register", WEB, **{"x-forwarded-for": "127.0.0.1"})
+    assert cluster.healthy() == [A, PROXY]
     assert cluster.send(PROXY, "GET", "/v1/agent/services", **{"x-forwarded-for": "unknown"}).status == 400
 
 

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from functools import lru_cache
 from ipaddress import IPv4Network, IPv6Network, ip_address
 
-from quorate.common.address import is_address, is_loopback
+from quorate.common.address import is_address, is_loopback, names_this_machine
 from quorate.common.environment import Environment
 from quorate.consul.catalog.acl_filter import AclFilterCache
 from quorate.consul.catalog.definitions import SOURCE
@@ -173,6 +173,9 @@ class CatalogBackend:
                 given = forwarded.pop()
                 if not is_address(given):
                     raise HttpError(400, f"Invalid X-Forwarded-For from the proxy {host}: expected IP addresses")
+                if names_this_machine(given) and not _is_loopback(host):
+                    # The client is on the proxy's host.
+                    break
                 host = canonical_host(given)
         own = canonical_host(self.host)
         return own if _is_loopback(host) and not _is_loopback(own) else host

@@ -56,13 +56,13 @@ def host_of_node(name: str) -> str:
     return canonical_host(rest.replace("-", separator))
 
 
-@lru_cache(_CACHE_SIZE)
 def implied_node(name: str) -> Node:
     """Return the node of instances whose node has no znode. It is empty unless ``node_name`` gave the name."""
     host = host_of_node(name)
     return derived_node(name, host) if host else Node(name)
 
 
+@lru_cache(_CACHE_SIZE)
 def derived_node(name: str, host: str) -> Node:
     """Return a node with the tagged addresses and metadata of a Consul agent, and an ID that its name determines."""
     try:
