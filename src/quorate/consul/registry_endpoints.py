@@ -10,6 +10,7 @@ from quorate.consul.agent.status import status_endpoints
 from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.catalog.catalog_endpoints import CatalogEndpoints
 from quorate.consul.catalog.health_endpoints import HealthEndpoints
+from quorate.consul.catalog.near import with_near
 from quorate.consul.catalog.read_barrier import sync_first, sync_if_not_found
 from quorate.consul.http.router import Endpoint
 from quorate.consul.query.prepared_queries import QueryEndpoints
@@ -31,18 +32,17 @@ def endpoints(backend: CatalogBackend, query: QueryEndpoints) -> dict[str, Endpo
         "/v1/catalog/register": Endpoint("PUT", sync_if_not_found(backend, catalog.register)),
         "/v1/catalog/deregister": Endpoint("PUT", sync_first(backend, catalog.deregister)),
         "/v1/catalog/datacenters": Endpoint("GET", catalog.datacenters, public=True),
-        "/v1/catalog/nodes": Endpoint("GET", catalog.nodes),
+        "/v1/catalog/nodes": Endpoint("GET", with_near(backend, catalog.nodes)),
         "/v1/catalog/services": Endpoint("GET", catalog.services),
-        "/v1/catalog/service/": Endpoint("GET", catalog.service),
+        "/v1/catalog/service/": Endpoint("GET", with_near(backend, catalog.service)),
         "/v1/catalog/connect/": Endpoint("GET", health.proxies),
         "/v1/catalog/node/": Endpoint("GET", catalog.node),
         "/v1/catalog/node-services/": Endpoint("GET", catalog.node_services),
-        "/v1/health/service/": Endpoint("GET", health.service),
+        "/v1/health/service/": Endpoint("GET", with_near(backend, health.service)),
         "/v1/health/connect/": Endpoint("GET", health.proxies),
-        "/v1/health/ingress/": Endpoint("GET", health.proxies),
-        "/v1/health/checks/": Endpoint("GET", health.checks),
+        "/v1/health/checks/": Endpoint("GET", with_near(backend, health.checks)),
         "/v1/health/node/": Endpoint("GET", health.node),
-        "/v1/health/state/": Endpoint("GET", health.state),
+        "/v1/health/state/": Endpoint("GET", with_near(backend, health.state)),
         "/v1/event/fire/": Endpoint("PUT", event.fire),
         "/v1/event/list": Endpoint("GET", event.list),
         "/v1/coordinate/datacenters": Endpoint("GET", status.empty, public=True),

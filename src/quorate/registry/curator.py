@@ -41,7 +41,7 @@ CURATOR: Final = "curator"
 _MARKER: Final = ("registry", "quorate")
 _REMOVAL_DELAY: Final = 1000 * MILLISECOND
 _FOREIGN_HOLD: Final = 600_000 * MILLISECOND
-"""How long a service stays withheld after its last foreign znode. Consumers keep reading while providers restart."""
+"""The time for which a service stays withheld after its last foreign znode. Providers may be restarting."""
 _PORT_MAX: Final = 0xFFFF
 _SPRING: Final = "org.springframework.cloud.zookeeper.discovery.ZookeeperInstance"
 """The payload class in which Spring Cloud clients keep an instance's metadata."""

@@ -54,23 +54,31 @@ class CatalogEndpoints:
     def services(self, request: Request, rest: str) -> Pending:
         """Handle ``GET /v1/catalog/services``."""
         backend, meta = self._backend, node_meta(request)
+        predicate = filter_of(request, selectors.CATALOG_SERVICE)
+        plain = not meta and predicate is None
+
+        def is_selected(instance: Instance) -> bool:
+            node = backend.node_of(instance)
+            return has_meta(node, meta) and (
+                predicate is None or predicate(catalog_service_json(instance, node, backend.datacenter))
+            )
 
         def entry() -> dict[str, list[str]]:
-            found: dict[str, dict[str, None]] = {} if meta else {CONSUL_SERVICE: {}}
+            found: dict[str, dict[str, None]] = {CONSUL_SERVICE: {}} if plain else {}
             for name in backend.catalog.services():
                 for instance in backend.instances(name):
-                    if not meta or has_meta(backend.node_of(instance), meta):
+                    if plain or is_selected(instance):
                         found.setdefault(name, {}).update(dict.fromkeys(instance.tags))
             return {name: list(known) for name, known in sorted(found.items())}
 
         def reader() -> tuple[int, Callable[[], bytes]]:
             index = backend.catalog.index
-            if not meta:
+            if plain:
                 return index, lambda: backend.cached(("services",), index, lambda: encode_json(entry()))
             return index, lambda: encode_json(entry())
 
         # As in Consul, any change of an instance wakes this query. Clients use it to notice new instances.
-        wake = [topics.SERVICES, *topics.node_meta(meta)]
+        wake = [topics.SERVICES, *topics.node_meta(meta), *([] if predicate is None else [topics.NODES])]
         return read_list(backend, request, wake, reader, acl_filter.services)
 
     def service(self, request: Request, rest: str) -> Pending:

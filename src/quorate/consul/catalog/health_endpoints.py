@@ -14,6 +14,7 @@ from quorate.consul.catalog.json import (
     is_passing,
     node_checks_json,
 )
+from quorate.consul.catalog.mesh import require_no_mesh
 from quorate.consul.catalog.query_params import filter_of, has_meta, has_tags, node_meta, require_name, tags
 from quorate.consul.catalog.response_cache import EntryCache
 from quorate.consul.errors import HttpError
@@ -92,8 +93,8 @@ class HealthEndpoints:
         return read_list(backend, request, [topics.service_health(service)], reader, acl_filter.instances)
 
     def proxies(self, request: Request, rest: str) -> Pending:
-        """List a service's Connect proxies or ingress gateways. The registry runs none."""
-        require_name(rest, "service name")
+        """List a service's Connect proxies, which is possible only if it has none."""
+        require_no_mesh(self._backend, request, require_name(rest, "service name"))
         return read_list(self._backend, request, [], lambda: (self._backend.catalog.index, lambda: b"[]"), None)
 
     def checks(self, request: Request, rest: str) -> Pending:

@@ -10,6 +10,7 @@ from uuid import UUID
 from quorate.consul.catalog.definitions import PASSTHROUGH_FIELDS, SOURCE, passthrough_fields, tagged_addresses, weights
 from quorate.consul.errors import DECODE_FAILED, HttpError
 from quorate.consul.http.go_json import Fields, decode
+from quorate.consul.http.unsupported import check_scope_fields, warn_ignored
 from quorate.registry.catalog.records import CRITICAL, SERF_HEALTH, Check, Instance, Key, Node
 
 _BODY = frozenset(
@@ -141,6 +142,9 @@ def parse_register(body: bytes, datacenter: str) -> RegisterRequest:
     """Parse a registration. Raises HttpError."""
     given = Fields(decode(body, DECODE_FAILED, dict), DECODE_FAILED)
     given.only(_BODY)
+    check_scope_fields(given)
+    if given.value("Locality"):
+        warn_ignored("a node's Locality", "only the service mesh uses it")
     _check_datacenter(given, datacenter)
     name, address, skip = given.text("Node"), given.text("Address"), given.flag("SkipNodeUpdate")
     if not name:
@@ -189,6 +193,7 @@ def _node_id(text: str) -> str:
 
 def _instance(given: Fields, node: Node) -> Instance:
     given.only(_SERVICE)
+    check_scope_fields(given)
     name, id_ = given.text("Service"), given.text("ID")
     if not name:
         raise HttpError(500, "Must provide service name with ID" if id_ else "Must provide service name")
@@ -216,6 +221,9 @@ def _instance(given: Fields, node: Node) -> Instance:
 def _check(given: Fields) -> tuple[Check, str]:
     """Return a check and its service's ID, which is empty for a node check."""
     given.only(_CHECK)
+    check_scope_fields(given)
+    if given.integer("ExposedPort"):
+        warn_ignored("a check's ExposedPort", "only the service mesh uses it")
     name = given.text("Name")
     id_ = given.text("CheckID") or name
     if not id_:
@@ -241,6 +249,7 @@ def parse_deregister(body: bytes, datacenter: str) -> tuple[str, str, str]:
     given = Fields(decode(body, DECODE_FAILED, dict), DECODE_FAILED)
     given.only(("node", "serviceid", "checkid", "datacenter", "address", "namespace", "partition", "token"))
     _check_datacenter(given, datacenter)
+    check_scope_fields(given)
     if not given.text("Node"):
         raise HttpError(500, "Must provide node")
     return given.text("Node"), given.text("ServiceID"), given.text("CheckID")

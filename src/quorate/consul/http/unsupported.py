@@ -19,7 +19,7 @@ _OPTIONAL_APIS: Final = {
 """The APIs that only some nodes serve, by path prefix below /v1/, with the reason why a node does not."""
 _INCOMPLETE_APIS: Final = (
     "acl/", "agent/", "catalog/gateway-services/", "config", "connect/", "coordinate/", "discovery-chain/",
-    "exported-services", "internal/", "operator/", "peering", "snapshot",
+    "exported-services", "health/ingress/", "internal/", "operator/", "peering", "snapshot",
 )  # fmt: skip
 """The path prefixes below /v1/ under which Consul's community edition has more endpoints than Quorate."""
 _ENTERPRISE_APIS: Final = ("operator/license", "operator/area", "operator/segment")

@@ -12,11 +12,14 @@ from quorate.consul.catalog import acl_filter, topics
 from quorate.consul.catalog.backend import INTERNAL_PREFIX, CatalogBackend, encode_json
 from quorate.consul.catalog.blocking_queries import read_list, read_record
 from quorate.consul.catalog.json import JsonObject, checks_of, health_json, service_meta
+from quorate.consul.catalog.mesh import require_no_mesh
+from quorate.consul.catalog.near import nearest_first
 from quorate.consul.catalog.query_params import has_meta
 from quorate.consul.errors import DECODE_FAILED, HttpError
 from quorate.consul.http.go_json import Fields, decode
 from quorate.consul.http.parameters import has
 from quorate.consul.http.responses import json_response
+from quorate.consul.http.unsupported import check_scope_fields, warn_ignored
 from quorate.consul.query.templates import KIND, TemplateError, render
 from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.catalog.records import CRITICAL, PASSING, Instance, Node
@@ -38,6 +41,12 @@ _UNNAMED_MAX: Final = RECORD_MAX // 2
 SessionCallback = Callable[[str], None]
 """Receives an error text, or an empty string if the session exists."""
 _FIELDS: Final = ("id", "name", "session", "token", "template", "service", "dns", "createindex", "modifyindex")
+_SERVICE_FIELDS: Final = (
+    "service", "failover", "onlypassing", "ignorecheckids", "near", "tags", "nodemeta", "servicemeta", "connect",
+    "namespace", "partition", "peer", "samenessgroup",
+)  # fmt: skip
+_FAILOVER_FIELDS: Final = ("nearestn", "datacenters", "targets")
+_TEMPLATE_FIELDS: Final = ("type", "regexp", "removeemptytags")
 
 
 class QueryEndpoints:
@@ -203,6 +212,8 @@ class QueryEndpoints:
         service = query["Service"]
         authorizer = self._access.resolve(query["Token"]) if query["Token"] else request.authorizer
         proxies = request.argument("connect") == "true"
+        if proxies or service["Connect"]:
+            require_no_mesh(self._backend, request, service["Service"])
         found = [] if proxies else self._instances(service)
         nodes = [
             _without_empty_tags(health_json(one, self._backend.node_of(one), self._backend.datacenter)) for one in found
@@ -210,6 +221,8 @@ class QueryEndpoints:
         if authorizer.restricted:
             nodes = acl_filter.instances(authorizer, nodes)
         self._backend.env.random.shuffle(nodes)
+        if near := request.argument("near") or service["Near"]:
+            nodes = nearest_first(self._backend, request, near, nodes)
         result = {"Service": service["Service"], "Nodes": nodes[:limit] if limit else nodes, "DNS": query["DNS"]}
         return self._respond(
             request, {**result, "Datacenter": self._backend.datacenter, "Failovers": 0, **_meta(request)}
@@ -313,6 +326,16 @@ def _parse(body: bytes) -> JsonObject:
     nothing = Fields({}, DECODE_FAILED)
     template, service = given.object("Template") or nothing, given.object("Service") or nothing
     failover, dns = service.object("Failover") or nothing, given.object("DNS") or nothing
+    service.only(_SERVICE_FIELDS)
+    failover.only(_FAILOVER_FIELDS)
+    template.only(_TEMPLATE_FIELDS)
+    dns.only(("ttl",))
+    check_scope_fields(service)
+    if failover.value("Targets"):
+        raise HttpError(400, "Bad request: Failover.Targets is not supported, expected a query of this datacenter")
+    for name in ("NearestN", "Datacenters"):
+        if failover.value(name):
+            warn_ignored(f"a prepared query's Failover.{name}", "Quorate has only one datacenter")
     return {
         "ID": given.text("ID"),
         "Name": given.text("Name"),

@@ -16,6 +16,7 @@ from quorate.consul.errors import DECODE_FAILED, HttpError
 from quorate.consul.http.blocking_query import ComparingQuery, QueryResult
 from quorate.consul.http.go_json import Fields, decode
 from quorate.consul.http.responses import json_response, respond_later
+from quorate.consul.http.unsupported import check_scope_fields
 from quorate.consul.kv.backend import KvBackend
 from quorate.consul.kv.json import (
     BEHAVIORS,
@@ -51,6 +52,7 @@ class SessionEndpoints:
     def create(self, request: Request, rest: str) -> Pending:
         """Handle ``PUT /v1/session/create``."""
         wanted = Fields(decode(request.body, DECODE_FAILED, dict) if request.body else {}, DECODE_FAILED)
+        check_scope_fields(wanted)
         id_, lease = new_session_id(self._backend.env.random)
         behavior = wanted.text("Behavior") or "release"
         lock_delay = _lock_delay(wanted)

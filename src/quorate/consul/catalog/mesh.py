@@ -1,0 +1,22 @@
+"""Guards the lookups of Consul's service mesh (Connect), which Quorate does not implement."""
+
+from quorate.consul.catalog.backend import CatalogBackend
+from quorate.consul.catalog.definitions import has_sidecar
+from quorate.consul.catalog.json import service_json
+from quorate.consul.errors import DECODE_FAILED
+from quorate.consul.http.go_json import Fields
+from quorate.consul.http.unsupported import not_implemented
+from quorate.net.http.message import Request
+
+
+def require_no_mesh(backend: CatalogBackend, request: Request, service: str) -> None:
+    """Raise HttpError unless Consul's list of the service's mesh endpoints would be empty too."""
+    if not request.authorizer.allows("service", service):
+        return
+    for instances in backend.catalog.services().values():
+        for instance in instances.instances:
+            entry = service_json(instance)
+            proxy, connect = (Fields(entry[name], DECODE_FAILED) for name in ("Proxy", "Connect"))
+            own = instance.service if connect.value("Native") or has_sidecar(entry) else ""
+            if service.lower() in (own.lower(), str(proxy.value("DestinationServiceName") or "").lower()):
+                raise not_implemented(request.path, "the service is registered for the service mesh (Connect)")
