@@ -7,6 +7,7 @@ import re
 import subprocess
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from itertools import count
 from pathlib import Path
 from typing import Any
 
@@ -23,6 +24,12 @@ NODE_SETTINGS = f'credentials = "registry:secret"\n[acl.tokens]\ninitial_managem
 UNKNOWN_ID = "11111111-1111-1111-1111-111111111111"
 OTHER = "22222222-1111-1111-1111-111111111111"
 GLOBAL_MANAGEMENT = "00000000-0000-0000-0000-000000000001"
+ANONYMOUS = "00000000-0000-0000-0000-000000000002"
+NODE = {"NodeName": "n1", "Datacenter": "dc1"}
+IDENTITIES = {
+    "ServiceIdentities": [{"ServiceName": "b"}, {"ServiceName": "a", "Datacenters": ["dc2"]}],
+    "NodeIdentities": [NODE],
+}
 ID = re.compile("[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 WEB = 'service_prefix "web" { policy = "write" } node_prefix "" { policy = "read" }'
 ROWS: tuple[tuple[str, str, str, object], ...] = (
@@ -81,6 +88,31 @@ ROWS: tuple[tuple[str, str, str, object], ...] = (
     ("", "DELETE", "acl/policy/none", None),
     ("", "GET", "acl/token/{one}", None),
     ("", "PUT", "acl/bootstrap", None),
+    ("role", "PUT", "acl/role", {"Name": "r", "Description": "d", "Policies": [{"Name": "web2"}], **IDENTITIES}),
+    ("spare", "PUT", "acl/role", {"Name": "spare"}),
+    *[("", "PUT", "acl/role", body) for body in (
+        {}, {"Name": "r"}, {"Name": "a b"}, {"Name": "x", "Foo": 1}, {"Name": "x", "ID": OTHER},
+        {"Name": "x", "Policies": [{"Name": "none"}]}, {"Name": "x", "NodeIdentities": [{}]},
+    )],
+    *[("", "GET", f"acl/{path}", None) for path in (
+        "roles", "roles?policy={web}", "role/{role}", "role/name/r", "role/name/none", f"role/{OTHER}", "role/x",
+        "role/", "role/name/", f"token/{ANONYMOUS}",
+    )],
+    ("", "PUT", "acl/role/{spare}", {"Name": "r"}),
+    ("", "PUT", "acl/role/{spare}", {"Name": "other", "NodeIdentities": [NODE, NODE]}),
+    ("", "PUT", f"acl/role/{OTHER}", {"Name": "x"}),
+    ("two", "PUT", "acl/token", {"Roles": [{"Name": "r"}, {"ID": "{role}"}], **IDENTITIES}),
+    *[("", "PUT", "acl/token", body) for body in (
+        {"Roles": [{"Name": "none"}]}, {"Roles": [{"ID": OTHER}]}, {"ServiceIdentities": [{}]},
+        {"ServiceIdentities": [{"ServiceName": "A"}]}, {**IDENTITIES, "Local": True},
+        {"NodeIdentities": [{"NodeName": "n1"}]}, {"NodeIdentities": [{**NODE, "NodeName": "a.b"}]},
+    )],
+    ("", "GET", "acl/tokens?role={role}", None),
+    ("", "PUT", "acl/token/{two}/clone", {}),
+    ("", "DELETE", "acl/role/{role}", None),
+    ("", "DELETE", "acl/role/{role}", None),
+    ("", "GET", "acl/token/{two}", None),
+    ("", "DELETE", f"acl/token/{ANONYMOUS}", None),
 )  # fmt: skip
 
 
@@ -112,21 +144,21 @@ class Server:
             if name:
                 found = json.loads(text)
                 self._ids[name] = found.get("AccessorID") or found["ID"]
-            yield method, path, body, status, comparable(text, created=path in ("acl/token", "acl/token/{one}/clone"))
+            yield method, path, body, status, comparable(text)
 
 
-def comparable(text: str, created: bool) -> object:
-    """Normalize a response. Quorate returns a secret only to the client that creates the token."""
+def comparable(text: str) -> object:
+    """Normalize a response."""
     try:
         found = json.loads(text)
     except ValueError:
         # Each parser has its own wording for invalid rules.
         return re.sub("(parse ACL rules|decoding failed|reset index): .*", r"\1", ID.sub("id", text.strip()))
     if isinstance(found, list):
-        return sorted((comparable(json.dumps(item), created) for item in found), key=json.dumps)
+        return sorted((comparable(json.dumps(item)) for item in found), key=json.dumps)
     if not isinstance(found, dict):
         return found
-    left_out = ("Hash", "CreateTime", "CreateIndex", "ModifyIndex", *([] if created else ["SecretID"]))
+    left_out = ("Hash", "CreateTime", "CreateIndex", "ModifyIndex")
     return {name: ID.sub("id", json.dumps(value)) for name, value in found.items() if name not in left_out}
 
 
@@ -176,6 +208,56 @@ def test_token_has_its_policies_permissions_on_every_member(nodes: RegistryNodes
     assert one.send(*read, token=secret) == (403, "ACL not found")
 
 
+def test_roles_and_identities_give_permissions(nodes: RegistryNodes) -> None:
+    server = Server(nodes.http[0])
+    attempts = count()
+
+    def allowed(secret: str) -> list[str]:
+        """Return the names that the token may register."""
+        found = [
+            name for name in "abc" if server.send("PUT", "agent/service/register", {"Name": name}, secret)[0] == 200
+        ]
+        # A registration that changes nothing needs no permission.
+        node = {"Address": "10.0.0.1", "NodeMeta": {"attempt": str(next(attempts))}}
+        nodes = [
+            name
+            for name in ("n1", "n2")
+            if server.send("PUT", "catalog/register", {**node, "Node": name}, secret)[0] == 200
+        ]
+        return found + nodes
+
+    assert allowed(server.create("acl/token", IDENTITIES)["SecretID"]) == ["b", "n1"]
+    assert allowed(server.create("acl/token", {"NodeIdentities": [{**NODE, "Datacenter": "dc2"}]})["SecretID"]) == []
+    policy = server.create("acl/policy", {"Name": "c", "Rules": 'service "c" { policy = "write" }'})
+    role = server.create("acl/role", {"Name": "granting", "Policies": [{"Name": "c"}], "NodeIdentities": [NODE]})
+    secret = server.create("acl/token", {"Roles": [{"Name": "granting"}]})["SecretID"]
+    assert allowed(secret) == ["c", "n1"]
+    server.create(f"acl/role/{role['ID']}", {"Name": "granting", "ServiceIdentities": [{"ServiceName": "a"}]})
+    assert allowed(secret) == ["a"]
+    assert server.send("DELETE", f"acl/role/{role['ID']}")[0] == 200
+    assert allowed(secret) == []
+
+    anonymous = json.loads(server.send("GET", f"acl/token/{ANONYMOUS}")[1])
+    server.create(f"acl/token/{ANONYMOUS}", {**anonymous, "Policies": [{"ID": policy["ID"]}]})
+    assert allowed("") == ["c"]
+    server.create(f"acl/token/{ANONYMOUS}", anonymous)
+    assert allowed("") == []
+    assert server.send("DELETE", f"acl/policy/{policy['ID']}")[0] == 200
+
+
+def test_only_clients_that_may_change_tokens_read_secrets(nodes: RegistryNodes) -> None:
+    one, two = map(Server, nodes.http)
+    policy = one.create("acl/policy", {"Name": "reader", "Rules": 'acl = "read"'})
+    token = one.create("acl/token", {"Policies": [{"Name": "reader"}]})
+    path = f"acl/token/{token['AccessorID']}"
+    assert json.loads(two.send("GET", path)[1]) == token
+    assert json.loads(two.send("GET", path, token=token["SecretID"])[1])["SecretID"] == "<hidden>"
+    stored = b"".join(file.read_bytes() for file in nodes.ensemble.folder.rglob("log.*"))
+    assert token["AccessorID"].encode() in stored
+    assert token["SecretID"].encode() not in stored
+    assert one.send("DELETE", f"acl/policy/{policy['ID']}")[0] == 200
+
+
 def test_kv_api_enforces_managed_tokens(tmp_path: Path) -> None:
     with node_with_store(tmp_path, NODE_SETTINGS, ROOT) as address:
         server = Server(address)
@@ -222,5 +304,7 @@ def test_consul_acl_cli(nodes: RegistryNodes) -> None:
     changed = run("token", "update", id_, "-description=changed", "-policy-name=cli2", "-merge-policies")
     assert [policy["Name"] for policy in changed["Policies"]] == ["cli", "cli2"]
     assert run("token", "clone", id_)["Policies"] == changed["Policies"]
+    agent = run("token", "create", "-node-identity=n1:dc1", "-service-identity=web")
+    assert (agent["NodeIdentities"], agent["ServiceIdentities"]) == ([NODE], [{"ServiceName": "web"}])
     environment["CONSUL_HTTP_TOKEN"] = token["SecretID"]
     assert run("token", "read", "-self")["Description"] == "changed"

@@ -1,7 +1,6 @@
-"""The ``/v1/acl`` endpoints that create, change and delete tokens and policies.
+"""The ``/v1/acl`` endpoints that create, change and delete tokens, roles and policies.
 
-They override the read-only endpoints of ``static_endpoints``. A secret is returned only once, to the client that
-creates the token.
+They override the read-only endpoints of ``static_endpoints``. Only clients that may change tokens see their secrets.
 
 Source: the behavior of Consul 1.8.7.
 """
@@ -16,8 +15,10 @@ from uuid import UUID
 
 from quorate.consul.acl.resolver import HIDDEN, AclResolver, acl_not_found, denied, token_of
 from quorate.consul.acl.rules import parse
+from quorate.consul.acl_api.grants import GRANTS, grants_json, parse_grants, resolve_links, with_name
 from quorate.consul.acl_api.token_store import (
     ACL_RECORD,
+    ANONYMOUS_ID,
     BOOTSTRAPPED,
     GLOBAL_MANAGEMENT_ID,
     Edit,
@@ -30,7 +31,7 @@ from quorate.consul.catalog.blocking_queries import read_record
 from quorate.consul.catalog.json import JsonObject
 from quorate.consul.errors import HttpError
 from quorate.consul.http.go_json import Fields, decode
-from quorate.consul.http.responses import json_response
+from quorate.consul.http.responses import headers, json_response
 from quorate.consul.http.router import Endpoint
 from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.registry import Done, EditRejectedError
@@ -41,10 +42,8 @@ _STATIC: Final = ": it is defined in the [acl] table of the nodes' configuration
 _ECHOED_FIELDS: Final = ("hash", "createindex", "modifyindex")
 """The read-only fields that clients send back unchanged."""
 _POLICY: Final = ("id", "name", "description", "rules", "datacenters", *_ECHOED_FIELDS)
+_ROLE: Final = ("id", "name", "description", "policies", "serviceidentities", "nodeidentities", *_ECHOED_FIELDS)
 _UNSUPPORTED_FIELDS: Final = (
-    "Roles",
-    "ServiceIdentities",
-    "NodeIdentities",
     "TemplatedPolicies",
     "AuthMethod",
     "ExpirationTTL",
@@ -54,7 +53,7 @@ _TOKEN: Final = (
     "accessorid",
     "secretid",
     "description",
-    "policies",
+    *map(str.lower, GRANTS),
     "local",
     "createtime",
     *map(str.lower, _UNSUPPORTED_FIELDS),
@@ -66,12 +65,17 @@ def endpoints(backend: CatalogBackend, access: AclResolver) -> dict[str, Endpoin
     """Return the endpoints by path."""
     tokens = TokenStore(backend, access)
     policy, token = _PolicyEndpoints(backend, tokens), _TokenEndpoints(backend, tokens)
+    role = _RoleEndpoints(backend, tokens)
     return {
         "/v1/acl/bootstrap": Endpoint("PUT", token.bootstrap, public=True),
         "/v1/acl/policies": Endpoint("GET", policy.list_all),
         "/v1/acl/policy": Endpoint("PUT", policy.create),
         "/v1/acl/policy/": Endpoint("GET,PUT,DELETE", policy.by_id),
         "/v1/acl/policy/name/": Endpoint("GET", policy.by_name),
+        "/v1/acl/roles": Endpoint("GET", role.list_all),
+        "/v1/acl/role": Endpoint("PUT", role.create),
+        "/v1/acl/role/": Endpoint("GET,PUT,DELETE", role.by_id),
+        "/v1/acl/role/name/": Endpoint("GET", role.by_name),
         "/v1/acl/tokens": Endpoint("GET", token.list_all),
         "/v1/acl/token": Endpoint("PUT", token.create),
         "/v1/acl/token/": Endpoint("GET,PUT,DELETE", token.by_id),
@@ -85,7 +89,7 @@ class _Endpoints:
         self._tokens = tokens
 
     def _read(self, request: Request, find: Callable[[], object], *, own: bool = False) -> Pending:
-        """Serve a blocking query for the result of ``find``, which may raise HttpError.
+        """Serve a blocking query for the result of ``find``, which may raise HttpError. None gives status 404.
 
         The client needs permission to read ACLs unless it reads its ``own`` token, also when its wait ends.
         """
@@ -93,7 +97,8 @@ class _Endpoints:
         def respond(index: int) -> Response:
             if not own:
                 request.authorizer.require("acl")
-            return json_response(find(), index)
+            found = find()
+            return Response(404, headers=headers(index)) if found is None else json_response(found, index)
 
         return read_record(self._backend, request, ACL_RECORD, respond)
 
@@ -118,7 +123,7 @@ class _PolicyEndpoints(_Endpoints):
     def by_name(self, request: Request, rest: str) -> Pending:
         """Handle ``GET /v1/acl/policy/name/<name>``."""
         request.authorizer.require("acl")
-        return self._read(request, lambda: _policy_json(_with_name(self._tokens.policies, rest)))
+        return self._read(request, lambda: _policy_json(with_name(self._tokens.policies, rest)))
 
     def create(self, request: Request, rest: str) -> Pending:
         """Handle ``PUT /v1/acl/policy``."""
@@ -128,8 +133,8 @@ class _PolicyEndpoints(_Endpoints):
             raise HttpError(400, "Bad request: Cannot specify the ID when creating a new policy")
         id_ = self._new_id()
 
-        def edit(policies: ObjectsById, tokens: ObjectsById, index: int) -> None:
-            if _with_name({**self._tokens.static_policies, **policies}, policy["Name"]) is not None:
+        def edit(policies: ObjectsById, roles: ObjectsById, tokens: ObjectsById, index: int) -> None:
+            if with_name({**self._tokens.static_policies, **policies}, policy["Name"]) is not None:
                 raise EditRejectedError(f'Invalid Policy: A Policy with Name "{policy["Name"]}" already exists')
             policies[id_] = {"ID": id_, **policy, "CreateIndex": index, "ModifyIndex": index}
 
@@ -157,10 +162,10 @@ class _PolicyEndpoints(_Endpoints):
                 else HttpError(500, "Changing the Rules for the builtin global-management policy is not permitted")
             )
 
-        def edit(policies: ObjectsById, tokens: ObjectsById, index: int) -> None:
+        def edit(policies: ObjectsById, roles: ObjectsById, tokens: ObjectsById, index: int) -> None:
             if id_ not in policies:
                 raise EditRejectedError(f"cannot find policy {id_}")
-            other = _with_name({**self._tokens.static_policies, **policies}, policy["Name"])
+            other = with_name({**self._tokens.static_policies, **policies}, policy["Name"])
             if other is not None and other["ID"] != id_:
                 raise EditRejectedError(f'Invalid Policy: A policy with name "{policy["Name"]}" already exists')
             policies[id_] = {**policies[id_], **policy, "ModifyIndex": index}
@@ -175,12 +180,90 @@ class _PolicyEndpoints(_Endpoints):
                 else HttpError(500, "Delete operation not permitted on the builtin global-management policy")
             )
 
-        def edit(policies: ObjectsById, tokens: ObjectsById, index: int) -> None:
+        def edit(policies: ObjectsById, roles: ObjectsById, tokens: ObjectsById, index: int) -> None:
             policies.pop(id_, None)
             for accessor, token in tokens.items():
                 tokens[accessor] = {**token, "Policies": [policy for policy in token["Policies"] if policy != id_]}
 
         return self._write(edit, lambda: True)
+
+
+class _RoleEndpoints(_Endpoints):
+    """The role endpoints. Each may raise HttpError."""
+
+    def list_all(self, request: Request, rest: str) -> Pending:
+        """Handle ``GET /v1/acl/roles``."""
+        request.authorizer.require("acl")
+        policy = request.argument("policy")
+
+        def find() -> list[JsonObject | None]:
+            roles = sorted(self._tokens.roles.items())
+            return [self._role_json(one) for _, one in roles if not policy or policy in one["Policies"]]
+
+        return self._read(request, find)
+
+    def by_name(self, request: Request, rest: str) -> Pending:
+        """Handle ``GET /v1/acl/role/name/<name>``."""
+        request.authorizer.require("acl")
+        if not rest:
+            raise HttpError(400, "Bad request: Missing role Name")
+        return self._read(request, lambda: self._role_json(with_name(self._tokens.roles, rest)))
+
+    def create(self, request: Request, rest: str) -> Pending:
+        """Handle ``PUT /v1/acl/role``."""
+        request.authorizer.require("acl", write=True)
+        return self._set("", request.body)
+
+    def by_id(self, request: Request, rest: str) -> Pending:
+        """Handle GET, PUT and DELETE of ``/v1/acl/role/<id>``."""
+        request.authorizer.require("acl", write=request.method != "GET")
+        if not rest:
+            raise HttpError(400, "Bad request: Missing role ID")
+        if not _is_id(rest):
+            raise HttpError(500, f"failed acl role lookup: {_NO_ID}")
+        if request.method == "GET":
+            return self._read(request, lambda: self._role_json(self._tokens.roles.get(rest)))
+        if request.method == "PUT":
+            return self._set(rest, request.body)
+
+        def edit(policies: ObjectsById, roles: ObjectsById, tokens: ObjectsById, index: int) -> None:
+            roles.pop(rest, None)
+
+        return self._write(edit, lambda: True)
+
+    def _set(self, known: str, body: bytes) -> Pending:
+        """Update the role with the ID ``known``, or create one if that is empty."""
+        error_prefix = "Bad request: Role decoding failed"
+        given = Fields(decode(body, error_prefix, dict), error_prefix)
+        given.only(_ROLE)
+        id_, name, description = known or self._new_id(), given.text("Name"), given.text("Description")
+        if given.text("ID") not in ("", known):
+            raise HttpError(400, "Bad request: Role ID in URL and payload do not match")
+        if not name:
+            raise HttpError(500, "Invalid Role: no Name is set")
+        if not _NAME.fullmatch(name):
+            raise HttpError(500, "Invalid Role: invalid Name. Only alphanumeric characters, '-' and '_' are allowed")
+        grants = parse_grants(given, "role")
+
+        def edit(policies: ObjectsById, roles: ObjectsById, tokens: ObjectsById, index: int) -> None:
+            if known and known not in roles:
+                raise EditRejectedError(f"cannot find role {known}")
+            other = with_name(roles, name)
+            if other is not None and other["ID"] != id_:
+                what = "role with name" if known else "Role with Name"
+                raise EditRejectedError(f'Invalid Role: A {what} "{name}" already exists')
+            linked = resolve_links(grants, {**self._tokens.static_policies, **policies}, roles)
+            indexes = {"CreateIndex": roles.get(id_, {}).get("CreateIndex", index), "ModifyIndex": index}
+            roles[id_] = {"ID": id_, "Name": name, "Description": description, **linked, **indexes}
+
+        return self._write(edit, lambda: self._role_json(self._tokens.roles.get(id_)))
+
+    def _role_json(self, role: JsonObject | None) -> JsonObject | None:
+        if role is None:
+            return None
+        shown = {name: value for name, value in role.items() if name not in GRANTS}
+        shown |= grants_json(role, self._tokens.policies, {})
+        return {**shown, "Hash": _hash(shown)}
 
 
 class _TokenEndpoints(_Endpoints):
@@ -189,13 +272,15 @@ class _TokenEndpoints(_Endpoints):
     def list_all(self, request: Request, rest: str) -> Pending:
         """Handle ``GET /v1/acl/tokens``."""
         request.authorizer.require("acl")
-        policy = request.argument("policy")
+        policy, role, method = (request.argument(name) for name in ("policy", "role", "authmethod"))
 
         def find() -> list[JsonObject]:
             found = [
                 self._token_json(id_)
                 for id_, one in sorted(self._tokens.tokens.items())
-                if not policy or policy in one["Policies"]
+                if (not policy or policy in one["Policies"])
+                and (not role or role in one.get("Roles", ()))
+                and not method
             ]
             return [{name: value for name, value in one.items() if name != "SecretID"} for one in found]
 
@@ -211,7 +296,7 @@ class _TokenEndpoints(_Endpoints):
         """Handle ``PUT /v1/acl/token``."""
         request.authorizer.require("acl", write=True)
         given = _parse_token(request.body)
-        return self._create(given, _policy_links(given), given.flag("Local"), given.text("Description"))
+        return self._create(given, parse_grants(given, "token"), given.flag("Local"), given.text("Description"))
 
     def bootstrap(self, request: Request, rest: str) -> Pending:
         """Handle ``PUT /v1/acl/bootstrap``: create the first management token, unless the configuration has one."""
@@ -222,15 +307,15 @@ class _TokenEndpoints(_Endpoints):
             error_prefix = "Bad request: Request decoding failed"
             secret = Fields(decode(request.body, error_prefix, dict), error_prefix).text("BootstrapSecret")
             given = Fields({"SecretID": secret}, error_prefix)
-        links = [(GLOBAL_MANAGEMENT_ID, "")]
-        created = self._create(given, links, False, "Bootstrap Token (Global Management)", bootstrap=True)
+        grants = {"Policies": [(GLOBAL_MANAGEMENT_ID, "")], "Roles": []}
+        created = self._create(given, grants, False, "Bootstrap Token (Global Management)", bootstrap=True)
         pending = Pending(created.cancel)
         refused = BOOTSTRAPPED.partition("{")[0].encode()
         created.attach(lambda one: pending.respond(Response(403, one.body) if one.body.startswith(refused) else one))
         return pending
 
     def _create(
-        self, given: Fields, links: list[tuple[str, str]], local: bool, description: str, bootstrap: bool = False
+        self, given: Fields, grants: JsonObject, local: bool, description: str, bootstrap: bool = False
     ) -> Pending:
         id_, secret = given.text("AccessorID") or self._new_id(), given.text("SecretID") or self._new_id()
         if not _is_id(id_):
@@ -241,7 +326,7 @@ class _TokenEndpoints(_Endpoints):
             raise HttpError(500, "Invalid Token: SecretID is already in use")
         now = datetime.fromtimestamp(self._backend.env.wall_ms() / 1000, UTC).isoformat().replace("+00:00", "Z")
 
-        def edit(policies: ObjectsById, tokens: ObjectsById, index: int) -> None:
+        def edit(policies: ObjectsById, roles: ObjectsById, tokens: ObjectsById, index: int) -> None:
             if id_ in {**self._tokens.static_tokens, **tokens}:
                 raise EditRejectedError("Invalid Token: AccessorID is already in use")
             if any(token["Digest"] == digest(secret) for token in tokens.values()):
@@ -249,12 +334,12 @@ class _TokenEndpoints(_Endpoints):
             tokens[id_] = {
                 "AccessorID": id_,
                 "Description": description,
-                "Policies": _resolve_links(links, {**self._tokens.static_policies, **policies}),
+                **resolve_links(grants, {**self._tokens.static_policies, **policies}, roles),
                 "Local": local,
                 "CreateTime": now,
                 "CreateIndex": index,
                 "ModifyIndex": index,
-                "Digest": digest(secret),
+                **self._tokens.seal(secret),
             }
 
         return self._write(edit, lambda: self._token_json(id_, secret), bootstrap)
@@ -273,24 +358,29 @@ class _TokenEndpoints(_Endpoints):
                 500, lookup if request.method == "GET" else f"Failed acl token lookup by accessor: {lookup}"
             )
         if request.method == "GET":
-            return self._read(request, lambda: self._token_json(id_))
+            return self._read(request, lambda: self._token_json(id_, self._secret_for(request, id_)))
         given = _parse_token(request.body)
         if not clone:
-            return self._update(id_, given)
+            return self._update(id_, given, request)
         found = self._tokens.tokens.get(id_)
         if clone != "clone" or found is None:
             raise acl_not_found()
-        links = [(policy, "") for policy in found["Policies"]]
-        return self._create(given, links, found["Local"], given.text("Description") or found["Description"])
+        shown = grants_json(found, self._tokens.policies, self._tokens.roles)
+        return self._create(
+            given,
+            parse_grants(Fields(shown, ""), "token"),
+            found["Local"],
+            given.text("Description") or found["Description"],
+        )
 
-    def _update(self, id_: str, given: Fields) -> Pending:
+    def _update(self, id_: str, given: Fields, request: Request) -> Pending:
         if given.text("AccessorID") not in ("", id_):
             raise HttpError(400, "Bad request: Token Accessor ID in URL and payload do not match")
         if id_ in self._tokens.static_tokens:
             raise denied(_STATIC)
-        links, secret = _policy_links(given), given.text("SecretID")
+        grants, secret = parse_grants(given, "token"), given.text("SecretID")
 
-        def edit(policies: ObjectsById, tokens: ObjectsById, index: int) -> None:
+        def edit(policies: ObjectsById, roles: ObjectsById, tokens: ObjectsById, index: int) -> None:
             before = tokens.get(id_)
             if before is None:
                 raise EditRejectedError(f'Cannot find token "{id_}"')
@@ -298,21 +388,23 @@ class _TokenEndpoints(_Endpoints):
                 raise EditRejectedError("Changing a tokens SecretID is not permitted")
             if given.flag("Local") != before["Local"]:
                 raise EditRejectedError(f"cannot toggle local mode of {id_}")
-            linked = _resolve_links(links, {**self._tokens.static_policies, **policies})
-            changed = {"Description": given.text("Description"), "Policies": linked, "ModifyIndex": index}
+            linked = resolve_links(grants, {**self._tokens.static_policies, **policies}, roles)
+            changed = {"Description": given.text("Description"), **linked, "ModifyIndex": index}
             tokens[id_] = {**before, **changed}
 
-        return self._write(edit, lambda: self._token_json(id_, secret or HIDDEN))
+        return self._write(edit, lambda: self._token_json(id_, secret or self._secret_for(request, id_)))
 
     def _delete(self, id_: str, request: Request) -> Pending:
         if not _is_id(id_):
             raise HttpError(500, "Accessor ID is missing or an invalid UUID")
+        if id_ == ANONYMOUS_ID:
+            raise HttpError(500, "Delete operation not permitted on the anonymous token")
         if id_ == self._own_accessor_id(request):
             raise HttpError(500, "Deletion of the request's authorization token is not permitted")
         if id_ in self._tokens.static_tokens:
             raise denied(_STATIC)
 
-        def edit(policies: ObjectsById, tokens: ObjectsById, index: int) -> None:
+        def edit(policies: ObjectsById, roles: ObjectsById, tokens: ObjectsById, index: int) -> None:
             tokens.pop(id_, None)
 
         return self._write(edit, lambda: True)
@@ -328,20 +420,25 @@ class _TokenEndpoints(_Endpoints):
             else authorizer.id
         )
 
+    def _secret_for(self, request: Request, id_: str) -> str:
+        """Return a token's secret if the client may change tokens, and otherwise HIDDEN."""
+        token = self._tokens.tokens.get(id_)
+        return self._tokens.secret_of(token) if token and request.authorizer.allows("acl", write=True) else HIDDEN
+
     def _token_json(self, id_: str, secret: str = HIDDEN) -> JsonObject:
         """Return a token's JSON. Raises HttpError if it does not exist."""
-        token, policies = self._tokens.tokens.get(id_), self._tokens.policies
+        token = self._tokens.tokens.get(id_)
         if token is None:
             raise acl_not_found()
-        links = [{"ID": policy, "Name": policies[policy]["Name"]} for policy in token["Policies"] if policy in policies]
+        grants = grants_json(token, self._tokens.policies, self._tokens.roles)
         return {
             "AccessorID": id_,
             "SecretID": secret,
             "Description": token["Description"],
-            **({"Policies": links} if links else {}),
+            **grants,
             "Local": token["Local"],
             "CreateTime": token["CreateTime"],
-            "Hash": _hash([token["Description"], links]),
+            "Hash": _hash([token["Description"], grants]),
             "CreateIndex": token["CreateIndex"],
             "ModifyIndex": token["ModifyIndex"],
         }
@@ -352,10 +449,6 @@ def _is_id(text: str) -> bool:
         return len(text) == 36 and str(UUID(text)) == text.lower()
     except ValueError:
         return False
-
-
-def _with_name(policies: ObjectsById, name: str) -> JsonObject | None:
-    return next((policy for policy in policies.values() if policy["Name"] == name), None)
 
 
 def _hash(content: object) -> str:
@@ -404,21 +497,5 @@ def _parse_token(body: bytes) -> Fields:
     given.only(_TOKEN)
     other = next((name for name in _UNSUPPORTED_FIELDS if given.value(name) not in (None, "", "0s", 0, [])), None)
     if other is not None:
-        raise HttpError(500, f"Invalid Token: {other} is not supported, expected only Policies")
+        raise HttpError(500, f"Invalid Token: {other} is not supported, expected policies, roles or identities")
     return given
-
-
-def _policy_links(given: Fields) -> list[tuple[str, str]]:
-    """Return the ID and name of each linked policy; either may be empty. Raises HttpError."""
-    return [(link.text("ID"), link.text("Name")) for link in given.objects("Policies")]
-
-
-def _resolve_links(links: list[tuple[str, str]], policies: ObjectsById) -> list[str]:
-    """Return the distinct IDs of the linked policies. Raises EditRejectedError for an unknown policy."""
-    found = []
-    for id_, name in links:
-        policy = policies.get(id_) if id_ else _with_name(policies, name)
-        if policy is None:
-            raise EditRejectedError(f'No such ACL policy with {"ID" if id_ else "name"} "{id_ or name}"')
-        found.append(policy["ID"])
-    return list(dict.fromkeys(found))

@@ -1,7 +1,9 @@
-"""Stores the tokens and policies that are created over HTTP.
+"""Stores the tokens, roles and policies that are created over HTTP.
 
-They are all in one record on the ZooKeeper ensemble, which holds digests instead of secrets. A client that can write
-this record can grant itself any permission, so the store is used only if ``registry.credentials`` protects the record.
+They are all in one record on the ZooKeeper ensemble, which holds no secret in plain text (decision 29). A client that
+can write this record can grant itself any permission, so the store is used only if ``registry.credentials`` protects
+the record.
+
 The static tokens of node.toml are listed too, each with a policy of the same name, but cannot be changed.
 """
 
@@ -10,8 +12,9 @@ from collections.abc import Callable, Mapping
 from hashlib import blake2b
 from typing import Final
 
-from quorate.consul.acl.resolver import MANAGEMENT, MANAGEMENT_POLICY, ZERO_TIME, AclResolver, Authorizer
+from quorate.consul.acl.resolver import HIDDEN, MANAGEMENT, MANAGEMENT_POLICY, ZERO_TIME, AclResolver, Authorizer
 from quorate.consul.acl.rules import GLOBAL_RESOURCES, NAMED_RESOURCES, Rules, parse
+from quorate.consul.acl_api.grants import identity_rules
 from quorate.consul.catalog.backend import INTERNAL_PREFIX, CatalogBackend
 from quorate.consul.catalog.json import JsonObject
 from quorate.consul.errors import NO_LEADER, HttpError
@@ -23,6 +26,9 @@ log = logging.getLogger(__name__)
 ACL_RECORD: Final = f"{INTERNAL_PREFIX}acl"
 GLOBAL_MANAGEMENT_ID: Final = "00000000-0000-0000-0000-000000000001"
 """The ID of the built-in policy that allows everything."""
+ANONYMOUS_ID: Final = "00000000-0000-0000-0000-000000000002"
+"""The accessor ID of the built-in token whose permissions clients without a token have."""
+_ANONYMOUS_SECRET: Final = "anonymous"
 _ALL_RULES: Final = "\n".join(
     [
         *[f'{kind} = "write"' for kind in GLOBAL_RESOURCES],
@@ -33,9 +39,9 @@ BOOTSTRAPPED: Final = "Permission denied: ACL bootstrap no longer allowed (reset
 _BOOTSTRAP_INDEX: Final = "bootstrap_index"
 _STATIC_DESCRIPTION: Final = "In the nodes' files"
 ObjectsById = dict[str, JsonObject]
-"""Tokens or policies, by ID."""
-Edit = Callable[[ObjectsById, ObjectsById, int], None]
-"""Changes the stored policies and tokens in place, and gives new entries the index. May raise EditRejectedError."""
+"""Tokens, roles or policies, by ID."""
+Edit = Callable[[ObjectsById, ObjectsById, ObjectsById, int], None]
+"""Changes the stored policies, roles and tokens in place. New entries get the index. May raise EditRejectedError."""
 
 
 class TokenStore:
@@ -44,6 +50,9 @@ class TokenStore:
     def __init__(self, backend: CatalogBackend, access: AclResolver) -> None:
         self._backend = backend
         self._default_allow = access.default_allow
+        self._anonymous = None if access.anonymous.secret else access.anonymous
+        """None if the configuration gives clients without a token another token's permissions."""
+        self._key = blake2b(access.management_token.encode()).digest() if access.management_token else b""
         self.is_static = access.is_static
         self.static_policies: ObjectsById = {
             GLOBAL_MANAGEMENT_ID: _policy(
@@ -58,6 +67,7 @@ class TokenStore:
                 self.static_policies[policy] = _policy(policy, found.name, _STATIC_DESCRIPTION, found.text)
             self.static_tokens[found.id] = _token(found.id, found.name, policy)
         self.policies: ObjectsById = {}
+        self.roles: ObjectsById = {}
         self.tokens: ObjectsById = {}
         """All tokens, including the static ones."""
         self._authorizers: dict[tuple[str, str], Authorizer] = {}
@@ -72,16 +82,37 @@ class TokenStore:
 
         def change(before: Node | None) -> Node:
             place = before or Node(ACL_RECORD)
-            policies, tokens = dict(_part(place, "policies")), dict(_part(place, "tokens"))
-            indexes = [one["ModifyIndex"] for one in (*policies.values(), *tokens.values())]
+            policies, roles, tokens = dict(_part(place, "policies")), dict(_part(place, "roles")), _tokens_in(place)
+            indexes = [one["ModifyIndex"] for one in (*policies.values(), *roles.values(), *tokens.values())]
             index = max([place.modified, *indexes]) + 1
             if bootstrap and _BOOTSTRAP_INDEX in place.extra:
                 raise EditRejectedError(BOOTSTRAPPED.format(place.extra[_BOOTSTRAP_INDEX]))
-            edit(policies, tokens, index)
+            edit(policies, roles, tokens, index)
             marks = {_BOOTSTRAP_INDEX: index} if bootstrap else {}
-            return place._replace(extra={**place.extra, **marks, "policies": policies, "tokens": tokens})
+            return place._replace(
+                extra={**place.extra, **marks, "policies": policies, "roles": roles, "tokens": tokens}
+            )
 
         self._backend.registry.change_node(ACL_RECORD, change, done)
+
+    def seal(self, secret: str) -> JsonObject:
+        """Return the fields that store a secret: its digest, and its encrypted form if there is a management token."""
+        hashed = digest(secret)
+        return {"Digest": hashed, **({"Sealed": self._xor(secret.encode(), hashed).hex()} if self._key else {})}
+
+    def secret_of(self, token: JsonObject) -> str:
+        """Return a token's secret, or HIDDEN if it is static or was sealed with another management token."""
+        if token["AccessorID"] == ANONYMOUS_ID:
+            return _ANONYMOUS_SECRET
+        if "Sealed" not in token:
+            return HIDDEN
+        secret = self._xor(bytes.fromhex(token["Sealed"]), token["Digest"]).decode(errors="replace")
+        return secret if digest(secret) == token["Digest"] else HIDDEN
+
+    def _xor(self, data: bytes, nonce: str) -> bytes:
+        """Encrypt or decrypt at most 64 bytes. Keyed BLAKE2b of the secret's digest is the key stream."""
+        stream = blake2b(nonce.encode(), key=self._key, person=b"acl secret").digest()
+        return bytes(one ^ other for one, other in zip(data, stream[: len(data)], strict=True))
 
     def _find(self, secret: str) -> Authorizer | None:
         """Return a secret's authorizer, or None. Raises HttpError until this member has loaded the tokens."""
@@ -95,7 +126,7 @@ class TokenStore:
 
     def _reload(self) -> None:
         place = self._backend.catalog.nodes().get(ACL_RECORD)
-        tokens = _part(place, "tokens")
+        tokens, self.roles = _tokens_in(place), _part(place, "roles")
         self.policies = policies = {**self.static_policies, **_part(place, "policies")}
         self.tokens = {**self.static_tokens, **tokens}
         before, self._authorizers = self._authorizers, {}
@@ -103,16 +134,20 @@ class TokenStore:
             key, now = (id_, token["Digest"]), Authorizer(id_, rules=self._rules(token, policies))
             self._authorizers[key] = before.pop(key, now)
             self._authorizers[key].replace_rules(now)
+            if id_ == ANONYMOUS_ID and self._anonymous is not None:
+                self._anonymous.replace_rules(now)
         for deleted in before.values():
             deleted.replace_rules(Authorizer(rules=Rules([], False)))
         self._by_digest = {hashed: authorizer for (_, hashed), authorizer in self._authorizers.items()}
 
     def _rules(self, token: JsonObject, policies: Mapping[str, JsonObject]) -> Rules | None:
-        """Return the combined rules of the token's policies, or None if they allow everything."""
-        if token["Policies"] == [GLOBAL_MANAGEMENT_ID]:
+        """Return the combined rules of the token and its roles, or None if they allow everything."""
+        holders = [token, *[self.roles[id_] for id_ in token.get("Roles", ()) if id_ in self.roles]]
+        linked = list(dict.fromkeys(id_ for holder in holders for id_ in holder["Policies"] if id_ in policies))
+        rules = [rule for holder in holders for rule in identity_rules(holder, self._backend.datacenter)]
+        if linked == [GLOBAL_MANAGEMENT_ID] and not rules:
             return None
-        rules = []
-        for policy in [policies[id_] for id_ in token["Policies"] if id_ in policies]:
+        for policy in [policies[id_] for id_ in linked]:
             if not policy["Datacenters"] or self._backend.datacenter in policy["Datacenters"]:
                 try:
                     rules += parse(policy["Rules"])
@@ -136,6 +171,12 @@ def _policy(id_: str, name: str, description: str, rules: str) -> JsonObject:
 def _token(id_: str, name: str, policy: str) -> JsonObject:
     created = {"CreateTime": ZERO_TIME, "CreateIndex": 1, "ModifyIndex": 1}
     return {"AccessorID": id_, "Description": name, "Policies": [policy], "Local": False, **created}
+
+
+def _tokens_in(place: Node | None) -> ObjectsById:
+    """Return a copy of the stored tokens. The anonymous token always exists."""
+    anonymous = {**_token(ANONYMOUS_ID, "Anonymous Token", ""), "Policies": [], "Digest": digest(_ANONYMOUS_SECRET)}
+    return {ANONYMOUS_ID: anonymous, **_part(place, "tokens")}
 
 
 def _part(place: Node | None, name: str) -> ObjectsById:

@@ -1,0 +1,93 @@
+"""The sources of the permissions of a token or role: policies, roles, service identities and node identities.
+
+Source: Consul's documentation ("Service identities", "Node identities") and the behavior of Consul 1.8.7.
+"""
+
+import re
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
+
+from quorate.consul.acl.rules import READ, WRITE, Rule
+from quorate.consul.catalog.json import JsonObject
+from quorate.consul.errors import HttpError
+from quorate.consul.http.go_json import Fields
+from quorate.registry.registry import EditRejectedError
+
+GRANTS: Final = ("Policies", "Roles", "ServiceIdentities", "NodeIdentities")
+_NAME: Final = re.compile("[a-z0-9]([a-z0-9_-]{0,254}[a-z0-9])?")
+_INVALID_NAME: Final = "has an invalid name. Only alphanumeric characters, '-' and '_' are allowed"
+
+
+def parse_grants(given: Fields, holder: str) -> JsonObject:
+    """Return the ``GRANTS`` of a request. ``holder`` is "token" or "role". Raises HttpError.
+
+    Policies and roles are (ID, name) pairs for ``resolve_links``, and either part may be empty.
+    """
+    services: dict[str, set[str]] = {}
+    for identity in given.objects("ServiceIdentities"):
+        name, datacenters = identity.text("ServiceName"), set(identity.texts("Datacenters"))
+        if not name:
+            raise HttpError(500, f"Service identity is missing the service name field on this {holder}")
+        if datacenters and given.flag("Local"):
+            raise HttpError(500, f'Service identity "{name}" cannot specify a list of datacenters on a local token')
+        if not _NAME.fullmatch(name):
+            raise HttpError(500, f'Service identity "{name}" {_INVALID_NAME}')
+        # An empty set stands for all datacenters.
+        before = services.get(name, datacenters)
+        services[name] = before | datacenters if before and datacenters else set()
+    nodes = [(identity.text("NodeName"), identity.text("Datacenter")) for identity in given.objects("NodeIdentities")]
+    for name, datacenter in nodes:
+        if not name or not datacenter:
+            missing = "datacenter" if name else "node name"
+            raise HttpError(500, f"Node identity is missing the {missing} field on this {holder}")
+        if not _NAME.fullmatch(name):
+            raise HttpError(500, f"Node identity {_INVALID_NAME}")
+    return {
+        **{kind: [(link.text("ID"), link.text("Name")) for link in given.objects(kind)] for kind in GRANTS[:2]},
+        "ServiceIdentities": [
+            {"ServiceName": name, **({"Datacenters": sorted(services[name])} if services[name] else {})}
+            for name in sorted(services)
+        ],
+        "NodeIdentities": [{"NodeName": name, "Datacenter": datacenter} for name, datacenter in sorted(set(nodes))],
+    }
+
+
+def with_name(objects: Mapping[str, JsonObject], name: str) -> JsonObject | None:
+    """Return the policy or role with this name, or None."""
+    return next((one for one in objects.values() if one["Name"] == name), None)
+
+
+def resolve_links(
+    grants: JsonObject, policies: Mapping[str, JsonObject], roles: Mapping[str, JsonObject]
+) -> JsonObject:
+    """Return parsed grants in their stored form, with distinct IDs as links. Raises EditRejectedError."""
+    stored = dict(grants)
+    for kind, what, known in (("Policies", "policy", policies), ("Roles", "role", roles)):
+        ids = []
+        for id_, name in grants[kind]:
+            found = known.get(id_) if id_ else with_name(known, name)
+            if found is None:
+                raise EditRejectedError(f'No such ACL {what} with {"ID" if id_ else "name"} "{id_ or name}"')
+            ids.append(found["ID"])
+        stored[kind] = list(dict.fromkeys(ids))
+    return stored
+
+
+def grants_json(holder: JsonObject, policies: Mapping[str, JsonObject], roles: Mapping[str, JsonObject]) -> JsonObject:
+    """Return the grants of a stored token or role as responses show them, without links to deleted objects."""
+    shown: dict[str, Any] = {kind: holder.get(kind, []) for kind in GRANTS}
+    for kind, known in (("Policies", policies), ("Roles", roles)):
+        shown[kind] = [{"ID": id_, "Name": known[id_]["Name"]} for id_ in shown[kind] if id_ in known]
+    return {kind: found for kind, found in shown.items() if found}
+
+
+def identity_rules(holder: JsonObject, datacenter: str) -> Iterator[Rule]:
+    """Yield the rules that the identities of a stored token or role have in this datacenter."""
+    for service in holder.get("ServiceIdentities", ()):
+        if datacenter in service.get("Datacenters", [datacenter]):
+            for suffix in ("", "-sidecar-proxy"):
+                yield Rule("service", service["ServiceName"] + suffix, False, WRITE)
+            yield from (Rule("service", "", True, READ), Rule("node", "", True, READ))
+    for node in holder.get("NodeIdentities", ()):
+        if node["Datacenter"] == datacenter:
+            yield from (Rule("node", node["NodeName"], False, WRITE), Rule("service", "", True, READ))
