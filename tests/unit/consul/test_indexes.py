@@ -47,7 +47,7 @@ def test_compaction_does_not_hide_a_deletion_under_a_prefix() -> None:
 
 def test_a_change_reaches_only_the_queries_of_its_node_and_service() -> None:
     catalog = Catalog()
-    watches = topics.TopicWatches(catalog, "_")
+    watches = topics.TopicWatches(catalog, "_", "consul")
     woken: list[topics.Topic] = []
     for number in range(300):
         catalog.put_node(Node(f"n{number}", checks=(Check("alive", status=PASSING),)))

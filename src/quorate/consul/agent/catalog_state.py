@@ -5,6 +5,7 @@ from functools import partial
 
 from quorate.common.callbacks import recursive
 from quorate.consul.agent.state import CheckLocation, Done
+from quorate.consul.catalog import topics
 from quorate.consul.catalog.backend import CatalogBackend, write_error
 from quorate.consul.catalog.definitions import SOURCE, check_scripts_allowed
 from quorate.consul.errors import HttpError
@@ -51,7 +52,9 @@ class CatalogState:
         return next((one for one in found if self._may_write(one.instance)), found[0]) if found else None
 
     def watch(self, changed: Callable[[], None]) -> Callable[[], None]:
-        return self._catalog.watch(None, self._catalog.index, changed).cancel
+        nodes = [topics.node(self._name), topics.node(LEGACY_NODE)]
+        self._backend.watches.add(nodes, changed)
+        return lambda: self._backend.watches.remove(nodes, changed)
 
     def _own_node(self) -> Node:
         return self._catalog.nodes().get(self._name) or implied_node(self._name)

@@ -45,7 +45,7 @@ class AgentState(Protocol):
         """Return the check with this ID, of the node or of any service, or None."""
 
     def watch(self, changed: Callable[[], None]) -> Callable[[], None]:
-        """Call ``changed`` once, at the next change of a service. Return a function that cancels the watch."""
+        """Call ``changed`` at the next change of a service, or at each. Return a function that cancels the watch."""
 
     def validate_checks(self, checks: Sequence[Check]) -> None:
         """Raise HttpError if one of the checks may not be registered over HTTP, such as a disabled script."""

@@ -79,7 +79,7 @@ class CatalogBackend:
         self._last: tuple[tuple[object, ...], Response] = (), Response(200)
         """The inputs of the latest response, and that response."""
         self.acl_filter_cache = AclFilterCache()
-        self.watches = TopicWatches(self.catalog, INTERNAL_PREFIX)
+        self.watches = TopicWatches(self.catalog, INTERNAL_PREFIX, CONSUL_SERVICE)
         for service in self.catalog.services().values():
             for instance in service.instances:
                 self._changed(instance.key, None, instance)

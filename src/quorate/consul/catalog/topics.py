@@ -9,7 +9,7 @@ from typing import Final, NamedTuple, TypeVar
 
 from quorate.consul.catalog.json import checks_of
 from quorate.registry.catalog.catalog import Catalog
-from quorate.registry.catalog.records import Check, Instance, Key, Node
+from quorate.registry.catalog.records import PASSING, SERF_HEALTH, Check, Instance, Key, Node
 
 _Record = TypeVar("_Record", Instance, Node)
 
@@ -68,14 +68,19 @@ def record(name: str) -> Topic:
 
 
 class TopicWatches:
-    """Turns the catalog's changes into topics. The names of internal records start with ``internal_prefix``."""
+    """Turns the catalog's changes into topics.
 
-    def __init__(self, catalog: Catalog, internal_prefix: str) -> None:
+    The names of internal records start with ``internal_prefix``. Each member is an instance of ``member_service``.
+    """
+
+    def __init__(self, catalog: Catalog, internal_prefix: str, member_service: str) -> None:
+        self._member_service = member_service
         self._catalog = catalog
         self._internal_prefix = internal_prefix
         self._callbacks: dict[Topic, dict[Callable[[], None], None]] = {}
         catalog.listeners.append(self._instance_changed)
         catalog.node_listeners.append(self._node_changed)
+        catalog.member_listeners.append(self._member_changed)
 
     def add(self, topics: Iterable[Topic], changed: Callable[[], None]) -> None:
         """Call ``changed`` in the middle of each change of a topic, until ``remove``. It must defer its reads."""
@@ -100,6 +105,11 @@ class TopicWatches:
         elif self._callbacks:
             services = dict.fromkeys(instance.service for instance in self._catalog.on_node(name))
             self._notify(_node_topics(name, services, before, after))
+
+    def _member_changed(self, name: str) -> None:
+        """Notify as if the member's node were new, with a passing check and its service."""
+        services = [self._member_service, *[instance.service for instance in self._catalog.on_node(name)]]
+        self._notify(_node_topics(name, services, None, Node(name, checks=(Check(SERF_HEALTH, status=PASSING),))))
 
     def _notify(self, topics: Iterable[Topic]) -> None:
         for changed in {changed: None for topic in topics for changed in self._callbacks.get(topic, ())}:

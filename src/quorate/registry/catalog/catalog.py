@@ -81,6 +81,7 @@ class Catalog:
         """The number of changes so far. A cached response is valid until this grows."""
         self.listeners: list[Listener] = []
         self.node_listeners: list[NodeListener] = []
+        self.member_listeners: list[Callable[[str], None]] = []
         self._shown = 0
         """The index before the current batch of changes."""
         self._services: dict[str, Service] = {}
@@ -203,6 +204,13 @@ class Catalog:
             else:
                 self._nodes[name] = after
             self._node_changed(name, before, after, index)
+
+    def member_changed(self, name: str, index: int) -> None:
+        """Count a member's arrival or departure as a change. The APIs show members as nodes, without a record."""
+        touched = {key.service: None for key in self._by_node.get(name, ())}
+        self._changed([self._services[service] for service in touched], index)
+        for listener in self.member_listeners:
+            listener(name)
 
     def reached(self, index: int, service: str) -> None:
         """Advance the indexes to the zxid of a change that left no record, such as a removal from ``service``."""

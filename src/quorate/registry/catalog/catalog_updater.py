@@ -52,8 +52,8 @@ class CatalogUpdater:
                 self._node(name, node)
             elif section == "members" and name:
                 members.add(name)
-                self._members.found(name, None if node.stat is None else node.data.decode(errors="replace"))
-            elif section in ("services", "nodes"):
+                self._member(name, None if node.stat is None else node.data.decode(errors="replace"), node.zxid)
+            elif section in ("services", "nodes", "members"):
                 parents.append((name, node.zxid))
         if not whole:
             return
@@ -62,9 +62,17 @@ class CatalogUpdater:
         for gone in [name for name, known in catalog.nodes().items() if known.version >= 0 and name not in nodes]:
             catalog.remove_node(gone, 0)
         for gone in [name for name in self._members.alive if name not in members]:
-            self._members.found(gone, None)
+            self._member(gone, None, 0)
         for service, zxid in parents:
             catalog.reached(zxid, service)
+
+    def _member(self, name: str, address: str | None, zxid: int) -> None:
+        if address != self._members.alive.get(name):
+            self._members.found(name, address)
+            self._catalog.member_changed(name, zxid)
+        elif address is not None:
+            # The member may have replaced its znode after a restart.
+            self._catalog.reached(zxid, "")
 
     def _instance(self, key: Key, node: ChildData) -> None:
         stat = node.stat
