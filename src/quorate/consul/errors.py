@@ -7,6 +7,8 @@ from quorate.net.http.message import Response
 NO_LEADER: Final = "No cluster leader"
 DECODE_FAILED: Final = "Request decode failed"
 """The prefix of Consul's errors for a malformed request body."""
+OPTIONS_URL: Final = "https://www.consul.io/docs/agent/options.html"
+"""The page that Consul's errors name for a size limit."""
 
 
 class HttpError(Exception):

@@ -2,6 +2,7 @@
 
 from quorate.consul.agent.status import status_endpoints
 from quorate.consul.agent.store_status import StoreStatus
+from quorate.consul.errors import OPTIONS_URL
 from quorate.consul.http.router import Endpoint
 from quorate.consul.kv.backend import KvBackend
 from quorate.consul.kv.keys import KvEndpoint
@@ -9,16 +10,14 @@ from quorate.consul.kv.settings import ConsulSettings
 from quorate.consul.kv.txn import TxnEndpoint
 from quorate.consul.session.sessions import SessionEndpoints
 
-_OPTIONS = "https://www.consul.io/docs/agent/options.html"
-
 
 def endpoints(backend: KvBackend, settings: ConsulSettings) -> dict[str, Endpoint]:
     """Return the endpoints by path."""
     session, status = SessionEndpoints(backend, settings), StoreStatus(backend, settings)
     value_max, txn_max = settings.kv_max_value_size, settings.txn_max_req_len
     return {
-        "/v1/kv/": Endpoint("GET,PUT,DELETE", KvEndpoint(backend), value_max, f"{_OPTIONS}#kv_max_value_size"),
-        "/v1/txn": Endpoint("PUT", TxnEndpoint(backend, settings), txn_max, f"{_OPTIONS}#txn_max_req_len"),
+        "/v1/kv/": Endpoint("GET,PUT,DELETE", KvEndpoint(backend), value_max, f"{OPTIONS_URL}#kv_max_value_size"),
+        "/v1/txn": Endpoint("PUT", TxnEndpoint(backend, settings), txn_max, f"{OPTIONS_URL}#txn_max_req_len"),
         "/v1/session/create": Endpoint("PUT", session.create),
         "/v1/session/destroy/": Endpoint("PUT", session.destroy),
         "/v1/session/renew/": Endpoint("PUT", session.renew),

@@ -4,6 +4,7 @@ import http.client
 import json
 import os
 import signal
+import socket
 import ssl
 import stat
 import subprocess
@@ -228,8 +229,52 @@ def test_the_agent_describes_itself_and_streams_its_log(ours: Agents) -> None:
     connection.close()
 
 
+# ---- with a server
+
+
+def test_signals_decide_whether_a_client_leaves(ours: Agents, monkeypatch: pytest.MonkeyPatch) -> None:
+    server = ours.server("s")
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+        manager.bind("")
+        manager.settimeout(TIMEOUT_S)
+        monkeypatch.setenv("NOTIFY_SOCKET", "@" + manager.getsockname()[1:].decode())
+        agent = ours.client("a", server, settings={"skip_leave_on_interrupt": True})
+        assert manager.recv(100).startswith(b"READY=1")
+    agent.signal(signal.SIGINT)
+    wait_until(lambda: not agent.alive, TIMEOUT_S, "the agent exits")
+    assert server.get("/v1/catalog/node/a") is not None
+    agent.start()
+    agent.wait_for_catalog().put(REGISTER, {"Name": "web", "Check": {"AliasNode": "s"}})
+    wait_until(lambda: bool(server.get("/v1/health/service/web?passing")), TIMEOUT_S, "the alias passes")
+    assert server.get("/v1/agent/self")["Stats"]["consul"]["server"] == "true"
+    assert agent.stop() == 0
+    wait_until(lambda: server.get("/v1/catalog/node/a") is None, TIMEOUT_S, "the node has left")
+
+
+def test_a_token_from_the_api_persists(agents: Agents) -> None:
+    acl = {"enabled": True, "default_policy": "deny", "enable_token_persistence": True}
+    tokens = {"master": "root", "agent": "root"}
+    server = agents.server("s", settings={"primary_datacenter": "dc1", "acl": acl | {"tokens": tokens}}, token="root")
+    assert server.request("PUT", "/v1/agent/token/default", {"Token": "root"}, token="").status == 403
+    assert server.request("PUT", "/v1/agent/token/other", {"Token": "root"}).status == 404
+    server.put("/v1/agent/token/default", {"Token": "root"})
+    server.put("/v1/agent/reload")
+    assert server.request("GET", "/v1/agent/self", token="").status == 200
+    server.kill()
+    server.start()
+    server.token = ""
+    server.wait_for_catalog()
+
+
+def test_the_agent_applies_the_size_limits(agents: Agents) -> None:
+    agent = agents.start("a", settings={"limits": {"kv_max_value_size": 10}})
+    reply = agent.request("PUT", "/v1/kv/key", b"x" * 11)
+    assert (reply.status, b"too large, max size: 10 bytes" in reply.body) == (413, True)
+    agent.put(REGISTER, {"Name": "web"})
+
+
 def test_a_client_imports_no_server_code() -> None:
-    program = "import sys, quorate.cli.commands.consul, quorate.node.consul_agent; print(*sys.modules)"
+    program = "import sys, quorate.cli.commands.consul, quorate.node.consul_agent.process; print(*sys.modules)"
     modules = subprocess.check_output([sys.executable, "-c", program], text=True, timeout=TIMEOUT_S).split()
     servers = ("zookeeper", "kv", "kafka", "eureka", "console", "consensus.zab", "consensus.paxos.host")
     servers += ("registry.registry", "consul.server", "consul.kv", "consul.catalog.backend")

@@ -9,14 +9,19 @@ import pytest
 from tests.support.clock import Clock
 
 from quorate.common.disk import Write
+from quorate.consul.acl.resolver import AclResolver, Authorizer
+from quorate.consul.acl.rules import Rules, parse
+from quorate.consul.agent.routes import agent_endpoints
 from quorate.consul.config.model import AclConfig, AgentConfig, Definition
 from quorate.consul.errors import HttpError
+from quorate.consul.http.router import Router
 from quorate.consul.local.aliases import AliasChecks
 from quorate.consul.local.definitions import parse_definitions
 from quorate.consul.local.health import LocalHealth
 from quorate.consul.local.journal import FOLDER, PATH, Journal
 from quorate.consul.local.reload import merge_reloaded
 from quorate.consul.local.state import LocalState
+from quorate.consul.local.takeover import read_consul_data
 from quorate.errors import ConfigError, CorruptionError
 from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.catalog.records import ALIAS, CRITICAL, PASSING, SCRIPT, TCP, TTL, WARNING, Check, Instance
@@ -233,6 +238,32 @@ def test_a_check_id_belongs_to_one_service() -> None:
     host.write(host.state.remove_service, WEB)
     host.restart()
     assert [(one.id, len(one.checks)) for one in host.state.services()] == [("db", 1)]
+
+
+def test_a_nodes_check_needs_permission_to_replace_a_services_check() -> None:
+    host = Host()
+    host.add(WEB)
+    node_only = Authorizer(rules=Rules(parse('node "a" { policy = "write" }'), False))
+    router = Router(agent_endpoints(host.clock, lambda request: host.state), AclResolver({}, node_only))
+    response = router(Request("PUT", "/v1/agent/check/register", [], {}, b'{"Name": "beat", "TTL": "1s"}', ("", 0)))
+    assert isinstance(response, Response)
+    assert response.body == b"Permission denied: Missing service:write on web"
+
+
+def test_an_unsupported_check_in_consuls_files_stays_critical() -> None:
+    host = Host()
+    shown = {"CheckID": "c", "Name": "c", "Notes": "", "ServiceID": ""}
+    stored = {
+        "Check": shown,
+        "ChkType": {"DockerContainerID": "1", "ScriptArgs": ["true"], "Interval": 10**9},
+        "Token": "",
+    }
+    host.disk.make_folder("checks")
+    for name, content in (("docker", json.dumps(stored)), ("damaged", "{")):
+        host.files.execute(Write(f"checks/{name}", 0, [content.encode()]))
+    host.journal.seed(read_consul_data(host.disk))
+    host.state.restore([], [])
+    assert (host.state.counts(), host.result("c")) == ((0, 1), (CRITICAL, ""))
 
 
 def test_scripts_need_their_setting() -> None:

@@ -217,6 +217,11 @@ def test_eureka_id_is_one_instance_whichever_host_registers_it(cluster: Cluster)
     assert cluster.send(PROXY, "PUT", "/eureka/apps/WEB/e1", member=1).status == 200
 
 
+def test_an_alias_check_needs_an_agent(cluster: Cluster) -> None:
+    response = cluster.send(A, "PUT", "/v1/agent/check/register", {"Name": "c", "AliasService": "web"})
+    assert (response.status, b'is an alias, expected "quorate consul agent"' in response.body) == (400, True)
+
+
 def test_loopback_check_runs_only_on_its_host(cluster: Cluster) -> None:
     host = cluster.nodes[0].machine.address
     cluster.put("::1", "agent/service/register", WEB)

@@ -6,7 +6,8 @@ from typing import Final
 
 from quorate.common.environment import Environment
 from quorate.consul.agent.routes import agent_endpoints
-from quorate.consul.config.model import AgentConfig
+from quorate.consul.config.model import AgentConfig, Limits
+from quorate.consul.errors import OPTIONS_URL
 from quorate.consul.http.responses import VERSION, json_response
 from quorate.consul.http.router import Endpoint, Router
 from quorate.consul.link.agent_link import AgentLink
@@ -69,7 +70,10 @@ class LocalAgent:
         }
         self.router = Router({**own, **self.link.endpoints(), **endpoints}, self.link.access, config.datacenter)
         self._authorized = self.link.access.guard(self.router)
-        self.max_body = self.router.max_body
+        self._body_limits = _body_limits(config.limits, self.link.forward)
+        self.max_body = min(self.router.max_body, self._body_limits.max_body)
+        self.server_stats: Callable[[], dict[str, str]] = dict
+        """Returns a server's additions to ``Stats.consul`` in ``/v1/agent/self``."""
 
     def start(self, server: Upstream | None = None) -> None:
         """Join the cluster. A server's agent passes ``server``, the router of the agent port in its process."""
@@ -83,11 +87,8 @@ class LocalAgent:
         return self._authorized(request) if request.path.startswith(_LOCAL) else self.link.forward(request)
 
     def larger(self, request: Request, size: int) -> Response | None:
-        """Return the 413 response for a body above ``max_body`` that no server would accept, or None."""
-        limits = self.config.limits
-        if not request.path.startswith(_LOCAL) and size <= max(limits.kv_max_value_size, limits.txn_max_req_len):
-            return None
-        return self.router.larger(request, size)
+        """Return the 413 response if a body above ``max_body`` is too large for its endpoint, or None."""
+        return self._body_limits.larger(request, size)
 
     def reload(self, config: AgentConfig, definitions: Definitions) -> None:
         """Apply new settings and definitions. Raises ConfigError, and then nothing has changed."""
@@ -135,8 +136,21 @@ class LocalAgent:
                         "acl": "enabled" if self.link.access.enabled else "disabled",
                         "known_servers": str(len(self.link.pool.known)),
                         "server": str(config.server).lower(),
+                        **self.server_stats(),
                     },
                 },
                 "Meta": self.state.node().meta,
             }
         )
+
+
+def _body_limits(limits: Limits, forward: Upstream) -> Router:
+    """Return the routes whose size limits are configured. As in Consul, the agent that a client calls applies them."""
+    value_max, txn_max = limits.kv_max_value_size, max(limits.txn_max_req_len, limits.kv_max_value_size)
+    routes = (("/v1/kv/", value_max, "kv_max_value_size"), ("/v1/txn", txn_max, "txn_max_req_len"))
+    return Router(
+        {
+            path: Endpoint("PUT", lambda request, rest: forward(request), limit, f"{OPTIONS_URL}#{setting}")
+            for path, limit, setting in routes
+        }
+    )

@@ -70,7 +70,13 @@ def _check(stored: Any) -> _Entries:
     if id_ == NODE_MAINTENANCE:
         check = Check(id_, name, CRITICAL, notes=notes, definition={"type": "maintenance"})
     else:
-        check, _ = parse_agent_check(_fields(stored["ChkType"], ("CheckID", "Status"), ID=id_, Name=name, Notes=notes))
+        fields = _fields(stored["ChkType"], ("CheckID", "Status"), ID=id_, Name=name, Notes=notes)
+        try:
+            check, _ = parse_agent_check(fields)
+        except HttpError as error:
+            # Without the check, its service would count as healthy.
+            log.error("check %r of Consul's data_dir cannot run, and stays critical: %s", id_, error)
+            check = Check(id_, name, CRITICAL, notes=str(error))
     yield f"check/{id_}", {"record": to_fields(check), "service": service, "token": stored["Token"]}
 
 

@@ -88,6 +88,7 @@ class AgentProcess:
                 self._server = server.ServerPart(env, config, self._tls, self._backlog)
                 self.agent.link.join_as_server = self._server.join
                 self.agent.link.leave_as_server = self._server.leave
+                self.agent.server_stats = self._server.stats
             # Last, so that a second agent that fails to start leaves the first one's file alone.
             if config.pid_file:
                 resources.enter_context(pid_file(config.pid_file))
@@ -119,7 +120,9 @@ class AgentProcess:
 
     def _gauges(self) -> list[Gauge]:
         services, checks = self.agent.state.counts()
+        is_leader = int(self.agent.server_stats().get("leader") == "true")
         return [
+            *([("server.isLeader", "1 on the leader, and otherwise 0.", is_leader)] if self._server else []),
             ("agent.services", "Services that are registered with this agent.", services),
             ("agent.checks", "Checks that are registered with this agent.", checks),
             ("http.connections", "Open connections to the HTTP API.", self._http.connections),

@@ -150,6 +150,12 @@ class ServerPart:
         listed = registry.loaded and not registry.silent_ms and registry.member in registry.members.alive
         return self._autopilot.leader() if listed else None
 
+    def stats(self) -> dict[str, str]:
+        """Return the leader as ``consul info`` shows it."""
+        leader = self.leader()
+        is_leader = leader is not None and leader.id == self._membership.state.id
+        return {"leader": str(is_leader).lower(), "leader_addr": "" if leader is None else leader.address}
+
     def join(self, address: str, done: Callable[[str], None]) -> None:
         """Contact the server whose agent port is "host:port". ``done`` receives an error text, or an empty one."""
         self._membership.discovery.join(split_host_port(address), done)

@@ -27,7 +27,6 @@ import asyncio
 import fcntl
 import logging
 import os
-import shutil
 import time
 from collections.abc import Callable, Sequence
 from typing import Final
@@ -427,6 +426,9 @@ class FileDisk:
         def remove() -> StorageError | None:
             try:
                 if folder:
+                    # Imported on demand: with its compression libraries, it takes 0.5 MiB.
+                    import shutil
+
                     shutil.rmtree(full)
                 else:
                     os.unlink(full)
