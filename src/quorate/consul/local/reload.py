@@ -33,7 +33,7 @@ def merge_reloaded(running: AgentConfig, loaded: AgentConfig) -> tuple[AgentConf
             return new
         if hasattr(old, "_fields"):
             prefix = f"{path}." if path else ""
-            return old._make(merge(*pair, prefix + name) for name, *pair in zip(old._fields, old, new, strict=True))
+            return old._make(merge(getattr(old, name), getattr(new, name), prefix + name) for name in old._fields)
         fixed.append(path)
         return old
 
