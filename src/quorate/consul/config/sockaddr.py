@@ -19,8 +19,8 @@ _PRIVATE: Final = (
 """The special-purpose networks (RFC 6890) that count as private."""
 _SUPPORTED: Final = (
     "GetPrivateIP, GetPublicIP or GetInterfaceIP (each also with s), or GetAllInterfaces, GetDefaultInterfaces, "
-    "GetPrivateInterfaces or GetPublicInterfaces followed by include or exclude (name, network, type, flags, rfc 1918), "
-    'sort, limit, and attr "address" or join "address"'
+    "GetPrivateInterfaces or GetPublicInterfaces followed by include or exclude (name, network, type, flags, "
+    'rfc 1918), sort, limit, and attr "address" or join "address"'
 )
 
 
