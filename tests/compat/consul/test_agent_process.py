@@ -102,6 +102,15 @@ def test_the_journal_is_private_and_damage_stops_the_start(ours: Agents) -> None
     assert "Traceback" not in agent.output()
 
 
+def test_a_busy_port_changes_nothing_on_disk(ours: Agents) -> None:
+    agent = ours.create("a")
+    with socket.create_server((agent.host, agent.ports["http"])):
+        agent.start()
+        wait_until(lambda: not agent.alive, TIMEOUT_S, "the agent exits")
+    assert f"cannot listen on {agent.http}" in agent.output()
+    assert not agent.data_dir.exists()
+
+
 # ---- checks
 
 

@@ -7,6 +7,7 @@ from contextlib import ExitStack
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from quorate.common.environment import Handler
 from quorate.consul import config as configuration
 from quorate.consul.config.model import AgentConfig
 from quorate.consul.errors import HttpError
@@ -19,6 +20,7 @@ from quorate.consul.local.reload import merge_reloaded
 from quorate.errors import UsageError
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Request, Response
+from quorate.net.http.server import HttpServer
 from quorate.node import open_ports
 from quorate.node.consul_agent import unix_sockets
 from quorate.node.consul_agent.data_dir import DataDir
@@ -56,16 +58,22 @@ class AgentProcess:
         self._loaded = config
         """The settings as they are in the files, without the generated node ID."""
         self._server: ServerPart | None = None
-        # These steps can reject the configuration, so they come before any change on disk.
-        if config.server:
-            from quorate.node.consul_agent import server
-
-            server.check_config(config)
+        self._http: HttpServer
+        env.loop.add_signal_handler(signal.SIGHUP, self._hangup)
+        # The steps that can reject the configuration come before any change on disk.
         definitions = parse_definitions(config)
         self._tls = AgentTls(env, config)
         self._monitor = LogMonitor(env, config.log_level)
         self._backlog = Backlog(env)
         with ExitStack() as resources, ExitStack() as ports:
+            # The ports open early, so that clients wait for a slow start and are not refused.
+            for secured, addresses in ((env, config.http_addresses), (self._tls.https, config.https_addresses)):
+                for address in addresses:
+                    ports.callback(secured.listen(*address, self._accept).close)
+            if config.server:
+                from quorate.node.consul_agent import server
+
+                server.check_config(config)
             self._data = DataDir(env, config, self._fail)
             resources.callback(self._data.close)
             config = config._replace(node_id=self._data.node_id)
@@ -83,7 +91,7 @@ class AgentProcess:
                 self._tls.internal,
                 env.end,
             )
-            self._listen(config, ports)
+            self._serve_http(config, ports)
             if config.server:
                 self._server = server.ServerPart(env, config, self._tls, self._backlog)
                 self.agent.link.join_as_server = self._server.join
@@ -94,20 +102,20 @@ class AgentProcess:
                 resources.enter_context(pid_file(config.pid_file))
             self.agent.start(None if self._server is None else self._server.route)
             self._resources, self._ports = resources.pop_all(), ports.pop_all()
-        env.loop.add_signal_handler(signal.SIGHUP, self._hangup)
         if not config.log.json:
             print(_banner(config), flush=True)  # noqa: T201
         env.report_role("server" if config.server else "client")
 
-    def _listen(self, config: AgentConfig, ports: ExitStack) -> None:
+    def _accept(self) -> Handler:
+        return self._http.accept()
+
+    def _serve_http(self, config: AgentConfig, ports: ExitStack) -> None:
+        """Create the HTTP servers and bind the unix sockets. That replaces their files, so it needs the lock."""
         agent, domain = self.agent, config.domain
         names = [config.node_name, f"*.{domain}"]
         route = apply_http_config(config.http, agent.route)
         self._http = create_http_server(self._env, route, agent, names, self._backlog, _HOSTS_SETTING)
         self._http.limiter.limit = config.limits.http_max_conns_per_client
-        for env, addresses in ((self._env, config.http_addresses), (self._tls.https, config.https_addresses)):
-            for address in addresses:
-                ports.callback(env.listen(*address, self._http.accept).close)
         sockets = config.unix_sockets
         local = create_http_server(self._env, route, agent, None, self._backlog)
         for env, paths in ((self._env, sockets.http), (self._tls.https, sockets.https)):
