@@ -168,7 +168,7 @@ class AgentLink:
             "/v1/agent/members": Endpoint("GET", self._list_members),
             "/v1/agent/join/": Endpoint("PUT", self._join),
             "/v1/agent/leave": Endpoint("PUT", self._leave),
-            "/v1/agent/force-leave/": Endpoint("PUT", lambda request, rest: self.forward(request), public=True),
+            "/v1/agent/force-leave/": Endpoint("PUT", self._force_leave, public=True),
         }
 
     def describe_member(self) -> dict[str, Any]:
@@ -214,6 +214,13 @@ class AgentLink:
         else:
             self.pool.join(address, lambda error: joined(error) if error else self.syncer.flush(partial(joined, "")))
         return pending
+
+    def _force_leave(self, request: Request, rest: str) -> Response | Pending:
+        if rest != self.member.name:
+            return self.forward(request)
+        # A live agent stays. The servers may not know this one yet.
+        self.access.resolve_request(request).require("operator", write=True)
+        return Response(200)
 
     def _leave(self, request: Request, rest: str) -> Pending:
         request.authorizer.require("agent", self.member.name, write=True)

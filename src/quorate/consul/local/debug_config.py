@@ -3,6 +3,7 @@
 from collections.abc import Iterable
 from typing import Any, Final
 
+from quorate.common.address import join_host_port
 from quorate.common.go_duration import format_duration
 from quorate.consul.config.model import Address, AgentConfig
 from quorate.consul.http.responses import VERSION
@@ -41,11 +42,11 @@ def debug_config(config: AgentConfig) -> dict[str, Any]:
         "EnableRemoteScriptChecks": config.enable_script_checks,
         "GRPCAddrs": [],
         "GRPCPort": -1,
-        "HTTPAddrs": _urls("tcp", http),
+        "HTTPAddrs": [*_urls("tcp", http), *(f"unix://{path}" for path in config.unix_sockets.http)],
         "HTTPBlockEndpoints": config.http.block_endpoints,
         "HTTPMaxConnsPerClient": config.limits.http_max_conns_per_client,
         "HTTPPort": _port(http),
-        "HTTPSAddrs": _urls("tcp", https),
+        "HTTPSAddrs": [*_urls("tcp", https), *(f"unix://{path}" for path in config.unix_sockets.https)],
         "HTTPSPort": _port(https),
         "KVMaxValueSize": config.limits.kv_max_value_size,
         "LeaveOnTerm": config.leave_on_terminate,
@@ -55,9 +56,13 @@ def debug_config(config: AgentConfig) -> dict[str, Any]:
         "NodeName": config.node_name,
         "PidFile": config.pid_file,
         "PrimaryDatacenter": config.datacenter,
+        "RPCAdvertiseAddr": f"tcp://{join_host_port(config.advertise_addr, config.server_port)}",
+        "RPCBindAddr": f"tcp://{join_host_port(config.bind_addr, config.server_port)}",
         "RPCHoldTimeout": _duration(config.rpc_hold_timeout),
-        "RetryJoinLAN": [_host_port(address) for address in config.retry_join],
+        "RetryJoinLAN": [join_host_port(*address) for address in config.retry_join],
         "SegmentName": "",
+        "SerfAdvertiseAddrLAN": f"tcp://{join_host_port(config.advertise_addr, config.serf_lan_port)}",
+        "SerfBindAddrLAN": f"tcp://{join_host_port(config.bind_addr, config.serf_lan_port)}",
         "SerfPortLAN": config.serf_lan_port,
         "SerfPortWAN": config.serf_wan_port,
         "ServerMode": config.server,
@@ -82,10 +87,5 @@ def _port(addresses: tuple[Address, ...]) -> int:
     return addresses[0][1] if addresses else -1
 
 
-def _host_port(address: Address) -> str:
-    host, port = address
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-
-
 def _urls(scheme: str, addresses: Iterable[Address]) -> list[str]:
-    return [f"{scheme}://{_host_port(address)}" for address in addresses]
+    return [f"{scheme}://{join_host_port(*address)}" for address in addresses]
