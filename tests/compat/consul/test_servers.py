@@ -6,14 +6,20 @@ import signal
 import socket
 import ssl
 import subprocess
+import threading
+import time
 from collections.abc import Iterator, Sequence
+from http.client import HTTPException
+from itertools import count
 from pathlib import Path
+from random import Random
 from typing import Any
 
 import pytest
 import trustme
 from tests.support import consul
 from tests.support.consul_agents import QUORATE, TIMEOUT_S, Agent, Agents, Reply
+from tests.support.ensembles import OURS, Ensemble
 from tests.support.processes import wait_until
 
 from quorate.consul.server.multiplexer import Channel
@@ -86,7 +92,7 @@ def test_dev_mode_serves_from_memory(agents: Agents, tmp_path: Path) -> None:
     server = agents.start("dev", "-dev", prefix=["sh", "-c", f'cd {temporary} && TMPDIR=. exec "$@"', "sh"])
     wait_for_servers([server])
     assert_has(server, {"a": write(server, "a")})
-    (service,) = server.get("/v1/catalog/service/consul")
+    (service,) = succeed(server, "GET", "/v1/catalog/service/consul").json
     assert (service["Node"], service["ServicePort"]) == ("dev", server.ports["server"])
     for number in range(12):  # more than a snapshot's worth
         succeed(server, "PUT", "/v1/kv/large", bytes([number]) * 500_000)
@@ -150,6 +156,12 @@ def test_a_cluster_grows_and_shrinks(agents: Agents) -> None:
 
     first.kill()
     written["two"] = write(second, "two")
+
+    def sees_failure(server: Agent) -> bool:
+        listed = server.request("GET", "/v1/operator/autopilot/health?stale").json["Servers"]
+        return any((one["Name"], one["SerfStatus"]) == ("s1", "failed") for one in listed)
+
+    wait_until(lambda: sees_failure(second) and sees_failure(third), TIMEOUT_S, "s1 is shown as failed")
     refused = second.request("DELETE", f"/v1/operator/raft/peer?address={address(third)}")
     assert refused.status == 500, "the removal would leave no quorum"
 
@@ -179,6 +191,64 @@ def test_a_cluster_grows_and_shrinks(agents: Agents) -> None:
     assert_has(first, written)
 
 
+@pytest.mark.soak
+def test_no_write_is_lost_while_servers_crash_leave_and_are_replaced(agents: Agents) -> None:
+    random = Random()
+    servers = [agents.create(f"s{number}", "-server") for number in range(1, 5)]
+    acknowledged: set[str] = set()
+    stopping = threading.Event()
+
+    def keep_writing() -> None:
+        for number in count():
+            server, name = servers[number % len(servers)], f"n{number}"
+            node = {"Node": name, "Address": "10.0.0.1", "Service": {"Service": "web"}}
+            with contextlib.suppress(OSError, HTTPException):
+                writes = ((f"/v1/kv/data/{name}", b""), ("/v1/catalog/register", node))
+                if all(server.request("PUT", *one).status == 200 for one in writes):
+                    acknowledged.add(name)
+            if stopping.wait(0.01):
+                return
+
+    def is_healthy() -> bool:
+        for server in servers:
+            if not server.alive:
+                server.start()
+        with contextlib.suppress(OSError, HTTPException):
+            replies = [server.request("GET", "/v1/operator/autopilot/health") for server in servers]
+            return all(one.status == 200 and len(one.json["Servers"]) == len(servers) for one in replies)
+        return False
+
+    servers[0].configure("join", {"bootstrap": True})
+    servers[0].start()
+    wait_for_servers(servers[:1])
+    for server in servers:
+        server.configure("join", {"retry_join": [one.lan for one in servers]})
+    writer = threading.Thread(target=keep_writing)
+    writer.start()
+    try:
+        for _ in range(12):
+            wait_until(is_healthy, TIMEOUT_S, "all servers are healthy")
+            victim = random.choice(servers)
+            if random.random() < 0.5:
+                victim.put("/v1/agent/leave")
+                wait_until(lambda: not all(one.alive for one in servers), TIMEOUT_S, "the server exits")
+            else:
+                victim.kill()
+                shutil.rmtree(victim.data_dir)
+            victim.start()
+            time.sleep(random.uniform(0.3, 1.2))
+            random.choice(servers).kill()
+        wait_until(is_healthy, TIMEOUT_S, "all servers are healthy")
+    finally:
+        stopping.set()
+        writer.join()
+    assert acknowledged
+    for server in servers:
+        assert {key.removeprefix("data/") for key in succeed(server, "GET", "/v1/kv/data/?keys").json} >= acknowledged
+        assert {one["Node"] for one in succeed(server, "GET", "/v1/catalog/service/web").json} >= acknowledged
+        assert "Traceback" not in server.output()
+
+
 @pytest.mark.skipif(bool(consul.why_no_consul()), reason="Consul is not installed")
 def test_acl_bootstrap_works_once(agents: Agents) -> None:
     server = agents.start("s1", "-server", "-bootstrap", settings={"acl": {"enabled": True, "default_policy": "deny"}})
@@ -187,9 +257,12 @@ def test_acl_bootstrap_works_once(agents: Agents) -> None:
     server.token = cli(server, "acl", "bootstrap").split("SecretID:")[1].split()[0]
     policy = server.put("/v1/acl/policy", {"Name": "a", "Rules": 'key "a" { policy = "write" }'})
     token = server.put("/v1/acl/token", {"Policies": [{"ID": policy["ID"]}]})["SecretID"]
+    server.put("/v1/acl/policy", {"Name": "c", "Rules": 'key "c" { policy = "write" }'})
+    cli(server, "acl", "token", "update", "-id=anonymous", "-policy-name=c")
     server.kill()
     server.start()
     wait_for_servers([server])
+    assert [server.request("PUT", f"/v1/kv/{key}", b"", "").status for key in "ac"] == [403, 200]
     assert [server.request("PUT", f"/v1/kv/{key}", b"", token).status for key in "ab"] == [200, 403]
     again = server.request("PUT", "/v1/acl/bootstrap")
     assert (again.status, again.body.partition(b" (")[0]) == (
@@ -223,6 +296,16 @@ def test_the_server_port_admits_only_the_certificates_of_servers(agents: Agents,
         return False
 
     assert [is_served(role) for role in ("server", "client", "")] == [True, False, False]
+
+
+def test_a_server_uses_an_external_ensemble(agents: Agents, tmp_path: Path) -> None:
+    with Ensemble([OURS], tmp_path / "ensemble") as ensemble:
+        server = agents.start("s1", "-server", "-bootstrap", settings={"zookeeper": {"ensemble": ensemble.addresses}})
+        wait_for_servers([server])
+        assert_has(server, {"a": write(server, "a")})
+        assert list(server.data_dir.glob("server/*/ensemble/*")) == []
+        ensemble.members[0].kill()
+        wait_until(lambda: server.get("/v1/status/leader") == "", TIMEOUT_S, "the server reports no leader")
 
 
 def test_the_data_of_consuls_server_is_refused(agents: Agents) -> None:

@@ -8,7 +8,7 @@ import pytest
 
 from quorate.common.environment import BaseHandler, Connection
 from quorate.consul.server import state as records
-from quorate.consul.server.membership import Membership
+from quorate.consul.server.membership import ServerMembership
 from quorate.consul.server.multiplexer import Channel, Multiplexer, Route
 from quorate.consul.server.state import Contact, State, Status, Voters
 from quorate.errors import CorruptionError
@@ -29,7 +29,7 @@ class Server:
 
     def __init__(self, world: "World", number: int, expect: int, joins: Sequence[int], datacenter: str) -> None:
         self.name, self.expect, self.datacenter = f"s{number}", expect, datacenter
-        self.membership: Membership | None = None
+        self.membership: ServerMembership | None = None
         self.on_change: Callable[[], None] = lambda: None
         self._world = world
         self._joins = [(f"10.0.0.{other}", AGENT_PORT) for other in joins]
@@ -57,7 +57,7 @@ class Server:
         env.listen("", SERVER_PORT, multiplexer.accept)
         env.listen("", AGENT_PORT, HttpServer(env, lambda request: Response(200, address.encode())).accept)
         stored = records.load(self.disk, "server")
-        self.membership = Membership(env, multiplexer, self.disk, stored, describe, self._changed, pytest.fail)
+        self.membership = ServerMembership(env, multiplexer, self.disk, stored, describe, self._changed, pytest.fail)
         self.membership.start(self._joins)
 
     def _changed(self) -> None:

@@ -15,7 +15,7 @@ from typing import Final
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.consensus.paxos.host import Host
 from quorate.consul.errors import NO_LEADER
-from quorate.consul.server.membership import Membership
+from quorate.consul.server.membership import ServerMembership
 from quorate.consul.server.state import Contact, Status, Voter, Voters
 from quorate.errors import QuorateError
 from quorate.net.http.message import Pending, Request, Response
@@ -42,7 +42,7 @@ class Autopilot:
     """
 
     def __init__(
-        self, env: Environment, membership: Membership, host: Host, ensemble_serves: Callable[[Voters], bool]
+        self, env: Environment, membership: ServerMembership, host: Host, ensemble_serves: Callable[[Voters], bool]
     ) -> None:
         self._env = env
         self._membership = membership
@@ -85,9 +85,11 @@ class Autopilot:
         state, new = self._membership.state, joiner.contact
         old = next((one for one in state.contacts if one.name == new.name or one.address == new.address), None)
         if old is not None:
-            refusal = "it is still running; expected unique node names" if old.id in statuses else self._refusal(old.id)
-            if refusal:
-                self._membership.discovery.warn(f"{new.name} at {new.address} cannot replace {old.name}: {refusal}")
+            error = (
+                "it is still running; expected unique node names" if old.id in statuses else self._removal_error(old.id)
+            )
+            if error:
+                self._membership.discovery.warn(f"{new.name} at {new.address} cannot replace {old.name}: {error}")
             else:
                 self._start_removal(old.id, lambda error: None)
             return
@@ -104,10 +106,12 @@ class Autopilot:
         else:
             self._env.call_soon(self.step)
 
-    def _refusal(self, id_: str) -> str:
+    def _removal_error(self, id_: str) -> str:
         """Return why the removal of a voter would stop the cluster, or an empty string."""
-        rest = [voter.id for voter in self._membership.state.voters if voter.id != id_]
-        running = len(self._membership.statuses().keys() & rest)
+        state, statuses = self._membership.state, self._membership.statuses()
+        rest = [voter for voter in state.voters if voter.id != id_]
+        # A link shows a crash sooner than the next poll does.
+        running = sum(one.id == state.id or (one.id in statuses and self._host.linked(one.store_id)) for one in rest)
         if not rest:
             return "it is the only server"
         return "" if running > len(rest) // 2 else f"only {running} of the other {len(rest)} servers respond"
@@ -158,7 +162,7 @@ class Autopilot:
             )
         elif self._membership.state.voter(id_) is None:
             respond(200, b"")
-        elif refusal := self._refusal(id_):
-            respond(_REFUSED, f"the server cannot be removed: {refusal}".encode())
+        elif error := self._removal_error(id_):
+            respond(_REFUSED, f"the server cannot be removed: {error}".encode())
         else:
             self._start_removal(id_, lambda error: respond(_RETRY, str(error).encode()) if error else respond(200, b""))

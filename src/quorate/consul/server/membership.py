@@ -34,7 +34,7 @@ _JOINER_IDS: Final = (MEMBERS_MAX + 1, 1 << 16)
 """The range of store IDs from which a joining server draws its own."""
 
 
-class Membership:
+class ServerMembership:
     """One server's place in the cluster.
 
     Args:
@@ -97,7 +97,7 @@ class Membership:
 
     def chosen(self, voters: Voters, index: int) -> None:
         """Report that ``voters`` is the chosen member list at ``index`` of the store's log. Repeat this regularly."""
-        if not self._saving and not self._stopped and index > self.state.index:
+        if not self._saving and not self._stopped and index > self.state.log_index:
             self._save(self._with_voters(voters, index))
 
     def _step(self) -> None:
@@ -136,16 +136,16 @@ class Membership:
                     f"server {other.contact.name} at {other.contact.address} belongs to another cluster; to make it"
                     " join this one, empty its data_dir and start it without -bootstrap or -bootstrap-expect=1"
                 )
-        newest = max([status.state for status in self.statuses().values()], key=lambda state: state.index)
-        newest = newest if newest.index > self.state.index else self.state
-        return self._with_voters(newest.voters, newest.index)
+        newest = max([status.state for status in self.statuses().values()], key=lambda state: state.log_index)
+        newest = newest if newest.log_index > self.state.log_index else self.state
+        return self._with_voters(newest.voters, newest.log_index)
 
     def _with_voters(self, voters: Voters, index: int) -> State:
         before = self.state
         hearsay = {one.id: one for status in self.statuses().values() for one in status.state.contacts}
         known = hearsay | self.contacts()
         contacts = tuple([known[voter.id] for voter in voters if voter.id in known])
-        after = before._replace(voters=voters, index=index, contacts=contacts)
+        after = before._replace(voters=voters, log_index=index, contacts=contacts)
         removed = before.voter(before.id) is not None and after.voter(before.id) is None
         return after._replace(removed=before.removed or removed)
 
@@ -164,7 +164,7 @@ class Membership:
         if proposal is not None and not coordinating:
             clusters = [state for state in clusters if state.cluster == proposal.cluster]
         if clusters:
-            return self._enter(max(clusters, key=lambda state: state.index))
+            return self._enter(max(clusters, key=lambda state: state.log_index))
         if proposal is None:
             return self._offered(others) or self._propose(others) or own
         states = {other.state.id: other.state for other in others}
@@ -194,7 +194,7 @@ class Membership:
             store_id=self._draw_store_id(cluster) if founder is None else founder.store_id,
             founders=cluster.founders,
             voters=voters,
-            index=cluster.index if founder is None else 0,
+            log_index=cluster.log_index if founder is None else 0,
             contacts=tuple([known[voter.id] for voter in voters if voter.id in known]),
         )
 

@@ -14,7 +14,7 @@ from quorate.consul.errors import NO_LEADER, HttpError
 from quorate.consul.http.parameters import has
 from quorate.consul.http.responses import VERSION, json_response, respond_later
 from quorate.consul.http.router import Endpoint
-from quorate.consul.server.membership import Membership
+from quorate.consul.server.membership import ServerMembership
 from quorate.consul.server.state import Contact
 from quorate.net.http.message import Pending, Request, Response
 
@@ -34,7 +34,7 @@ class OperatorEndpoints:
     def __init__(
         self,
         env: Environment,
-        membership: Membership,
+        membership: ServerMembership,
         leader: Callable[[], Contact | None],
         remove: Callable[[str, Callable[[str], None]], None],
     ) -> None:
@@ -101,7 +101,7 @@ class OperatorEndpoints:
 
     def _configuration(self, request: Request, rest: str) -> Response:
         servers = [raft_server(one.node_id, one.name, one.address, *roles) for one, *roles in self._servers(request)]
-        return json_response({"Servers": servers, "Index": self._membership.state.index})
+        return json_response({"Servers": servers, "Index": self._membership.state.log_index})
 
     def _health(self, request: Request, rest: str) -> Response:
         servers = [self._server_health(*server) for server in self._servers(request)]

@@ -1,4 +1,4 @@
-"""What a server keeps in ``server/state.json``, and the status that it shows to the other servers."""
+"""The state that a server keeps in ``server/state.json``, and the status that it shows to the other servers."""
 
 import json
 from collections.abc import Mapping
@@ -74,7 +74,7 @@ class State(NamedTuple):
     store_id: int = 0
     founders: Voters = ()
     voters: Voters = ()
-    index: int = 0
+    log_index: int = 0
     """An index of the store's log at which ``voters`` was the chosen member list."""
     contacts: tuple[Contact, ...] = ()
     """The last known addresses of the voters."""

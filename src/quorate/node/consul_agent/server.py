@@ -24,7 +24,7 @@ from quorate.consul.server import state as records
 from quorate.consul.server.autopilot import GROUP, Autopilot
 from quorate.consul.server.discovery import ADDRESS_PATH
 from quorate.consul.server.in_process import ADDRESS, InProcessNetwork
-from quorate.consul.server.membership import Membership
+from quorate.consul.server.membership import ServerMembership
 from quorate.consul.server.multiplexer import Channel, Multiplexer, Route
 from quorate.consul.server.operator import FORCE_LEAVE, OperatorEndpoints
 from quorate.consul.server.state import Contact, State, Status, Voter, Voters, fingerprint
@@ -54,7 +54,7 @@ log = logging.getLogger(__name__)
 FOLDER: Final = "server"
 """The server's directory in ``data_dir``."""
 _LEAVE_TIMEOUT: Final = 2_000 * MILLISECOND
-"""How long a server that was removed at its own request waits for the new member list."""
+"""The time for which a server that was removed at its own request waits for the new member list."""
 
 
 def check_config(config: AgentConfig) -> None:
@@ -110,7 +110,7 @@ class ServerPart:
         if not config.dev:
             os.chmod(self._folder, 0o700)
         stored = records.load(self._disk, self._folder)
-        self._membership = Membership(
+        self._membership = ServerMembership(
             agents, self._multiplexer, self._disk, stored, self._describe, self._update, self._fail
         )
         self._operator = OperatorEndpoints(env, self._membership, self.leader, self.remove)
@@ -131,10 +131,13 @@ class ServerPart:
         """Handle a request of the HTTP API. This is the local agent's ``Upstream``, and serves the agent port."""
         if request.path == ADDRESS_PATH:
             return Response(200, self._membership.status().contact.address.encode())
-        if self._store is None:
+        if self._store is None or self._registry is None:
             return self._leaderless(request)
-        if self._registry is not None and request.path.startswith(AGENTS):
+        if request.path.startswith(AGENTS):
             return self._registry.agents.route(request, agent_port=True)
+        if self.access.enabled and not self._registry.registry.loaded:
+            # The anonymous token's rules are not known yet.
+            return self._leaderless(request)
         return not_found() if request.path in PATHS else self._store.route(request)
 
     def larger(self, request: Request, size: int) -> Response | None:
