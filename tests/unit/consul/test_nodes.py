@@ -188,6 +188,15 @@ def test_node_exists_only_while_it_has_a_service_or_check(cluster: Cluster) -> N
     assert cluster.node_names() == ["node-1", "node-2"]
 
 
+@pytest.mark.parametrize("path", ["catalog/nodes", "health/service/consul"])
+def test_member_that_leaves_wakes_blocking_queries(cluster: Cluster, path: str) -> None:
+    index = dict(cluster.send(A, "GET", f"/v1/{path}", member=1).headers)["X-Consul-Index"]
+    responses = cluster.start(A, "GET", f"/v1/{path}?index={index}&wait=10m", member=1)
+    cluster.nodes[0].machine.end(True)
+    cluster.until(lambda: responses)
+    assert len(json.loads(responses[0].body)) == 1
+
+
 def test_critical_node_check_shows_in_every_api(cluster: Cluster) -> None:
     for host in (A, B):
         cluster.put(host, "agent/service/register", WEB)
