@@ -172,9 +172,9 @@ def consul_lock_delay(cluster: Cluster, stack: ExitStack) -> None:
 
 
 @leftover(Registry())
-def consul_node_maintenance(cluster: Cluster, stack: ExitStack) -> None:
+def consul_check_of_a_member(cluster: Cluster, stack: ExitStack) -> None:
     client = consul_of(cluster)
-    client.agent.maintenance("true")
+    client.catalog.register("node-1", "127.0.0.1", check={"CheckID": "disk", "Name": "disk"})
 
 
 @leftover(Sentinel())

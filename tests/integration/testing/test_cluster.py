@@ -211,9 +211,10 @@ def test_reset_distinguishes_instances_from_registry_members() -> None:
         for service in ({"Service": "named", "ID": "consul"}, {"Service": "consul", "ID": "other"}):
             entry = {"Node": "host", "Address": "127.0.0.1", "Service": service}
             http.put("/register", json=entry).raise_for_status()
+        http.put(f"http://{cluster.registry.consul}/v1/agent/maintenance?enable=true").raise_for_status()
         cluster.registry.reset()
-        assert http.get("/node/host?consistent").json() is None
-        assert http.get("/service/consul?consistent").json()[0]["Node"] == "quorate"
+        assert [node["Node"] for node in http.get("/nodes?consistent").json()] == ["node-1"]
+        assert http.get("/service/consul?consistent").json()[0]["Node"] == "node-1"
 
 
 def test_kafka_leader_failover(cluster: Cluster) -> None:
