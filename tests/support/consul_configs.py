@@ -185,6 +185,9 @@ VALID = [
 INVALID = {
     "\nretry_joins = []": "a.hcl:2: retry_joins: unknown key; did you mean retry_join?",
     "ports {\n htpp = 1 }": "a.hcl:2: ports.htpp: unknown key; did you mean http?",
+    'zookeeper { ensemble = "zk1,zk2" }': 'zookeeper.ensemble: expected "host:port,host:port"',
+    'zookeeper { credentials = "s3cret" }': 'zookeeper.credentials: expected "name:password"',
+    'zookeeper { curator_path = "services/" }': 'zookeeper.curator_path: expected "off" or a path',
     "ports.http = 1": "a.hcl:1: ports.http: unknown key",
     'ports { http = "8500" }': "ports.http: expected an integer, found a string",
     "ports { http = 65536 }": "ports.http: expected a port from 1 to 65535",
@@ -233,6 +236,8 @@ REFUSED = {
     'watches = [{ type = "key" key = "a" args = ["true"] }]': "watches: not supported",
     'service { name = "a" kind = "mesh-gateway" port = 1 }': "kind is not supported",
     '\nservice { name = "a" check { http = "http://a" } }': "a.hcl:2: service: Invalid check: Interval must be > 0",
+    "limits { kv_max_value_size = 2000000 }": "limits.kv_max_value_size: expected at most 1048576",
+    'session_ttl_min = "25h"': "session_ttl_min: expected at most 86400 seconds, found 25h",
     "verify_incoming = true": "verify_incoming: TLS requires",
     "verify_server_hostname = true": "verify_server_hostname: TLS requires",
     'acl { default_policy = "denied" }': "acl.default_policy: expected one of allow, deny",

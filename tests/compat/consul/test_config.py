@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 from tests.support import consul, consul_configs
-from tests.support.consul_agents import CONSUL, KINDS, TIMEOUT_S, Agent, Agents
+from tests.support.consul_agents import CONSUL, KINDS, QUORATE, TIMEOUT_S, Agent, Agents
 from tests.support.processes import wait_until
 
 from quorate.common.go_duration import parse_duration
@@ -49,7 +49,6 @@ def as_debug_config(config: AgentConfig) -> dict[str, Any]:
         "AdvertiseAddrLAN": config.advertise_addr,
         "TaggedAddresses": config.tagged_addresses,
         "SerfPortLAN": config.serf_lan_port,
-        "SerfPortWAN": config.serf_wan_port,
         "ServerPort": config.server_port,
         "HTTPAddrs": [f"tcp://{host}:{port}" for host, port in config.http_addresses],
         "HTTPSAddrs": list(config.https_addresses),
@@ -130,6 +129,16 @@ def test_resolved_values_equal_consuls(tmp_path: Path, name: str) -> None:
     assert config.dns.service_ttl == {name: seconds(ttl) for name, ttl in theirs["DNSServiceTTL"].items()}
     for definition, found in zip(config.services + config.checks, theirs["Services"] + theirs["Checks"], strict=True):
         assert_same_definition(definition.body, found)
+
+
+@pytest.mark.parametrize("name", consul_configs.DEPLOYMENTS)
+def test_our_agent_starts_with_the_deployment(tmp_path: Path, name: str) -> None:
+    with Agents(tmp_path, QUORATE) as agents:
+        agent, flags = start(agents, tmp_path, name)
+        config = load(flags)
+        ids = {service.body.get("ID") or service.body["Name"] for service in config.services}
+        assert agent.get("/v1/agent/self")["Config"]["Datacenter"] == config.datacenter
+        assert set(agent.get("/v1/agent/services")) == ids
 
 
 @pytest.mark.parametrize("kind", KINDS)

@@ -17,6 +17,7 @@ from quorate.consul.config.keys import KEYS
 from quorate.consul.config.model import TlsConfig
 from quorate.consul.config.sockaddr import Interface
 from quorate.errors import ConfigError
+from quorate.kv.protocol.commands import COMMAND_MAX, VALUE_MAX
 from quorate.node.consul_agent.log_output import RotatingFile
 
 LOOPBACK = Interface("lo", ip_interface("127.0.0.1/8"))
@@ -141,6 +142,14 @@ def test_log_file_rotates_by_size_and_age(tmp_path: Path) -> None:
     for message, created in (("removed", 0), ("a", 0), ("b", 1), ("c", 2), ("d", 2 + 24 * 3600)):
         handler.emit(logging.makeLogRecord({"msg": message, "created": created}))
     assert [file.read_text() for file in sorted(tmp_path.iterdir())] == ["a\nb\n", "c\n", "d\n", "kept"]
+
+
+def test_size_limits_go_up_to_those_of_the_store() -> None:
+    limits = from_hcl(f"limits {{ kv_max_value_size = {VALUE_MAX} txn_max_req_len = {COMMAND_MAX} }}").limits
+    assert limits[1:] == (VALUE_MAX, COMMAND_MAX)
+    for text in (f"kv_max_value_size = {VALUE_MAX + 1}", f"txn_max_req_len = {COMMAND_MAX + 1}"):
+        with pytest.raises(ConfigError, match="expected at most"):
+            from_hcl(f"limits {{ {text} }}")
 
 
 def test_hcl_limits_nesting() -> None:

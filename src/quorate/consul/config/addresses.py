@@ -8,7 +8,7 @@ from quorate.consul.config.model import Address
 from quorate.consul.config.sources import Settings, Value
 from quorate.errors import ConfigError
 
-_PORTS: Final = {"dns": 8600, "http": 8500, "https": -1, "serf_lan": 8301, "serf_wan": 8302, "server": 8300}
+_PORTS: Final = {"dns": 8600, "http": 8500, "https": -1, "serf_lan": 8301, "server": 8300}
 _UNIX: Final = "unix://"
 _WILDCARDS: Final = ("0.0.0.0", "::")
 
@@ -31,8 +31,7 @@ class Addresses:
                 raise settings.values["serf_lan"].error("expected the same address as bind_addr or advertise_addr")
             self.bind = serf
         self._used = {(self.advertise, self.ports["server"]): "server"}
-        for name in ("serf_lan", "serf_wan"):
-            self._reserve(name, (self.advertise, self.ports[name]))
+        self._reserve("serf_lan", (self.advertise, self.ports["serf_lan"]))
 
     def tagged(self) -> dict[str, str]:
         """Return the node's tagged addresses."""

@@ -1,16 +1,18 @@
 """Resolves merged settings into an ``AgentConfig``, with Consul's defaults and validation."""
 
 import binascii
+import math
 import os
 import re
 from collections.abc import Collection, Sequence
 from ipaddress import ip_network
 from typing import Any, Final
 
+from quorate.common.address import is_host_port
 from quorate.consul import hcl
 from quorate.consul.config import sockaddr
 from quorate.consul.config.addresses import Addresses
-from quorate.consul.config.keys import KEYS, ONE_DATACENTER
+from quorate.consul.config.keys import DURATION, KEYS, ONE_DATACENTER
 from quorate.consul.config.model import (
     AclConfig,
     AgentConfig,
@@ -43,6 +45,8 @@ _TLS_VERSIONS: Final = {
 _FACILITIES: Final = ("user", "daemon", "auth", "syslog", *(f"local{number}" for number in range(8)))
 _SECRET_KEY: Final = re.compile(r"encrypt|acl\.tokens\.\w+|acl_\w*token|zookeeper\.credentials")
 _UUID: Final = r"([0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12})?"
+_KV_VALUE_MAX, _TXN_MAX = 1 << 20, 4 << 20
+"""The limits of ``kv.protocol.commands``, which a client agent does not import."""
 _META_MAX, _META_VALUE_MAX = 64, 512
 
 
@@ -80,7 +84,6 @@ def load(argv: Sequence[str], interfaces: sockaddr.Interfaces = sockaddr.host_in
         advertise_addr=addresses.advertise,
         tagged_addresses=addresses.tagged(),
         serf_lan_port=agent_port,
-        serf_wan_port=addresses.ports["serf_wan"],
         server_port=addresses.ports["server"],
         dns_addresses=addresses.listeners("dns"),
         http_addresses=addresses.listeners("http"),
@@ -107,15 +110,15 @@ def load(argv: Sequence[str], interfaces: sockaddr.Interfaces = sockaddr.host_in
         check_output_max_size=_at_least(settings, "check_output_max_size", 1, _DEFAULT.check_output_max_size),
         discard_check_output=get("discard_check_output", default=False),
         enable_agent_tls_for_checks=get("enable_agent_tls_for_checks", default=False),
-        session_ttl_min=_at_least(settings, "session_ttl_min", 0, 0) or _DEFAULT.session_ttl_min,
+        session_ttl_min=_at_least(settings, "session_ttl_min", 0, 0, most=24 * 3600) or _DEFAULT.session_ttl_min,
         rpc_hold_timeout=_at_least(settings, "performance.rpc_hold_timeout", 0, _DEFAULT.rpc_hold_timeout),
         acl=_acl(settings, datacenter),
         https_tls=_tls(settings, "https"),
         internal_tls=_tls(settings, "internal_rpc"),
         dns=_dns(settings, addresses, datacenter),
         http=_http(settings),
-        limits=Limits(*(_at_least(settings, f"limits.{name}", 0, value) for name, value in Limits()._asdict().items())),
-        zookeeper=ZooKeeperConfig(*(get(f"zookeeper.{name}") for name in ZooKeeperConfig._fields)),
+        limits=_limits(settings),
+        zookeeper=_zookeeper(settings, server),
         log_level=_LOG_LEVELS[_choice(settings, ["log_level"], _LOG_LEVELS, "debug" if settings.dev else "info")],
         log=_log(settings),
         pid_file=get("pid_file"),
@@ -147,10 +150,12 @@ def _warn_of_readable_secrets(settings: Settings) -> None:
         settings.warnings.append(f"{file} contains secrets, and all users may read it: chmod o-r {file}")
 
 
-def _at_least(settings: Settings, key: str, least: int, default: float) -> Any:
+def _at_least(settings: Settings, key: str, least: int, default: float, most: float = math.inf) -> Any:
     value = settings.get(key, default=default)
-    if value < least:
-        raise settings.values[key].error(f"expected at least {least}, found {settings.values[key].value}")
+    if not least <= value <= most:
+        limit = f"at least {least}" if value < least else f"at most {most}"
+        unit = " seconds" if KEYS[key].kind == DURATION else ""
+        raise settings.values[key].error(f"expected {limit}{unit}, found {settings.values[key].value}")
     return value
 
 
@@ -224,6 +229,32 @@ def _gossip_key(settings: Settings) -> bytes:
     if len(key) not in (16, 24, 32):
         raise value.error("expected 16, 24 or 32 bytes in Base64, as `consul keygen` prints them")
     return key
+
+
+def _limits(settings: Settings) -> Limits:
+    default = _DEFAULT.limits
+    return Limits(
+        _at_least(settings, "limits.http_max_conns_per_client", 0, default.http_max_conns_per_client),
+        _at_least(settings, "limits.kv_max_value_size", 1, default.kv_max_value_size, most=_KV_VALUE_MAX),
+        _at_least(settings, "limits.txn_max_req_len", 1, default.txn_max_req_len, most=_TXN_MAX),
+    )
+
+
+def _zookeeper(settings: Settings, server: bool) -> ZooKeeperConfig:
+    config = ZooKeeperConfig(*(settings.get(f"zookeeper.{name}") for name in ZooKeeperConfig._fields))
+    for name, is_valid, expected in (
+        ("ensemble", all(is_host_port(part.strip()) for part in config.ensemble.split(",")), '"host:port,host:port"'),
+        ("credentials", all(config.credentials.partition(":")), '"name:password"'),
+        ("curator_path", re.fullmatch(r"off|(/[^/]+)+", config.curator_path), '"off" or a path such as "/services"'),
+    ):
+        value = settings.find(f"zookeeper.{name}")
+        if value is None or not value.value:
+            continue
+        if not is_valid:
+            raise value.error(f"expected {expected}")
+        if not (server and config.ensemble):
+            settings.warn(value, "no effect: only a server with zookeeper.ensemble uses it")
+    return config
 
 
 def _log(settings: Settings) -> LogConfig:

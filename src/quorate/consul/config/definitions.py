@@ -54,7 +54,7 @@ def service(block: Value, settings: Settings) -> Definition:
         if name in fields and fields.pop(name).value:
             raise block.error(f"{name} is not supported: {NO_MESH}")
     if "connect" in fields:
-        settings.warn(fields.pop("connect"), f"no effect: {NO_MESH}")
+        settings.warn(fields["connect"], f"no effect: {NO_MESH}")
     checks = fields.pop("checks").value if "checks" in fields else []
     if "check" in fields:
         checks.append(fields.pop("check"))
@@ -115,6 +115,10 @@ def _json(fields: Mapping[str, Value]) -> dict[str, Any]:
 def _plain(name: str, field: Value) -> Any:
     if name == "weights":
         return {"Passing": 1, "Warning": 1} | _json(_fields(field, {"passing": INT, "warning": INT}))
+    if name == "connect":
+        # The catalog records only that the service is in the mesh, so that lookups in the mesh fail with an error.
+        given = _fields(field, {"native": BOOL, "sidecar_service": BLOCK})
+        return {"SidecarService": {}} if "sidecar_service" in given else _json(given)
     if name == "locality":
         return _json(_fields(field, {"region": STRING, "zone": STRING}))
     if name == "tagged_addresses":

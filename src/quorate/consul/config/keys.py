@@ -73,7 +73,7 @@ _CARRIED_OUT: Final = _keys({
         {_each("tls.defaults tls.internal_rpc", "verify_server_hostname")}
         log_json enable_syslog dns_config.only_passing dns_config.enable_truncate""",
     INT: f"""
-        bootstrap_expect retry_max check_output_max_size {_each("ports", "dns http https serf_lan serf_wan server")}
+        bootstrap_expect retry_max check_output_max_size {_each("ports", "dns http https serf_lan server")}
         log_rotate_bytes log_rotate_max_files dns_config.udp_answer_limit dns_config.a_record_limit
         {_each("limits", "http_max_conns_per_client kv_max_value_size txn_max_req_len")}""",
     DURATION: """
@@ -120,7 +120,7 @@ _WARNED: Final = {
     **_keys({
         STRING: "acl_replication_token acl.tokens.replication",
         BOOL: "translate_wan_addrs enable_acl_replication acl.enable_token_replication",
-        INT: "retry_max_wan",
+        INT: "retry_max_wan ports.serf_wan",
         DURATION: "retry_interval_wan primary_gateways_interval",
         STRINGS: "serf_wan_allowed_cidrs",
     }, ONE_DATACENTER),
@@ -139,7 +139,7 @@ _WARNED: Final = {
         STRING: "ui_dir ui_content_path",
         BOOL: "ui",
         BLOCK: "ui_config",
-    }, "Quorate has its own console, at /ui"),
+    }, "the agent serves no web UI"),
     **_keys({
         BOOL: "dns_config.use_cache http_config.use_cache use_streaming_backend rpc.enable_streaming",
         INT: "cache.entry_fetch_max_burst",

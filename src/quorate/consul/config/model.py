@@ -165,10 +165,8 @@ class AgentConfig(NamedTuple):
     """The node's ``TaggedAddresses``, with ``lan``, ``wan`` and their ``_ipv4`` or ``_ipv6`` forms."""
     serf_lan_port: int = 8301
     """The agent port, which ``retry_join`` names."""
-    serf_wan_port: int = 8302
-    """A port that a server may use for other servers, or -1."""
     server_port: int = 8300
-    """A port that a server may use for other servers."""
+    """The port for all traffic between servers."""
     http_addresses: tuple[Address, ...] = (("127.0.0.1", 8500),)
     """The listen addresses. Like the next two, it is empty if the port is -1."""
     https_addresses: tuple[Address, ...] = ()

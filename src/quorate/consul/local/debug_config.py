@@ -64,7 +64,7 @@ def debug_config(config: AgentConfig) -> dict[str, Any]:
         "SerfAdvertiseAddrLAN": f"tcp://{join_host_port(config.advertise_addr, config.serf_lan_port)}",
         "SerfBindAddrLAN": f"tcp://{join_host_port(config.bind_addr, config.serf_lan_port)}",
         "SerfPortLAN": config.serf_lan_port,
-        "SerfPortWAN": config.serf_wan_port,
+        "SerfPortWAN": -1,
         "ServerMode": config.server,
         "ServerPort": config.server_port,
         "SessionTTLMin": _duration(config.session_ttl_min),

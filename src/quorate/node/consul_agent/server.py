@@ -10,7 +10,7 @@ import shutil
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from quorate.common.address import is_host_port, join_host_port, split_host_port
+from quorate.common.address import join_host_port, split_host_port
 from quorate.common.environment import MILLISECOND, Listener, Timer
 from quorate.consul.acl.resolver import ACLS_DISABLED, MANAGEMENT, AclResolver, Authorizer
 from quorate.consul.acl.rules import Rules
@@ -59,7 +59,6 @@ _LEAVE_TIMEOUT: Final = 2_000 * MILLISECOND
 
 def check_config(config: AgentConfig) -> None:
     """Raise UsageError if a server cannot start with these settings. This changes nothing on disk."""
-    _external_ensemble(config)
     raft = os.path.join(config.data_dir, "raft")
     if not config.dev and os.path.isdir(raft):
         raise UsageError(
@@ -417,12 +416,9 @@ def _join_hosts(config: AgentConfig) -> list[str]:
 
 
 def _external_ensemble(config: AgentConfig) -> list[tuple[str, int]]:
-    """Return the servers in ``zookeeper.ensemble``. Raises UsageError."""
+    """Return the servers in ``zookeeper.ensemble``."""
     text = config.zookeeper.ensemble
-    addresses = [address.strip() for address in text.split(",")] if text else []
-    if not all(map(is_host_port, addresses)):
-        raise UsageError(f'zookeeper.ensemble: expected "host:port,host:port", found {text!r}')
-    return [split_host_port(address) for address in addresses]
+    return [split_host_port(address.strip()) for address in text.split(",")] if text else []
 
 
 def _access(config: AgentConfig) -> AclResolver:
