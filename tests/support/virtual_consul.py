@@ -7,6 +7,7 @@ from typing import Any
 from urllib.parse import parse_qsl
 
 from quorate.common.environment import Environment
+from quorate.consul.catalog.backend import NODE_HEADER
 from quorate.consul.http.router import Endpoint, Router
 from quorate.consul.kv.backend import KvBackend
 from quorate.consul.kv.forwarder import Forwarder
@@ -106,7 +107,10 @@ class VirtualConsul:
         server.serve(shards)
         env.listen("", CLIENTS, server.accept)
         backend = KvBackend(env, server, Forwarder(env, lambda: clients), f"node-{sid}")
-        self.routers[sid] = Router({**endpoints(backend, ConsulSettings()), **self._others(env)})
+        self.routers[sid] = Router({**self._endpoints(sid, backend), **self._others(env)})
+
+    def _endpoints(self, sid: int, backend: KvBackend) -> dict[str, Endpoint]:
+        return endpoints(backend, ConsulSettings())
 
     def cut_off(self, sid: int) -> None:
         """Partition the member from the others until the network is healed."""
@@ -138,11 +142,15 @@ class VirtualConsul:
 
     # ---- Requests
 
-    def send(self, sid: int, method: str, target: str, body: object = None) -> Exchange:
-        """Send a request to member ``sid``. The response arrives as virtual time advances."""
+    def send(self, sid: int, method: str, target: str, body: object = None, node: str = "") -> Exchange:
+        """Send a request to member ``sid``. The response arrives as virtual time advances.
+
+        With ``node``, the request is one that this node's agent forwards.
+        """
+        headers = {NODE_HEADER: node} if node else {}
         path, _, query = target.partition("?")
         data = b"" if body is None else body.encode() if isinstance(body, str) else json.dumps(body).encode()
-        request = Request(method, path, parse_qsl(query, keep_blank_values=True), {}, data, ("10.0.1.1", 1))
+        request = Request(method, path, parse_qsl(query, keep_blank_values=True), headers, data, ("10.0.1.1", 1))
         exchange = Exchange()
 
         def on_response(response: Response) -> None:
@@ -159,8 +167,8 @@ class VirtualConsul:
         self.world.enter(sid, dispatch)
         return exchange
 
-    def request(self, sid: int, method: str, target: str, body: object = None) -> Exchange:
-        exchange = self.send(sid, method, target, body)
+    def request(self, sid: int, method: str, target: str, body: object = None, node: str = "") -> Exchange:
+        exchange = self.send(sid, method, target, body, node)
         self.until(lambda: exchange.response is not None, f"{method} {target} completes")
         return exchange
 

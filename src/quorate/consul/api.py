@@ -9,6 +9,7 @@ from quorate.consul.acl_api import static_endpoints
 from quorate.consul.agent.status import AGENT_SELF
 from quorate.consul.http.responses import DEFAULT_DATACENTER, json_response
 from quorate.consul.http.router import Endpoint, Router
+from quorate.consul.txn.endpoint import PATH as TXN
 from quorate.net.http.message import Request, Response
 
 
@@ -23,6 +24,7 @@ def create_router(
     """Return the router for a node that runs the key-value store, the registry or both.
 
     Where both serve a path, the registry's endpoint is used, except that ``/v1/agent/self`` combines the two.
+    The store's ``/v1/txn`` serves both.
 
     Args:
         env: The clock of blocking queries.
@@ -34,6 +36,7 @@ def create_router(
     """
     endpoints = {**static_endpoints.endpoints(env, access), **(store or {}), **(registry or {})}
     if store and registry:
+        endpoints[TXN] = store[TXN]
         endpoints[AGENT_SELF] = _combine_agent_self(store[AGENT_SELF], registry[AGENT_SELF])
     return Router(endpoints, access, datacenter)
 

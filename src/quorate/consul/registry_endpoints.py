@@ -14,6 +14,7 @@ from quorate.consul.catalog.near import with_near
 from quorate.consul.catalog.read_barrier import sync_first, sync_if_not_found
 from quorate.consul.http.router import Endpoint
 from quorate.consul.query.prepared_queries import QueryEndpoints
+from quorate.consul.txn.endpoint import TxnEndpoint
 
 
 def endpoints(backend: CatalogBackend, query: QueryEndpoints) -> dict[str, Endpoint]:
@@ -43,6 +44,7 @@ def endpoints(backend: CatalogBackend, query: QueryEndpoints) -> dict[str, Endpo
         "/v1/health/checks/": Endpoint("GET", with_near(backend, health.checks)),
         "/v1/health/node/": Endpoint("GET", health.node),
         "/v1/health/state/": Endpoint("GET", with_near(backend, health.state)),
+        "/v1/txn": Endpoint("PUT", TxnEndpoint(None, backend)),
         "/v1/event/fire/": Endpoint("PUT", event.fire),
         "/v1/event/list": Endpoint("GET", event.list),
         "/v1/coordinate/datacenters": Endpoint("GET", status.empty, public=True),

@@ -2,22 +2,25 @@
 
 from quorate.consul.agent.status import status_endpoints
 from quorate.consul.agent.store_status import StoreStatus
+from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.errors import OPTIONS_URL
 from quorate.consul.http.router import Endpoint
 from quorate.consul.kv.backend import KvBackend
 from quorate.consul.kv.keys import KvEndpoint
 from quorate.consul.kv.settings import ConsulSettings
-from quorate.consul.kv.txn import TxnEndpoint
 from quorate.consul.session.sessions import SessionEndpoints
+from quorate.consul.txn.endpoint import TxnEndpoint
 
 
-def endpoints(backend: KvBackend, settings: ConsulSettings) -> dict[str, Endpoint]:
-    """Return the endpoints by path."""
-    session, status = SessionEndpoints(backend, settings), StoreStatus(backend, settings)
+def endpoints(
+    backend: KvBackend, settings: ConsulSettings, catalog: CatalogBackend | None = None
+) -> dict[str, Endpoint]:
+    """Return the endpoints by path. ``catalog`` is the registry that runs beside the store, if any."""
+    session, status = SessionEndpoints(backend, settings, catalog), StoreStatus(backend, settings)
     value_max, txn_max = settings.kv_max_value_size, settings.txn_max_req_len
     return {
         "/v1/kv/": Endpoint("GET,PUT,DELETE", KvEndpoint(backend), value_max, f"{OPTIONS_URL}#kv_max_value_size"),
-        "/v1/txn": Endpoint("PUT", TxnEndpoint(backend, settings), txn_max, f"{OPTIONS_URL}#txn_max_req_len"),
+        "/v1/txn": Endpoint("PUT", TxnEndpoint(backend, catalog, value_max), txn_max, f"{OPTIONS_URL}#txn_max_req_len"),
         "/v1/session/create": Endpoint("PUT", session.create),
         "/v1/session/destroy/": Endpoint("PUT", session.destroy),
         "/v1/session/renew/": Endpoint("PUT", session.renew),

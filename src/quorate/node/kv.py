@@ -17,6 +17,7 @@ from quorate.consul.acl.resolver import ACLS_DISABLED, AclResolver
 from quorate.consul.api import create_router
 from quorate.consul.kv.backend import KvBackend
 from quorate.consul.kv.forwarder import Forwarder
+from quorate.consul.session.invalidation import SessionInvalidator
 from quorate.consul.store_endpoints import endpoints
 from quorate.errors import UsageError
 from quorate.kv.server.admin import SOCKET, STATUS, AdminApi
@@ -31,7 +32,6 @@ from quorate.node.config import KvConfig, RegistryConfig
 from quorate.node.http_server import create_http_server
 from quorate.node.open_ports import OpenPort
 from quorate.node.registry import RegistryPart, open_http
-from quorate.node.session_checks import SessionChecks
 from quorate.node.session_queries import SessionQueries
 from quorate.node.tls import NodeTls
 from quorate.registry.catalog.records import LEGACY_NODE
@@ -95,7 +95,7 @@ class StorePart:
         self.host: Host | None = None
         self._registry = registry
         self._access = access
-        self._session_checks: SessionChecks | None = None
+        self._session_invalidator: SessionInvalidator | None = None
         self._session_queries: SessionQueries | None = None
         try:
             self._start()
@@ -127,9 +127,9 @@ class StorePart:
         agent = LEGACY_NODE if registry is not None else ""
         backend = KvBackend(env, self.front, self.forwarder, f"node-{config.sid}", agent, config.datacenter)
         if registry is not None:
-            self._session_checks = SessionChecks(env, backend, registry.consul)
+            self._session_invalidator = SessionInvalidator(env, backend, registry.registry)
             self._session_queries = SessionQueries(env, backend, registry.registry, registry.queries)
-        store = endpoints(backend, config.consul)
+        store = endpoints(backend, config.consul, None if registry is None else registry.consul)
         consul = self.consul = create_router(
             env, self._access, config.datacenter, store=store, registry=None if registry is None else registry.endpoints
         )
@@ -199,8 +199,8 @@ class StorePart:
                 self._service_of(group).stop()
         for disk in self._disks:
             disk.close()
-        if self._session_checks is not None:
-            self._session_checks.close()
+        if self._session_invalidator is not None:
+            self._session_invalidator.close()
         if self._session_queries is not None:
             self._session_queries.close()
         if self._registry is not None:

@@ -37,10 +37,16 @@ def sync_first(backend: CatalogBackend, call: Handler) -> Handler:
     return lambda request, rest: _ReadBarrier(backend, partial(call, request, rest)).pending
 
 
-class _ReadBarrier:
-    """Runs a handler after a sync. If the sync fails, the handler uses the local catalog, provided it is loaded."""
+def after_sync(backend: CatalogBackend, call: Callable[[], Response | Pending]) -> Pending:
+    """Run ``call`` after a sync. Unlike ``sync_first``, this never falls back to a catalog that may be stale."""
+    return _ReadBarrier(backend, call, strict=True).pending
 
-    def __init__(self, backend: CatalogBackend, call: Callable[[], Response | Pending]) -> None:
+
+class _ReadBarrier:
+    """Runs a handler after a sync. If that fails, it uses the local catalog if it is loaded, unless ``strict``."""
+
+    def __init__(self, backend: CatalogBackend, call: Callable[[], Response | Pending], strict: bool = False) -> None:
+        self._strict = strict
         self.pending = Pending()
         self._backend = backend
         self._call = call
@@ -53,24 +59,26 @@ class _ReadBarrier:
     def _on_sync(self, fresh: bool) -> None:
         env = self._backend.env
         self._until = self._until or env.now() + HOLD_TIMEOUT
-        if fresh or self._backend.registry.loaded:
-            self._respond()
+        if fresh or (self._backend.registry.loaded and not self._strict):
+            respond_with(self.pending, self._call)
         elif env.now() < self._until:
             env.call_at(env.now() + RETRY_DELAY, self._sync)
         else:
             self.pending.respond(HttpError(500, NO_LEADER).response())
 
-    def _respond(self) -> None:
-        try:
-            found = self._call()
-        except HttpError as error:
-            found = error.response()
-        except Exception:
-            # A bug fails only this request.
-            log.exception("a request failed")
-            found = error_response(500)
-        if isinstance(found, Pending):
-            self.pending.cancelled = found.cancel
-            found.attach(self.pending.respond)
-        else:
-            self.pending.respond(found)
+
+def respond_with(pending: Pending, call: Callable[[], Response | Pending]) -> None:
+    """Complete ``pending`` with the response of a handler, which may raise HttpError."""
+    try:
+        found = call()
+    except HttpError as error:
+        found = error.response()
+    except Exception:
+        # A bug fails only this request.
+        log.exception("a request failed")
+        found = error_response(500)
+    if isinstance(found, Pending):
+        pending.cancelled = found.cancel
+        found.attach(pending.respond)
+    else:
+        pending.respond(found)

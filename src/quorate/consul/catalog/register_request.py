@@ -153,19 +153,19 @@ def parse_register(body: bytes, datacenter: str) -> RegisterRequest:
         raise HttpError(500, "Must provide address if SkipNodeUpdate is not set")
     node = Node(
         name,
-        _node_id(given.text("ID")),
+        parse_node_id(given.text("ID")),
         address,
         given.mapping("TaggedAddresses", str),
         given.mapping("NodeMeta", str),
     )
     service = given.object("Service")
-    instance = None if service is None else _instance(service, node)
+    instance = None if service is None else parse_instance(service, node)
     checks = given.objects("Checks")
     single = given.object("Check")
     node_checks: list[Check] = []
     service_checks: dict[str, tuple[Check, ...]] = {}
     for definition in [*checks, *([] if single is None else [single])]:
-        check, of_service = _check(definition)
+        check, of_service = parse_check(definition)
         if definition.text("Node") not in ("", name):
             raise HttpError(500, f'check node "{definition.text("Node")}" does not match node "{name}"')
         if of_service:
@@ -180,7 +180,8 @@ def _check_datacenter(given: Fields, datacenter: str) -> None:
         raise HttpError(500, "No path to datacenter")
 
 
-def _node_id(text: str) -> str:
+def parse_node_id(text: str) -> str:
+    """Return a node ID in its canonical form, or an empty string. Raises HttpError."""
     if not text:
         return ""
     if len(text) != 36:
@@ -191,7 +192,8 @@ def _node_id(text: str) -> str:
         raise HttpError(500, "Bad node ID: uuid is improperly formatted") from None
 
 
-def _instance(given: Fields, node: Node) -> Instance:
+def parse_instance(given: Fields, node: Node) -> Instance:
+    """Return a service on ``node``, without checks. Raises HttpError."""
     given.only(_SERVICE)
     check_scope_fields(given)
     name, id_ = given.text("Service"), given.text("ID")
@@ -218,7 +220,7 @@ def _instance(given: Fields, node: Node) -> Instance:
     )
 
 
-def _check(given: Fields) -> tuple[Check, str]:
+def parse_check(given: Fields) -> tuple[Check, str]:
     """Return a check and its service's ID, which is empty for a node check."""
     given.only(_CHECK)
     check_scope_fields(given)

@@ -48,8 +48,6 @@ class KvBackend:
         self.front = front
         self.node = node
         self.agent = agent or node
-        self.check_status: Callable[[str], str] = lambda check: ""
-        """Returns a check's status by ID, or an empty string. It is replaced if a registry runs beside the store."""
         self._forwarder = forwarder
         self.resolver = IntentResolver(env, front, forwarder, node)
         front.settle = self.resolver.settle

@@ -116,6 +116,7 @@ def session_json(lease: StoredLease) -> dict[str, Any]:
     assert meta is not None
     return {
         **{name: meta.get(name) for name in SESSION_FIELDS},
+        **({"Checks": meta["Checks"]} if "Checks" in meta else {}),
         "CreateIndex": lease.created,
         "ModifyIndex": lease.created,
     }

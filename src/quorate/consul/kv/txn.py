@@ -1,4 +1,4 @@
-"""``/v1/txn``: several key operations that run in order and atomically.
+"""The key operations of ``/v1/txn``, which run in order and atomically.
 
 The store receives a SEQUENCE with one commit per operation. The response lists each failed operation with its index.
 
@@ -8,16 +8,16 @@ one.
 
 import json
 from base64 import b64decode
+from collections.abc import Callable
 from functools import partial
 from typing import Any, NamedTuple
 
 from quorate.consul.acl.resolver import DENIED, Authorizer
 from quorate.consul.errors import HttpError
-from quorate.consul.http.go_json import Fields, decode, of_kind
-from quorate.consul.http.responses import json_response, respond_later
+from quorate.consul.http.go_json import Fields
+from quorate.consul.http.responses import respond_later
 from quorate.consul.kv.backend import KvBackend
 from quorate.consul.kv.json import ID_SIZE, NO_ID, PUT_OPTIONS, item_json, key_name, lease_of, session_id
-from quorate.consul.kv.settings import ConsulSettings
 from quorate.errors import RemoteProtocolError
 from quorate.kv.client.records import prefix_end
 from quorate.kv.protocol import commands, validation
@@ -25,21 +25,21 @@ from quorate.kv.protocol.commands import Condition, Read, Write
 from quorate.kv.protocol.items import StoredItem
 from quorate.kv.protocol.results import KeyConflict, Result
 from quorate.kv.store.state_machine import KvStateMachine
-from quorate.net.http.message import Pending, Request, Response
+from quorate.net.http.message import Pending, Response
 
-OPERATIONS_MAX = 128
-"""The limit of newer Consul versions; 1.8 allows 64. Vault probes it with this many get-or-empty operations."""
 READS = frozenset(("get", "get-or-empty", "get-tree", "check-index", "check-session", "check-not-exists"))
 VERBS = READS | {"set", "cas", "lock", "unlock", "delete", "delete-cas", "delete-tree"}
-_PARSE_FAILED = "Failed to parse body"
+PARSE_FAILED = "Failed to parse body"
 _FIELDS = frozenset(("verb", "key", "value", "flags", "index", "session", "namespace", "partition"))
-_READ_ONLY = {"Index": 0, "LastContact": 0, "KnownLeader": True, "ConsistencyLevel": ""}
-"""The additional fields of Consul's response to a read-only transaction."""
+
+Results = list[tuple[int, dict[str, Any]]]
+"""The entries of the response's ``Results``, each with the position of its operation."""
 
 
-class _Operation(NamedTuple):
+class Operation(NamedTuple):
     """A parsed operation. ``body`` is its encoded commit, and ``reads`` says whether that commit reads."""
 
+    position: int
     verb: str
     key: bytes
     modified: int
@@ -47,67 +47,53 @@ class _Operation(NamedTuple):
     body: bytes
     reads: bool
 
-
-class TxnEndpoint:
-    """The handler of ``PUT /v1/txn``."""
-
-    def __init__(self, backend: KvBackend, settings: ConsulSettings) -> None:
-        self._backend = backend
-        self._value_max = settings.kv_max_value_size
-
-    def __call__(self, request: Request, rest: str) -> Response | Pending:
-        """Run a transaction. Raises HttpError."""
-        operations = _parse(request.body, self._value_max)
-        only_reads = all(operation.verb not in VERBS - READS for operation in operations)
-
-        def txn_response(results: object, errors: object) -> Response:
-            response = json_response(
-                {"Results": results, "Errors": errors, **(_READ_ONLY if only_reads else {})},
-                status=409 if errors else 200,
-            )
-            if only_reads:
-                response.headers = (("X-Consul-KnownLeader", "true"), ("X-Consul-LastContact", "0"))
-            return response
-
-        missing = [
-            {"OpIndex": at, "What": "Must provide key"}
-            for at, operation in enumerate(operations)
-            if not operation.key and operation.verb != "delete-tree"
-        ]
-        if missing:
-            return txn_response(None, missing)
-        forbidden = [
-            {"OpIndex": at, "What": DENIED[1]}
-            for at, operation in enumerate(operations)
-            if not _allowed(operation, request.authorizer)
-        ]
-        if forbidden:
-            return txn_response(None, forbidden)
-        if not operations:
-            return txn_response([], None)
-        body = commands.sequence_body([operation.body for operation in operations])
-        try:
-            _, keys, ranges = validation.check(commands.pack_command(commands.SEQUENCE, body))
-        except RemoteProtocolError as error:
-            raise HttpError(400, str(error)) from None
-        service = self._backend.front.shards.of_keys(keys, ranges)
-        if service is None:
-            raise HttpError(400, "the keys are in several shards, expected one shard per transaction")
-
-        def respond(result: Result) -> Response:
-            machine = service.machine
-            if result.status == commands.TOO_LARGE:
-                raise HttpError(413, commands.MESSAGES[result.status])
-            if result.status == commands.CONFLICT:
-                return txn_response(None, _errors(operations, result, machine))
-            return txn_response(_results(operations, result, machine, request.authorizer), None)
-
-        if only_reads:
-            return respond_later(partial(self._backend.read_sequence, service, body), respond)
-        return respond_later(partial(self._backend.command, service, commands.SEQUENCE, body), respond)
+    @property
+    def reads_only(self) -> bool:
+        """Whether the operation cannot change a key."""
+        return self.verb not in VERBS - READS
 
 
-def _allowed(operation: _Operation, authorizer: Authorizer) -> bool:
+def run(
+    backend: KvBackend,
+    authorizer: Authorizer,
+    operations: list[Operation],
+    respond: Callable[[Results, list[dict[str, Any]]], Response],
+) -> Response | Pending:
+    """Run at least one operation. ``respond`` builds the response from the results and errors. Raises HttpError."""
+    missing = [
+        {"OpIndex": operation.position, "What": "Must provide key"}
+        for operation in operations
+        if not operation.key and operation.verb != "delete-tree"
+    ]
+    forbidden = [
+        {"OpIndex": operation.position, "What": DENIED[1]}
+        for operation in operations
+        if not _allowed(operation, authorizer)
+    ]
+    if missing or forbidden:
+        return respond([], missing or forbidden)
+    body = commands.sequence_body([operation.body for operation in operations])
+    try:
+        _, keys, ranges = validation.check(commands.pack_command(commands.SEQUENCE, body))
+    except RemoteProtocolError as error:
+        raise HttpError(400, str(error)) from None
+    service = backend.front.shards.of_keys(keys, ranges)
+    if service is None:
+        raise HttpError(400, "the keys are in several shards, expected one shard per transaction")
+
+    def finished(result: Result) -> Response:
+        if result.status == commands.TOO_LARGE:
+            raise HttpError(413, commands.MESSAGES[result.status])
+        if result.status == commands.CONFLICT:
+            return respond([], _errors(operations, result, service.machine))
+        return respond(_results(operations, result, service.machine, authorizer), [])
+
+    if all(operation.reads_only for operation in operations):
+        return respond_later(partial(backend.read_sequence, service, body), finished)
+    return respond_later(partial(backend.command, service, commands.SEQUENCE, body), finished)
+
+
+def _allowed(operation: Operation, authorizer: Authorizer) -> bool:
     """Return whether the ACLs allow the operation. A get always passes; unreadable keys are dropped from its result."""
     verb, key = operation.verb, key_name(operation.key)
     if verb == "delete-tree":
@@ -117,22 +103,8 @@ def _allowed(operation: _Operation, authorizer: Authorizer) -> bool:
     return (verb in READS and not verb.startswith("check-")) or authorizer.allows("key", key, write=changes)
 
 
-def _parse(body: bytes, value_max: int) -> list[_Operation]:
-    operations = decode(body, _PARSE_FAILED, list)
-    if len(operations) > OPERATIONS_MAX:
-        raise HttpError(413, f"Transaction contains too many operations ({len(operations)} > {OPERATIONS_MAX})")
-    found = []
-    for at, operation in enumerate(operations):
-        where = f"{_PARSE_FAILED}: operation {at}"
-        kinds = {name.lower(): value for name, value in of_kind(operation, where, dict).items() if value is not None}
-        if kinds.keys() - {"kv"}:
-            raise HttpError(400, f"{where}: only KV operations are supported")
-        if "kv" in kinds:
-            found.append(_operation(Fields(of_kind(kinds["kv"], where, dict), _PARSE_FAILED, "KVTxnOp.KV"), value_max))
-    return found
-
-
-def _operation(given: Fields, value_max: int) -> _Operation:
+def parse(position: int, given: Fields, value_max: int) -> Operation:
+    """Parse an operation. ``value_max`` is the size limit of a value, in bytes. Raises HttpError."""
     given.only(_FIELDS)
     verb, name, session = given.text("Verb"), given.text("Key"), given.text("Session")
     key, lease = name.encode(), lease_of(session)
@@ -140,7 +112,7 @@ def _operation(given: Fields, value_max: int) -> _Operation:
     try:
         value = b64decode(given.text("Value"), validate=True)
     except ValueError:
-        raise HttpError(400, f"{_PARSE_FAILED}: illegal base64 data in the value of key {json.dumps(name)}") from None
+        raise HttpError(400, f"{PARSE_FAILED}: illegal base64 data in the value of key {json.dumps(name)}") from None
     if len(value) > value_max:
         raise HttpError(413, f"Value for key {json.dumps(name)} is too large ({len(value)} > {value_max} bytes)")
     conditions: list[Condition] = []
@@ -171,7 +143,7 @@ def _operation(given: Fields, value_max: int) -> _Operation:
         else:
             conditions = [Condition(commands.ABSENT_OR_MODIFIED, key, index)] if verb == "delete-cas" else []
             writes = [Write(commands.DELETE, key)]
-    return _Operation(verb, key, index, session, commands.commit_body(conditions, writes, reads), bool(reads))
+    return Operation(position, verb, key, index, session, commands.commit_body(conditions, writes, reads), bool(reads))
 
 
 _MISSING = {
@@ -190,7 +162,7 @@ _CONFLICT_TEXTS = {
 }
 
 
-def _errors(operations: list[_Operation], result: Result, machine: KvStateMachine) -> list[dict[str, object]]:
+def _errors(operations: list[Operation], result: Result, machine: KvStateMachine) -> list[dict[str, object]]:
     delayed, others = [], []
     for found in result.conflicts:
         operation = operations[found.part]
@@ -201,14 +173,14 @@ def _errors(operations: list[_Operation], result: Result, machine: KvStateMachin
             and lease_of(operation.session) in machine.leases
         ):
             what = f'failed to lock key "{operation.key.decode()}" due to lock delay'
-            delayed.append({"OpIndex": found.part, "What": what})
+            delayed.append({"OpIndex": operation.position, "What": what})
         else:
-            others.append({"OpIndex": found.part, "What": _error_text(operation, found, machine)})
+            others.append({"OpIndex": operation.position, "What": _error_text(operation, found, machine)})
     # Consul checks lock delays first, and reports nothing else if one applies.
     return delayed or others
 
 
-def _error_text(operation: _Operation, found: KeyConflict, machine: KvStateMachine) -> str:
+def _error_text(operation: Operation, found: KeyConflict, machine: KvStateMachine) -> str:
     verb, session = operation.verb, operation.session
     key = operation.key.decode()
     if verb not in VERBS:
@@ -229,10 +201,8 @@ def _error_text(operation: _Operation, found: KeyConflict, machine: KvStateMachi
     )
 
 
-def _results(
-    operations: list[_Operation], result: Result, machine: KvStateMachine, authorizer: Authorizer
-) -> list[dict[str, Any]]:
-    entries: list[dict[str, Any]] = []
+def _results(operations: list[Operation], result: Result, machine: KvStateMachine, authorizer: Authorizer) -> Results:
+    entries: Results = []
     reads = iter(result.items)
     for operation in operations:
         if operation.reads:
@@ -240,7 +210,7 @@ def _results(
             if not items and operation.verb == "get-or-empty":
                 items = [StoredItem(operation.key, b"", 0, 0, 0)]
             entries += [
-                {"KV": item_json(item, machine.leases, value=operation.verb.startswith("get"))}
+                (operation.position, {"KV": item_json(item, machine.leases, value=operation.verb.startswith("get"))})
                 for item in items
                 if (not authorizer.restricted or authorizer.allows("key", key_name(item.key)))
                 and not item.key.startswith(commands.RESERVED)

@@ -3,15 +3,20 @@
 As in Consul, a session expires two TTLs after its creation or last renewal. Clients renew at least once per TTL, and
 abandon their locks after one or two TTLs without a response. A client has therefore abandoned its locks before its
 session expires.
+
+A session also ends with its node and its checks: see ``bindings`` and ``invalidation``.
 """
 
 import json
+import logging
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
 from quorate.common.go_duration import format_duration, parse_duration
 from quorate.consul.acl.resolver import Authorizer, denied
+from quorate.consul.catalog.backend import NODE_HEADER, CatalogBackend
+from quorate.consul.catalog.read_barrier import after_sync
 from quorate.consul.errors import DECODE_FAILED, HttpError
 from quorate.consul.http.blocking_query import ComparingQuery, QueryResult
 from quorate.consul.http.go_json import Fields, decode
@@ -27,23 +32,26 @@ from quorate.consul.kv.json import (
     sessions_of,
 )
 from quorate.consul.kv.settings import TTL_MAX, ConsulSettings
+from quorate.consul.session.bindings import FIELD, MISSING_NODE, Binding, bind, checks_of, is_agentless, missing_check
 from quorate.kv.protocol import commands
 from quorate.kv.server.service import KvService
 from quorate.kv.store.state_machine import StoredLease
 from quorate.net.http.message import Pending, Request, Response
+from quorate.registry.catalog.records import LEGACY_NODE, SERF_HEALTH
+
+log = logging.getLogger(__name__)
 
 TTL_MULTIPLIER = 2
 """A session expires after this many TTLs without a renewal."""
 _DELAY_DEFAULT, _DELAY_MAX = 15 * 10**9, 60 * 10**9
-CRITICAL = "critical"
-NODE_CHECK = "serfHealth"
-"""The only check that every node has. It passes while the node is reachable."""
 
 
 class SessionEndpoints:
-    """The session endpoints. Each may raise HttpError."""
+    """The session endpoints. Each may raise HttpError. Without a catalog, the only nodes are the store's members."""
 
-    def __init__(self, backend: KvBackend, settings: ConsulSettings) -> None:
+    def __init__(self, backend: KvBackend, settings: ConsulSettings, catalog: CatalogBackend | None) -> None:
+        self._catalog = catalog
+        self._warned = False
         self._backend = backend
         self._settings = settings
 
@@ -53,37 +61,60 @@ class SessionEndpoints:
         """Handle ``PUT /v1/session/create``."""
         wanted = Fields(decode(request.body, DECODE_FAILED, dict) if request.body else {}, DECODE_FAILED)
         check_scope_fields(wanted)
-        id_, lease = new_session_id(self._backend.env.random)
         behavior = wanted.text("Behavior") or "release"
-        lock_delay = _lock_delay(wanted)
+        catalog = self._catalog
+        caller = self._backend.node if catalog is None else catalog.node_of_request(request)
+        node = wanted.text("Node", caller)
         meta = {
-            "ID": id_,
             "Name": wanted.text("Name"),
-            "Node": wanted.text("Node", self._backend.agent),
-            "LockDelay": lock_delay,
+            "Node": node,
+            "LockDelay": _lock_delay(wanted),
             "Behavior": behavior,
             "TTL": wanted.text("TTL"),
-            **_checks(wanted, self._backend.check_status),
+            **_checks(wanted),
         }
-        if not meta["Node"]:
+        if not node:
             raise HttpError(500, "Must provide Node")
-        request.authorizer.require("session", meta["Node"], write=True)
+        request.authorizer.require("session", node, write=True)
         if behavior not in BEHAVIORS:
             raise HttpError(500, f"Invalid Behavior setting '{behavior}'")
         ttl = self._ttl(wanted.text("TTL"))
-        if meta["Node"] != self._backend.agent and meta["Node"] not in self._backend.members():
-            raise HttpError(500, "Missing node registration")
+        checks = checks_of(meta)
+        other_checks = [check for check in checks if check != SERF_HEALTH]
+        is_member = node in self._backend.members()
+        if catalog is None:
+            if not is_member:
+                raise HttpError(500, MISSING_NODE)
+            if other_checks:
+                raise missing_check(other_checks[0])
+            return self._grant(meta, ttl, Binding(node))
+        forwarded = NODE_HEADER in request.headers
+        implicit = not forwarded and (node in (caller, LEGACY_NODE) or is_member)
+        if implicit and not other_checks and is_agentless(catalog, node):
+            # The session depends on nothing in the catalog, so it needs no ensemble.
+            return self._grant(meta, ttl, Binding(node))
+        return after_sync(catalog, lambda: self._grant(meta, ttl, bind(catalog, node, checks, implicit)))
+
+    def _grant(self, meta: Mapping[str, Any], ttl: int, binding: Binding) -> Pending:
+        id_, lease = new_session_id(self._backend.env.random)
         body = commands.grant_lease_body(
             lease,
             TTL_MULTIPLIER * ttl // 1_000_000,
-            BEHAVIORS[behavior],
-            min(lock_delay, _DELAY_MAX) // 1_000_000,
-            json.dumps(meta, separators=(",", ":")).encode(),
+            BEHAVIORS[meta["Behavior"]],
+            min(meta["LockDelay"], _DELAY_MAX) // 1_000_000,
+            json.dumps({"ID": id_, **meta, FIELD: binding}, separators=(",", ":")).encode(),
         )
         if len(body) > commands.GRANT.size + commands.META_MAX:
             size = len(body) - commands.GRANT.size
             raise HttpError(
                 400, f"{DECODE_FAILED}: session too large: {size} bytes, expected at most {commands.META_MAX}"
+            )
+        if not ttl and not self._warned and SERF_HEALTH in checks_of(meta) and SERF_HEALTH not in binding.checks:
+            self._warned = True
+            log.warning(
+                "node %r has no agent, so its session without a TTL keeps its locks if the host dies: "
+                "set a TTL, or run an agent on the host (this is logged once)",
+                binding.node,
             )
         return respond_later(
             partial(self._backend.command_all_shards, commands.GRANT_LEASE, body),
@@ -150,7 +181,7 @@ class SessionEndpoints:
         """Handle ``GET /v1/session/node/<name>``."""
         if not rest:
             raise HttpError(400, "Missing node name")
-        return self._show(request, lambda lease: (session_meta(lease) or {}).get("Node") == rest)
+        return self._show(request, lambda lease: str((session_meta(lease) or {}).get("Node")).lower() == rest.lower())
 
     def list(self, request: Request, rest: str) -> Pending:
         """Handle ``GET /v1/session/list``."""
@@ -201,28 +232,21 @@ def _require_id(session: str) -> str:
     return session
 
 
-def _checks(wanted: Fields, status_of: Callable[[str], str]) -> dict[str, object]:
-    """Return the session's check fields. Raises HttpError if a check is missing or critical."""
-    node = list(dict.fromkeys([*wanted.texts("Checks"), *wanted.texts("NodeChecks")]))
-    if not wanted.has("Checks") and not wanted.has("NodeChecks"):
-        node = [NODE_CHECK]
+def _checks(wanted: Fields) -> dict[str, Any]:
+    """Return the session's check fields. Raises HttpError.
+
+    As in Consul, ``serfHealth`` applies unless ``NodeChecks`` is given or the older field ``Checks`` is empty.
+    """
+    older = wanted.texts("Checks")
+    default = [] if wanted.has("Checks") and not older else [SERF_HEALTH]
+    node = wanted.texts("NodeChecks") if wanted.has("NodeChecks") else default
     service = wanted.value("ServiceChecks")
     if service is not None and not (isinstance(service, list) and all(isinstance(item, dict) for item in service)):
         raise wanted.type_error("ServiceChecks", "[]structs.ServiceCheck")
-    found: dict[str, object] = {"NodeChecks": node, "ServiceChecks": service}
-    for check in checks_of(found):
-        status = status_of(check)
-        if not status:
-            raise HttpError(500, f"Missing check '{check}' registration")
-        if status == CRITICAL:
-            raise HttpError(500, f"Check '{check}' is in critical state")
-    return found
-
-
-def checks_of(session: Mapping[str, Any]) -> list[str]:
-    """Return the IDs of the checks whose failure invalidates the session, except ``NODE_CHECK``."""
-    service = [Fields(item, DECODE_FAILED).text("ID") for item in session.get("ServiceChecks") or []]
-    return [check for check in [*(session.get("NodeChecks") or []), *service] if check != NODE_CHECK]
+    if service is not None:
+        service = [{"ID": item.text("ID"), "Namespace": ""} for item in wanted.objects("ServiceChecks")]
+    found = {"NodeChecks": node, "ServiceChecks": service}
+    return found if older in ([], [SERF_HEALTH]) else {**found, "Checks": older}
 
 
 def _lock_delay(wanted: Fields) -> int:

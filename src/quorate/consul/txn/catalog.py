@@ -1,0 +1,300 @@
+"""The Node, Service and Check operations of a transaction, with the results and errors of Consul's ``txnDispatch``.
+
+The operations run in order on a copy of the records that they touch. A check has the index of its node or service.
+"""
+
+from collections.abc import Sequence
+from typing import Any, Final, NamedTuple, TypeVar
+
+from quorate.consul.acl.resolver import DENIED, Authorizer
+from quorate.consul.catalog.backend import INTERNAL_PREFIX, CatalogBackend
+from quorate.consul.catalog.json import JsonObject, check_json, checks_of, node_json, service_json
+from quorate.consul.catalog.register_request import RegisterRequest, parse_check, parse_instance, parse_node_id
+from quorate.consul.errors import HttpError
+from quorate.consul.http.go_json import Fields
+from quorate.registry.catalog.records import Check, Instance, Key, Node
+
+KINDS: Final = ("Node", "Service", "Check")
+_VERBS: Final = ("get", "set", "cas", "delete", "delete-cas")
+_NODE_FIELDS: Final = frozenset(
+    "id node address datacenter taggedaddresses meta createindex modifyindex partition peername locality".split()  # noqa: SIM905
+)
+_CHANGED: Final = 0
+"""The ``modified`` index of a record that the transaction has changed, until the commit gives it one."""
+
+_Record = TypeVar("_Record", Instance, Node)
+
+
+class _FailedError(Exception):
+    """An operation has failed. The text is its entry in ``Errors``."""
+
+
+class Operation(NamedTuple):
+    """A parsed operation."""
+
+    position: int
+    kind: str
+    """One of ``KINDS``."""
+    verb: str
+    node: str
+    id: str
+    """The ID of the node, service or check."""
+    modified: int
+    """The index that ``cas`` and ``delete-cas`` expect."""
+    value: Node | Instance | Check | None = None
+    """The value that ``set`` and ``cas`` write."""
+    service: str = ""
+    """For a service, its name. For a check, the ID of its service."""
+    invalid: str = ""
+    """Why the operation cannot run on any catalog."""
+
+    @property
+    def subject(self) -> str:
+        """The object's name in errors."""
+        return (
+            f'node "{self.node}"' if self.kind == "Node" else f'{self.kind.lower()} "{self.id}" on node "{self.node}"'
+        )
+
+
+def parse(position: int, kind: str, given: Fields) -> Operation:
+    """Parse an operation of one of the ``KINDS``. Raises HttpError if its JSON is invalid."""
+    given.only({"verb", kind.lower(), *(["node"] if kind == "Service" else [])})
+    fields = given.object(kind) or Fields({}, "")
+    node = (given if kind == "Service" else fields).text("Node")
+    name = fields.text({"Node": "ID", "Service": "Service", "Check": "Name"}[kind])
+    id_ = fields.text("CheckID" if kind == "Check" else "ID") or name
+    service = name if kind == "Service" else fields.text("ServiceID")
+    operation = Operation(position, kind, given.text("Verb"), node, id_, fields.unsigned("ModifyIndex"), None, service)
+    if operation.verb == "get":
+        return operation
+    if operation.verb not in _VERBS:
+        return operation._replace(invalid=f'unknown {kind} verb "{operation.verb}"')
+    try:
+        value = _value(operation, fields)
+    except HttpError as error:
+        if error.status != 500:
+            raise
+        return operation._replace(invalid=str(error))
+    return operation._replace(value=value)
+
+
+def _value(operation: Operation, fields: Fields) -> Node | Instance | Check:
+    name = operation.node
+    if name.startswith(INTERNAL_PREFIX):
+        raise HttpError(500, f"Invalid node name '{name}': names that begin with {INTERNAL_PREFIX} are reserved")
+    if operation.kind == "Service":
+        return parse_instance(fields, Node(name))
+    if operation.kind == "Check":
+        return parse_check(fields)[0]
+    fields.only(_NODE_FIELDS)
+    if not name:
+        raise HttpError(500, "Must provide node")
+    tagged, meta = fields.mapping("TaggedAddresses", str), fields.mapping("Meta", str)
+    return Node(name, parse_node_id(operation.id), fields.text("Address"), tagged, meta)
+
+
+class CatalogTxn:
+    """One run of the operations on the current catalog.
+
+    Attributes:
+        errors: The entries of the response's ``Errors``. If there are any, nothing may be written.
+        nodes: The nodes that were read or changed, by name. None is a node that was deleted.
+        instances: Likewise for instances.
+    """
+
+    def __init__(self, backend: CatalogBackend, authorizer: Authorizer, operations: Sequence[Operation]) -> None:
+        self.errors: list[JsonObject] = []
+        self.nodes: dict[str, Node | None] = {}
+        self.instances: dict[Key, Instance | None] = {}
+        self._backend = backend
+        self._authorizer = authorizer
+        self._written: set[tuple[str, str, str]] = set()
+        """The objects that earlier operations have changed. No index that the client knows matches them."""
+        self._results: list[tuple[int, Node | Instance, Check | None]] = []
+        run = {"Node": self._run_node, "Service": self._run_service, "Check": self._run_check}
+        for operation in operations:
+            try:
+                if operation.invalid:
+                    raise _FailedError(operation.invalid)
+                run[operation.kind](operation)
+            except _FailedError as error:
+                self.errors.append({"OpIndex": operation.position, "What": str(error)})
+        # Other errors would tell a client without permission what exists.
+        self.errors = [error for error in self.errors if error["What"] == DENIED[1]] or self.errors
+
+    def results(self, index: int) -> list[tuple[int, JsonObject]]:
+        """Return the results that the client may read, with their operations' positions. ``index`` is the commit's."""
+        backend, allows = self._backend, self._authorizer.allows
+        found: list[tuple[int, JsonObject]] = []
+        for position, record, check in self._results:
+            if record.modified == _CHANGED:
+                stored = self._stored(record)
+                # Without a commit, the operations have restored what the catalog has.
+                modified = index or (1 if stored is None else stored.modified)
+                record = record._replace(created=record.created or modified, modified=modified)
+            instance = record if isinstance(record, Instance) else None
+            node = record.node if isinstance(record, Instance) else record.name
+            if not (allows("node", node) if instance is None else allows("service", instance.service)):
+                continue
+            entry: dict[str, Any]
+            if check is not None:
+                entry = {"Check": check_json(check, node, instance, record.created, record.modified)}
+            elif isinstance(record, Instance):
+                entry = {"Service": service_json(record)}
+            else:
+                entry = {"Node": node_json(record, backend.datacenter)}
+            found.append((position, entry))
+        return found
+
+    # ---- the working copy
+
+    def _stored(self, record: Node | Instance) -> Node | Instance | None:
+        catalog = self._backend.catalog
+        return catalog.instance(record.key) if isinstance(record, Instance) else catalog.nodes().get(record.name)
+
+    def _node(self, name: str) -> Node | None:
+        known = next((key for key in self.nodes if key.lower() == name.lower()), None)
+        if known is not None:
+            return self.nodes[known]
+        node = self._backend.node(name)
+        if node is not None:
+            self.nodes[node.name] = node
+        return node
+
+    def _node_with_id(self, id_: str) -> Node | None:
+        nodes = {**self._backend.nodes(), **self.nodes}.values()
+        return next((self._node(node.name) for node in nodes if node is not None and node.id == id_.lower()), None)
+
+    def _on_node(self, node: Node | None) -> list[Instance]:
+        if node is None:
+            return []
+        found = {**{instance.key: instance for instance in self._backend.on_node(node.name)}, **self.instances}
+        return [instance for key, instance in found.items() if instance is not None and key.node == node.name]
+
+    def _service(self, node: Node | None, id_: str) -> Instance | None:
+        found = next((instance for instance in self._on_node(node) if instance.id == id_), None)
+        return None if found is None else self.instances.setdefault(found.key, found)
+
+    def _holder(self, node: Node | None, check: str) -> Node | Instance | None:
+        if node is None or node.check(check) is not None:
+            return node
+        found = next((one for one in self._on_node(node) if any(known.id == check for known in checks_of(one))), None)
+        return None if found is None else self.instances.setdefault(found.key, found)
+
+    def _put(self, before: _Record | None, after: _Record) -> _Record:
+        if after == before:
+            return after
+        after = after._replace(modified=_CHANGED)
+        if isinstance(after, Instance):
+            self.instances[after.key] = after
+        else:
+            self.nodes[after.name] = after
+        return after
+
+    def _remove_node(self, node: Node) -> None:
+        self.instances.update(dict.fromkeys(instance.key for instance in self._on_node(node)))
+        self.nodes[node.name] = None
+
+    # ---- conditions
+
+    def _require(self, kind: str, name: str) -> None:
+        if not self._authorizer.allows(kind, name, write=True):
+            raise _FailedError(DENIED[1])
+
+    def _require_owner(self, record: Node | Instance) -> None:
+        self._require(*(("service", record.service) if isinstance(record, Instance) else ("node", record.name)))
+
+    def _compare(self, operation: Operation, record: Node | Instance | None) -> None:
+        """Fail a ``cas`` or ``delete-cas`` whose index is stale. For ``cas``, 0 means that nothing may exist."""
+        identity = operation.kind, operation.node.lower(), "" if operation.kind == "Node" else operation.id
+        if operation.verb in ("cas", "delete-cas"):
+            if record is None:
+                matches = operation.verb == "cas" and not operation.modified
+            else:
+                stored = self._stored(record)
+                matches = identity not in self._written and stored is not None and stored.modified == operation.modified
+            if not matches:
+                action = "set" if operation.verb == "cas" else "delete"
+                raise _FailedError(f"failed to {action} {operation.subject}, index is stale")
+        self._written.add(identity)
+
+    def _get(self, operation: Operation, record: Node | Instance | None, check: Check | None = None) -> None:
+        if record is None:
+            raise _FailedError(f"{operation.subject} doesn't exist")
+        self._results.append((operation.position, record, check))
+
+    # ---- operations
+
+    def _run_node(self, operation: Operation) -> None:
+        same_id = self._node_with_id(operation.id) if operation.id else None
+        node = self._node(operation.node)
+        if operation.verb == "get":
+            self._get(operation, same_id if operation.id else node)
+            return
+        self._require("node", operation.node)
+        self._compare(operation, node)
+        if operation.verb.startswith("delete"):
+            if node is not None:
+                self._remove_node(node)
+            return
+        wanted = operation.value
+        assert isinstance(wanted, Node)
+        if node is not None and wanted.id and node.id not in ("", wanted.id) and (node.agent or same_id is not None):
+            raise _FailedError(
+                f'Error while renaming Node ID: "{wanted.id}": '
+                f"Node name {node.name} is reserved by node {node.id} with name {node.name}"
+            )
+        if same_id is not None and same_id is not node:
+            self._require_owner(same_id)
+            self._remove_node(same_id)
+        self._get(operation, self._put(node, RegisterRequest(wanted, False, None, (), {}).node_edit(node)))
+
+    def _run_service(self, operation: Operation) -> None:
+        node = self._node(operation.node)
+        found = self._service(node, operation.id)
+        if operation.verb == "get":
+            self._get(operation, found)
+            return
+        self._require("service", operation.service)
+        if found is not None:
+            self._require_owner(found)
+        self._compare(operation, found)
+        if operation.verb.startswith("delete"):
+            if found is not None:
+                self.instances[found.key] = None
+            return
+        if node is None:
+            raise _FailedError("Missing node registration")
+        assert isinstance(operation.value, Instance)
+        wanted = operation.value._replace(node=node.name)
+        if found is not None and found.key != wanted.key:
+            # The service has a new name, which is part of the record's key.
+            self.instances[found.key] = None
+            found, wanted = None, wanted._replace(checks=found.checks)
+        after = RegisterRequest(node, True, wanted, (), {}).instance_edit(wanted.key, found)
+        assert after is not None
+        self._get(operation, self._put(found, after))
+
+    def _run_check(self, operation: Operation) -> None:
+        node = self._node(operation.node)
+        holder = self._holder(node, operation.id)
+        if operation.verb == "get":
+            checks = () if holder is None else checks_of(holder) if isinstance(holder, Instance) else holder.checks
+            self._get(operation, holder, next((check for check in checks if check.id == operation.id), None))
+            return
+        deletes = operation.verb.startswith("delete")
+        target = self._service(node, operation.service) if operation.service else node
+        if holder is not None:
+            self._require_owner(holder)
+        if target is not None and not (deletes and holder is not None):
+            self._require_owner(target)
+        elif holder is None:
+            self._require("node", operation.node)
+        self._compare(operation, holder)
+        if not deletes and target is None:
+            raise _FailedError(f"Missing {'node' if node is None else 'service'} registration")
+        if holder is not None and (deletes or holder is not target):
+            self._put(holder, holder._replace(checks=tuple(one for one in holder.checks if one.id != operation.id)))
+        if target is not None and not deletes:
+            assert isinstance(operation.value, Check)
+            self._get(operation, self._put(target, target.with_check(operation.value)), operation.value)

@@ -1,0 +1,82 @@
+"""Transactions on the catalog are atomic under conflicts and failures. The clusters are simulated."""
+
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+from tests.support.virtual_consul import MEMBERS
+from tests.support.virtual_servers import VirtualServers
+
+from quorate.registry.catalog import guards
+
+
+@pytest.fixture
+def servers() -> Iterator[VirtualServers]:
+    with VirtualServers() as servers:
+        servers.put("txn", [node("set"), service("set", "web"), service("set", "db")])
+        yield servers
+
+
+def node(verb: str) -> dict[str, Any]:
+    return {"Node": {"Verb": verb, "Node": {"Node": "a", "Address": "10.9.9.9"}}}
+
+
+def service(verb: str, name: str, **fields: object) -> dict[str, Any]:
+    return {"Service": {"Verb": verb, "Node": "a", "Service": {"ID": name, "Service": name, **fields}}}
+
+
+def ports(servers: VirtualServers) -> dict[str, int]:
+    return {name: found["Port"] for name, found in servers.get("catalog/node/a")["Services"].items()}
+
+
+def test_one_of_several_concurrent_transactions_wins_entirely(servers: VirtualServers) -> None:
+    index = servers.put("txn", [service("get", "web")])["Results"][0]["Service"]["ModifyIndex"]
+    sent = {
+        sid: servers.send(
+            sid, "PUT", "/v1/txn", [service("set", f"s{sid}"), service("cas", "web", Port=sid, ModifyIndex=index)]
+        )
+        for sid in MEMBERS
+    }
+    servers.advance(1)
+    assert sorted(exchange.status for exchange in sent.values()) == [200, 409, 409]
+    winner = next(sid for sid in MEMBERS if sent[sid].status == 200)
+    assert ports(servers) == {"db": 0, "web": winner, f"s{winner}": 0}
+
+
+def test_records_that_are_only_read_are_verified(servers: VirtualServers) -> None:
+    sent = [
+        servers.send(sid, "PUT", "/v1/txn", [service("get", kept), service("delete", removed)])
+        for sid, kept, removed in ((1, "web", "db"), (2, "db", "web"))
+    ]
+    servers.advance(1)
+    assert sorted(exchange.status for exchange in sent) == [200, 409]
+    assert len(ports(servers)) == 1
+
+
+def test_removals_may_share_a_guard(servers: VirtualServers, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(guards, "_COUNT", 1)
+    for _ in range(2):
+        servers.put("txn", [node("delete")])
+        assert servers.get("catalog/service/web") == []
+        servers.put("txn", [node("set"), service("set", "web"), service("set", "db")])
+
+
+def test_failed_read_of_the_catalog_prevents_the_key_writes(servers: VirtualServers) -> None:
+    write = {"KV": {"Verb": "set", "Key": "k"}}
+    assert servers.request(1, "PUT", "/v1/txn", [write, service("get", "none")]).status == 409
+    assert servers.request(1, "PUT", "/v1/txn", [write, service("set", "new")]).status == 400
+    assert servers.request(1, "GET", "/v1/kv/k").status == 404
+    assert ports(servers) == {"db": 0, "web": 0}
+
+
+def test_lost_reply_is_not_reported_as_a_conflict(servers: VirtualServers) -> None:
+    servers.put("txn", [service("set", "new", ID="first")])
+    sent = servers.send(2, "PUT", "/v1/txn", [service("cas", "new"), service("delete", "db")])
+    catalog = servers.registries[1].catalog
+    servers.until(lambda: not catalog.instances("db"), "the transaction commits")
+    servers.cut_off_ensemble(2)
+    servers.advance(5)
+    servers.world.network.heal()
+    servers.until(lambda: sent.response is not None, "the request completes")
+    assert sent.status in (200, 500)
+    assert set(ports(servers)) == {"first", "new", "web"}

@@ -1,0 +1,153 @@
+"""Sessions end with their node and its checks, also if no member could act at the time. The clusters are simulated."""
+
+import json
+from collections.abc import Iterator
+from functools import partial
+
+import pytest
+from tests.support.virtual_consul import MEMBERS
+from tests.support.virtual_servers import VirtualServers
+
+from quorate.consul.kv.json import new_session_id
+from quorate.consul.session.invalidation import SessionInvalidator
+from quorate.kv.protocol import commands
+
+
+@pytest.fixture
+def servers() -> Iterator[VirtualServers]:
+    with VirtualServers(groups=2) as servers:
+        for node in "ab":
+            report(servers, node)
+        yield servers
+
+
+def report(servers: VirtualServers, node: str, serf: str = "passing", web: str = "passing", sid: int = 1) -> None:
+    checks = [{"CheckID": "serfHealth", "Status": serf}, {"CheckID": "up", "ServiceID": "web", "Status": web}]
+    body = {"Node": node, "Address": "10.9.9.9", "Service": {"Service": "web"}, "Checks": checks}
+    servers.put("catalog/register", body, sid)
+
+
+def lock(servers: VirtualServers, node: str, **fields: object) -> None:
+    """Create a session through the node's agent, and lock one key in each shard."""
+    session = servers.put("session/create", fields or {"ServiceChecks": [{"ID": "up"}]}, node=node)["ID"]
+    for shard in "az":
+        assert servers.put(f"kv/{shard}/{node}?acquire={session}")
+
+
+def locked(servers: VirtualServers) -> set[str]:
+    return {item["Key"] for item in servers.get("kv/?recurse") if "Session" in item}
+
+
+@pytest.mark.parametrize(
+    ("path", "body"),
+    [
+        ("register", {"SkipNodeUpdate": True, "Check": {"CheckID": "serfHealth", "Status": "critical"}}),
+        ("register", {"SkipNodeUpdate": True, "Check": {"CheckID": "up", "ServiceID": "web", "Status": "critical"}}),
+        ("deregister", {"CheckID": "serfHealth"}),
+        ("deregister", {"CheckID": "up"}),
+        ("deregister", {"ServiceID": "web"}),
+        ("deregister", {}),
+    ],
+)
+def test_failure_ends_the_sessions_of_that_node_only(
+    servers: VirtualServers, path: str, body: dict[str, object]
+) -> None:
+    for node in "ab":
+        lock(servers, node)
+    report(servers, "a", web="warning")
+    servers.put(f"catalog/{path}", {"Node": "b", **body})
+    servers.advance(0.2)
+    assert locked(servers) == {"a/a", "z/a"}
+    other = servers.put("session/create", node="a")["ID"]
+    assert not servers.put(f"kv/a/b?acquire={other}"), "the lock delay applies"
+
+
+@pytest.mark.parametrize("failure", ["serf", "web", "node", "check"])
+def test_failure_that_no_member_saw_ends_the_session(failure: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    with VirtualServers(groups=2) as servers:
+        report(servers, "a")
+        lock(servers, "a", **({"Checks": []} if failure == "node" else {"Checks": ["up"]}))
+        with monkeypatch.context() as patch:
+            patch.setattr(SessionInvalidator, "_check", lambda self, nodes: False)
+            if failure in ("node", "check"):
+                servers.put("catalog/deregister", {"Node": "a", "CheckID": "up" if failure == "check" else ""})
+            else:
+                report(servers, "a", *(["critical"] if failure == "serf" else ["passing", "critical"]))
+            report(servers, "a")
+            assert locked(servers)
+        for sid in MEMBERS:
+            servers.world.kill(sid, powered=True, reason="the test")
+            servers.start(sid)
+        servers.advance(8)
+        assert not locked(servers)
+
+
+def test_failure_while_the_store_has_no_leader_ends_the_session(servers: VirtualServers) -> None:
+    lock(servers, "a")
+    for sid in MEMBERS:
+        servers.cut_off(sid)
+    report(servers, "a", web="critical")
+    report(servers, "a")
+    servers.advance(10)
+    servers.world.network.heal()
+    servers.advance(12)
+    assert not locked(servers)
+
+
+def test_session_that_races_with_the_failure_does_not_survive(servers: VirtualServers) -> None:
+    critical = {"Node": "a", "SkipNodeUpdate": True, "Check": {"CheckID": "serfHealth", "Status": "critical"}}
+    creations = []
+    for step in range(20):
+        if step == 10:
+            failure = servers.send(2, "PUT", "/v1/catalog/register", critical)
+        creations.append(servers.send(1, "PUT", "/v1/session/create", node="a"))
+        servers.advance(0.001)
+    servers.until(lambda: failure.status == 200, "the check fails")
+    report(servers, "a", sid=2)
+    servers.advance(2.5)
+    assert {creation.status for creation in creations} == {200, 500}
+    assert servers.get("session/list") == []
+
+
+def test_member_with_a_stale_catalog_neither_ends_nor_creates_sessions(servers: VirtualServers) -> None:
+    report(servers, "a", web="critical")
+    servers.advance(0.1)
+    servers.cut_off_ensemble(3)
+    report(servers, "a")
+    report(servers, "new")
+    for node in ("a", "new"):
+        lock(servers, node)
+    assert servers.request(3, "PUT", "/v1/session/create", node="b").status == 500
+    servers.world.network.heal()
+    servers.advance(8)
+    assert locked(servers) == {"a/a", "z/a", "a/new", "z/new"}
+
+
+def test_agentless_session_needs_no_ensemble_and_outlives_the_services(
+    servers: VirtualServers, caplog: pytest.LogCaptureFixture
+) -> None:
+    servers.put("agent/service/register", {"Name": "db", "Check": {"TTL": "1h", "Status": "passing"}})
+    servers.put("session/create", {"Name": "bound", "Checks": ["service:db"]})
+    servers.put("session/create", {"Name": "free"})
+    servers.put("agent/service/deregister/db")
+    servers.advance(2.5)
+    assert [session["Name"] for session in servers.get("session/list")] == ["free"]
+    assert caplog.text.count("has no agent") == 1
+    servers.cut_off_ensemble(1)
+    servers.advance(5)
+    servers.put("session/create", {"TTL": "10s"})
+
+
+def test_sessions_of_the_previous_version_keep_working(servers: VirtualServers) -> None:
+    servers.put("agent/service/register", {"Name": "db", "Check": {"TTL": "1h", "Status": "passing"}})
+    env = servers.registries[1].env
+    for name, checks in (("free", None), ("bound", [{"ID": "service:db"}])):
+        id_, lease = new_session_id(env.random)
+        meta = {"ID": id_, "Name": name, "Node": "quorate", "NodeChecks": ["serfHealth"], "ServiceChecks": checks}
+        body = commands.grant_lease_body(lease, 0, commands.RELEASE_LOCKS, 0, json.dumps(meta).encode())
+        servers.world.enter(1, partial(servers.stores[1].command_all_shards, commands.GRANT_LEASE, body, id))
+    servers.advance(2.5)
+    assert len(servers.get("session/node/quorate")) == 2
+    servers.put("agent/check/fail/service:db")
+    servers.advance(2.5)
+    assert [session["Name"] for session in servers.get("session/list")] == ["free"]
