@@ -90,8 +90,9 @@ ROWS: tuple[tuple[str, str, str, object], ...] = (
     ("", "PUT", "acl/bootstrap", None),
     ("role", "PUT", "acl/role", {"Name": "r", "Description": "d", "Policies": [{"Name": "web2"}], **IDENTITIES}),
     ("spare", "PUT", "acl/role", {"Name": "spare"}),
+    ("", "PUT", "acl/role", {}),
     *[("", "PUT", "acl/role", body) for body in (
-        {}, {"Name": "r"}, {"Name": "a b"}, {"Name": "x", "Foo": 1}, {"Name": "x", "ID": OTHER},
+        {"Name": "r"}, {"Name": "a b"}, {"Name": "x", "Foo": 1}, {"Name": "x", "ID": OTHER},
         {"Name": "x", "Policies": [{"Name": "none"}]}, {"Name": "x", "NodeIdentities": [{}]},
     )],
     *[("", "GET", f"acl/{path}", None) for path in (

@@ -193,7 +193,7 @@ def test_subtrees_of_other_programs_are_left_alone(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def main(one: Registry, two: Registry) -> None:
-        client = await connect(one, ensemble)
+        client = await connect(one, own)
         await write(client, "/services", b"")
         for name, znodes in FOREIGN.items():
             # Our znode comes first, and is withdrawn. The parent is no container, which could vanish meanwhile.
@@ -228,8 +228,8 @@ def test_subtrees_of_other_programs_are_left_alone(
         await published(client, "/services/text/w1")
         client.stop()
 
-    with Ensemble([OURS], tmp_path) as ensemble:
-        run(ensemble, main, "/services")
+    with Ensemble([OURS], tmp_path) as own:
+        run(own, main, "/services")
 
 
 def test_instances_are_published_in_the_format_of_spring_clients(ensemble: Ensemble) -> None:

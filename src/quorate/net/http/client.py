@@ -60,10 +60,9 @@ class ClientProtocol:
             self._h11.start_next_cycle()
         self.status, self.headers = 0, ()
         self.body.clear()
+        fields = [(name.encode(), value.encode()) for name, value in headers]
         try:
-            head = h11.Request(
-                method=method, target=target, headers=[(name, value.encode()) for name, value in headers]
-            )
+            head = h11.Request(method=method, target=target, headers=fields)
         except h11.LocalProtocolError:
             # The text of h11's error quotes the header, which may be a secret.
             raise ValueError("the method, the path or a header is not valid in HTTP") from None
