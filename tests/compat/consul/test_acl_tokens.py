@@ -93,7 +93,7 @@ ROWS: tuple[tuple[str, str, str, object], ...] = (
     ("", "PUT", "acl/role", {}),
     *[("", "PUT", "acl/role", body) for body in (
         {"Name": "r"}, {"Name": "a b"}, {"Name": "x", "Foo": 1}, {"Name": "x", "ID": OTHER},
-        {"Name": "x", "Policies": [{"Name": "none"}]}, {"Name": "x", "NodeIdentities": [{}]},
+        {"Name": "x", "Policies": [{"Name": "none"}]}, {"Name": "x", "NodeIdentities": [{"NodeName": ""}]},
     )],
     *[("", "GET", f"acl/{path}", None) for path in (
         "roles", "roles?policy={web}", "role/{role}", "role/name/r", "role/name/none", f"role/{OTHER}", "role/x",
@@ -104,7 +104,7 @@ ROWS: tuple[tuple[str, str, str, object], ...] = (
     ("", "PUT", f"acl/role/{OTHER}", {"Name": "x"}),
     ("two", "PUT", "acl/token", {"Roles": [{"Name": "r"}, {"ID": "{role}"}], **IDENTITIES}),
     *[("", "PUT", "acl/token", body) for body in (
-        {"Roles": [{"Name": "none"}]}, {"Roles": [{"ID": OTHER}]}, {"ServiceIdentities": [{}]},
+        {"Roles": [{"Name": "none"}]}, {"Roles": [{"ID": OTHER}]}, {"ServiceIdentities": [{"ServiceName": ""}]},
         {"ServiceIdentities": [{"ServiceName": "A"}]}, {**IDENTITIES, "Local": True},
         {"NodeIdentities": [{"NodeName": "n1"}]}, {"NodeIdentities": [{**NODE, "NodeName": "a.b"}]},
     )],
@@ -114,6 +114,15 @@ ROWS: tuple[tuple[str, str, str, object], ...] = (
     ("", "DELETE", "acl/role/{role}", None),
     ("", "GET", "acl/token/{two}", None),
     ("", "DELETE", f"acl/token/{ANONYMOUS}", None),
+    ("old", "PUT", "acl/create", {"Name": "n", "Rules": 'key "a" { policy = "read" }'}),
+    ("", "GET", "acl/info/{old}", None),
+    ("", "PUT", "acl/update", {"ID": "{old}", "Name": "m", "Type": "management"}),
+    ("", "PUT", "acl/update", {"Name": "m"}),
+    ("", "PUT", "acl/create", {"Type": "other"}),
+    ("copy", "PUT", "acl/clone/{old}", None),
+    ("", "PUT", "acl/destroy/{old}", None),
+    ("", "GET", "acl/info/{old}", None),
+    ("", "GET", "acl/info/{copy}", None),
 )  # fmt: skip
 
 
@@ -257,6 +266,20 @@ def test_only_clients_that_may_change_tokens_read_secrets(nodes: RegistryNodes) 
     assert token["AccessorID"].encode() in stored
     assert token["SecretID"].encode() not in stored
     assert one.send("DELETE", f"acl/policy/{policy['ID']}")[0] == 200
+
+
+def test_legacy_rules_are_prefixes(nodes: RegistryNodes) -> None:
+    server = Server(nodes.http[0])
+    secret = server.create("acl/create", {"Rules": 'service "old" { policy = "write" }'})["ID"]
+    statuses = [server.send("PUT", "agent/service/register", {"Name": name}, secret)[0] for name in ("older", "new")]
+    assert statuses == [200, 403]
+    assert secret in [entry["ID"] for entry in json.loads(server.send("GET", "acl/list")[1])]
+    assert server.send("GET", "acl/list", token=secret)[0] == 403
+    accessor = json.loads(server.send("GET", "acl/token/self", token=secret)[1])["AccessorID"]
+    assert server.send("GET", f"acl/rules/translate/{accessor}") == (
+        200,
+        'service_prefix "old" {\n  policy = "write"\n}',
+    )
 
 
 def test_kv_api_enforces_managed_tokens(tmp_path: Path) -> None:

@@ -16,6 +16,7 @@ from uuid import UUID
 from quorate.consul.acl.resolver import HIDDEN, AclResolver, acl_not_found, denied, token_of
 from quorate.consul.acl.rules import parse
 from quorate.consul.acl_api.grants import GRANTS, grants_json, parse_grants, resolve_links, with_name
+from quorate.consul.acl_api.legacy_rules import parse_legacy, translate
 from quorate.consul.acl_api.token_store import (
     ACL_RECORD,
     ANONYMOUS_ID,
@@ -29,7 +30,7 @@ from quorate.consul.acl_api.token_store import (
 from quorate.consul.catalog.backend import CatalogBackend, encode_json
 from quorate.consul.catalog.blocking_queries import read_record
 from quorate.consul.catalog.json import JsonObject
-from quorate.consul.errors import HttpError
+from quorate.consul.errors import DECODE_FAILED, HttpError
 from quorate.consul.http.go_json import Fields, decode
 from quorate.consul.http.responses import headers, json_response
 from quorate.consul.http.router import Endpoint
@@ -65,13 +66,21 @@ def endpoints(backend: CatalogBackend, access: AclResolver) -> dict[str, Endpoin
     """Return the endpoints by path."""
     tokens = TokenStore(backend, access)
     policy, token = _PolicyEndpoints(backend, tokens), _TokenEndpoints(backend, tokens)
-    role = _RoleEndpoints(backend, tokens)
+    role, legacy = _RoleEndpoints(backend, tokens), _LegacyEndpoints(backend, tokens)
     return {
         "/v1/acl/bootstrap": Endpoint("PUT", token.bootstrap, public=True),
         "/v1/acl/policies": Endpoint("GET", policy.list_all),
         "/v1/acl/policy": Endpoint("PUT", policy.create),
         "/v1/acl/policy/": Endpoint("GET,PUT,DELETE", policy.by_id),
         "/v1/acl/policy/name/": Endpoint("GET", policy.by_name),
+        "/v1/acl/create": Endpoint("PUT", legacy.set),
+        "/v1/acl/update": Endpoint("PUT", legacy.set),
+        "/v1/acl/clone/": Endpoint("PUT", legacy.clone),
+        "/v1/acl/destroy/": Endpoint("PUT", legacy.destroy),
+        "/v1/acl/info/": Endpoint("GET", legacy.info),
+        "/v1/acl/list": Endpoint("GET", legacy.list_all),
+        "/v1/acl/rules/translate": Endpoint("POST", legacy.translate_body),
+        "/v1/acl/rules/translate/": Endpoint("GET", legacy.translate_token),
         "/v1/acl/roles": Endpoint("GET", role.list_all),
         "/v1/acl/role": Endpoint("PUT", role.create),
         "/v1/acl/role/": Endpoint("GET,PUT,DELETE", role.by_id),
@@ -107,6 +116,9 @@ class _Endpoints:
             self._tokens.change(edit, done, bootstrap)
 
         return self._backend.write(start, lambda: json_response(shown()))
+
+    def _now(self) -> str:
+        return datetime.fromtimestamp(self._backend.env.wall_ms() / 1000, UTC).isoformat().replace("+00:00", "Z")
 
     def _new_id(self) -> str:
         return str(UUID(bytes=self._backend.env.secret(16), version=4))
@@ -324,7 +336,7 @@ class _TokenEndpoints(_Endpoints):
             raise HttpError(500, "Invalid Token: SecretID is not a valid UUID")
         if self._tokens.is_static(secret):
             raise HttpError(500, "Invalid Token: SecretID is already in use")
-        now = datetime.fromtimestamp(self._backend.env.wall_ms() / 1000, UTC).isoformat().replace("+00:00", "Z")
+        now = self._now()
 
         def edit(policies: ObjectsById, roles: ObjectsById, tokens: ObjectsById, index: int) -> None:
             if id_ in {**self._tokens.static_tokens, **tokens}:
@@ -365,6 +377,8 @@ class _TokenEndpoints(_Endpoints):
         found = self._tokens.tokens.get(id_)
         if clone != "clone" or found is None:
             raise acl_not_found()
+        if found.get("Rules"):
+            raise HttpError(500, "Cannot clone a legacy ACL with this endpoint")
         shown = grants_json(found, self._tokens.policies, self._tokens.roles)
         return self._create(
             given,
@@ -390,7 +404,8 @@ class _TokenEndpoints(_Endpoints):
                 raise EditRejectedError(f"cannot toggle local mode of {id_}")
             linked = resolve_links(grants, {**self._tokens.static_policies, **policies}, roles)
             changed = {"Description": given.text("Description"), **linked, "ModifyIndex": index}
-            tokens[id_] = {**before, **changed}
+            # As in Consul, an update turns a legacy token into a current one.
+            tokens[id_] = {name: value for name, value in before.items() if name not in ("Type", "Rules")} | changed
 
         return self._write(edit, lambda: self._token_json(id_, secret or self._secret_for(request, id_)))
 
@@ -436,12 +451,128 @@ class _TokenEndpoints(_Endpoints):
             "SecretID": secret,
             "Description": token["Description"],
             **grants,
+            **({"Rules": token["Rules"]} if token.get("Rules") else {}),
             "Local": token["Local"],
             "CreateTime": token["CreateTime"],
             "Hash": _hash([token["Description"], grants]),
             "CreateIndex": token["CreateIndex"],
             "ModifyIndex": token["ModifyIndex"],
         }
+
+
+class _LegacyEndpoints(_Endpoints):
+    """The token endpoints of Consul before 1.4, which identify a token by its secret. Each may raise HttpError."""
+
+    def set(self, request: Request, rest: str) -> Pending:
+        """Handle ``PUT /v1/acl/create`` and ``PUT /v1/acl/update``. Both create a token that does not exist."""
+        request.authorizer.require("acl", write=True)
+        given = Fields(decode(request.body, DECODE_FAILED, dict) if request.body else {}, DECODE_FAILED)
+        given.only(("id", "name", "type", "rules", *_ECHOED_FIELDS))
+        if not given.text("ID") and request.path.endswith("/update"):
+            raise HttpError(400, "ACL ID must be set")
+        kind = given.text("Type") or "client"
+        return self._set(given.text("ID") or self._new_id(), given.text("Name"), kind, given.text("Rules"))
+
+    def _set(self, secret: str, name: str, kind: str, rules: str) -> Pending:
+        if kind not in ("client", "management"):
+            raise HttpError(500, "Invalid ACL Type")
+        if self._tokens.is_static(secret):
+            raise denied(_STATIC)
+        if secret == HIDDEN:
+            raise HttpError(400, f"Bad request: ID is {HIDDEN}, expected the token's secret")
+        try:
+            parse_legacy(rules)
+        except ValueError as error:
+            raise HttpError(500, f"ACL rule compilation failed: {error}") from None
+        new = {"AccessorID": self._new_id(), "Local": False, "CreateTime": self._now(), **self._tokens.seal(secret)}
+
+        def edit(policies: ObjectsById, roles: ObjectsById, tokens: ObjectsById, index: int) -> None:
+            token = next((one for one in tokens.values() if one["Digest"] == new["Digest"]), None)
+            if token is not None and not _legacy_type(token):
+                raise EditRejectedError("Cannot use legacy endpoint to modify a non-legacy token")
+            token = token or {**new, "CreateIndex": index}
+            linked = [GLOBAL_MANAGEMENT_ID] if kind == "management" else []
+            changed = {"Description": name, "Type": kind, "Rules": rules, "Policies": linked, "ModifyIndex": index}
+            tokens[token["AccessorID"]] = {**token, **changed}
+
+        return self._write(edit, lambda: {"ID": secret})
+
+    def clone(self, request: Request, rest: str) -> Pending:
+        """Handle ``PUT /v1/acl/clone/<secret>``."""
+        request.authorizer.require("acl", write=True)
+        found = self._entries(rest)
+        if not found:
+            raise acl_not_found()
+        return self._set(self._new_id(), found[0]["Name"], found[0]["Type"], found[0]["Rules"])
+
+    def destroy(self, request: Request, rest: str) -> Pending:
+        """Handle ``PUT /v1/acl/destroy/<secret>``."""
+        request.authorizer.require("acl", write=True)
+        if not rest:
+            raise HttpError(400, "Missing ACL")
+        if self._tokens.is_static(rest):
+            raise denied(_STATIC)
+
+        def edit(policies: ObjectsById, roles: ObjectsById, tokens: ObjectsById, index: int) -> None:
+            id_ = next((id_ for id_, one in tokens.items() if one["Digest"] == digest(rest)), "")
+            if id_ == ANONYMOUS_ID:
+                raise EditRejectedError("Permission denied: Cannot delete anonymous token")
+            tokens.pop(id_, None)
+
+        return self._write(edit, lambda: True)
+
+    def info(self, request: Request, rest: str) -> Pending:
+        """Handle ``GET /v1/acl/info/<secret>``. A client that knows the secret needs no permission."""
+        if not rest:
+            raise HttpError(400, "Missing ACL")
+        return self._read(request, lambda: self._entries(rest), own=True)
+
+    def list_all(self, request: Request, rest: str) -> Pending:
+        """Handle ``GET /v1/acl/list``. It shows secrets, so it needs permission to change tokens."""
+
+        def find() -> list[JsonObject]:
+            request.authorizer.require("acl", write=True)
+            tokens = [one for _, one in sorted(self._tokens.tokens.items()) if _legacy_type(one)]
+            return [_legacy_json(one, self._tokens.secret_of(one)) for one in tokens]
+
+        request.authorizer.require("acl", write=True)
+        return self._read(request, find)
+
+    def translate_body(self, request: Request, rest: str) -> Response:
+        """Handle ``POST /v1/acl/rules/translate``."""
+        request.authorizer.require("acl")
+        try:
+            return Response(200, translate(request.body.decode()).encode())
+        except ValueError as error:
+            raise HttpError(400, f"Bad request: Failed to parse rules: {error}") from None
+
+    def translate_token(self, request: Request, rest: str) -> Response:
+        """Handle ``GET /v1/acl/rules/translate/<accessor ID>``."""
+        request.authorizer.require("acl")
+        token = self._tokens.tokens.get(rest)
+        if token is None:
+            raise acl_not_found()
+        if not token.get("Rules"):
+            raise HttpError(500, "The specified token does not have any rules set")
+        return Response(200, translate(token["Rules"]).encode())
+
+    def _entries(self, secret: str) -> list[JsonObject]:
+        """Return the legacy token with this secret, if there is one."""
+        token = self._tokens.with_secret(secret)
+        return [_legacy_json(token, secret)] if token is not None and _legacy_type(token) else []
+
+
+def _legacy_type(token: JsonObject) -> str:
+    """Return "client" or "management", or an empty string if the legacy API cannot express the token."""
+    if "Type" in token:
+        return str(token["Type"])
+    grants = {kind: token[kind] for kind in GRANTS if token.get(kind)}
+    return "management" if grants == {"Policies": [GLOBAL_MANAGEMENT_ID]} else "" if grants else "client"
+
+
+def _legacy_json(token: JsonObject, secret: str) -> JsonObject:
+    shown = {"ID": secret, "Name": token["Description"], "Type": _legacy_type(token), "Rules": token.get("Rules", "")}
+    return {**shown, "CreateIndex": token["CreateIndex"], "ModifyIndex": token["ModifyIndex"]}
 
 
 def _is_id(text: str) -> bool:

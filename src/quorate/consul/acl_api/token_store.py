@@ -15,6 +15,7 @@ from typing import Final
 from quorate.consul.acl.resolver import HIDDEN, MANAGEMENT, MANAGEMENT_POLICY, ZERO_TIME, AclResolver, Authorizer
 from quorate.consul.acl.rules import GLOBAL_RESOURCES, NAMED_RESOURCES, Rules, parse
 from quorate.consul.acl_api.grants import identity_rules
+from quorate.consul.acl_api.legacy_rules import parse_legacy
 from quorate.consul.catalog.backend import INTERNAL_PREFIX, CatalogBackend
 from quorate.consul.catalog.json import JsonObject
 from quorate.consul.errors import NO_LEADER, HttpError
@@ -53,6 +54,7 @@ class TokenStore:
         self._anonymous = None if access.anonymous.secret else access.anonymous
         """None if the configuration gives clients without a token another token's permissions."""
         self._key = blake2b(access.management_token.encode()).digest() if access.management_token else b""
+        self._resolve = access.resolve
         self.is_static = access.is_static
         self.static_policies: ObjectsById = {
             GLOBAL_MANAGEMENT_ID: _policy(
@@ -97,8 +99,16 @@ class TokenStore:
 
     def seal(self, secret: str) -> JsonObject:
         """Return the fields that store a secret: its digest, and its encrypted form if there is a management token."""
-        hashed = digest(secret)
-        return {"Digest": hashed, **({"Sealed": self._xor(secret.encode(), hashed).hex()} if self._key else {})}
+        hashed, data = digest(secret), secret.encode()
+        sealable = self._key and len(data) <= blake2b.MAX_DIGEST_SIZE
+        return {"Digest": hashed, **({"Sealed": self._xor(data, hashed).hex()} if sealable else {})}
+
+    def with_secret(self, secret: str) -> JsonObject | None:
+        """Return the static or stored token that has this secret, or None."""
+        if self.is_static(secret):
+            return self.tokens[self._resolve(secret).id]
+        found = self._by_digest.get(digest(secret))
+        return None if found is None else self.tokens[found.name]
 
     def secret_of(self, token: JsonObject) -> str:
         """Return a token's secret, or HIDDEN if it is static or was sealed with another management token."""
@@ -145,6 +155,8 @@ class TokenStore:
         holders = [token, *[self.roles[id_] for id_ in token.get("Roles", ()) if id_ in self.roles]]
         linked = list(dict.fromkeys(id_ for holder in holders for id_ in holder["Policies"] if id_ in policies))
         rules = [rule for holder in holders for rule in identity_rules(holder, self._backend.datacenter)]
+        if "Rules" in token:
+            rules += parse_legacy(token["Rules"])
         if linked == [GLOBAL_MANAGEMENT_ID] and not rules:
             return None
         for policy in [policies[id_] for id_ in linked]:
