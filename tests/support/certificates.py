@@ -5,9 +5,9 @@ from pathlib import Path
 import trustme
 
 
-def issue(authority: trustme.CA, folder: Path, name: str) -> tuple[str, str]:
-    """Write a certificate and its key, each atomically, and return their paths."""
-    made = authority.issue_cert("127.0.0.1", "localhost")
+def issue(authority: trustme.CA, folder: Path, name: str, *hosts: str) -> tuple[str, str]:
+    """Write a certificate and its key, each atomically, and return their paths. ``hosts`` are further names."""
+    made = authority.issue_cert("127.0.0.1", "localhost", *hosts)
     paths = folder / f"{name}.pem", folder / f"{name}.key"
     (folder / "new.key").write_bytes(made.private_key_pem.bytes())
     (folder / "new.pem").write_bytes(b"".join(blob.bytes() for blob in made.cert_chain_pems))

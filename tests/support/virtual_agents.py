@@ -182,7 +182,7 @@ class Server(Host):
         keyed = with_key(env, cluster.key)
         self.registry = Registry(env, [(cluster.ensemble.address, CLIENT_PORT)], self.name, address, keyed)
         backend = CatalogBackend(env, self.registry, address, Backlog(env))
-        self.agents = AgentEndpoints(backend, cluster.access, cluster.reconnect_timeout_ms)
+        self.agents = AgentEndpoints(backend, cluster.access)
         endpoints = registry_endpoints.endpoints(backend, QueryEndpoints(backend)) | self.agents.endpoints()
         consul = create_router(env, cluster.access, backend.datacenter, registry=endpoints)
 
@@ -231,10 +231,9 @@ class Cluster:
         *,
         key: bytes = b"",
         access: AclResolver = ACLS_DISABLED,
-        reconnect_timeout_ms: int = 3_600_000,
     ) -> None:
         self.world = world or VirtualWorld()
-        self.number, self.key, self.access, self.reconnect_timeout_ms = number, key, access, reconnect_timeout_ms
+        self.number, self.key, self.access = number, key, access
         self.ensemble = Ensemble(self.world, f"zookeeper-{number}", f"10.{number}.0.9")
         self.servers = [Server(self, f"s{number}{one}", f"10.{number}.0.{one}") for one in (1, 2, 3)]
         self._agents = 0

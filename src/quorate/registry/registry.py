@@ -237,11 +237,14 @@ class Registry:
 
         self._writer.change(_node_path(name), read, stamped(edit), done)
 
-    def transact(self, plan: Callable[[], Changes], committed: Callable[[int], None], done: Done) -> None:
+    def transact(
+        self, plan: Callable[[], Changes], committed: Callable[[int], None], done: Done, *, optimistic: bool = False
+    ) -> None:
         """Change several records atomically, provided that none of those that ``plan`` read has changed.
 
         ``plan`` runs after a sync, and again after each conflict. If something is written, ``committed`` receives the
-        new ``modified`` index of the records before ``done`` is called.
+        new ``modified`` index of the records before ``done`` is called. A plan that reads only the records that it
+        returns may be ``optimistic``, which usually saves the sync.
         """
 
         def steps() -> dict[str, Step]:
@@ -256,7 +259,7 @@ class Registry:
                 found[_instance_path(key)] = _step(before, instance)
             return found
 
-        self._writer.start(Transaction(self._writer, steps, committed, done), done)
+        self._writer.start(Transaction(self._writer, steps, committed, done, optimistic), done)
 
     def register(
         self,

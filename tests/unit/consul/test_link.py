@@ -9,6 +9,7 @@ from tests.support.virtual_agents import PORT, Agent, Cluster, Server
 from quorate.consul.acl.resolver import AclResolver, Authorizer
 from quorate.consul.acl.rules import Rules, parse
 from quorate.consul.config.model import AclConfig
+from quorate.consul.http.parameters import NODE_HEADER
 from quorate.consul.link import protocol
 from quorate.registry.catalog.records import CRITICAL, PASSING, SERF_HEALTH, Instance, Key, Node, pack
 
@@ -107,7 +108,7 @@ def test_clients_cannot_send_an_agents_requests_or_name_another_node() -> None:
     cluster, agent = settled()
     assert agent.request("POST", protocol.MEMBERS, {}).status == 404
     agent.get("/v1/catalog/nodes")
-    assert cluster.server_of(agent).requests[-1].headers[protocol.NODE_HEADER] == "a"
+    assert cluster.server_of(agent).requests[-1].headers[NODE_HEADER] == "a"
 
 
 @pytest.mark.parametrize(
@@ -272,7 +273,9 @@ def test_a_name_is_taken_until_its_agent_has_failed() -> None:
 
 
 def test_leave_force_leave_and_reaping() -> None:
-    cluster = Cluster(reconnect_timeout_ms=15_000)
+    cluster = Cluster()
+    for server in cluster.servers:
+        server.agents.membership.reconnect_timeout = 15
     a, b, c, d = (cluster.agent(name) for name in "abcd")
     b.put("/v1/agent/leave")
     c.kill()

@@ -2,12 +2,12 @@
 
 from typing import Any
 
+from quorate.consul.agent.member import ALIVE, Member
 from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.http.blocking_query import ConstantQuery
 from quorate.consul.http.responses import VERSION, headers, json_response
 from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.catalog.hosts import implied_node
-from quorate.registry.catalog.records import Node
 
 
 class RegistryStatus:
@@ -37,6 +37,7 @@ class RegistryStatus:
         name = self._backend.node_of_request(request)
         request.authorizer.require("agent", name)
         node = self._backend.catalog.nodes().get(name) or implied_node(name)
+        member = Member(name, node.id, node.address, int(self._backend.address.rpartition(":")[2] or 0), server=True)
         return {
             "Config": {
                 "Datacenter": self._backend.datacenter,
@@ -48,7 +49,7 @@ class RegistryStatus:
             },
             "DebugConfig": {},
             "Coord": None,
-            "Member": _member(node, self._backend.address, self._backend.datacenter),
+            "Member": member.json(self._backend.datacenter, ALIVE, acls=False),
             "Stats": {
                 "agent": {"services": str(len(self._backend.catalog.on_node(name)))},
                 "build": {"prerelease": "", "revision": "", "version": VERSION},
@@ -70,31 +71,3 @@ class RegistryStatus:
     def not_found(self, request: Request, rest: str) -> Pending:
         """Respond with 404, as a blocking query."""
         return ConstantQuery(self._backend.env, request, Response(404, headers=headers(1))).start()
-
-
-def _member(node: Node, address: str, datacenter: str) -> dict[str, object]:
-    """Return a node's JSON as a member, with the port of ``address``."""
-    port = address.rpartition(":")[2]
-    return {
-        "Name": node.name,
-        "Addr": node.address,
-        "Port": int(port or 0),
-        "Tags": {
-            "acls": "0",
-            "build": f"{VERSION}:",
-            "dc": datacenter,
-            "id": node.id,
-            "role": "consul",
-            "segment": "",
-            "vsn": "2",
-            "vsn_max": "3",
-            "vsn_min": "2",
-        },
-        "Status": 1,
-        "ProtocolMin": 1,
-        "ProtocolMax": 5,
-        "ProtocolCur": 2,
-        "DelegateMin": 2,
-        "DelegateMax": 5,
-        "DelegateCur": 4,
-    }

@@ -12,6 +12,7 @@ from quorate.consul.catalog.acl_filter import AclFilterCache
 from quorate.consul.catalog.definitions import SOURCE
 from quorate.consul.catalog.topics import TopicWatches
 from quorate.consul.errors import NO_LEADER, HttpError
+from quorate.consul.http.parameters import NODE_HEADER
 from quorate.consul.http.responses import DEFAULT_DATACENTER, JSON, VERSION, headers, respond_later
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response
@@ -31,8 +32,6 @@ CONSUL_SERVICE = "consul"
 
 Each is on the node that has the member's name, so a server's member must be named after its agent's node.
 """
-NODE_HEADER = "x-quorate-node"
-"""The header in which an agent names its node when it forwards a request."""
 _MEMBER_ALIVE = Check(SERF_HEALTH, "Serf Health Status", PASSING, "Agent alive and reachable")
 
 

@@ -98,6 +98,7 @@ def load(argv: Sequence[str], interfaces: sockaddr.Interfaces = sockaddr.host_in
         start_join=addresses.remote("start_join", agent_port),
         retry_join=addresses.remote("retry_join", agent_port),
         retry_interval=_at_least(settings, "retry_interval", 0, _DEFAULT.retry_interval),
+        reconnect_timeout=_at_least(settings, "reconnect_timeout", 0, 0.0) or _DEFAULT.reconnect_timeout,
         retry_max=_at_least(settings, "retry_max", 0, 0),
         encrypt=_gossip_key(settings),
         leave_on_terminate=get("leave_on_terminate", default=not server),

@@ -78,7 +78,7 @@ _CARRIED_OUT: Final = _keys({
         {_each("limits", "http_max_conns_per_client kv_max_value_size txn_max_req_len")}""",
     DURATION: """
         retry_interval check_update_interval session_ttl_min acl_ttl acl.token_ttl performance.rpc_hold_timeout
-        log_rotate_duration dns_config.node_ttl dns_config.recursor_timeout""",
+        reconnect_timeout log_rotate_duration dns_config.node_ttl dns_config.recursor_timeout""",
     STRINGS: "start_join retry_join recursors http_config.block_endpoints http_config.allow_write_http_from",
     MAP: "node_meta tagged_addresses dns_config.service_ttl http_config.response_headers",
     BLOCK: "service check",
@@ -91,7 +91,7 @@ _WARNED: Final = {
         BOOL: "disable_keyring_file",
         INT: f"protocol {_each(_GOSSIP, 'gossip_nodes suspicion_mult retransmit_mult')}",
         DURATION: f"""
-            reconnect_timeout reconnect_timeout_wan advertise_reconnect_timeout
+            reconnect_timeout_wan advertise_reconnect_timeout
             {_each(_GOSSIP, "gossip_interval probe_interval probe_timeout")}""",
     }, "agents do not gossip"),
     **_keys({BOOL: "encrypt_verify_incoming encrypt_verify_outgoing"}, "agents do not gossip", in_effect=True),

@@ -4,6 +4,8 @@ from quorate.common.go_duration import parse_duration
 from quorate.consul.errors import HttpError
 from quorate.net.http.message import Request
 
+NODE_HEADER = "x-quorate-node"
+"""The header in which an agent names its node when it forwards a request."""
 WAIT_DEFAULT = 300 * 10**9
 WAIT_MAX = 600 * 10**9
 STALE = (1 << 63) - 1

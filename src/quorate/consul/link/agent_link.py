@@ -9,17 +9,18 @@ from typing import Any, Final
 from quorate.common.address import is_address, is_host_port, join_host_port
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.consul.acl.resolver import token_of
+from quorate.consul.agent.member import ALIVE, Member
 from quorate.consul.config import AgentConfig
 from quorate.consul.errors import HttpError
-from quorate.consul.http.parameters import BOOLEANS
+from quorate.consul.http.parameters import BOOLEANS, NODE_HEADER
 from quorate.consul.http.responses import json_response
 from quorate.consul.http.router import Endpoint
 from quorate.consul.link import protocol
 from quorate.consul.link.authentication import with_key
 from quorate.consul.link.forwarder import Forwarder
 from quorate.consul.link.interfaces import SyncSource, Upstream
-from quorate.consul.link.protocol import ALIVE, NODE_HEADER, TOKEN_HEADER, Member
-from quorate.consul.link.server_pool import ServerPool
+from quorate.consul.link.protocol import TOKEN_HEADER
+from quorate.consul.link.server_pool import LOCAL, ServerPool
 from quorate.consul.link.syncer import Syncer
 from quorate.consul.link.token_cache import TokenCache
 from quorate.consul.link.transport import LocalTransport
@@ -90,15 +91,15 @@ class AgentLink:
         for address in start_join:
             self.pool.join(address, partial(joined, address))
         if config.retry_join and config.retry_max:
-            started = self._env.now()
+            timeout = int(config.retry_max * config.retry_interval * 1000) * MILLISECOND
 
             def expired() -> None:
-                if self.pool.confirmed_at < started or not self.pool.confirmed_at:
+                if not self.pool.confirmed_at:
                     self._give_up(
                         f"cannot join any address of retry_join within retry_max ({config.retry_max}) retries"
                     )
 
-            self._env.call_at(started + int(config.retry_max * config.retry_interval * 1000) * MILLISECOND, expired)
+            self._env.call_at(self._env.now() + timeout, expired)
 
     def start_local(self, router: Upstream) -> None:
         """Start a server's own agent. ``router`` is that of the server's agent port."""
@@ -109,6 +110,14 @@ class AgentLink:
         """Use the tokens and intervals of ``config`` from now on, and start a full sync."""
         self._config = self.syncer.config = self.access.config = config._replace(node_id=self.member.id)
         self.syncer.sync_fully()
+
+    def flush(self, callback: Callable[[], None]) -> None:
+        """Call ``callback`` once the local changes so far are in the catalog, or if no server can take them."""
+        if self.pool.starting:
+            # The client may already have seen that this server has a leader.
+            self.pool.join(LOCAL, lambda error: self.syncer.flush(callback))
+        else:
+            self.syncer.flush(callback)
 
     def forward(self, request: Request) -> Response | Pending:
         """Send a client's request to a server, with this node's name, and the default token if it has no token."""
@@ -209,8 +218,6 @@ class AgentLink:
 
         if self.join_as_server is not None:
             self.join_as_server(address, joined)
-        elif self.member.server:
-            joined("a server joins other servers through retry_join")
         else:
             self.pool.join(address, lambda error: joined(error) if error else self.syncer.flush(partial(joined, "")))
         return pending

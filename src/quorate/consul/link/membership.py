@@ -10,17 +10,18 @@ from functools import partial
 from typing import Any, Final
 from zlib import crc32
 
+from quorate.common.address import join_host_port
 from quorate.common.callbacks import recursive
 from quorate.common.environment import MILLISECOND
+from quorate.consul.agent.member import ALIVE, FAILED, LEFT, Member
 from quorate.consul.catalog.backend import INTERNAL_PREFIX, CatalogBackend
-from quorate.consul.link.protocol import AGENT, ALIVE, FAILED, LEFT, SERF_TTL_MS, Member
+from quorate.consul.config import AgentConfig
+from quorate.consul.link.protocol import AGENT, SERF_TTL_MS
 from quorate.registry.catalog.records import CRITICAL, PASSING, SERF_HEALTH, TTL, Check, Instance, Key, Node
-from quorate.registry.registry import UNKNOWN, Changes, Done, EditRejectedError
+from quorate.registry.registry import UNAVAILABLE, UNKNOWN, Changes, Done, EditRejectedError
 
 log = logging.getLogger(__name__)
 
-RECONNECT_TIMEOUT_MS: Final = 72 * 3_600_000
-"""Consul's default for how long a failed node stays in the catalog."""
 _CLUSTER_RECORD: Final = f"{INTERNAL_PREFIX}cluster"
 _SERF: Final = Check(
     SERF_HEALTH,
@@ -58,12 +59,13 @@ def is_alive(node: Node | None) -> bool:
 class Membership:
     """Admits, lists and removes agents, on one server."""
 
-    def __init__(self, backend: CatalogBackend, reconnect_timeout_ms: int) -> None:
+    def __init__(self, backend: CatalogBackend) -> None:
         self._env = backend.env
         self._registry = backend.registry
         self._nodes = backend.catalog.nodes
         self._catalog = backend.catalog
-        self._reconnect_timeout_ms = reconnect_timeout_ms
+        self.reconnect_timeout: float = AgentConfig._field_defaults["reconnect_timeout"]
+        """How long a failed node stays in the catalog, in seconds."""
         self._sums: dict[str, int] = {}
         """By node, the sum of the indexes of the instances that its agent wrote."""
         self._servers: dict[str, Member] = {}
@@ -120,6 +122,10 @@ class Membership:
         own = self._nodes().get(member.name)
         if member_of(own) == member:
             return ""
+        # Agents send their tokens to the servers, so an agent must not be able to pose as one.
+        address = self._registry.members.alive.get(member.name)
+        if address is not None and not (member.server and address == join_host_port(member.address, member.port)):
+            return f"node name conflict: {member.name!r} is in use by the server at {address}"
         for node in self._nodes().values():
             other = member_of(node) if is_alive(node) else None
             if other is None or (node is own and (other.id, other.address) == (member.id, member.address)):
@@ -153,6 +159,8 @@ class Membership:
         def plan() -> Changes:
             if error := self.refusal(member, process):
                 raise EditRejectedError(error)
+            if member.server and member.name not in self._registry.members.alive:
+                raise EditRejectedError(UNAVAILABLE)
             before = self._nodes().get(member.name) or Node(member.name)
             extra = before.extra if member_of(before) == member else {**before.extra, AGENT: {"member": list(member)}}
             node = before._replace(id=member.id, address=member.address, agent=True, extra=extra)
@@ -211,7 +219,7 @@ class Membership:
 
         def overdue(node: Node) -> bool:
             age = self._env.wall_ms() - node.modified_ms
-            return node.agent and not is_alive(node) and age >= self._reconnect_timeout_ms
+            return node.agent and not is_alive(node) and age >= self.reconnect_timeout * 1000
 
         for name, node in list(self._nodes().items()):
             if overdue(node) and name not in self._reaping and self._registry.members.mine(node):

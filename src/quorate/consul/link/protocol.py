@@ -18,10 +18,10 @@ An *item* is the unit of anti-entropy: a service with its checks, a node check, 
 import json
 from collections.abc import Iterator
 from hashlib import blake2b
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from quorate.common.environment import MILLISECOND
-from quorate.consul.http.responses import VERSION
+from quorate.consul.catalog.definitions import SOURCE
 from quorate.net.http.message import Request
 from quorate.registry.catalog.records import SERF_HEALTH, Check, Instance, Node, pack
 
@@ -38,46 +38,14 @@ CONFLICT: Final = 409
 HEARTBEAT_INTERVAL: Final = 2000 * MILLISECOND
 SERF_TTL_MS: Final = 8000
 """An agent that has reached no server for this long is failed. Within it, an agent can try every server four times."""
-NODE_HEADER: Final = "x-quorate-node"
 TOKEN_HEADER: Final = "x-consul-token"
-SOURCE: Final = "consul"
 AGENT: Final = "agent"
 """The key that marks what an agent wrote: in ``extra`` of its node and services, and in a check's ``definition``."""
-ALIVE, LEAVING, LEFT, FAILED = 1, 2, 3, 4
-"""Serf's numbers for the status of a member."""
 
 Item = tuple[str, str]
 """A service's name and ID, an empty name and a node check's ID, or ``NODE_ITEM``."""
 NODE_ITEM: Final[Item] = ("", "")
 Record = Instance | Node
-
-
-class Member(NamedTuple):
-    """The identity of an agent. ``address`` is its IP address, and ``port`` its agent port."""
-
-    name: str
-    id: str
-    address: str
-    port: int
-    server: bool
-
-    def json(self, datacenter: str, status: int, acls: bool) -> dict[str, Any]:
-        """Return the entry of ``/v1/agent/members``."""
-        role = "consul" if self.server else "node"
-        tags = {"acls": str(int(acls)), "build": f"{VERSION}:", "dc": datacenter, "id": self.id, "role": role}
-        return {
-            "Name": self.name,
-            "Addr": self.address,
-            "Port": self.port,
-            "Tags": tags | {"segment": "", "vsn": "2", "vsn_max": "3", "vsn_min": "2"},
-            "Status": status,
-            "ProtocolMin": 1,
-            "ProtocolMax": 5,
-            "ProtocolCur": 2,
-            "DelegateMin": 2,
-            "DelegateMax": 5,
-            "DelegateCur": 4,
-        }
 
 
 def request(path: str, body: dict[str, Any], token: str) -> Request:

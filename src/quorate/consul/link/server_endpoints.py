@@ -11,14 +11,16 @@ from typing import Any, Final, TypeVar
 
 from quorate.common.address import join_host_port
 from quorate.consul.acl.resolver import AclResolver, Authorizer, denied
+from quorate.consul.agent.member import ALIVE, Member
 from quorate.consul.catalog.backend import CONSUL_SERVICE, INTERNAL_PREFIX, CatalogBackend, write_error
+from quorate.consul.catalog.definitions import SOURCE
 from quorate.consul.errors import NO_LEADER, HttpError
 from quorate.consul.http.parameters import BOOLEANS, has
 from quorate.consul.http.responses import json_response, respond_later
 from quorate.consul.http.router import Endpoint
 from quorate.consul.link import protocol
-from quorate.consul.link.membership import RECONNECT_TIMEOUT_MS, Membership, epoch_of, is_alive, member_of
-from quorate.consul.link.protocol import AGENT, ALIVE, CONFLICT, NODE_ITEM, SOURCE, Item, Member, Record, for_catalog
+from quorate.consul.link.membership import Membership, epoch_of, is_alive, member_of
+from quorate.consul.link.protocol import AGENT, CONFLICT, NODE_ITEM, Item, Record, for_catalog
 from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.catalog.hosts import host_of_node
 from quorate.registry.catalog.records import (
@@ -45,10 +47,8 @@ _Write = tuple[Item, Record | None, bool]
 class AgentEndpoints:
     """What a server offers to agents. Add ``endpoints`` to its router, and pass ``protocol.PREFIX`` to ``route``."""
 
-    def __init__(
-        self, backend: CatalogBackend, access: AclResolver, reconnect_timeout_ms: int = RECONNECT_TIMEOUT_MS
-    ) -> None:
-        self.membership = Membership(backend, reconnect_timeout_ms)
+    def __init__(self, backend: CatalogBackend, access: AclResolver) -> None:
+        self.membership = Membership(backend)
         self._backend = backend
         self._registry = backend.registry
         self._access = access
@@ -256,7 +256,9 @@ class AgentEndpoints:
 
         def start(done: Done) -> None:
             if writes:
-                self._registry.transact(partial(self._plan, name, epoch, writes), lambda index: None, done)
+                self._registry.transact(
+                    partial(self._plan, name, epoch, writes), lambda index: None, done, optimistic=True
+                )
             else:
                 done("")
 
@@ -288,8 +290,10 @@ class AgentEndpoints:
                 node = _with_item(node, item, record)
                 continue
             key = Key(*item, name)
-            before = catalog.instance(key) if keep_tags else None
-            instances[key] = record if record is None or before is None else record._replace(tags=before.tags)
+            before = instances[key] = catalog.instance(key)
+            after = record._replace(tags=before.tags) if keep_tags and record and before else record
+            if before is None or AGENT not in before.extra or for_catalog(before, name) != after:
+                instances[key] = after
         return Changes({name: node}, instances)
 
 

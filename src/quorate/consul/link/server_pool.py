@@ -22,6 +22,8 @@ log = logging.getLogger(__name__)
 
 _SECOND: Final = 1000 * MILLISECOND
 _HEDGE_DELAY: Final = _SECOND
+_START_DELAY: Final = 100 * MILLISECOND
+"""The interval at which a server's agent tries its own server while that starts."""
 _PROBE_TIMEOUT: Final = 4 * _SECOND
 _REBALANCE_INTERVAL: Final = 120 * _SECOND
 """An agent moves to a random server after one to two times this long, so that a restarted server gets its share."""
@@ -29,6 +31,8 @@ _ADOPTION_DELAY: Final = 3 * _SECOND
 """How long the agent's own cluster must be silent before the agent accepts that the servers have lost their data."""
 _SERVERS_MAX: Final = 32
 _HINT: Final = "; the address must be that of a server, because client agents have no agent port"
+LOCAL: Final = ""
+"""The address of the server in the agent's own process."""
 
 Joined = Callable[[str], None]
 """Receives an error text, which is empty on success."""
@@ -96,12 +100,18 @@ class ServerPool:
         """True once all servers have been tried in this round."""
         self._heard_at = env.now()
         self._rebalance_at = 0
+        self._hedge_delay = _HEDGE_DELAY
         self._stopped = False
 
     @property
     def expected(self) -> bool:
         """Whether a server may be found soon, so that a request should wait for it."""
         return not self._stopped and (bool(self.known) or any(one.probe for one in self._servers.values()))
+
+    @property
+    def starting(self) -> bool:
+        """Whether the server in this process has yet to accept its agent."""
+        return self._hedge_delay == _START_DELAY and not self._stopped
 
     def start(self, seeds: Iterable[str], saved: Mapping[str, Any]) -> None:
         """Start with the configured "host:port" addresses, and with what ``save`` received last."""
@@ -113,13 +123,13 @@ class ServerPool:
 
     def start_local(self, transport: Transport) -> None:
         """Start with the server in this process as the only one."""
-        self._servers[""] = self.current = Server("", transport)
+        self._servers[LOCAL] = self.current = Server(LOCAL, transport)
+        self._hedge_delay = _START_DELAY
         self._start_round()
 
     def join(self, address: str, joined: Joined) -> None:
         """Try another address now. It is refused if it belongs to another cluster than the current server."""
-        if address not in self._servers:
-            self._servers[address] = Server(address, HttpTransport(self._env, *split_host_port(address)))
+        self._add(address)
         self._servers[address].joins.append(joined)
         self._probe(self._servers[address])
 
@@ -133,8 +143,10 @@ class ServerPool:
         self._stopped = True
         if self._timer is not None:
             self._timer.cancel()
-        for server in self._servers.values():
+        for server in list(self._servers.values()):
             self._close(server)
+            while server.joins:
+                server.joins.pop()("the agent is stopping")
         self._choose(None, healthy=False)
         self._notify()
 
@@ -147,7 +159,7 @@ class ServerPool:
         if self.known and (first is None or now >= self._rebalance_at):
             self._rebalance_at = now + _REBALANCE_INTERVAL + self._env.random.randrange(_REBALANCE_INTERVAL)
             first = self._servers[self._env.random.choice(self.known)]
-        self._schedule(now + _HEDGE_DELAY, self._hedge)
+        self._schedule(now + self._hedge_delay, self._hedge)
         if first is None:
             self._widen()
         else:
@@ -155,7 +167,7 @@ class ServerPool:
         self._maintain()
 
     def _hedge(self) -> None:
-        self._schedule(self._env.now() + _HEDGE_DELAY, self._hedge)
+        self._schedule(self._env.now() + self._hedge_delay, self._hedge)
         self._maintain()
         self._widen()
 
@@ -169,7 +181,7 @@ class ServerPool:
     def _maintain(self) -> None:
         for server in list(self._servers.values()):
             server.transport.close_idle(everything=False)
-            if server.probe is not None and server.address and self._env.now() - server.probed_at >= _PROBE_TIMEOUT:
+            if server.probe is not None and self._env.now() - server.probed_at >= _PROBE_TIMEOUT:
                 server.probe()
                 self._probed(server, Failure(f"no response within {_PROBE_TIMEOUT // _SECOND} s", sent=True))
         self._notify()
@@ -180,11 +192,7 @@ class ServerPool:
         self._timer = self._env.call_at(when, callback)
 
     def _probe(self, server: Server) -> None:
-        if self._stopped:
-            return
-        if server.probe is not None and not server.address and self._env.now() - server.probed_at >= _PROBE_TIMEOUT:
-            self._close(server)
-        if server.probe is None:
+        if server.probe is None and not self._stopped:
             server.probed_at = self._env.now()
             server.probe = server.send(self._heartbeat(self._cluster), partial(self._probed, server))
 
@@ -202,7 +210,7 @@ class ServerPool:
                 return
             if server.cluster:
                 found = "it belongs to another cluster than the one that this agent has joined"
-            elif server.address and server.address not in self.known:
+            elif server.address not in (LOCAL, *self.known):
                 found = "it has no leader"
         error = found if isinstance(found, str) else ""
         if isinstance(found, str):
@@ -210,7 +218,7 @@ class ServerPool:
         else:
             self._responded(server, found)
         joins, server.joins = server.joins, []
-        if joins and not error and server.address not in self._seeds:
+        if joins and not error and server.address not in (LOCAL, *self._seeds):
             self._seeds.append(server.address)
         self._update_servers()
         if self._searching and not self._widened:
@@ -223,7 +231,7 @@ class ServerPool:
         """Return whether the server's cluster has replaced the agent's, and is not just a neighbor."""
         if not server.cluster:
             return False
-        if not server.address or (server.joins and self.current is None):
+        if server.address == LOCAL or (server.joins and self.current is None):
             return True
         return self._env.now() - self._heard_at >= _ADOPTION_DELAY and any(
             2 * sum(self._servers[address].cluster == server.cluster for address in group) > len(group)
@@ -237,16 +245,16 @@ class ServerPool:
         server.error = error
         server.transport.close_idle(everything=True)
         if server is self.current:
-            self._choose(None if server.address else server, healthy=False)
+            self._choose(server if server.address == LOCAL else None, healthy=False)
 
     def _responded(self, server: Server, found: Mapping[str, Any]) -> None:
         server.error, server.cluster = "", found["cluster"]
         if server.cluster:
             self._cluster, self._heard_at, self.acls = server.cluster, self._env.now(), found["acls"]
-        if server.address and (found["accepted"] or not self.known):
+        if server.address != LOCAL and (found["accepted"] or not self.known):
             self.known = [one for one in found["servers"] if is_host_port(one)][:_SERVERS_MAX] or self.known
         state = {"cluster": self._cluster, "servers": self.known, "acls": self.acls}
-        if server.address and state != self._saved:
+        if server.address != LOCAL and state != self._saved:
             self._saved = state
             self._save(state)
         if self.current in (None, server):
@@ -256,7 +264,7 @@ class ServerPool:
                 self._choose(server, healthy=False)
             return
         if self._searching or not self.healthy:
-            self._searching = False
+            self._searching, self._hedge_delay = False, _HEDGE_DELAY
             self._choose(server, healthy=True)
             self._schedule(max(self._round_started, server.probed_at) + HEARTBEAT_INTERVAL, self._start_round)
         if server is self.current:
@@ -272,11 +280,14 @@ class ServerPool:
     def _update_servers(self) -> None:
         wanted = dict.fromkeys((*self._seeds, *self.known))
         for address, server in list(self._servers.items()):
-            if address and address not in wanted and server is not self.current and not server.joins:
+            if address not in wanted and server is not self.current and not server.joins:
                 self._close(self._servers.pop(address))
         for address in wanted:
-            if address not in self._servers:
-                self._servers[address] = Server(address, HttpTransport(self._env, *split_host_port(address)))
+            self._add(address)
+
+    def _add(self, address: str) -> None:
+        if address not in self._servers:
+            self._servers[address] = Server(address, HttpTransport(self._env, *split_host_port(address)))
 
     def _close(self, server: Server) -> None:
         if server.probe is not None:

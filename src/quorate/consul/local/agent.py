@@ -60,7 +60,7 @@ class LocalAgent:
         self._health = LocalHealth(env, self.state, secured, script, config.check_output_max_size)
         self.link = AgentLink(servers_env, config, self.state, partial(journal.put, "link/servers"), end)
         self._known_servers = journal.take("link/").get("servers")
-        self.state.sync = self.link.syncer.flush
+        self.state.sync = self.link.flush
         self._aliases = AliasChecks(env, self.state, self.link.forward)
         self.state.restore(*definitions)
         own = {

@@ -74,7 +74,7 @@ class LocalState:
         listeners: They receive the service's ID, or ``NODE``, after each change, including a check's status or output.
         record_listeners: The same, with the records.
         sync: A write calls it with a callback. It must try to bring the catalog up to date, and call back whether or
-            not that succeeded. The process sets it to the syncer's ``flush``.
+            not that succeeded. The agent sets it to its link's ``flush``.
     """
 
     def __init__(self, env: Environment, config: AgentConfig, journal: Journal) -> None:

@@ -316,6 +316,7 @@ class ServerPart:
         part = RegistryPart(env, witnesses, self._registry_config(), access, backlog, private)
         part.endpoints.update(self._operator.endpoints())
         part.endpoints[FORCE_LEAVE] = self._operator.also_removing(part.endpoints[FORCE_LEAVE])
+        part.agents.membership.reconnect_timeout = self._config.reconnect_timeout
         part.consul.server_port = self._server_port
         config = self._store_config(state)
         store = StorePart(env, self._members_env, config, part, access, backlog, self._update_soon, self._open_disk)

@@ -5,7 +5,7 @@ from typing import Final
 
 from quorate.registry.catalog.records import Instance, Node, pack, with_recoveries
 from quorate.registry.catalog.writer import RECORD_MAX, Done, EditRejectedError, Operation, Writer
-from quorate.zookeeper.client import Reply, requests
+from quorate.zookeeper.client import Reply, UnsentError, requests
 from quorate.zookeeper.client.requests import Request
 from quorate.zookeeper.protocol.constants import Code
 
@@ -26,26 +26,32 @@ class Transaction(Operation):
             EditRejectedError.
         committed: Receives the zxid of the multi, before ``done``. It is not called if nothing had to be written.
         done: Receives an error text or an empty string.
+        optimistic: True if ``plan`` reads only the records of its steps. It then needs no sync before its first run.
     """
 
     def __init__(
-        self, writer: Writer, plan: Callable[[], dict[str, Step]], committed: Callable[[int], None], done: Done
+        self,
+        writer: Writer,
+        plan: Callable[[], dict[str, Step]],
+        committed: Callable[[int], None],
+        done: Done,
+        optimistic: bool,
     ) -> None:
         super().__init__(writer, done)
         self._plan = plan
         self._committed = committed
+        self._optimistic = optimistic
         self._needs_parents = False
 
     def _run(self) -> None:
         ensemble = self._writer.ensemble
-        if not self._fresh:
-            # A multi cannot verify that a record is absent.
+        if not self._fresh and not self._optimistic:
             ensemble.sync_read(self._on_sync, quorum=True)
             return
         try:
             steps = self._plan()
         except EditRejectedError as error:
-            self._end(str(error))
+            self._end_if_synced(str(error))
             return
         parts = [part for path, step in steps.items() if (part := self._request(path, step)) is not None]
         size = sum(len(part.body) + _OVERHEAD for part in parts)
@@ -54,7 +60,10 @@ class Transaction(Operation):
             # The catalog may show only part of another multi, or a guard without the removal that changed it.
             ensemble.after(lambda _: self.attempt())
         elif all(after is before for before, after in steps.values()):
-            self._end("")
+            self._end_if_synced("")
+        elif not self._fresh and (None, None) in steps.values():
+            # A multi cannot verify that a record is absent.
+            ensemble.sync_read(self._on_sync, quorum=True)
         elif size > RECORD_MAX:
             self._end(f"the transaction is too large: {size} bytes, expected at most {RECORD_MAX}")
         elif self._needs_parents:
@@ -77,11 +86,13 @@ class Transaction(Operation):
 
     def _create(self, parents: list[str]) -> None:
         """Create these container znodes in order, and try again. Some of them exist already."""
-        if not parents:
+        try:
+            for path in dict.fromkeys(parents):
+                self._writer.ensemble.submit(self._writer.ensemble.create(path, container=True), lambda reply: None)
+        except UnsentError:
+            self._hold()
+        else:
             self.attempt()
-            return
-        rest = [path for path in parents if path != parents[0]]
-        self._send(self._writer.ensemble.create(parents[0], container=True), lambda reply: self._create(rest))
 
     def _on_reply(self, reply: Reply) -> None:
         if reply.code == 0:

@@ -1,0 +1,82 @@
+"""A client agent and its server as real processes, beside Consul: the commands for membership, TLS and ``encrypt``."""
+
+import base64
+import os
+import subprocess
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trustme
+from tests.support import consul
+from tests.support.certificates import issue
+from tests.support.consul_agents import KINDS, QUORATE, TIMEOUT_S, Agent, Agents
+from tests.support.processes import wait_until
+
+
+def command(agent: Agent, name: str, *arguments: str) -> subprocess.CompletedProcess[str]:
+    line = [consul.program(), name, f"-http-addr={agent.http}", *arguments]
+    return subprocess.run(line, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
+
+
+def members(agent: Agent) -> dict[str, tuple[str, ...]]:
+    """Return the address, status and type that ``consul members`` prints for each node."""
+    rows = [line.split() for line in command(agent, "members").stdout.splitlines()[1:]]
+    return {row[0]: tuple(row[1:4]) for row in rows}
+
+
+def key() -> str:
+    return base64.b64encode(os.urandom(32)).decode()
+
+
+@pytest.mark.parametrize(
+    "kind", [pytest.param(kind, marks=[] if kind == QUORATE else pytest.mark.soak) for kind in KINDS]
+)
+def test_join_members_leave_and_force_leave(tmp_path: Path, kind: str) -> None:
+    with Agents(tmp_path, kind) as agents:
+        server, client = agents.server("s1"), agents.start("a", host="127.0.0.2")
+        for target in ("/v1/status/leader", "/v1/kv/a"):
+            assert client.request("GET", target)[:2] == (500, b"No known Consul servers")
+        client.put("/v1/agent/service/register", {"Name": "web"})
+        wait_until(lambda: command(client, "join", server.lan).returncode == 0, TIMEOUT_S, "the client joins")
+        wait_until(lambda: server.get("/v1/catalog/service/web"), TIMEOUT_S, "the service is synced")
+        client.wait_for_catalog()
+        (serf,) = server.get("/v1/health/node/a")
+        assert (serf["Name"], serf["Output"], serf["Type"]) == ("Serf Health Status", "Agent alive and reachable", "")
+        expected = {"s1": (server.lan, "alive", "server"), "a": (client.lan, "alive", "client")}
+        wait_until(lambda: members(client) == expected, TIMEOUT_S, "both are members")
+
+        assert command(client, "leave").returncode == 0
+        wait_until(lambda: not client.alive, TIMEOUT_S, "the client exits")
+        wait_until(lambda: members(server)["a"][1] == "left", TIMEOUT_S, "the client has left")
+        wait_until(lambda: server.get("/v1/catalog/node/a") is None, TIMEOUT_S, "the node is removed")
+        assert "No node found with name 'b'" in command(server, "force-leave", "b").stderr
+        assert command(server, "force-leave", "-prune", "a").returncode == 0
+        wait_until(lambda: "a" not in members(server), TIMEOUT_S, "the member is pruned")
+
+
+def test_only_an_agent_with_the_key_and_a_certificate_joins_a_verified_server(tmp_path: Path) -> None:
+    authority, ca_file = trustme.CA(), str(tmp_path / "ca.pem")
+    authority.cert_pem.write_to_path(ca_file)
+    shared = {"encrypt": key(), "ca_file": ca_file, "verify_outgoing": True, "verify_server_hostname": True}
+
+    def with_certificate(name: str) -> dict[str, Any]:
+        return shared | dict(zip(("cert_file", "key_file"), issue(authority, tmp_path, name, name), strict=True))
+
+    with Agents(tmp_path, QUORATE) as agents:
+        server = agents.server("s1", settings=with_certificate("server.dc1.consul") | {"verify_incoming_rpc": True})
+        good = with_certificate("client.dc1.consul")
+        client = agents.client("a", server, settings=good)
+        value = os.urandom(400_000)
+        wait_until(lambda: client.request("PUT", "/v1/kv/large", value).status == 200, TIMEOUT_S, "a write")
+        wait_until(lambda: client.request("GET", "/v1/kv/large?raw").body == value, TIMEOUT_S, "a read")
+        strangers = {
+            "other-key": good | {"encrypt": key()},
+            "no-certificate": shared,
+            "other-name": good | {"domain": "x"},
+        }
+        for name, settings in strangers.items():
+            stranger = agents.start(name, settings=settings)
+            assert stranger.request("PUT", f"/v1/agent/join/{server.lan}").status == 500
+            assert stranger.request("GET", "/v1/kv/large")[:2] == (500, b"No known Consul servers")
+            assert server.get(f"/v1/catalog/node/{name}") is None
