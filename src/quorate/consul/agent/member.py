@@ -8,7 +8,7 @@ ALIVE, LEFT, FAILED = 1, 3, 4
 """Serf's numbers for the status of a member."""
 
 
-class Member(NamedTuple):
+class AgentMember(NamedTuple):
     """The identity of an agent. ``address`` is its IP address, and ``port`` its agent port."""
 
     name: str

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from quorate.consul.agent.member import ALIVE, Member
+from quorate.consul.agent.member import ALIVE, AgentMember
 from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.http.blocking_query import ConstantQuery
 from quorate.consul.http.responses import VERSION, headers, json_response
@@ -37,7 +37,9 @@ class RegistryStatus:
         name = self._backend.node_of_request(request)
         request.authorizer.require("agent", name)
         node = self._backend.catalog.nodes().get(name) or implied_node(name)
-        member = Member(name, node.id, node.address, int(self._backend.address.rpartition(":")[2] or 0), server=True)
+        member = AgentMember(
+            name, node.id, node.address, int(self._backend.address.rpartition(":")[2] or 0), server=True
+        )
         return {
             "Config": {
                 "Datacenter": self._backend.datacenter,

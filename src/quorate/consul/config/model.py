@@ -181,7 +181,7 @@ class AgentConfig(NamedTuple):
     retry_max: int = 0
     """The number of retries after which the agent exits with status 1. 0 means no limit."""
     reconnect_timeout: float = 72 * 3600.0
-    """How long the servers keep the node of a failed agent."""
+    """The time for which the servers keep the node of a failed agent."""
     encrypt: bytes = b""
     """The gossip key (16, 24 or 32 bytes), or empty. In Consul, only agents that know it can join."""
     leave_on_terminate: bool = True

@@ -2,7 +2,7 @@
 
 ``agent_link``
     the agent's side, which connects the next two groups;
-``server_pool``, ``forwarder``, ``transport``
+``server_pool``, ``failover``, ``transport``
     heartbeats, the choice of a server, and requests with failover;
 ``syncer``, ``token_cache``
     anti-entropy, and the ACL tokens of local requests;

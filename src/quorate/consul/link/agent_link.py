@@ -9,7 +9,7 @@ from typing import Any, Final
 from quorate.common.address import is_address, is_host_port, join_host_port
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.consul.acl.resolver import token_of
-from quorate.consul.agent.member import ALIVE, Member
+from quorate.consul.agent.member import ALIVE, AgentMember
 from quorate.consul.config import AgentConfig
 from quorate.consul.errors import HttpError
 from quorate.consul.http.parameters import BOOLEANS, NODE_HEADER
@@ -17,7 +17,7 @@ from quorate.consul.http.responses import json_response
 from quorate.consul.http.router import Endpoint
 from quorate.consul.link import protocol
 from quorate.consul.link.authentication import with_key
-from quorate.consul.link.forwarder import Forwarder
+from quorate.consul.link.failover import Failover
 from quorate.consul.link.interfaces import SyncSource, Upstream
 from quorate.consul.link.protocol import TOKEN_HEADER
 from quorate.consul.link.server_pool import LOCAL, ServerPool
@@ -58,16 +58,16 @@ class AgentLink:
         end: Callable[[int], None],
     ) -> None:
         config = self._config = config._replace(node_id=state.node().id)
-        self.member = Member(
+        self.member = AgentMember(
             config.node_name, config.node_id, config.advertise_addr, config.serf_lan_port, config.server
         )
         self._env = env
         self._end = end
         self.pool = ServerPool(with_key(env, config.encrypt), self._heartbeat, save)
-        self._forwarder = Forwarder(env, self.pool, int(config.rpc_hold_timeout * 1000) * MILLISECOND)
-        self._upstream: Upstream = self._forwarder
-        self.syncer = Syncer(env, config, state, self.pool, self._forwarder)
-        self.access = TokenCache(env, config, self.pool, self._forwarder)
+        self._failover = Failover(env, self.pool, int(config.rpc_hold_timeout * 1000) * MILLISECOND)
+        self._upstream: Upstream = self._failover
+        self.syncer = Syncer(env, config, state, self.pool, self._failover)
+        self.access = TokenCache(env, config, self.pool, self._failover)
         self.join_as_server: Callable[[str, Callable[[str], None]], None] | None = None
         self.leave_as_server: Callable[[Callable[[], None]], None] = lambda finished: finished()
         self._process = env.secret(8).hex()
@@ -200,7 +200,7 @@ class AgentLink:
         if self.pool.current is None:
             listed(Response(500))
         else:
-            self._forwarder.call(
+            self._failover.call(
                 protocol.request(protocol.MEMBERS, {}, self.syncer.agent_token), listed, repeatable=True
             )
         return pending

@@ -20,7 +20,7 @@ _DIALLER, _LISTENER = 1, 2
 _ACCEPT_TIMEOUT: Final = 10_000 * MILLISECOND
 _WARNING_INTERVAL: Final = 10_000 * MILLISECOND
 _MISMATCH: Final = "the gossip key does not match, expected the same `encrypt` on all agents"
-_REFUSAL: Final = b"HTTP/1.1 403 Forbidden\r\nContent-Length: %d\r\n\r\n%b" % (len(_MISMATCH), _MISMATCH.encode())
+_FORBIDDEN: Final = b"HTTP/1.1 403 Forbidden\r\nContent-Length: %d\r\n\r\n%b" % (len(_MISMATCH), _MISMATCH.encode())
 
 
 def with_key(env: Environment, key: bytes) -> Environment:
@@ -98,7 +98,7 @@ class _Gate:
         except HandshakeError as error:
             self._reason = f"{connection.peer[0]}: {_MISMATCH}"
             # An agent without a key speaks HTTP at once, and logs this response.
-            connection.write(error.response or (b"" if data.startswith(MAGIC) else _REFUSAL))
+            connection.write(error.response or (b"" if data.startswith(MAGIC) else _FORBIDDEN))
             connection.close()
             return
         if self._handshake.done:

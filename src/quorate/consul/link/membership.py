@@ -1,6 +1,6 @@
 """The servers' record of the agents: their nodes, their liveness, and those that have left.
 
-An agent's node has ``agent`` set, its ``Member`` and its epoch in ``extra``, and the TTL check ``serfHealth``. One
+An agent's node has ``agent`` set, its ``AgentMember`` and its epoch in ``extra``, and the TTL check ``serfHealth``. One
 internal record holds the cluster's ID and the agents that left recently.
 """
 
@@ -13,7 +13,7 @@ from zlib import crc32
 from quorate.common.address import join_host_port
 from quorate.common.callbacks import recursive
 from quorate.common.environment import MILLISECOND
-from quorate.consul.agent.member import ALIVE, FAILED, LEFT, Member
+from quorate.consul.agent.member import ALIVE, FAILED, LEFT, AgentMember
 from quorate.consul.catalog.backend import INTERNAL_PREFIX, CatalogBackend
 from quorate.consul.config import AgentConfig
 from quorate.consul.link.protocol import AGENT, SERF_TTL_MS
@@ -39,10 +39,10 @@ _REMOVALS_MAX: Final = 128
 """The number of instances that one transaction removes."""
 
 
-def member_of(node: Node | None) -> Member | None:
+def member_of(node: Node | None) -> AgentMember | None:
     """Return the agent of a node, or None if it has none."""
     found = node.extra.get(AGENT) if node is not None and node.agent else None
-    return Member(*found["member"]) if isinstance(found, dict) else None
+    return AgentMember(*found["member"]) if isinstance(found, dict) else None
 
 
 def epoch_of(node: Node | None) -> str:
@@ -65,10 +65,10 @@ class Membership:
         self._nodes = backend.catalog.nodes
         self._catalog = backend.catalog
         self.reconnect_timeout: float = AgentConfig._field_defaults["reconnect_timeout"]
-        """How long a failed node stays in the catalog, in seconds."""
+        """The time that a failed node stays in the catalog, in seconds."""
         self._sums: dict[str, int] = {}
         """By node, the sum of the indexes of the instances that its agent wrote."""
-        self._servers: dict[str, Member] = {}
+        self._servers: dict[str, AgentMember] = {}
         self._reaping: set[str] = set()
         for instance in self._catalog.all().values():
             self._instance_changed(instance.key, None, instance)
@@ -97,7 +97,7 @@ class Membership:
         """The cluster's ID; empty until the first agent has joined."""
         return str(self._record().get("id", ""))
 
-    def servers(self) -> list[Member]:
+    def servers(self) -> list[AgentMember]:
         """Return the agents that are servers, alive or not."""
         return sorted(self._servers.values())
 
@@ -107,15 +107,15 @@ class Membership:
         checks = [(one.id, one.status, one.output) for one in node.checks if AGENT in one.definition]
         return self._sums.get(name, 0) + crc32(ascii((epoch_of(node), node.meta, checks)).encode())
 
-    def members(self) -> list[tuple[Member, int]]:
+    def members(self) -> list[tuple[AgentMember, int]]:
         """Return the agents with their status, including those that left within a day."""
-        found = {name: (Member(*one["member"]), LEFT) for name, one in self._tombstones(self._record()).items()}
+        found = {name: (AgentMember(*one["member"]), LEFT) for name, one in self._tombstones(self._record()).items()}
         for name, node in self._nodes().items():
             if (member := member_of(node)) is not None:
                 found[name] = member, ALIVE if is_alive(node) else FAILED
         return sorted(found.values())
 
-    def refusal(self, member: Member, process: str) -> str:
+    def conflict(self, member: AgentMember, process: str) -> str:
         """Return why the agent may not have its node, or an empty string."""
         if self._record().get("left", {}).get(member.name, {}).get("process") == process != "":
             return f"node {member.name!r} has left the cluster"
@@ -146,8 +146,8 @@ class Membership:
 
     # ---- writes
 
-    def heartbeat(self, member: Member, process: str, done: Done) -> None:
-        """Renew an agent's ``serfHealth``, after registering its node if necessary. ``done`` may get a ``refusal``."""
+    def heartbeat(self, member: AgentMember, process: str, done: Done) -> None:
+        """Renew an agent's ``serfHealth``, after registering its node if necessary. ``done`` may get a ``conflict``."""
         if not self.cluster:
             self.create_cluster(lambda error: done(error) if error else self.heartbeat(member, process, done))
             return
@@ -157,7 +157,7 @@ class Membership:
             return
 
         def plan() -> Changes:
-            if error := self.refusal(member, process):
+            if error := self.conflict(member, process):
                 raise EditRejectedError(error)
             if member.server and member.name not in self._registry.members.alive:
                 raise EditRejectedError(UNAVAILABLE)

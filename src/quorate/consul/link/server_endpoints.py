@@ -11,7 +11,7 @@ from typing import Any, Final, TypeVar
 
 from quorate.common.address import join_host_port
 from quorate.consul.acl.resolver import AclResolver, Authorizer, denied
-from quorate.consul.agent.member import ALIVE, Member
+from quorate.consul.agent.member import ALIVE, AgentMember
 from quorate.consul.catalog.backend import CONSUL_SERVICE, INTERNAL_PREFIX, CatalogBackend, write_error
 from quorate.consul.catalog.definitions import SOURCE
 from quorate.consul.errors import NO_LEADER, HttpError
@@ -45,7 +45,7 @@ _Write = tuple[Item, Record | None, bool]
 
 
 class AgentEndpoints:
-    """What a server offers to agents. Add ``endpoints`` to its router, and pass ``protocol.PREFIX`` to ``route``."""
+    """The endpoints for agents. A server adds ``endpoints`` to its router, and passes ``PREFIX`` to ``route``."""
 
     def __init__(self, backend: CatalogBackend, access: AclResolver) -> None:
         self.membership = Membership(backend)
@@ -108,7 +108,7 @@ class AgentEndpoints:
             )
 
         def renewed(error: str) -> Response:
-            if error and error == membership.refusal(member, process):
+            if error and error == membership.conflict(member, process):
                 raise HttpError(CONFLICT, error)
             return respond(not error)
 
@@ -148,13 +148,16 @@ class AgentEndpoints:
 
         return self._backend.write(start)
 
-    def _all_members(self) -> list[tuple[Member, int]]:
+    def _all_members(self) -> list[tuple[AgentMember, int]]:
         """Return the agents, and the registry's members that have no agent."""
         found = {member.name: (member, status) for member, status in self.membership.members()}
         for name, address in self._registry.members.alive.items():
             node = self._backend.node(name)
             if name not in found and node is not None:
-                found[name] = Member(name, node.id, node.address, int(address.rpartition(":")[2] or 0), True), ALIVE
+                found[name] = (
+                    AgentMember(name, node.id, node.address, int(address.rpartition(":")[2] or 0), True),
+                    ALIVE,
+                )
         return sorted(found.values())
 
     def _visible_members(self, authorizer: Authorizer | None) -> list[dict[str, Any]]:
@@ -188,7 +191,7 @@ class AgentEndpoints:
                 {"name": found.name, "rules": rules, "allow": found.rules and found.rules.default_allow}
             )
 
-        if not secret or self._access.is_static(secret) or not self._access.enabled:
+        if self._access.is_static(secret) or not self._access.enabled:
             return respond_later(lambda done: done(True), respond)
         return respond_later(self._registry.sync_read, respond)
 
@@ -232,6 +235,8 @@ class AgentEndpoints:
 
     def _sync(self, request: Request, body: dict[str, Any], agent_port: bool) -> Pending:
         name, epoch = _text(body.get("node")), _epoch(body)
+        if not self._registry.loaded:
+            raise HttpError(500, NO_LEADER)
         drift = body.get("fingerprint") != self.membership.fingerprint(name)
         writes: list[_Write] = []
         errors: list[list[str]] = []
@@ -327,10 +332,12 @@ def _record(item: Item, text: object, node: str) -> Record:
     return record
 
 
-def _member(value: object) -> Member:
-    if len(found := _typed(value, list)) != len(Member._fields):
+def _member(value: object) -> AgentMember:
+    if len(found := _typed(value, list)) != len(AgentMember._fields):
         raise _malformed()
-    member = Member(_text(found[0]), _text(found[1]), _text(found[2]), _typed(found[3], int), _typed(found[4], bool))
+    member = AgentMember(
+        _text(found[0]), _text(found[1]), _text(found[2]), _typed(found[3], int), _typed(found[4], bool)
+    )
     if not member.name or member.name.startswith(INTERNAL_PREFIX) or host_of_node(member.name):
         raise HttpError(CONFLICT, f"the node name {member.name!r} is reserved, expected another node_name")
     return member

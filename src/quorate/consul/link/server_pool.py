@@ -28,7 +28,7 @@ _PROBE_TIMEOUT: Final = 4 * _SECOND
 _REBALANCE_INTERVAL: Final = 120 * _SECOND
 """An agent moves to a random server after one to two times this long, so that a restarted server gets its share."""
 _ADOPTION_DELAY: Final = 3 * _SECOND
-"""How long the agent's own cluster must be silent before the agent accepts that the servers have lost their data."""
+"""The time for which the agent's own cluster must be silent before the agent accepts another in its place."""
 _SERVERS_MAX: Final = 32
 _HINT: Final = "; the address must be that of a server, because client agents have no agent port"
 LOCAL: Final = ""
@@ -47,7 +47,7 @@ class Server:
         self.cluster = ""
         """The cluster ID in its last response."""
         self.error = ""
-        """Why its last heartbeat failed; empty if it did not."""
+        """The error of its last heartbeat, or an empty string."""
         self.probe: Cancel | None = None
         """Cancels the heartbeat in flight."""
         self.probed_at = 0

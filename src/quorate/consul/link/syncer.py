@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.consul.config import AgentConfig
 from quorate.consul.link import protocol
-from quorate.consul.link.forwarder import NO_SERVERS, Forwarder
+from quorate.consul.link.failover import NO_SERVERS, Failover
 from quorate.consul.link.interfaces import SyncSource
 from quorate.consul.link.protocol import NODE_ITEM, Item, Record, digest, for_catalog, node_items, overrides_tags
 from quorate.consul.link.server_pool import ServerPool
@@ -45,16 +45,16 @@ _UNKNOWN: Final = _Entry(None, "")
 
 
 class Syncer:
-    """Copies ``state`` to the catalog through ``forwarder``. ``config`` may be replaced, for new tokens."""
+    """Copies ``state`` to the catalog through ``failover``. ``config`` may be replaced, for new tokens."""
 
     def __init__(
-        self, env: Environment, config: AgentConfig, state: SyncSource, pool: ServerPool, forwarder: Forwarder
+        self, env: Environment, config: AgentConfig, state: SyncSource, pool: ServerPool, failover: Failover
     ) -> None:
         self.config = config
         self._env = env
         self._state = state
         self._pool = pool
-        self._forwarder = forwarder
+        self._failover = failover
         self._synced: dict[str, _Group] = {}
         self._dirty: dict[str, None] = {}
         self._deferred: dict[str, int] = {}
@@ -142,7 +142,7 @@ class Syncer:
         self._busy = True
         body |= {"node": self.config.node_name, "id": self.config.node_id, "epoch": self._epoch}
         request = protocol.request(path, body, self.agent_token)
-        self._forwarder.call(request, partial(self._responded, then), repeatable=False)
+        self._failover.call(request, partial(self._responded, then), repeatable=False)
 
     def _responded(self, then: Callable[[Any], None], response: Response) -> None:
         self._busy, self._idle_since = False, self._env.now()

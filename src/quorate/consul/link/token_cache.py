@@ -17,7 +17,7 @@ from quorate.consul.acl.resolver import ALLOW_ALL, DENIED, AclResolver, Authoriz
 from quorate.consul.acl.rules import READ, WRITE, Rule, Rules
 from quorate.consul.config import AgentConfig
 from quorate.consul.link import protocol
-from quorate.consul.link.forwarder import Forwarder
+from quorate.consul.link.failover import Failover
 from quorate.consul.link.server_pool import ServerPool
 from quorate.net.http.message import Pending, Request, Response, Router
 
@@ -35,13 +35,13 @@ class _Cached(NamedTuple):
 class TokenCache(AclResolver):
     """The resolver for an agent's ``Router``, which must be wrapped with ``guard``. ``config`` may be replaced."""
 
-    def __init__(self, env: Environment, config: AgentConfig, pool: ServerPool, forwarder: Forwarder) -> None:
+    def __init__(self, env: Environment, config: AgentConfig, pool: ServerPool, failover: Failover) -> None:
         super().__init__()
         self.config = config
         self.enabled = config.acl.enabled
         self._env = env
         self._pool = pool
-        self._forwarder = forwarder
+        self._failover = failover
         self._cache: dict[str, _Cached] = {}
         self._fetching: dict[str, list[Callable[[], None]]] = {}
         self._recovery = Authorizer(
@@ -114,7 +114,7 @@ class TokenCache(AclResolver):
         if secret not in self._fetching:
             self._fetching[secret] = []
             request = protocol.request(protocol.TOKEN, {"token": secret}, "")
-            self._forwarder.call(
+            self._failover.call(
                 request, lambda response: self._env.call_soon(partial(self._fetched, secret, response)), repeatable=True
             )
         return self._fetching[secret]

@@ -17,7 +17,7 @@ from quorate.net.http.message import Pending, Request, Response
 
 NO_SERVERS: Final = "No known Consul servers"
 _WRITE_GRACE: Final = 8000 * MILLISECOND
-"""How long a write still waits for a server that is no longer current. A server without a leader responds in 7 s."""
+"""The time that a write still waits for a former server. A server without a leader responds within 7 s."""
 _RESPONSE_TIMEOUT: Final = 60_000 * MILLISECOND
 """The limit for one connection that hangs while its server is healthy, on top of a blocking query's wait time."""
 _ATTEMPTS_MAX: Final = 8
@@ -43,7 +43,7 @@ class _Call:
         """The end of a blocking query's wait time, or 0."""
 
 
-class Forwarder:
+class Failover:
     """The ``Upstream`` of a client agent. A request waits until the servers have been missing for ``hold`` ns."""
 
     def __init__(self, env: Environment, pool: ServerPool, hold: int) -> None:
