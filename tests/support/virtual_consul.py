@@ -7,7 +7,7 @@ from typing import Any
 from urllib.parse import parse_qsl
 
 from quorate.common.environment import Environment
-from quorate.consul.catalog.backend import NODE_HEADER
+from quorate.consul.http.parameters import NODE_HEADER
 from quorate.consul.http.router import Endpoint, Router
 from quorate.consul.kv.backend import KvBackend
 from quorate.consul.kv.forwarder import Forwarder

@@ -75,8 +75,10 @@ def test_a_failed_server_costs_neither_liveness_nor_a_blocking_query(fault: str)
     world.until(lambda: parked.response)
     assert parked.at - start < 4
     assert [check["Status"] for check in parked.json] == ["warning"]
+    chosen = cluster.server_of(agent), agent.link.pool.changed_at
     world.advance(15)
     assert CRITICAL not in seen
+    assert (cluster.server_of(agent), agent.link.pool.changed_at) == chosen
 
 
 def test_a_write_that_may_have_been_applied_is_not_repeated() -> None:

@@ -221,7 +221,7 @@ class ServerPool:
         if joins and not error and server.address not in (LOCAL, *self._seeds):
             self._seeds.append(server.address)
         self._update_servers()
-        if self._searching and not self._widened:
+        if self._searching and not self._widened and server.probed_at >= self._round_started:
             self._widen()
         self._notify()
         for joined in joins:

@@ -15,11 +15,12 @@ from typing import Any
 
 from quorate.common.go_duration import format_duration, parse_duration
 from quorate.consul.acl.resolver import Authorizer, denied
-from quorate.consul.catalog.backend import NODE_HEADER, CatalogBackend
+from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.catalog.read_barrier import after_sync
 from quorate.consul.errors import DECODE_FAILED, HttpError
 from quorate.consul.http.blocking_query import ComparingQuery, QueryResult
 from quorate.consul.http.go_json import Fields, decode
+from quorate.consul.http.parameters import NODE_HEADER
 from quorate.consul.http.responses import json_response, respond_later
 from quorate.consul.http.unsupported import check_scope_fields
 from quorate.consul.kv.backend import KvBackend
