@@ -13,7 +13,6 @@ from quorate.errors import MissingExtraError
 
 REQUIREMENTS: Final = {
     "django": ("Django>=4.2",),
-    "dns": ("dnspython>=2.7",),
     "mariadb": ("PyMySQL>=1.1", "aiomysql>=0.2"),
     "oauth": ("PyJWT[crypto]>=2.11",),
     "postgres": ("psycopg[binary]>=3.2",),

@@ -1,38 +1,36 @@
-"""The registry's DNS port, on UDP and TCP."""
+"""A DNS port on UDP and TCP, for a registry member or an agent."""
 
-from quorate.common.extras import importing
-from quorate.consul.acl.resolver import Authorizer
-from quorate.consul.catalog.backend import CatalogBackend
+from collections.abc import Callable
+from functools import partial
+
+from quorate.consul.dns.frontend import DnsFrontend, LookUp, Respond
 from quorate.consul.dns.settings import DnsSettings
-from quorate.consul.dns.tcp import DnsTcpServer
-from quorate.consul.query.prepared_queries import QueryEndpoints
+from quorate.consul.dns.tcp import DnsTcpServer, TcpExchange
 from quorate.errors import UsageError
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
-from quorate.runtime.net.udp import DatagramListener
+from quorate.runtime.net.udp import DatagramExchange, DatagramListener
 
 
 class DnsListener:
-    """Listens for DNS queries. Raises UsageError if the port is unavailable or dnspython is missing."""
+    """Listens for DNS queries. Raises UsageError if the port is unavailable."""
 
     def __init__(
-        self,
-        env: AsyncioEnvironment,
-        backend: CatalogBackend,
-        queries: QueryEndpoints,
-        settings: DnsSettings,
-        authorizer: Authorizer,
-        host: str,
-        port: int,
+        self, env: AsyncioEnvironment, settings: Callable[[], DnsSettings], look_up: LookUp, host: str, port: int
     ) -> None:
-        with importing("dns", "registry.dns"):
-            from quorate.consul.dns.server import DnsServer
-        server = DnsServer(backend, queries, settings, authorizer)
-        self._datagrams = DatagramListener(env.loop, host, port, server.datagram)
+        self._env = env
+        frontend = DnsFrontend(env, settings, look_up, self._exchange)
+        self._datagrams = DatagramListener(env.loop, host, port, frontend.handle)
         try:
-            self._connections = env.listen(host, port, DnsTcpServer(env, server.handle).accept)
+            self._connections = env.listen(host, port, DnsTcpServer(env, partial(frontend.handle, tcp=True)).accept)
         except UsageError:
             self._datagrams.close()
             raise
+
+    def _exchange(self, address: tuple[str, int], query: bytes, tcp: bool, timeout: int, done: Respond) -> None:
+        if tcp:
+            TcpExchange(self._env, address, query, timeout, done)
+        else:
+            DatagramExchange(self._env.loop, address, query, timeout / 1e9, done)
 
     def close(self) -> None:
         self._datagrams.close()

@@ -14,6 +14,7 @@ from quorate.consul.acl.resolver import ACLS_DISABLED, AclResolver, Authorizer
 from quorate.consul.acl_api import managed_endpoints
 from quorate.consul.api import create_router
 from quorate.consul.catalog.backend import CatalogBackend
+from quorate.consul.dns.endpoint import DnsEndpoint
 from quorate.consul.http.router import Endpoint
 from quorate.consul.link.protocol import PREFIX as AGENTS
 from quorate.consul.link.server_endpoints import AgentEndpoints
@@ -93,8 +94,10 @@ class RegistryPart:
         self._peer_router = access.protect(
             self.registry.health.witnesses.route, lambda authorizer: not authorizer.restricted
         )
+        dns = DnsEndpoint(backend, queries, access)
+        self.endpoints.update(dns.endpoints())
         self._dns = (
-            DnsListener(env, backend, queries, config.dns_settings, access.anonymous, *split_host_port(config.dns))
+            DnsListener(env, lambda: config.dns_settings, dns.look_up, *split_host_port(config.dns))
             if config.dns
             else None
         )

@@ -163,8 +163,8 @@ def test_response_fills_the_size_that_the_client_accepts(ports: tuple[int, int],
         assert 50 < counts[2] <= counts[3] == 60
 
 
-def test_truncated_response_has_a_stable_subset(ports: tuple[int, int]) -> None:
-    """Consul picks a new random subset each time, which load balancers mistake for servers that come and go."""
-    first = {str(record) for record in resolve(ports[0], "many.service.consul", "A").answer[0]}
-    for _ in range(5):
-        assert {str(record) for record in resolve(ports[0], "many.service.consul", "A").answer[0]} == first
+@pytest.mark.parametrize("kind", ["A", "SRV"])
+def test_small_responses_are_shuffled(ports: tuple[int, int], kind: str) -> None:
+    for port in ports:
+        seen = {str(record) for _ in range(10) for record in resolve(port, "many.service.consul", kind).answer[0]}
+        assert len(seen) > 3

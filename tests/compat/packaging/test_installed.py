@@ -131,7 +131,6 @@ def test_commands_trust_a_ca_without_key_usage(installed: Installation) -> None:
 
 USES = {
     "django": "import quorate.transactions.django",
-    "dns": "from quorate.node.dns_listener import DnsListener as Listener; Listener(*[None] * 4, '', 0)",
     "mariadb": "from quorate.transactions.databases import MariaDB; MariaDB('stock', database='shop')",
     "oauth": "from quorate.kafka.security.oauthbearer import JwksValidator; JwksValidator(None, None)",
     "postgres": "from quorate.transactions.databases import Postgres; Postgres('orders', 'dbname=shop')",
@@ -184,7 +183,7 @@ def test_no_other_module_needs_an_extra(installed: Installation) -> None:
     """The listed modules are imported under the helper, by pytest, or for a connection of their driver."""
     drivers = [f"transactions.drivers.{name}" for name in ("aiomysql", "asyncpg", "mysqlclient", "psycopg", "pymysql")]
     failed = installed.run("python", "-W", "error", "-c", IMPORT_ALL).replace("quorate.", "").split()
-    assert set(failed) <= {"cluster.certificates", "consul.dns.server", "fixtures", *drivers}
+    assert set(failed) <= {"cluster.certificates", "fixtures", *drivers}
 
 
 def test_actionlint_accepts_the_workflows() -> None:

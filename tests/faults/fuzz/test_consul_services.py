@@ -12,7 +12,9 @@ from tests.faults.fuzz.json_bodies import BODIES, READS, mutate_json
 from tests.support import soaking
 from tests.support.registry_nodes import RegistryNodes
 
+from quorate.consul.acl.resolver import ALLOW_ALL
 from quorate.consul.dns.names import question
+from quorate.consul.dns.protocol import Lookup, first_question
 from quorate.consul.dns.server import DnsServer
 from quorate.consul.dns.settings import DnsSettings
 
@@ -64,14 +66,16 @@ class _UnloadedBackend:
 
 def test_no_datagram_raises() -> None:
     rng = random.Random(SEED)
-    server = DnsServer(_UnloadedBackend(), _UnloadedBackend(), DnsSettings())  # type: ignore[arg-type]
+    server = DnsServer(_UnloadedBackend(), _UnloadedBackend())  # type: ignore[arg-type]
     whole = dns.message.make_query("_web._tcp.service.consul", "SRV", use_edns=0).to_wire()
     for _ in range(20_000):
         query = bytearray(whole)
         for _ in range(rng.randrange(4)):
             query[rng.randrange(len(query))] = rng.randrange(256)
-        response = server.datagram(bytes(query[: rng.randrange(len(query) + 1)]), "127.0.0.1")
-        assert response is None or response[:2] == bytes(query[:2])
+        lookup = Lookup(bytes(query[: rng.randrange(len(query) + 1)]), False)
+        first_question(lookup.query)
+        answer = server.answer(DnsSettings(), lookup, ALLOW_ALL)
+        assert answer is None or answer.response[:2] == bytes(query[:2])
     for _ in range(20_000):
         question(
             [rng.choice(["", "_", "service", "node", "addr", "dc1", "web"]) for _ in range(rng.randrange(6))], "dc1"

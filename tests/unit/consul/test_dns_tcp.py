@@ -4,6 +4,7 @@ from tests.support.clock import Clock
 from tests.support.fake_connection import Line
 
 from quorate.common.environment import MILLISECOND
+from quorate.consul.dns.frontend import Respond
 from quorate.consul.dns.tcp import CONNECTIONS_MAX, IDLE_TIMEOUT, QUERIES_PER_TURN, DnsTcpServer
 from quorate.runtime.net.stream import WRITE_HIGH_WATER
 
@@ -13,7 +14,7 @@ QUESTION = (5).to_bytes(2) + b"where"
 
 def test_responses_are_generated_only_as_fast_as_the_client_reads() -> None:
     clock = Clock()
-    server = DnsTcpServer(clock, lambda query, client: query + bytes(LONG - len(query)))
+    server = DnsTcpServer(clock, lambda query, done: done(query + bytes(LONG - len(query))))
     handler = server.accept()
     line = Line(clock, handler)
     handler.received(QUESTION * 500 + QUESTION[:3])
@@ -37,9 +38,9 @@ def test_pipelined_queries_yield_to_other_work() -> None:
     clock = Clock()
     queries: list[bytes] = []
 
-    def respond(query: bytes, client: str) -> bytes:
+    def respond(query: bytes, done: Respond) -> None:
         queries.append(query)
-        return b""
+        done(b"")
 
     handler = DnsTcpServer(clock, respond).accept()
     Line(clock, handler)
@@ -52,7 +53,7 @@ def test_pipelined_queries_yield_to_other_work() -> None:
 def test_handler_exception_closes_the_connection() -> None:
     clock = Clock()
 
-    def respond(query: bytes, client: str) -> bytes:
+    def respond(query: bytes, done: Respond) -> None:
         raise ZeroDivisionError
 
     handler = DnsTcpServer(clock, respond).accept()
@@ -67,7 +68,7 @@ def test_connection_limit_of_one_address_leaves_room_for_others() -> None:
         peer = ("10.0.0.8", 50000)
 
     clock = Clock()
-    server = DnsTcpServer(clock, lambda query, client: query)
+    server = DnsTcpServer(clock, lambda query, done: done(query))
     lines = [Line(clock, server.accept()) for _ in range(CONNECTIONS_MAX)]
     assert not lines[-1].is_open()
     assert Other(clock, server.accept()).is_open()

@@ -1,16 +1,15 @@
-"""Serves DNS queries from the catalog, like Consul's ``DNSServer``.
+"""Builds DNS responses from the catalog, like Consul's ``DNSServer``.
 
-Critical instances are omitted. If a response cannot list all instances, each client gets its own stable subset, so a
-load balancer that polls every second does not see different servers each time.
+Instances with a critical check, or on a node with one, are omitted. The others are shuffled for each response.
 
 Unlike Consul, the server never returns an IPv4 address for an AAAA query, or an IPv6 address for an A query.
 """
 
-from collections.abc import Iterable, Sequence
-from functools import partial
-from hashlib import blake2b
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
 from ipaddress import IPv4Address, IPv6Address, ip_address
-from typing import Final
+from itertools import islice
+from typing import Final, NamedTuple
 
 import dns.exception
 import dns.flags
@@ -19,312 +18,381 @@ import dns.name
 import dns.opcode
 import dns.rcode
 import dns.rdata
-import dns.rdataclass
-import dns.rdatatype
+import dns.reversename
 import dns.rrset
+from dns.rdataclass import IN
+from dns.rdatatype import AAAA, ANY, AXFR, CNAME, NS, PTR, SOA, SRV, TXT, A, RdataType
 
-from quorate.consul.acl.resolver import ALLOW_ALL, Authorizer
-from quorate.consul.catalog.backend import CatalogBackend
-from quorate.consul.dns.names import (
-    NODE,
-    QUERY,
-    SERVICE,
-    Question,
-    address_name,
-    named_address,
-    question,
-)
-from quorate.consul.dns.settings import DnsSettings
+from quorate.consul.acl.resolver import Authorizer
+from quorate.consul.catalog.backend import CONSUL_SERVICE, CatalogBackend
+from quorate.consul.dns.names import NODE, QUERY, SERVICE, address_name, named_address, question
+from quorate.consul.dns.protocol import MESSAGE_SIZE_MAX, TARGETS_MAX, Answer, Lookup
+from quorate.consul.dns.settings import TTL_MAX, DnsSettings
 from quorate.consul.errors import HttpError
 from quorate.consul.query.prepared_queries import QueryEndpoints
-from quorate.registry.catalog.records import CRITICAL, LEGACY_NODE, WARNING, Instance, Node
+from quorate.registry.catalog.records import CRITICAL, LEGACY_NODE, PASSING, WARNING, Instance, Node
 
 UDP_SIZE_MAX: Final = 512
 """The size limit of a response, in bytes, unless the client announces a larger one."""
-UDP_RECORDS_MAX: Final = 3
-"""The maximum number of instances in a response of that size."""
-MESSAGE_SIZE_MAX: Final = 65_535
-_SOA: Final = "ns.{0}. hostmaster.{0}. {1} 3600 600 86400 0"
-_TTL: Final = 0
+_UDP_ANSWERS_MAX: Final = 8
+"""The highest ``udp_answer_limit`` that has an effect."""
+_DATAGRAM_MAX: Final = 65_507
+_ADDRESS_SIZE_MIN, _SRV_SIZE_MIN = 16, 36
+"""The bytes that an instance takes at least in a response."""
+_CNAME_DEPTH_MAX: Final = 3
+_NAME_SERVERS_MAX: Final = 3
+_RESOLVED_MAX: Final = 8
+"""The maximum number of records that are taken from one response of a recursor."""
 
 Address = IPv4Address | IPv6Address
-Record = tuple[dns.name.Name, dns.rdatatype.RdataType, str]
+
+
+class _Record(NamedTuple):
+    name: dns.name.Name
+    kind: RdataType
+    text: str
+    ttl: int
+
+
+class _Entry(NamedTuple):
+    """Records that a response includes together or not at all. ``glue`` goes in the additional section."""
+
+    records: tuple[_Record, ...]
+    glue: tuple[_Record, ...] = ()
 
 
 class DnsServer:
-    """Builds DNS responses. A query carries no token, so ``authorizer`` is the one for anonymous clients."""
+    """Answers queries from a member's catalog, however old that is."""
+
+    def __init__(self, backend: CatalogBackend, queries: QueryEndpoints) -> None:
+        self._backend = backend
+        self._queries = queries
+
+    def answer(self, settings: DnsSettings, lookup: Lookup, authorizer: Authorizer) -> Answer | None:
+        """Return the response, or None if the lookup has no valid DNS query."""
+        message = _parse(lookup.query)
+        if message is None or message.flags & dns.flags.QR:
+            return None
+        response = dns.message.make_response(message, pad=0)
+        if len(message.question) != 1:
+            response.question.clear()
+            response.set_rcode(dns.rcode.FORMERR)
+        elif message.opcode() != dns.opcode.QUERY:
+            response.set_rcode(dns.rcode.NOTIMP)
+        elif not self._backend.registry.loaded:
+            response.set_rcode(dns.rcode.SERVFAIL)
+        else:
+            announced = min(max(UDP_SIZE_MAX, message.payload if message.edns >= 0 else 0), _DATAGRAM_MAX)
+            resolution = _Resolution(self._backend, self._queries, settings, authorizer, lookup.resolved)
+            wire = resolution.fill(response, MESSAGE_SIZE_MAX if lookup.tcp else announced)
+            return Answer(wire, [dns.message.make_query(name, A, id=0).to_wire() for name in resolution.wanted])
+        return Answer(_wire(response))
+
+
+class _Resolution:
+    """The work for one query. ``wanted`` collects the host names that only a recursor can resolve."""
 
     def __init__(
         self,
         backend: CatalogBackend,
         queries: QueryEndpoints,
         settings: DnsSettings,
-        authorizer: Authorizer = ALLOW_ALL,
+        authorizer: Authorizer,
+        resolved: Sequence[bytes],
     ) -> None:
-        self._domain = settings.domain
+        self.wanted: dict[dns.name.Name, None] = {}
         self._backend = backend
         self._queries = queries
+        self._settings = settings
         self._authorizer = authorizer
+        self._resolved = {one.question[0].name: one for one in map(_parse, resolved) if one and one.question}
+        self._domain = dns.name.from_text(settings.domain)
 
-    def datagram(self, query: bytes, client: str) -> bytes | None:
-        """Return the response to a UDP packet, or None if it is not a query."""
-        return self.handle(query, client, 0)
-
-    def handle(self, query: bytes, client: str, size: int = MESSAGE_SIZE_MAX) -> bytes | None:
-        """Return the response, or None if ``query`` is not a DNS query.
-
-        ``size`` limits the response, in bytes. With 0, the limit is the one that the query announces.
-        """
-        try:
-            message = dns.message.from_wire(query)
-        except dns.exception.DNSException:
-            return None
-        if message.flags & dns.flags.QR:
-            return None
-        response = dns.message.make_response(message)
-        limit = size or max(UDP_SIZE_MAX, message.payload if message.edns >= 0 else UDP_SIZE_MAX)
-        if message.opcode() != dns.opcode.QUERY:
-            response.set_rcode(dns.rcode.NOTIMP)
-        elif len(message.question) != 1:
-            response.set_rcode(dns.rcode.FORMERR)
-        elif not self._backend.registry.loaded:
-            response.set_rcode(dns.rcode.SERVFAIL)
-        else:
-            return self._fill(response, client, limit)
-        return response.to_wire()
-
-    def _fill(self, response: dns.message.Message, client: str, limit: int) -> bytes:
+    def fill(self, response: dns.message.Message, limit: int) -> bytes:
+        """Complete the response, and return it in at most ``limit`` bytes."""
         name, kind = response.question[0].name, response.question[0].rdtype
-        labels = [label.decode("ascii", "replace").lower() for label in name.labels[:-1]]
-        depth = self._domain.count(".") + 1
-        if labels[-depth:] != self._domain.split("."):
-            response.set_rcode(dns.rcode.REFUSED)
-            return response.to_wire()
         response.flags |= dns.flags.AA
-        if kind in (dns.rdatatype.SOA, dns.rdatatype.NS):
+        if self._labels(name) is None:
+            pointer = self._pointer(name)
+            if pointer is None:
+                response.flags &= ~dns.flags.AA
+                response.set_rcode(dns.rcode.REFUSED)
+            else:
+                _add(response.answer, [_Record(name, PTR, str(pointer), 0)])
+        elif kind in (SOA, NS):
             self._authority(response, kind)
-            return response.to_wire()
-        message = question(labels[:-depth], self._backend.datacenter)
-        found = None if message is None else self._records(message, name, kind, client)
-        if found is None:
-            response.set_rcode(dns.rcode.NXDOMAIN)
-        if not found:
+        elif kind == AXFR:
+            response.set_rcode(dns.rcode.NOTIMP)
+        else:
+            small = min(self._settings.udp_answer_limit, _UDP_ANSWERS_MAX)
+            most = small if limit <= UDP_SIZE_MAX else limit // (_SRV_SIZE_MIN if kind == SRV else _ADDRESS_SIZE_MIN)
+            entries = self._find(name, kind, 0)
+            # One more entry shows whether any are omitted.
+            if found := list(islice(entries or (), most + 1)):
+                return self._fit(response, found, most, limit)
+            response.set_rcode(dns.rcode.NXDOMAIN if entries is None else dns.rcode.NOERROR)
             _add(response.authority, [self._soa()])
-            return response.to_wire()
-        return _truncate_to_fit(response, found, limit)
+        return _wire(response)
+
+    def _fit(self, response: dns.message.Message, found: Sequence[_Entry], most: int, limit: int) -> bytes:
+        count = min(len(found), most)
+        while True:
+            if not count or (count < len(found) and self._settings.enable_truncate):
+                response.flags |= dns.flags.TC
+            _add(response.answer, (record for entry in found[:count] for record in entry.records))
+            _add(response.additional, (record for entry in found[:count] for record in entry.glue))
+            wire = _wire(response)
+            if len(wire) > limit:
+                response.additional[:] = [records for records in response.additional if records.rdtype != TXT]
+                wire = _wire(response)
+            if len(wire) <= limit or not count:
+                return wire
+            count = max(min(count - 1, count * limit // len(wire)), min(count - 1, 1))
+            response.answer.clear()
+            response.additional.clear()
 
     # ---- lookups
 
-    def _records(
-        self, message: Question, name: dns.name.Name, kind: dns.rdatatype.RdataType, client: str
-    ) -> "list[_Entry] | None":
-        """Return the matching records: an empty list if the name has none of this type, None if it does not exist."""
-        if message.kind == SERVICE:
-            return self._service(message, name, kind, client)
-        if message.kind == QUERY:
+    def _labels(self, name: dns.name.Name) -> list[str] | None:
+        labels = self._settings.inside([label.lower() for label in name.labels[:-1]])
+        return None if labels is None else [label.decode("utf-8", "replace") for label in labels]
+
+    def _find(self, name: dns.name.Name, kind: RdataType, depth: int) -> Iterable[_Entry] | None:
+        """Return the entries of a name in the domain, or None if it does not exist. ``depth`` counts CNAME records."""
+        backend, settings, allows = self._backend, self._settings, self._authorizer.allows
+        labels = self._labels(name) or []
+        asked = question(labels, backend.datacenter)
+        if asked is None and kind == SRV:
+            # The RFC 2782 form needs no label "service".
+            asked = question([*labels[:2], SERVICE, *labels[2:]], backend.datacenter) if _is_rfc2782(labels) else None
+        if asked is None:
+            return None
+        if asked.kind == SERVICE:
+            return self._instance_entries(
+                self._healthy(asked.name, asked.tag), name, kind, settings.ttl_of(asked.name), depth
+            )
+        if asked.kind == QUERY:
             try:
-                instances, ttl = self._queries.find(message.name, self._authorizer)
+                instances, ttl = self._queries.find(asked.name, self._authorizer)
             except HttpError:
                 return None
-            return self._instance_records(instances, name, kind, client, ttl)
-        if message.kind == NODE:
-            node = self._backend.node(message.name)
+            if ttl is None:
+                ttl = settings.ttl_of(instances[0].service) if instances else 0
+            return self._instance_entries(instances, name, kind, min(ttl, TTL_MAX), depth)
+        if asked.kind == NODE:
+            node = backend.node(asked.name)
             return (
-                None if node is None or not self._authorizer.allows("node", node.name) else self._node(node, name, kind)
+                None if node is None or not allows("node", node.name) else self._node_entries(node, name, kind, depth)
             )
-        address = named_address(message.name)
-        return None if address is None else _addresses(name, kind, str(address))
+        address = named_address(asked.name)
+        records = () if address is None else self._addresses(name, kind, str(address), settings.node_ttl, depth)
+        return None if address is None else [_Entry(records)] if records else []
 
-    def _service(
-        self, message: Question, name: dns.name.Name, kind: dns.rdatatype.RdataType, client: str
-    ) -> "list[_Entry] | None":
-        backend = self._backend
-        service = backend.service_name(message.name)
-        if not self._authorizer.allows("service", service):
-            return None
-        instances = [
+    def _healthy(self, service: str, tag: str = "") -> list[Instance]:
+        service, allows = self._backend.service_name(service), self._authorizer.allows
+        accepted = (PASSING,) if self._settings.only_passing else (PASSING, WARNING)
+        return [
             instance
-            for instance in backend.instances(service)
-            if self._authorizer.allows("node", instance.node)
-            and (not message.tag or message.tag in (tag.lower() for tag in instance.tags))
-            and self._status(instance)
+            for instance in (self._backend.instances(service) if allows("service", service) else ())
+            if allows("node", instance.node)
+            and (not tag or tag in (own.lower() for own in instance.tags))
+            and self._status(instance) in accepted
         ]
-        return self._instance_records(instances, name, kind, client)
-
-    def _instance_records(
-        self,
-        instances: list[Instance],
-        name: dns.name.Name,
-        kind: dns.rdatatype.RdataType,
-        client: str,
-        ttl: int = _TTL,
-    ) -> "list[_Entry] | None":
-        """Return the instances' records in the client's order, or None without instances. ``ttl`` is in seconds."""
-        if not instances:
-            return None
-        instances.sort(key=partial(_rank, client))
-        found: dict[tuple[Record, ...], _Entry] = {}
-        for instance in instances:
-            entries = (
-                self._srv_entries(instance, name)
-                if kind == dns.rdatatype.SRV
-                else self._address_entries(instance, name, kind)
-            )
-            for entry in entries:
-                entry.ttl = ttl
-                found[entry.records] = entry
-        return list(found.values())
 
     def _status(self, instance: Instance) -> str:
-        """Return the instance's health including its node's checks, or an empty string if it is critical."""
-        if instance.health == CRITICAL:
-            return ""
-        checks = self._backend.node_of(instance).checks
-        statuses = {instance.health, *[check.status for check in checks]}
-        return "" if CRITICAL in statuses else WARNING if WARNING in statuses else "passing"
+        statuses = instance.health, self._backend.node_of(instance).health
+        return CRITICAL if CRITICAL in statuses else WARNING if WARNING in statuses else PASSING
 
-    def _address(self, instance: Instance) -> str:
-        return instance.address or self._backend.node_of(instance).address
+    def _instance_entries(
+        self, instances: list[Instance], name: dns.name.Name, kind: RdataType, ttl: int, depth: int
+    ) -> Iterable[_Entry] | None:
+        if not instances:
+            return None
+        self._backend.env.random.shuffle(instances)
+        if kind == SRV:
+            return _distinct(entry for one in instances if (entry := self._srv_entry(one, name, ttl, depth)))
+        entries = self._address_entries(instances, name, kind, ttl, depth)
+        return islice(_distinct(entries), self._settings.a_record_limit or None)
 
     def _address_entries(
-        self, instance: Instance, name: dns.name.Name, kind: dns.rdatatype.RdataType
-    ) -> "list[_Entry]":
-        return _addresses(name, kind, self._address(instance))
+        self, instances: list[Instance], name: dns.name.Name, kind: RdataType, ttl: int, depth: int
+    ) -> Iterator[_Entry]:
+        """Yield the IP addresses. A name with a CNAME record may have no others, so a host name is the last resort."""
+        host, found = "", False
+        for instance in instances:
+            text = self._address_of(instance, name)
+            if _ip(text) is None:
+                host = host or text
+            elif records := self._addresses(name, kind, text, ttl, depth):
+                found = True
+                yield _Entry(records)
+        if not found and (records := self._addresses(name, kind, host, ttl, depth)):
+            yield _Entry(_with_ttl(records, ttl))
 
-    def _srv_entries(self, instance: Instance, name: dns.name.Name) -> "list[_Entry]":
-        """Return the SRV record of an instance.
+    def _address_of(self, instance: Instance, name: dns.name.Name) -> str:
+        """Return the instance's address, or its node's if it has none or if it is the name in question."""
+        own = instance.address and (_ip(instance.address) is not None or _name(instance.address) != name)
+        return instance.address if own else self._backend.node_of(instance).address
 
-        The target is the node's name, unless the instance has its own address or is on ``LEGACY_NODE``, which stands
-        for many hosts. The target is then an ``addr`` name, or the address itself if that is a host name.
-        """
-        text = self._address(instance)
-        address = _parsed(text)
+    def _srv_entry(self, instance: Instance, name: dns.name.Name, ttl: int, depth: int) -> _Entry | None:
+        """Return an SRV record. Its target is the node's name, or else an ``addr`` name or the instance's host name."""
+        text, node = self._address_of(instance, name), self._backend.node_of(instance)
+        address, node_name = _ip(text), self._node_name(node)
         if address is None:
-            target = f"{text.rstrip('.')}."
-        elif instance.node == LEGACY_NODE or instance.address:
-            target = address_name(address, self._backend.datacenter, self._domain)
+            target = _name(text)
+        elif node_name is None or instance.node == LEGACY_NODE or text == instance.address:
+            target = _name(address_name(address, self._backend.datacenter, self._settings.domain))
         else:
-            target = f"{instance.node}.{NODE}.{self._backend.datacenter}.{self._domain}."
-        weight = instance.weights[1 if self._status(instance) == WARNING else 0]
-        host = _name(target)
-        if host is None or not 0 <= instance.port <= 65_535:
-            return []
-        records = ((name, dns.rdatatype.SRV, f"1 {min(weight, 65_535)} {instance.port} {host}"),)
-        glue = () if address is None else ((host, _kind(address), str(address)),)
-        return [_Entry(records, glue)]
+            target = node_name
+        if target is None or not 0 <= instance.port <= 0xFFFF:
+            return None
+        glue = (
+            _with_ttl(self._resolve(target, ANY, depth), ttl)
+            if address is None
+            else self._addresses(target, ANY, text, ttl, 0)
+        )
+        if self._settings.node_meta_txt and node_name is not None:
+            glue += _texts(node_name, node, ttl)
+        weight = min(max(instance.weights[self._status(instance) == WARNING], 0), 0xFFFF)
+        return _Entry((_Record(name, SRV, f"1 {weight} {instance.port} {target}", ttl),), glue)
 
-    def _node(self, node: Node, name: dns.name.Name, kind: dns.rdatatype.RdataType) -> "list[_Entry]":
-        found = _addresses(name, kind, node.address)
-        if kind in (dns.rdatatype.TXT, dns.rdatatype.ANY):
-            for key, value in node.meta.items():
-                text = value if key.startswith("rfc1035-") else f"{key}={value}"
-                parts = " ".join(f'"{_quoted(part)}"' for part in _pieces(text.encode()))
-                found.append(_Entry(((name, dns.rdatatype.TXT, parts),)))
-        return found
+    def _node_name(self, node: Node) -> dns.name.Name | None:
+        return _name(f"{node.name}.{NODE}.{self._backend.datacenter}.{self._settings.domain}")
+
+    def _node_entries(self, node: Node, name: dns.name.Name, kind: RdataType, depth: int) -> list[_Entry]:
+        ttl = self._settings.node_ttl
+        records = self._addresses(name, kind, node.address, ttl, depth) if kind in (A, AAAA, ANY) else ()
+        texts = _texts(name, node, ttl)
+        if kind in (TXT, ANY):
+            records, texts = records + texts, ()
+        return [_Entry(records, texts if self._settings.node_meta_txt else ())] if records else []
+
+    def _addresses(self, name: dns.name.Name, kind: RdataType, text: str, ttl: int, depth: int) -> tuple[_Record, ...]:
+        """Return the A or AAAA record of an IP address, or the CNAME record of a host name and what it leads to."""
+        address = _ip(text)
+        if address is not None:
+            own = A if address.version == 4 else AAAA
+            return (_Record(name, own, str(address).partition("%")[0], ttl),) if kind in (own, ANY) else ()
+        target = _name(text)
+        if target is None:
+            return ()
+        return _Record(name, CNAME, str(target), ttl), *self._resolve(target, kind, depth)
+
+    def _resolve(self, host: dns.name.Name, kind: RdataType, depth: int) -> tuple[_Record, ...]:
+        records: Iterable[_Record] = ()
+        if self._labels(host) is not None:
+            entries = self._find(host, ANY, depth + 1) if depth < _CNAME_DEPTH_MAX else None
+            records = (record for entry in entries or () for record in entry.records)
+        elif host in self._resolved:
+            answer = [one for one in self._resolved[host].answer if one.rdclass == IN]
+            records = (_Record(one.name, one.rdtype, data.to_text(), one.ttl) for one in answer for data in one)
+        elif len(self.wanted) < TARGETS_MAX:
+            self.wanted[host] = None
+        kinds = (CNAME, kind) if kind in (A, AAAA) else (CNAME, A, AAAA)
+        return tuple(islice((record for record in records if record.kind in kinds), _RESOLVED_MAX))
+
+    def _pointer(self, name: dns.name.Name) -> dns.name.Name | None:
+        """Return the name of a node with the address that ``name`` reverses, or else that of a service."""
+        try:
+            address = str(ip_address(dns.reversename.to_address(name)))
+        except (dns.exception.DNSException, ValueError):
+            return None
+        backend, allows = self._backend, self._authorizer.allows
+        nodes = [node for node in backend.nodes().values() if node.address == address and allows("node", node.name)]
+        if nodes:
+            # A node that stands for an address has no record, and comes after one that has a real name.
+            return self._node_name(min(nodes, key=lambda node: (node.version < 0, node.name)))
+        services = [
+            one.service
+            for one in backend.catalog.all().values()
+            if one.address == address and allows("service", one.service) and allows("node", one.node)
+        ]
+        return _name(f"{min(services)}.{SERVICE}.{backend.datacenter}.{self._settings.domain}") if services else None
 
     # ---- SOA and NS records
 
-    def _soa(self) -> Record:
-        now = self._backend.env.wall_ms() // 1000
-        return dns.name.from_text(self._domain), dns.rdatatype.SOA, _SOA.format(self._domain, now & 0xFFFFFFFF)
+    def _soa(self) -> _Record:
+        serial, soa = self._backend.env.wall_ms() // 1000 & 0xFFFFFFFF, self._settings.soa
+        text = f"ns.{self._domain} hostmaster.{self._domain} {serial} {' '.join(map(str, soa))}"
+        return _Record(self._domain, SOA, text, soa.min_ttl)
 
-    def _authority(self, response: dns.message.Message, kind: dns.rdatatype.RdataType) -> None:
-        host = dns.name.from_text(f"{self._backend.registry.member}.{NODE}.{self._backend.datacenter}.{self._domain}")
-        server = (dns.name.from_text(self._domain), dns.rdatatype.NS, str(host))
-        if kind == dns.rdatatype.SOA:
+    def _authority(self, response: dns.message.Message, kind: RdataType) -> None:
+        servers, ttl = self._healthy(CONSUL_SERVICE), self._settings.node_ttl
+        self._backend.env.random.shuffle(servers)
+        if kind == SOA:
             _add(response.answer, [self._soa()])
-            _add(response.authority, [server])
-        else:
-            _add(response.answer, [server])
-        address = _parsed(self._backend.host)
-        if address is not None:
-            _add(response.additional, [(host, _kind(address), str(address))])
+        for node in map(self._backend.node_of, servers[:_NAME_SERVERS_MAX]):
+            if (host := self._node_name(node)) is not None:
+                _add(
+                    response.authority if kind == SOA else response.answer, [_Record(self._domain, NS, str(host), ttl)]
+                )
+                _add(response.additional, self._addresses(host, ANY, node.address, ttl, 0))
 
 
-class _Entry:
-    """Records that a response includes together or not at all. ``glue`` goes in the additional section."""
-
-    __slots__ = ("glue", "records", "ttl")
-
-    def __init__(self, records: tuple[Record, ...], glue: tuple[Record, ...] = ()) -> None:
-        self.records = records
-        self.glue = glue
-        self.ttl = _TTL
+def _is_rfc2782(labels: Sequence[str]) -> bool:
+    return len(labels) >= 2 and all(label.startswith("_") for label in labels[:2])
 
 
-def _addresses(name: dns.name.Name, kind: dns.rdatatype.RdataType, text: str) -> list[_Entry]:
-    """Return the A or AAAA record for an IP address, or a CNAME record for a host name."""
-    address = _parsed(text)
-    if address is None:
-        target = _name(f"{text.rstrip('.')}.") if text else None
-        return [] if target is None else [_Entry(((name, dns.rdatatype.CNAME, str(target)),))]
-    wanted = kind in (_kind(address), dns.rdatatype.ANY)
-    return [_Entry(((name, _kind(address), str(address)),))] if wanted else []
+def _with_ttl(records: Iterable[_Record], ttl: int) -> tuple[_Record, ...]:
+    return tuple(record._replace(ttl=ttl) for record in records)
 
 
-def _parsed(text: str) -> Address | None:
+def _distinct(entries: Iterable[_Entry]) -> Iterator[_Entry]:
+    seen = set()
+    for entry in entries:
+        if entry.records not in seen:
+            seen.add(entry.records)
+            yield entry
+
+
+def _parse(wire: bytes) -> dns.message.Message | None:
+    with suppress(dns.exception.DNSException):
+        return dns.message.from_wire(wire)
+    return None
+
+
+def _ip(text: str) -> Address | None:
     try:
         return ip_address(text)
     except ValueError:
         return None
 
 
-def _kind(address: Address) -> dns.rdatatype.RdataType:
-    return dns.rdatatype.A if address.version == 4 else dns.rdatatype.AAAA
-
-
 def _name(text: str) -> dns.name.Name | None:
     """Return the DNS name, or None if ``text`` is not a valid one."""
     try:
-        return dns.name.from_text(text)
+        return dns.name.Name([*text.rstrip(".").encode().split(b"."), b""])
     except (dns.exception.DNSException, UnicodeError):
         return None
 
 
-def _pieces(text: bytes) -> Iterable[bytes]:
-    return [text[at : at + 255] for at in range(0, len(text), 255)] or [b""]
+def _texts(name: dns.name.Name, node: Node, ttl: int) -> tuple[_Record, ...]:
+    """Return the node's metadata as TXT records in the form of RFC 1464, except for keys that start with rfc1035-."""
+    found = []
+    for key, value in node.meta.items():
+        pair = f"{key.replace('`', '``').replace('=', '`=')}={value.replace('`', '``')}"
+        text = (value if key.lower().startswith("rfc1035-") else pair).encode(errors="replace")
+        pieces = [text[at : at + 255] for at in range(0, min(len(text), MESSAGE_SIZE_MAX // 2), 255)] or [b""]
+        found.append(_Record(name, TXT, " ".join(f'"{_quoted(piece)}"' for piece in pieces), ttl))
+    return tuple(found)
 
 
 def _quoted(text: bytes) -> str:
     return "".join(chr(byte) if 32 <= byte < 127 and byte not in b'"\\' else f"\\{byte:03}" for byte in text)
 
 
-def _rank(client: str, instance: Instance) -> bytes:
-    """Return the sort key that gives each client its own stable order of instances."""
-    return blake2b(f"{client}\0{instance.id}\0{instance.node}".encode(), digest_size=8).digest()
-
-
-def _add(section: list[dns.rrset.RRset], records: Iterable[Record], ttl: int = _TTL) -> None:
-    for name, kind, text in records:
-        data = dns.rdata.from_text(dns.rdataclass.IN, kind, text)
-        known = next((found for found in section if found.name == name and found.rdtype == kind), None)
-        if known is None:
-            section.append(dns.rrset.from_rdata(name, ttl, data))
-        else:
-            known.add(data, ttl)
-
-
-def _truncate_to_fit(response: dns.message.Message, found: Sequence[_Entry], limit: int) -> bytes:
-    """Encode the response with as many leading entries as fit, so that a client's subset is stable."""
-    count = min(len(found), UDP_RECORDS_MAX) if limit <= UDP_SIZE_MAX else len(found)
-    while True:
-        response.answer.clear()
-        response.additional.clear()
-        shown = found[:count]
-        if any(kind == dns.rdatatype.CNAME for entry in shown for _, kind, _ in entry.records):
-            # A name with a CNAME record may have no other records.
-            shown = found[:1]
-        ttl = shown[0].ttl
-        _add(response.answer, (record for entry in shown for record in entry.records), ttl)
-        _add(response.additional, (record for entry in shown for record in entry.glue), ttl)
-        wire = response.to_wire(max_size=MESSAGE_SIZE_MAX) if count <= 1 else _wire(response)
-        if len(wire) <= limit or count <= 1:
-            return wire
-        count = max(min(count - 1, count * limit // len(wire)), 1)
+def _add(section: list[dns.rrset.RRset], records: Iterable[_Record]) -> None:
+    known = {(found.name, found.rdtype): found for found in section}
+    for name, kind, text, ttl in records:
+        if (name, kind) not in known:
+            known[name, kind] = dns.rrset.RRset(name, IN, kind)
+            section.append(known[name, kind])
+        known[name, kind].add(dns.rdata.from_text(IN, kind, text), ttl)
 
 
 def _wire(response: dns.message.Message) -> bytes:
+    """Encode the response. One that is too large for any transport gives filler that no limit admits."""
     try:
-        return response.to_wire(max_size=MESSAGE_SIZE_MAX)
+        return response.to_wire(max_size=MESSAGE_SIZE_MAX, want_shuffle=False)
     except dns.exception.TooBig:
-        return bytes(2 * MESSAGE_SIZE_MAX)
+        return bytes(MESSAGE_SIZE_MAX * 5 // 4)

@@ -19,9 +19,9 @@ In ``[registry]`` of node.toml, and at the top level of an agent's configuration
 """
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from ipaddress import ip_address
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from quorate.common.address import is_host_port, split_host_port
 from quorate.common.environment import MILLISECOND
@@ -61,6 +61,14 @@ class DnsSettings(NamedTuple):
     node_meta_txt: bool = True
     soa: Soa = Soa()
 
+    def inside(self, labels: Sequence[bytes]) -> Sequence[bytes] | None:
+        """Return the lower-case ``labels`` of a name without the domain, or None if the name is in neither domain."""
+        for domain in sorted((self.domain, self.alt_domain), key=len, reverse=True):
+            suffix = domain.encode().split(b".")
+            if domain and list(labels[-len(suffix) :]) == suffix:
+                return labels[: -len(suffix)]
+        return None
+
     def ttl_of(self, service: str) -> int:
         """Return the TTL of a service's records: its own, else that of the longest matching prefix, else 0."""
         if service in self.service_ttl:
@@ -94,6 +102,24 @@ def load(table: Table) -> DnsSettings:
     soa.reject_unknown_keys()
     config.reject_unknown_keys()
     return settings
+
+
+def dump(settings: DnsSettings) -> dict[str, Any]:
+    """Return the settings that shape a response, in the form that ``load`` reads."""
+    return {
+        "domain": settings.domain,
+        **({"alt_domain": settings.alt_domain} if settings.alt_domain else {}),
+        "dns_config": {
+            "node_ttl": f"{settings.node_ttl}s",
+            "service_ttl": {name: f"{ttl}s" for name, ttl in settings.service_ttl.items()},
+            "only_passing": settings.only_passing,
+            "enable_truncate": settings.enable_truncate,
+            "a_record_limit": settings.a_record_limit,
+            "udp_answer_limit": settings.udp_answer_limit,
+            "enable_additional_node_meta_txt": settings.node_meta_txt,
+            "soa": settings.soa._asdict(),
+        },
+    }
 
 
 def _optional(table: Table, key: str) -> Table:

@@ -4,7 +4,9 @@ import logging
 from collections.abc import Callable
 from typing import Final
 
-from quorate.common.environment import MILLISECOND, Connection, Environment, Timer
+from quorate.common.environment import MILLISECOND, BaseHandler, Connection, Environment, Timer
+from quorate.consul.dns.frontend import Respond
+from quorate.consul.dns.protocol import pack_frames
 from quorate.net.limits import AddressLimiter
 
 log = logging.getLogger(__name__)
@@ -17,9 +19,9 @@ QUERIES_PER_TURN: Final = 100
 
 
 class DnsTcpServer:
-    """Accepts DNS connections. ``handler`` maps a query and a client address to a response, or None if invalid."""
+    """Accepts DNS connections. ``handler`` responds to a query, now or later. None closes the connection."""
 
-    def __init__(self, env: Environment, handler: Callable[[bytes, str], bytes | None]) -> None:
+    def __init__(self, env: Environment, handler: Callable[[bytes, Respond], None]) -> None:
         self.env = env
         self.handler = handler
         self.count = 0
@@ -33,7 +35,18 @@ class DnsTcpServer:
 class _DnsConnection:
     """The ``environment.Handler`` of one connection."""
 
-    __slots__ = ("_connection", "_data", "_host", "_last_query", "_paused", "_scheduled", "_server", "_timer")
+    __slots__ = (
+        "_connection",
+        "_data",
+        "_handling",
+        "_host",
+        "_last_query",
+        "_paused",
+        "_scheduled",
+        "_server",
+        "_timer",
+        "_waiting",
+    )
 
     def __init__(self, server: DnsTcpServer) -> None:
         self._server = server
@@ -41,6 +54,9 @@ class _DnsConnection:
         self._data = b""
         self._last_query = 0
         self._host = ""
+        self._waiting = False
+        """True until the latest query has its response."""
+        self._handling = False
         self._paused = False
         """True while the client does not read its responses."""
         self._scheduled = False
@@ -78,28 +94,41 @@ class _DnsConnection:
         connection, data, at = self._connection, self._data, 0
         for _ in range(QUERIES_PER_TURN):
             end = at + 2 + int.from_bytes(data[at : at + 2], "big")
-            if connection is None or self._paused or len(data) < max(end, at + 2):
+            if connection is None or self._paused or self._waiting or len(data) < max(end, at + 2):
                 break
+            query, at = data[at + 2 : end], end
+            self._waiting = self._handling = True
             try:
-                response = self._server.handler(data[at + 2 : end], connection.peer[0])
+                self._server.handler(query, self._respond)
             except Exception:
                 log.exception("a DNS query failed")
-                response = None
-            if response is None:
-                connection.abort()
-                return
-            at = end
-            self._last_query = self._server.env.now()
-            connection.write(len(response).to_bytes(2, "big") + response)
+                self._respond(None)
+            self._handling = False
         else:
-            self._scheduled = True
-            self._server.env.call_soon(self._process)
+            self._schedule()
         self._data = data[at:]
         self._update_reading()
 
+    def _respond(self, response: bytes | None) -> None:
+        if self._connection is None:
+            return
+        if response is None:
+            self._connection.abort()
+            return
+        self._waiting = False
+        self._last_query = self._server.env.now()
+        self._connection.write(pack_frames([response]))
+        if not self._handling:
+            self._schedule()
+
+    def _schedule(self) -> None:
+        if not self._scheduled:
+            self._scheduled = True
+            self._server.env.call_soon(self._process)
+
     def _update_reading(self) -> None:
         if self._connection is not None:
-            if self._paused or self._scheduled:
+            if self._paused or self._scheduled or self._waiting:
                 self._connection.pause_reading()
             else:
                 self._connection.resume_reading()
@@ -110,9 +139,7 @@ class _DnsConnection:
 
     def writing_resumed(self) -> None:
         self._paused = False
-        if not self._scheduled:
-            self._scheduled = True
-            self._server.env.call_soon(self._process)
+        self._schedule()
 
     def closed(self, reason: str) -> None:
         if self._connection is not None:
@@ -121,3 +148,40 @@ class _DnsConnection:
         self._connection = None
         if self._timer is not None:
             self._timer.cancel()
+
+
+class TcpExchange(BaseHandler):
+    """Sends one query. ``done`` receives the response, or None after a failure or ``timeout`` nanoseconds."""
+
+    def __init__(self, env: Environment, address: tuple[str, int], query: bytes, timeout: int, done: Respond) -> None:
+        self._query = query
+        self._done: Respond | None = done
+        self._data = b""
+        self._connection: Connection | None = None
+        self._timer = env.call_at(env.now() + timeout, lambda: self._finish(None))
+        env.connect(*address, self, timeout // MILLISECOND + 1)
+
+    def connected(self, connection: Connection) -> None:
+        self._connection = connection
+        if self._done is None:
+            connection.abort()
+        else:
+            connection.write(pack_frames([self._query]))
+
+    def received(self, data: bytes) -> None:
+        self._data += data
+        end = 2 + int.from_bytes(self._data[:2])
+        if len(self._data) >= end:
+            self._finish(self._data[2:end])
+
+    def closed(self, reason: str) -> None:
+        self._connection = None
+        self._finish(None)
+
+    def _finish(self, response: bytes | None) -> None:
+        done, self._done = self._done, None
+        if done is not None:
+            self._timer.cancel()
+            if self._connection is not None:
+                self._connection.abort()
+            done(response)

@@ -10,6 +10,7 @@ _RELOADABLE: Final = frozenset(
         "services",
         "checks",
         "node_meta",
+        "dns",
         "log_level",
         "discard_check_output",
         "warnings",

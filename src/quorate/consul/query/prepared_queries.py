@@ -228,8 +228,8 @@ class QueryEndpoints:
             request, {**result, "Datacenter": self._backend.datacenter, "Failovers": 0, **_meta(request)}
         )
 
-    def find(self, name: str, authorizer: Authorizer) -> tuple[list[Instance], int]:
-        """Execute a query for DNS. Return its instances and the TTL in seconds. Raises HttpError."""
+    def find(self, name: str, authorizer: Authorizer) -> tuple[list[Instance], int | None]:
+        """Execute a query for DNS. Return its instances and its TTL in seconds, if any. Raises HttpError."""
         _, query = self._resolved(name)
         if query["Token"]:
             authorizer = self._access.resolve(query["Token"])
@@ -239,7 +239,7 @@ class QueryEndpoints:
             if authorizer.allows("service", one.service) and authorizer.allows("node", one.node)
         ]
         ttl = query["DNS"]["TTL"]
-        return found, parse_duration(ttl) // 10**9 if ttl else 0
+        return found, max(parse_duration(ttl), 0) // 10**9 if ttl else None
 
     def _instances(self, service: JsonObject) -> list[Instance]:
         backend = self._backend

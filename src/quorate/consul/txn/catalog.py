@@ -139,6 +139,7 @@ class CatalogTxn:
             entry: dict[str, Any]
             if check is not None:
                 entry = {"Check": check_json(check, node, instance, record.created, record.modified)}
+                entry["Check"]["ServiceTags"] = entry["Check"]["ServiceTags"] or None
             elif isinstance(record, Instance):
                 entry = {"Service": service_json(record)}
             else:

@@ -24,6 +24,7 @@ from quorate.net.http.server import HttpServer
 from quorate.node import open_ports
 from quorate.node.consul_agent import unix_sockets
 from quorate.node.consul_agent.data_dir import DataDir
+from quorate.node.consul_agent.dns_ports import DnsPorts
 from quorate.node.consul_agent.pid_file import pid_file
 from quorate.node.consul_agent.telemetry import Gauge, LogMonitor, Telemetry
 from quorate.node.consul_agent.tls import AgentTls
@@ -116,6 +117,7 @@ class AgentProcess:
         route = apply_http_config(config.http, agent.route)
         self._http = create_http_server(self._env, route, agent, names, self._backlog, _HOSTS_SETTING)
         self._http.limiter.limit = config.limits.http_max_conns_per_client
+        DnsPorts(self._env, lambda: agent.config, agent.link.forward, ports)
         sockets = config.unix_sockets
         local = create_http_server(self._env, route, agent, None, self._backlog)
         for env, paths in ((self._env, sockets.http), (self._tls.https, sockets.https)):

@@ -1,18 +1,19 @@
-"""A UDP server that sends at most one response to each datagram."""
+"""A UDP server that sends at most one response to each datagram, and a client for one exchange."""
 
 import asyncio
 import contextlib
 import logging
 import socket
 from collections.abc import Callable
+from functools import partial
 
 from quorate.runtime.net.asyncio_environment import cannot_listen
 from quorate.runtime.process import syscalls
 
 log = logging.getLogger(__name__)
 
-Responder = Callable[[bytes, str], bytes | None]
-"""Takes a datagram and its sender's IP address, and returns the response or None."""
+Responder = Callable[[bytes, Callable[[bytes | None], None]], None]
+"""Takes a datagram, and a callback for the response or None, which it may call later."""
 SIZE_MAX = 65_535
 _READ_BATCH = 64
 """The maximum number of datagrams handled per event loop iteration."""
@@ -48,16 +49,57 @@ class DatagramListener:
                 # No more datagrams are waiting, or an earlier sender was unreachable.
                 return
             try:
-                response = self._responder(data, str(sender[0]))
+                self._responder(data, partial(self._send, sender))
             except Exception:
                 # A bug costs only this response.
                 log.exception("failed to handle a datagram")
-                continue
-            if response is not None:
-                # If the socket is full, the response is dropped, as any datagram may be.
-                with contextlib.suppress(OSError):
-                    self._socket.sendto(response, sender)
+
+    def _send(self, receiver: tuple[str, int], response: bytes | None) -> None:
+        if response is not None:
+            # If the socket is full or closed, the response is dropped, as any datagram may be.
+            with contextlib.suppress(OSError):
+                self._socket.sendto(response, receiver)
 
     def close(self) -> None:
         self._loop.remove_reader(self._socket)
         self._socket.close()
+
+
+class DatagramExchange(asyncio.DatagramProtocol):
+    """Sends one datagram from a new port. ``done`` receives the response, or None after an error or the timeout."""
+
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        address: tuple[str, int],
+        data: bytes,
+        timeout_s: float,
+        done: Callable[[bytes | None], None],
+    ) -> None:
+        self._response: asyncio.Future[bytes | None] = loop.create_future()
+        self._task = loop.create_task(self._run(loop, address, data, timeout_s, done))
+
+    async def _run(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        address: tuple[str, int],
+        data: bytes,
+        timeout_s: float,
+        done: Callable[[bytes | None], None],
+    ) -> None:
+        response = None
+        with contextlib.suppress(OSError, UnicodeError):
+            async with asyncio.timeout(timeout_s):
+                transport, _ = await loop.create_datagram_endpoint(lambda: self, remote_addr=address)
+                with contextlib.closing(transport):
+                    transport.sendto(data)
+                    response = await self._response
+        done(response)
+
+    def datagram_received(self, data: bytes, addr: object) -> None:
+        if not self._response.done():
+            self._response.set_result(data)
+
+    def error_received(self, exc: Exception) -> None:
+        if not self._response.done():
+            self._response.set_result(None)

@@ -1,0 +1,63 @@
+"""The catalog's side of DNS: the endpoint for agents, and the ``LookUp`` of a registry member's own port."""
+
+import json
+from collections.abc import Callable
+from functools import cached_property, lru_cache
+from typing import TYPE_CHECKING
+
+from quorate.common.toml import Table
+from quorate.consul.acl.resolver import AclResolver
+from quorate.consul.catalog.backend import CatalogBackend
+from quorate.consul.dns.protocol import BODY_MAX, PATH, Answer, Lookup, pack_frames, unpack_frames
+from quorate.consul.dns.settings import DnsSettings, load
+from quorate.consul.errors import NO_LEADER, HttpError
+from quorate.consul.http.parameters import has
+from quorate.consul.http.router import Endpoint
+from quorate.consul.query.prepared_queries import QueryEndpoints
+from quorate.errors import ConfigError
+from quorate.net.http.message import Request, Response
+
+if TYPE_CHECKING:
+    from quorate.consul.dns.server import DnsServer
+
+
+class DnsEndpoint:
+    """Serves DNS queries from this member's catalog. It imports dnspython at the first one."""
+
+    def __init__(self, backend: CatalogBackend, queries: QueryEndpoints, access: AclResolver) -> None:
+        self._backend = backend
+        self._queries = queries
+        self._access = access
+
+    @cached_property
+    def _server(self) -> "DnsServer":
+        from quorate.consul.dns.server import DnsServer
+
+        return DnsServer(self._backend, self._queries)
+
+    def endpoints(self) -> dict[str, Endpoint]:
+        """Return the endpoints by path."""
+        return {PATH: Endpoint("POST", self._handle, BODY_MAX)}
+
+    def look_up(self, settings: DnsSettings, lookup: Lookup, done: Callable[[Answer | None], None]) -> None:
+        """Look a name up with the permissions of a client without a token."""
+        done(self._server.answer(settings, lookup, self._access.anonymous))
+
+    def _handle(self, request: Request, rest: str) -> Response:
+        if not self._backend.registry.loaded:
+            raise HttpError(500, NO_LEADER)
+        try:
+            encoded, query, *resolved = unpack_frames(request.body, 2)
+            settings = _settings(encoded)
+        except (ValueError, RecursionError, ConfigError) as error:
+            raise HttpError(400, f"Invalid DNS request: {error}") from None
+        answer = self._server.answer(settings, Lookup(query, has(request, "tcp"), resolved), request.authorizer)
+        if answer is None:
+            raise HttpError(400, "Invalid DNS request: expected a query in wire format")
+        return Response(200, pack_frames([answer.response, *answer.wanted]), "application/octet-stream")
+
+
+@lru_cache(64)
+def _settings(encoded: bytes) -> DnsSettings:
+    values = json.loads(encoded)
+    return load(Table({"settings": values}, "", "the request").table("settings"))

@@ -1,0 +1,224 @@
+"""Sessions, transactions and DNS on a client agent: the same requests go to Quorate's agents and to Consul's."""
+
+import json
+import re
+from collections.abc import Iterator
+from contextlib import ExitStack
+from typing import Any
+
+import dns.flags
+import dns.message
+import dns.query
+import dns.rcode
+import pytest
+from tests.compat.consul.test_dns import comparable
+from tests.support.consul import why_no_consul
+from tests.support.consul_agents import CONSUL, KINDS, QUORATE, TIMEOUT_S, Agent, Agents
+from tests.support.processes import free_ports, wait_until
+
+SITE = {"datacenter": "east", "domain": "corp.example"}
+DNS = {
+    "alt_domain": "alt",
+    "dns_config": {
+        "node_ttl": "7s",
+        "service_ttl": {"*": "5s", "w*": "6s", "warm": "8s"},
+        "only_passing": True,
+        "enable_truncate": True,
+        "udp_answer_limit": 2,
+        "a_record_limit": 4,
+    },
+}
+ALIVE = {"CheckID": "serfHealth", "Status": "passing"}
+NODES: list[dict[str, Any]] = [
+    {"Node": "n1", "Address": "10.1.0.1", "NodeMeta": {"zone": "z1"}, "Service": {"Service": "web", "Port": 80}},
+    {"Node": "n2", "Address": "10.1.0.2", "Service": {"Service": "web"}, "Check": {**ALIVE, "Status": "critical"}},
+    {"Node": "n3", "Address": "fd00::3", "Service": {"Service": "own", "Address": "10.2.0.3"}, "Check": ALIVE},
+    {"Node": "n4", "Address": "10.1.0.4", "Service": {"Service": "warm"}, "Check": {**ALIVE, "Status": "warning"}},
+    {"Node": "n5", "Address": "db.node.outside", "Service": {"Service": "db"}},
+    {"Node": "n6", "Address": "10.1.0.6", "Service": {"Service": "alias", "Address": "n1.node.corp.example"}},
+    *[{"Node": f"m{at}", "Address": f"10.3.0.{at}", "Service": {"Service": "many"}} for at in range(6)],
+]
+QUESTIONS = [
+    "n1.node.corp.example A TXT ANY",
+    "n1.node.east.corp.example A",
+    "n1.node.dc1.corp.example A",
+    "n1.node.alt A",
+    "n3.node.corp.example AAAA",
+    "n5.node.corp.example A",
+    "a.node.corp.example A",
+    "web.service.corp.example A SRV ANY",
+    "web.service.east.alt SRV",
+    "_web._tcp.corp.example SRV",
+    "own.service.corp.example A SRV",
+    "warm.service.corp.example A",
+    "db.service.corp.example A SRV",
+    "alias.service.corp.example A SRV",
+    "corp.example SOA NS",
+    "1.0.1.10.in-addr.arpa PTR",
+    "3.0.2.10.in-addr.arpa PTR",
+    "9.9.9.10.in-addr.arpa PTR",
+    "9.9.9.11.in-addr.arpa PTR",
+    "db.node.outside A",
+    "none.node.outside A",
+    "web.service.consul A",
+]
+Clients = dict[str, Agent]
+
+
+@pytest.fixture(scope="module")
+def clusters(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Agents]]:
+    """For each kind, a server and a client. The client's recursors are a closed port and a Consul agent."""
+    if reason := why_no_consul():
+        pytest.skip(reason)
+    with ExitStack() as stack:
+        outside = stack.enter_context(Agents(tmp_path_factory.mktemp("outside"), CONSUL))
+        recursor = outside.start("r", "-dev", settings={"domain": "outside"}).wait_for_catalog()
+        recursor.put("/v1/catalog/register", {"Node": "db", "Address": "10.9.9.9"})
+        recursors = [f"127.0.0.1:{port}" for port in (*free_ports(1), recursor.ports["dns"])]
+        found = {kind: stack.enter_context(Agents(tmp_path_factory.mktemp(kind), kind)) for kind in KINDS}
+        for agents in found.values():
+            server = agents.server("s", settings=SITE)
+            settings = {**SITE, **DNS, "recursors": recursors}
+            settings["dns_config"] = {**DNS["dns_config"], "recursor_timeout": "60s"}  # type: ignore[dict-item]
+            client = agents.client("a", server, host="127.0.0.2", settings=settings)
+            for node in NODES:
+                client.put("/v1/catalog/register", node)
+        yield found
+
+
+@pytest.fixture
+def clients(clusters: dict[str, Agents]) -> list[Agent]:
+    return [clusters[kind].all[1] for kind in (QUORATE, CONSUL)]
+
+
+def resolve(agent: Agent, name: str, kind: str, tcp: bool = False) -> dns.message.Message:
+    send = dns.query.tcp if tcp else dns.query.udp
+    return send(dns.message.make_query(name, kind), agent.host, port=agent.ports["dns"], timeout=TIMEOUT_S)
+
+
+@pytest.mark.parametrize("tcp", [False, True])
+@pytest.mark.parametrize("line", QUESTIONS)
+def test_dns_responses_match_consul(clients: list[Agent], line: str, tcp: bool) -> None:
+    name, *kinds = line.split()
+    for kind in kinds:
+        # A stalled server causes SERVFAIL, which clients retry.
+        for _ in range(3):
+            ours, theirs = (comparable(resolve(client, name, kind, tcp)) for client in clients)
+            if ours[0] != "SERVFAIL" or ours == theirs:
+                break
+        assert ours == theirs, kind
+
+
+def test_dns_limits_match_consul(clients: list[Agent]) -> None:
+    for client in clients:
+        responses = [resolve(client, "many.service.alt", kind, tcp) for kind in ("A", "SRV") for tcp in (False, True)]
+        sizes = [(len(response.answer[0]), bool(response.flags & dns.flags.TC)) for response in responses]
+        assert sizes == [(2, True), (4, False), (2, True), (6, False)], client.kind
+
+
+def outcome(agent: Agent, method: str, target: str, body: object = None) -> tuple[int, Any]:
+    """Return the status and body of a response, without indexes and random IDs."""
+    reply = agent.request(method, f"/v1/{target}", body)
+    text = re.sub(r'(Index":\s*)[1-9]\d*', r"\g<1>1", reply.body.decode())
+    text = re.sub(r"[0-9a-f-]{36}", "ID", text).replace("rpc error making call: ", "")
+    return reply.status, json.loads(text) if text.startswith(("[", "{")) else text
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {},
+        {"Node": "n3"},
+        {"Node": "n4"},
+        {"Node": "n2"},
+        {"Node": "n1"},
+        {"Node": "n1", "Checks": []},
+        {"Node": "n1", "NodeChecks": []},
+        {"Node": "none"},
+        {"Checks": ["serfHealth"]},
+        {"NodeChecks": ["none"]},
+        {"ServiceChecks": [{"ID": "serfHealth"}]},
+        {"Checks": ["serfHealth", "serfHealth"]},
+    ],
+    ids=str,
+)
+def test_new_sessions_match_consul(clients: list[Agent], fields: dict[str, object]) -> None:
+    def create(client: Agent) -> object:
+        reply = client.request("PUT", "/v1/session/create", fields)
+        if reply.status != 200:
+            return outcome(client, "PUT", "session/create", fields)
+        return outcome(client, "GET", f"session/info/{reply.json['ID']}")
+
+    ours, theirs = map(create, clients)
+    assert ours == theirs
+
+
+def test_failed_check_of_the_agent_releases_its_lock(clients: list[Agent]) -> None:
+    for client in clients:
+        client.put("/v1/agent/check/register", {"Name": "job", "TTL": "1h", "Status": "passing"})
+        wait_until(lambda c=client: len(c.get("/v1/health/node/a")) == 2, TIMEOUT_S, "the check is synced")  # type: ignore[misc]
+        session = client.put("/v1/session/create", {"Checks": ["job"], "Behavior": "delete"})["ID"]
+        assert client.put(f"/v1/kv/job?acquire={session}")
+        client.put("/v1/agent/check/fail/job")
+        wait_until(lambda c=client: c.request("GET", "/v1/kv/job").status == 404, TIMEOUT_S, "the lock is deleted")  # type: ignore[misc]
+
+
+def node(verb: str, **fields: object) -> dict[str, object]:
+    return {"Node": {"Verb": verb, "Node": {"Node": "t", "Address": "10.4.0.1", **fields}}}
+
+
+def service(verb: str, **fields: object) -> dict[str, object]:
+    given = {"ID": "t1", "Service": "tx", "Weights": {"Passing": 1, "Warning": 1}, **fields}
+    return {"Service": {"Verb": verb, "Node": "t", "Service": given}}
+
+
+def check(verb: str, **fields: object) -> dict[str, object]:
+    return {"Check": {"Verb": verb, "Check": {"Node": "t", "CheckID": "c", "Status": "passing", **fields}}}
+
+
+TRANSACTIONS = [
+    [node("get"), service("get"), check("get")],
+    [service("set"), check("set")],
+    [node("set"), check("set", ServiceID="t1")],
+    [node("delete-cas"), service("delete-cas"), check("delete-cas"), node("cas", ModifyIndex=5)],
+    [node("delete"), service("delete"), check("delete")],
+    [node("cas", Meta={"a": "b"}), service("cas", Port=80, Tags=["x"]), check("cas", ServiceID="t1")],
+    [node("get"), {"KV": {"Verb": "set", "Key": "t"}}, service("get"), check("get")],
+    [node("cas"), service("cas"), check("cas")],
+    [service("set", Port=81, Tags=["x"]), check("set", CheckID="d", Status="warning"), node("bad")],
+    [service("set", Port=82, Tags=["x"]), check("set", CheckID="d", Status="warning")],
+    [service("delete"), check("get")],
+    [check("delete", CheckID="d"), service("get")],
+    [node("delete")],
+    [service("get"), check("get")],
+]
+
+
+def test_transactions_match_consul(clients: list[Agent]) -> None:
+    for operations in TRANSACTIONS:
+        ours, theirs = (outcome(client, "PUT", "txn", operations) for client in clients)
+        assert ours == theirs, operations
+
+
+def test_indexes_in_results_work_for_cas(clients: list[Agent]) -> None:
+    for client in clients:
+        created = client.put("/v1/txn", [node("set"), service("set"), check("set", ServiceID="t1")])["Results"]
+        first, second, third = (next(iter(result.values()))["ModifyIndex"] for result in created)
+        client.put(
+            "/v1/txn",
+            [
+                check("cas", ServiceID="t1", Status="warning", ModifyIndex=third),
+                service("delete-cas", ModifyIndex=second),
+                node("delete-cas", ModifyIndex=first),
+            ],
+        )
+        assert client.get("/v1/catalog/node/t") is None
+
+
+def test_agent_without_a_server_fails_its_domain_and_still_recurses(clusters: dict[str, Agents]) -> None:
+    recursor = clusters[QUORATE].all[1]
+    settings = {"recursors": [f"{recursor.host}:{recursor.ports['dns']}"], "dns_config": {"recursor_timeout": "60s"}}
+    alone = clusters[QUORATE].start("alone", host="127.0.0.3", settings=settings)
+    for tcp in (False, True):
+        assert resolve(alone, "web.service.consul", "A", tcp).rcode() == dns.rcode.SERVFAIL
+        assert str(resolve(alone, "db.node.outside", "A", tcp).answer[0][0]) == "10.9.9.9"
