@@ -18,6 +18,7 @@ from quorate.consul.api import create_router
 from quorate.consul.kv.backend import KvBackend
 from quorate.consul.kv.forwarder import Forwarder
 from quorate.consul.session.invalidation import SessionInvalidator
+from quorate.consul.snapshot.endpoint import SnapshotEndpoint
 from quorate.consul.store_endpoints import endpoints
 from quorate.errors import UsageError
 from quorate.kv.server.admin import SOCKET, STATUS, AdminApi
@@ -97,6 +98,7 @@ class StorePart:
         self._access = access
         self._session_invalidator: SessionInvalidator | None = None
         self._session_queries: SessionQueries | None = None
+        self._snapshots: SnapshotEndpoint | None = None
         try:
             self._start()
         except BaseException:
@@ -130,6 +132,9 @@ class StorePart:
             self._session_invalidator = SessionInvalidator(env, backend, registry.registry)
             self._session_queries = SessionQueries(env, backend, registry.registry, registry.queries)
         store = endpoints(backend, config.consul, None if registry is None else registry.consul)
+        if registry is not None:
+            self._snapshots = SnapshotEndpoint(backend, registry.consul)
+            store |= self._snapshots.endpoints
         consul = self.consul = create_router(
             env, self._access, config.datacenter, store=store, registry=None if registry is None else registry.endpoints
         )
@@ -203,6 +208,8 @@ class StorePart:
             self._session_invalidator.close()
         if self._session_queries is not None:
             self._session_queries.close()
+        if self._snapshots is not None:
+            self._snapshots.close()
         if self._registry is not None:
             self._registry.stop(stopped)
         else:

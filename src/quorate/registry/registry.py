@@ -261,6 +261,10 @@ class Registry:
 
         self._writer.start(Transaction(self._writer, steps, committed, done, optimistic), done)
 
+    def raise_index(self, index: int, done: Done) -> None:
+        """Make the indexes of all members at least ``index``, for clients that come from another cluster."""
+        self._offset.raise_index(index, lambda reached: done("" if reached else UNAVAILABLE))
+
     def register(
         self,
         instance: Instance,

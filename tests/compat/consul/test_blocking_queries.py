@@ -83,7 +83,7 @@ CHANGES: tuple[tuple[str, str, str, object], ...] = (
     ("", *node("n2", "10.0.0.2", NodeMeta={"rack": "1"})),
     ("", *node("n3", Service=WEB)),
     ("s1", "PUT", "session/create", {"Node": "{me}", "LockDelay": "0s"}),
-    ("s2", "PUT", "session/create", {"Node": "{me}"}),
+    ("s2", "PUT", "session/create", {"Node": "n2", "Checks": []}),
     ("", "PUT", "kv/a/1?acquire={s1}", "held"),
     ("", "PUT", "session/renew/{s1}", None),
     ("", "PUT", "session/destroy/{s2}", None),

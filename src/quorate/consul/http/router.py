@@ -5,7 +5,7 @@ from collections.abc import Callable, Mapping
 from typing import NamedTuple
 from urllib.parse import quote, urlencode
 
-from quorate.consul.acl.resolver import ACLS_DISABLED, AclResolver
+from quorate.consul.acl.resolver import ACLS_DISABLED, AclResolver, denied
 from quorate.consul.errors import HttpError
 from quorate.consul.http.parameters import check_scope, has
 from quorate.consul.http.responses import DEFAULT_DATACENTER, JSON
@@ -27,6 +27,8 @@ class Endpoint(NamedTuple):
     """The URL at which Consul's documentation explains ``body_max``."""
     public: bool = False
     """True if the token is ignored. Other handlers must check ``request.authorizer``."""
+    management: bool = False
+    """True if only a management token may call it. Other clients are refused before they send a large body."""
 
 
 def _cleaned(path: str) -> str:
@@ -81,9 +83,14 @@ class Router:
         )
 
     def larger(self, request: Request, size: int) -> Response | None:
-        """Return the 413 response if the body is too large, or None. Consul's clients check for "too large"."""
+        """Return the error for a body that is not accepted, or None. Consul's clients check for "too large"."""
         endpoint = self._endpoints.get(self._find(request.path))
         limit, setting = (_BODY_MAX, "") if endpoint is None else (endpoint.body_max, endpoint.setting)
+        if endpoint is not None and endpoint.management:
+            try:
+                self._authorize(request, endpoint)
+            except HttpError as error:
+                return error.response()
         if size <= limit:
             return None
         acl_filter = f" See {setting}." if setting else ""
@@ -131,6 +138,11 @@ class Router:
 
     def _respond(self, request: Request, endpoint: Endpoint, rest: str) -> Response | Pending:
         check_scope(request, self.datacenter)
+        self._authorize(request, endpoint)
+        return endpoint.handler(request, rest)
+
+    def _authorize(self, request: Request, endpoint: Endpoint) -> None:
         if not endpoint.public:
             request.authorizer = self._access.resolve_request(request)
-        return endpoint.handler(request, rest)
+        if endpoint.management and request.authorizer.restricted:
+            raise denied()

@@ -15,11 +15,12 @@ _REGISTRY: Final = "this node has no service registry: its configuration lacks a
 _OPTIONAL_APIS: Final = {
     **dict.fromkeys(("kv", "session", "txn"), _STORE),
     **dict.fromkeys(("catalog", "health", "event", "query", "agent/service", "agent/check"), _REGISTRY),
+    "snapshot": "snapshots need a node with both the tables [kv] and [registry]",
 }
 """The APIs that only some nodes serve, by path prefix below /v1/, with the reason why a node does not."""
 _INCOMPLETE_APIS: Final = (
     "acl/", "agent/", "catalog/gateway-services/", "config", "connect/", "coordinate/", "discovery-chain/",
-    "exported-services", "health/ingress/", "internal/", "operator/", "peering", "snapshot",
+    "exported-services", "health/ingress/", "internal/", "operator/", "peering",
 )  # fmt: skip
 """The path prefixes below /v1/ under which Consul's community edition has more endpoints than Quorate."""
 _ENTERPRISE_APIS: Final = ("operator/license", "operator/area", "operator/segment")

@@ -8,6 +8,7 @@ from quorate.common.environment import Environment
 from quorate.consul.agent.routes import agent_endpoints
 from quorate.consul.config.model import AgentConfig, Limits
 from quorate.consul.errors import OPTIONS_URL
+from quorate.consul.http.limits import SNAPSHOT_MAX, SNAPSHOT_PATH
 from quorate.consul.http.responses import VERSION, json_response
 from quorate.consul.http.router import Endpoint, Router
 from quorate.consul.link.agent_link import AgentLink
@@ -145,12 +146,9 @@ class LocalAgent:
 
 
 def _body_limits(limits: Limits, forward: Upstream) -> Router:
-    """Return the routes whose size limits are configured. As in Consul, the agent that a client calls applies them."""
+    """Return the routes with their own size limits. As in Consul, the agent that a client calls applies them."""
     value_max, txn_max = limits.kv_max_value_size, max(limits.txn_max_req_len, limits.kv_max_value_size)
     routes = (("/v1/kv/", value_max, "kv_max_value_size"), ("/v1/txn", txn_max, "txn_max_req_len"))
-    return Router(
-        {
-            path: Endpoint("PUT", lambda request, rest: forward(request), limit, f"{OPTIONS_URL}#{setting}")
-            for path, limit, setting in routes
-        }
-    )
+    snapshot = Endpoint("PUT", lambda request, rest: forward(request), SNAPSHOT_MAX)
+    others = {path: snapshot._replace(body_max=limit, setting=f"{OPTIONS_URL}#{name}") for path, limit, name in routes}
+    return Router({**others, SNAPSHOT_PATH: snapshot})

@@ -69,10 +69,11 @@ class SessionInvalidator:
         machines = [service.machine for service in self._store.front.shards.services]
         revisions = [machine.lease_revision for machine in machines]
         if revisions != self._revisions:
-            known, self._revisions = self._bindings, revisions
+            # A restored snapshot creates a session again, with a new binding.
+            known, seen, self._revisions = self._bindings, self._revisions or revisions, revisions
             self._bindings = {
-                id_: known[id_] if id_ in known else binding_of(session_meta(lease) or {})
-                for machine in machines
+                id_: known[id_] if id_ in known and lease.created <= revision else binding_of(session_meta(lease) or {})
+                for machine, revision in zip(machines, seen, strict=True)
                 for id_, lease in machine.leases.items()
             }
 

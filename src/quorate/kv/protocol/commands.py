@@ -21,6 +21,7 @@ from struct import Struct
 from typing import Final
 
 from quorate.errors import RemoteProtocolError
+from quorate.kv.protocol.items import StoredItem, pack_item, unpack_item
 
 KEY_MAX: Final = 4096
 VALUE_MAX: Final = 1 << 20
@@ -44,8 +45,13 @@ SEQUENCE: Final = 8
 PREPARE: Final = 9
 FINISH: Final = 10
 TIDY: Final = 11
-COORDINATORS: Final = frozenset((PREPARE, FINISH, TIDY))
-"""The commands that only transaction coordinators may send."""
+RESTORE: Final = 12
+REPLACE_RANGE: Final = 13
+"""REPLACE_RANGE is valid only as the step of a RESTORE."""
+RESTORE_SPAN: Final = 1 << 32
+"""The number of revisions from the start of a restore to its end."""
+COORDINATORS: Final = frozenset((PREPARE, FINISH, TIDY, RESTORE))
+"""The commands that only transaction coordinators and members may send."""
 
 VERSION: Final = 1
 MODIFIED: Final = 2
@@ -138,6 +144,7 @@ LOCK_TAIL: Final = Struct(">QQ")
 GRANT: Final = Struct(">QQBI")
 PREPARE_HEAD: Final = Struct(">HHQB")
 FINISH_HEAD: Final = Struct(">HBQ")
+RESTORE_HEAD: Final = Struct(">QB")
 _first: Final = Struct(">IBQQQHHHBH").unpack_from
 """Unpacks a COMMIT up to the key of its first part: HEAD, COUNTS and KIND_KEY in one call."""
 _FIRST_SIZE: Final = 38
@@ -520,3 +527,37 @@ def tidy_body(prefix: bytes, before_ms: int) -> bytes:
 
 def tidy_of(body: bytes) -> tuple[bytes, int]:
     return body[U64.size :], int(U64.unpack_from(body)[0])
+
+
+def restore_body(floor: int, kind: int, body: bytes) -> bytes:
+    """Encode a RESTORE, one step of restoring a Consul snapshot: a GRANT_LEASE, REVOKE_LEASES or REPLACE_RANGE.
+
+    The shard's revision is first raised to ``floor``. The step is FENCED if the revision has reached
+    ``floor + RESTORE_SPAN``. A restore ends by raising it that far, so a late step cannot undo newer writes.
+    """
+    return RESTORE_HEAD.pack(floor, kind) + body
+
+
+def restore_of(body: bytes) -> tuple[int, int, bytes]:
+    floor, kind = RESTORE_HEAD.unpack_from(body)
+    return floor, kind, body[RESTORE_HEAD.size :]
+
+
+def replace_range_body(start: bytes, end: bytes, items: Sequence[StoredItem]) -> bytes:
+    """Encode a REPLACE_RANGE, which sets ``items`` and deletes the range's other keys.
+
+    Decision records and keys that were put with a lease are not deleted.
+    """
+    return keys_body([start, end]) + b"".join(map(pack_item, items))
+
+
+def replace_range_of(body: bytes) -> tuple[bytes, bytes, list[StoredItem]]:
+    start, at = _sized(U16, body, 0)
+    end, at = _sized(U16, body, at)
+    items = []
+    while at < len(body):
+        item, at = unpack_item(body, at)
+        items.append(item)
+    if at != len(body):
+        raise _length_error(body, at)
+    return start, end, items

@@ -23,6 +23,10 @@ from quorate.kv.protocol.commands import (
     Command,
     Parts,
 )
+from quorate.kv.protocol.items import StoredItem
+
+_RESTORED_MAX = 1 << 60
+"""The limit of the revisions and lock indexes that a restore sets. It leaves room to keep counting."""
 
 Range = tuple[bytes, bytes]
 """The start and the exclusive end of a range. An empty end means that it is unbounded."""
@@ -134,8 +138,34 @@ def _check_body(kind: int, body: bytes, keys: list[bytes], ranges: list[Range]) 
             raise RemoteProtocolError(f"a lease of unknown behaviour {behaviour}")
     elif kind == commands.END_DELAYS:
         keys += check_keys(body)
+    elif kind == commands.RESTORE:
+        _check_restore(body)
     else:
         raise RemoteProtocolError(f"a command of unknown kind {kind}")
+
+
+def _check_restore(body: bytes) -> None:
+    floor, kind, step = commands.restore_of(body)
+    _count("as the revision of a restore", floor, _RESTORED_MAX)
+    if kind in (commands.GRANT_LEASE, commands.REVOKE_LEASES):
+        _check_body(kind, step, [], [])
+    elif kind == commands.REPLACE_RANGE:
+        start, end, items = commands.replace_range_of(step)
+        _range(start, end)
+        for item in items:
+            check_restored_item(item)
+            if item.key < start or (end and item.key >= end):
+                raise RemoteProtocolError(f"a restore of the key {item.key!r}, which is outside its range")
+    else:
+        raise RemoteProtocolError(f"a restore with a step of unknown kind {kind}")
+
+
+def check_restored_item(item: StoredItem) -> None:
+    """Validate an item of a REPLACE_RANGE. Raises RemoteProtocolError."""
+    _value(item.value)
+    _count("as a lock index", item.lock_index, _RESTORED_MAX)
+    if _key(item.key).startswith(RESERVED):
+        raise RemoteProtocolError(f"a restore of a key under {RESERVED.decode()}, which is reserved for decisions")
 
 
 def _check_commit(body: bytes, keys: list[bytes], ranges: list[Range]) -> Parts:

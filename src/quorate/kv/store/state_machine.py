@@ -236,6 +236,8 @@ class KvStateMachine:
             return self._grant(body)
         if kind == REVOKE_LEASES:
             return self._revoke(commands.numbers_of(body))
+        if kind == commands.RESTORE:
+            return self._restore(*commands.restore_of(body))
         if kind == END_DELAYS:
             for key in commands.keys_of(body):
                 if self.delays.pop(key, None) is not None:
@@ -604,6 +606,45 @@ class KvStateMachine:
                 if self.leases.pop(id_, None) is not None:
                     self.timed((LEASE, id_), ENDED)
         return pack_done(store.revision, [gone])
+
+    # ---- Restores
+
+    def _restore(self, floor: int, kind: int, body: bytes) -> bytes:
+        store = self.store
+        if store.revision >= floor + commands.RESTORE_SPAN:
+            return pack_error(commands.FENCED, store.revision)
+        if store.revision < floor:
+            store.revision = self.lease_revision = floor
+        if kind == commands.REPLACE_RANGE:
+            return self._replace_range(*commands.replace_range_of(body))
+        return self._execute(kind, body)
+
+    def _replace_range(self, start: bytes, end: bytes, items: list[StoredItem]) -> bytes:
+        """Give a range the values, flags and locks of ``items``, at a new revision. No counter of a key goes back."""
+        store = self.store
+        if blocking := self.locks.against([([], [Write(DELETE_RANGE, start, end)], [])]):
+            return pack_locked(store.revision, blocking)
+        view, revision = _View(store), store.revision + 1
+        kept = {item.key for item in items}
+        for old in view.range(start, end):
+            if old.key not in kept and not old.lease and not old.key.startswith(RESERVED):
+                view.changed[old.key] = StoredItem(old.key, b"", 0, 0, revision)
+        for item in items:
+            before = store.current.get(item.key) or StoredItem(item.key, b"", 0, revision, 0)
+            after = StoredItem(
+                item.key,
+                item.value,
+                before.version + 1,
+                before.created,
+                revision,
+                flags=item.flags,
+                lock_index=max(item.lock_index, before.lock_index),
+                holder=item.holder if item.holder in self.leases else 0,
+            )
+            if not before.version or before.modified < item.modified or not after.same_as(before):
+                view.changed[item.key] = after
+        self._install(view)
+        return pack_done(store.revision, [len(view.changed)])
 
     # ---- For tests and the simulation's checks
 

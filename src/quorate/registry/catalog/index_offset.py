@@ -6,6 +6,7 @@ to a znode, as a decimal number.
 """
 
 import logging
+from collections.abc import Callable
 from typing import Final
 
 from quorate.registry.catalog.catalog import Catalog
@@ -47,14 +48,28 @@ class IndexOffset:
         needed = self._catalog.index - ensemble.client.session.last_zxid
         if not ensemble.gave_up or ensemble.rereading or needed <= self._catalog.offset:
             return
-        data = b"%d" % needed
         try:
-            if self._version is None:
-                ensemble.submit(ensemble.create(self._path, data), self._written)
-            else:
-                ensemble.submit(requests.set_data(self._path, data, self._version), self._written)
+            self._write(needed, self._written)
         except UnsentError:
             return  # The next connection tries again.
+
+    def raise_index(self, index: int, done: Callable[[bool], None]) -> None:
+        """Raise the offset so that the catalog reaches ``index``. ``done`` receives whether it has."""
+
+        def written(reply: Reply) -> None:
+            self._ensemble.after(lambda _: done(self._catalog.index >= index))
+
+        try:
+            self._write(max(index - self._ensemble.client.session.last_zxid, self._catalog.offset), written)
+        except UnsentError:
+            done(False)
+
+    def _write(self, offset: int, written: Callable[[Reply], None]) -> None:
+        data = b"%d" % offset
+        if self._version is None:
+            self._ensemble.submit(self._ensemble.create(self._path, data), written)
+        else:
+            self._ensemble.submit(requests.set_data(self._path, data, self._version), written)
 
     def _written(self, reply: Reply) -> None:
         """Handle the reply. If the parent is missing, ``settle`` runs again once this member has announced itself."""

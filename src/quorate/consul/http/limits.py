@@ -1,0 +1,7 @@
+"""The limits that both the servers and the agents that forward to them enforce."""
+
+from typing import Final
+
+SNAPSHOT_PATH: Final = "/v1/snapshot"
+SNAPSHOT_MAX: Final = 32 << 20
+"""The size limit of a snapshot's compressed file, in bytes."""

@@ -1,0 +1,238 @@
+"""``consul snapshot``, the real CLI, against three members with two shards and against a client agent."""
+
+import gzip
+import http.client
+import json
+import os
+import random
+import subprocess
+import sys
+from base64 import b64encode
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+from tests.support import consul
+from tests.support.consul_agents import QUORATE, Agents, Reply
+from tests.support.ensembles import OURS, Ensemble
+from tests.support.processes import ServerProcess, free_ports, wait_until
+from tests.support.registry_nodes import node_with_store
+
+from quorate.consul.http.limits import SNAPSHOT_MAX
+
+TIMEOUT = 120
+ROOT = "30a5b1f0-0000-4000-8000-000000000001"
+NODE_SETTINGS = f'credentials = "registry:secret"\n[acl.tokens]\ninitial_management = "{ROOT}"\n'
+STATE = ("kv/?recurse", "session/list", "catalog/node/n1", "health/service/web", "query", "acl/tokens", "acl/policies")
+
+pytestmark = pytest.mark.skipif(bool(consul.why_no_consul()), reason="Consul is not installed")
+
+
+def send(address: str, method: str, path: str, body: object = None, token: str = ROOT) -> Reply:
+    data = body if body is None or isinstance(body, bytes) else json.dumps(body).encode()
+    with closing(http.client.HTTPConnection(address, timeout=TIMEOUT)) as connection:
+        connection.request(method, f"/v1/{path}", data, {"X-Consul-Token": token})
+        response = connection.getresponse()
+        return Reply(response.status, response.read(), response.headers)
+
+
+def call(address: str, method: str, path: str, body: object = None) -> Reply:
+    """Send a request until no election fails it."""
+    replies: list[Reply] = []
+
+    def is_served() -> bool:
+        with suppress(OSError):
+            replies.append(send(address, method, path, body))
+            return b"leader" not in replies[-1].body.lower() or replies[-1].status != 500
+        return False
+
+    wait_until(is_served, TIMEOUT, f"{method} {path}")
+    assert replies[-1].status in (200, 404), replies[-1]
+    return replies[-1]
+
+
+def cli(address: str, *arguments: object, token: str = ROOT) -> subprocess.CompletedProcess[str]:
+    env = {**os.environ, "CONSUL_HTTP_ADDR": address, "CONSUL_HTTP_TOKEN": token}
+    command = [consul.program(), "snapshot", *map(str, arguments)]
+    return subprocess.run(command, env=env, capture_output=True, text=True, timeout=TIMEOUT, check=False)
+
+
+def succeed(address: str, *arguments: object) -> None:
+    """Run the CLI until no election fails it."""
+
+    def is_done() -> bool:
+        result = cli(address, *arguments)
+        retriable = ("leader", "in progress", "cannot be reached", "another member", "No known Consul servers")
+        assert result.returncode == 0 or any(text in result.stderr for text in retriable), result.stderr
+        return result.returncode == 0
+
+    wait_until(is_done, TIMEOUT, f"consul snapshot {arguments}")
+
+
+def state(address: str) -> dict[str, Any]:
+    def without_indexes(entry: dict[str, Any]) -> dict[str, Any]:
+        return {name: value for name, value in entry.items() if name not in ("CreateIndex", "ModifyIndex")}
+
+    return {path: json.loads(call(address, "GET", path).body or "null", object_hook=without_indexes) for path in STATE}
+
+
+def index(address: str, path: str) -> int:
+    return int(call(address, "GET", path).headers["X-Consul-Index"])
+
+
+def fill(address: str) -> str:
+    """Create something of each kind, and return the secret of a token that may write keys."""
+    check = {"CheckID": "alive", "Name": "alive", "Status": "passing", "ServiceID": "web"}
+    node = {"Node": "n1", "Address": "10.0.0.1", "Service": {"Service": "web", "Port": 80}, "Check": check}
+    call(address, "PUT", "catalog/register", node)
+    session = call(address, "PUT", "session/create", {"Node": "n1", "NodeChecks": ["alive"]}).json["ID"]
+    call(address, "PUT", "kv/a/config?flags=7", b"\0\xff")
+    assert call(address, "PUT", f"kv/z/lock?acquire={session}", b"holder").json
+    call(address, "POST", "query", {"Session": session, "Service": {"Service": "web"}})
+    call(address, "PUT", "acl/policy", {"Name": "keys", "Rules": 'key_prefix "" { policy = "write" }'})
+    return str(call(address, "PUT", "acl/token", {"Policies": [{"Name": "keys"}]}).json["SecretID"])
+
+
+@pytest.fixture
+def members(tmp_path: Path) -> Iterator[dict[str, ServerProcess]]:
+    """Three members by their HTTP address."""
+    ports = {sid: free_ports(3) for sid in (1, 2, 3)}
+    table = "".join(
+        f'[[kv.members]]\nid = {sid}\npeer = "127.0.0.1:{peer}"\nclient = "127.0.0.1:{client}"\n'
+        f'http = "127.0.0.1:{web}"\n'
+        for sid, (peer, client, web) in ports.items()
+    )
+    with Ensemble([OURS], tmp_path / "ensemble") as ensemble, ExitStack() as stack:
+        found = {}
+        for sid, (_, _, web) in ports.items():
+            file = tmp_path / f"{sid}.toml"
+            file.write_text(
+                f'[node]\nid = {sid}\ndata_dir = "data{sid}"\n[kv]\nshards = ["", "m"]\n{table}'
+                f'[registry]\nensemble = "{ensemble.addresses}"\n{NODE_SETTINGS}'
+            )
+            process = ServerProcess([sys.executable, "-m", "quorate", "serve", str(file)], tmp_path / f"{sid}.log")
+            process.start()
+            stack.callback(process.kill)
+            found[f"127.0.0.1:{web}"] = process
+        for address in found:
+            state(address)
+        yield found
+
+
+@pytest.fixture
+def single(tmp_path: Path) -> Iterator[str]:
+    (tmp_path / "single").mkdir()
+    with node_with_store(tmp_path / "single", NODE_SETTINGS, ROOT) as address:
+        yield address
+
+
+def test_restore_replaces_the_state(members: dict[str, ServerProcess], single: str, tmp_path: Path) -> None:
+    first, second, third = members
+    secret, file = fill(first), tmp_path / "backup.snap"
+    saved = state(first)
+    succeed(second, "save", file)
+    assert "Index" in cli(second, "inspect", file).stdout
+
+    call(first, "PUT", "kv/a/config", b"newer")
+    call(first, "PUT", "kv/n/added", b"newer")
+    call(first, "PUT", "catalog/deregister", {"Node": "n1"})
+    call(first, "PUT", "catalog/register", {"Node": "n2", "Address": "10.0.0.2", "Service": {"Service": "web"}})
+    call(first, "PUT", "session/create", {"Node": "n2", "Checks": []})
+    call(first, "PUT", "acl/token", {})
+    wait_until(lambda: not call(first, "GET", "query").json, TIMEOUT, "the session and its query end")
+    indexes = {path: index(first, path) for path in ("kv/a/config", "kv/z/lock", "session/list", "health/service/web")}
+    with ExitStack() as stack:
+        parked = [stack.enter_context(closing(http.client.HTTPConnection(first, timeout=TIMEOUT))) for _ in indexes]
+        for connection, (path, last) in zip(parked, indexes.items(), strict=True):
+            connection.request("GET", f"/v1/{path}?index={last}&token={ROOT}")
+        succeed(third, "restore", file)
+        for connection, last in zip(parked, indexes.values(), strict=True):
+            assert int(connection.getresponse().headers["X-Consul-Index"]) > last
+    assert [state(address) for address in members] == [saved] * 3
+
+    # A new cluster continues above the indexes and fencing tokens of the old one.
+    succeed(single, "restore", file)
+    assert state(single) == saved
+    assert all(index(single, path) > last for path, last in indexes.items() if path.startswith("kv/"))
+    assert send(single, "PUT", "kv/new", token=secret).status == 200
+    # The restored session depends on the restored check.
+    call(single, "PUT", "catalog/deregister", {"Node": "n1", "CheckID": "alive"})
+    wait_until(lambda: "Session" not in call(single, "GET", "kv/z/lock").json[0], TIMEOUT, "the lock is released")
+
+    succeed(first, "save", "-stale", file)
+    succeed(single, "restore", file)
+    assert index(single, "kv/z/lock") > index(first, "kv/z/lock")
+
+
+def test_another_member_finishes_the_restore_of_a_dead_one(members: dict[str, ServerProcess], tmp_path: Path) -> None:
+    first, second, _ = members
+    for batch in range(10):
+        nodes = [{"Node": f"n{batch}-{number}", "Address": "10.0.0.1"} for number in range(10)]
+        for node in nodes:
+            call(first, "PUT", "catalog/register", node)
+        value = b64encode(random.Random(batch).randbytes(100_000)).decode()
+        call(first, "PUT", "txn", [{"KV": {"Verb": "set", "Key": f"z/{batch}", "Value": value}}])
+    saved, file = state(first), tmp_path / "backup.snap"
+    succeed(first, "save", file)
+    call(first, "DELETE", "kv/?recurse")
+    call(first, "PUT", "catalog/deregister", {"Node": "n0-0"})
+
+    def is_committed() -> bool:
+        if call(second, "GET", "catalog/node/n0-0").json:
+            return True
+        # An election may have failed the request before it committed.
+        with suppress(OSError), closing(http.client.HTTPConnection(first, timeout=TIMEOUT)) as connection:
+            connection.request("PUT", f"/v1/snapshot?token={ROOT}", file.read_bytes())
+            return bool(call(second, "GET", f"catalog/node/n0-0?index={last}&wait=10s").json)
+        return False
+
+    # The catalog is restored first, so the member dies before it has restored the keys.
+    last = index(second, "catalog/node/n0-0")
+    wait_until(is_committed, TIMEOUT, "the restore begins")
+    members[first].kill()
+    wait_until(lambda: state(second) == saved, TIMEOUT, "another member finishes")
+    succeed(second, "save", file)
+
+
+def test_refused_restores_change_nothing(single: str, tmp_path: Path) -> None:
+    secret, file, foreign = fill(single), tmp_path / "backup.snap", tmp_path / "consul.snap"
+    succeed(single, "save", file)
+    call(single, "PUT", "kv/newer")
+    before = state(single)
+    for command in ("save", "restore"):
+        assert "403 (Permission denied)" in cli(single, command, file, token=secret).stderr
+    with consul.Consul(tmp_path / "consul") as original:
+        succeed(original.http, "save", foreign)
+        assert "unsupported snapshot version" in cli(original.http, "restore", file).stderr
+    assert "written by Consul" in cli(single, "restore", foreign).stderr
+    good = file.read_bytes()
+    for damaged in (b"", b"text", good[:-20], gzip.compress(gzip.decompress(good).replace(b"holder", b"HOLDER"))):
+        reply = send(single, "PUT", "snapshot", damaged)
+        assert (reply.status, b"damaged, and nothing was restored" in reply.body) == (400, True)
+    assert state(single) == before
+
+
+def test_save_and_restore_through_a_client_agent(single: str, tmp_path: Path) -> None:
+    values = {f"kv/{number}": random.Random(number).randbytes(400_000) for number in range(4)}
+    for path, value in values.items():
+        call(single, "PUT", path, value)
+    file = tmp_path / "backup.snap"
+    with Agents(tmp_path, QUORATE) as agents:
+        settings = {"acl": {"enabled": True, "default_policy": "deny", "tokens": {"agent": ROOT}}}
+        agent = agents.start("a", f"-retry-join={single}", settings=settings, token=ROOT).wait_for_catalog()
+        succeed(agent.http, "save", file)
+        call(single, "DELETE", "kv/?recurse")
+        succeed(agent.http, "restore", file)
+        assert {path: call(agent.http, "GET", f"{path}?raw").body for path in values} == values
+
+        # The file does not have this server's node, so its agent registers it again.
+        server = agents.start("server", "-dev").wait_for_catalog()
+        succeed(server.http, "restore", file)
+        assert server.request("GET", "/v1/kv/0?raw").body == values["kv/0"]
+        server.wait_for_catalog()
+
+        with closing(http.client.HTTPConnection(agent.http, timeout=TIMEOUT)) as connection:
+            connection.request("PUT", f"/v1/snapshot?token={ROOT}", headers={"Content-Length": str(SNAPSHOT_MAX + 1)})
+            assert f"max size: {SNAPSHOT_MAX} bytes".encode() in connection.getresponse().read()
