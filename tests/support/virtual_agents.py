@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Callable
+from functools import partial
 from random import Random
 from typing import Any
 from urllib.parse import parse_qsl
@@ -100,13 +101,13 @@ class Host:
 
     def start(self) -> None:
         self.env = self.machine.start(Random(self.world.random.random()))
-        self.disk.open(lambda call, env=self.env: self.machine.enter(env, call))
+        self.disk.open(partial(self.machine.enter, self.env))
         self.run(self._start)
 
     def _start(self) -> None:
         raise NotImplementedError
 
-    def run(self, call: Callable[[], object]) -> None:
+    def run(self, call: Callable[[], None]) -> None:
         self.machine.enter(self.env, call)
         self.world.check()
 
@@ -166,7 +167,7 @@ class Ensemble(Host):
         store = Store(self.disk, self.disk, self.env, StoreSettings(preallocate=4096))
         config = member_config(_ZOOKEEPER, 9, [9], [9])
         failed = self.world.world.report_violation
-        ZooKeeperMember(self.env, config, store, lambda word, argument, secure: "", failed).start()
+        ZooKeeperMember(self.env, config, store, lambda word, argument, secure: None, failed).start()
 
 
 class Server(Host):

@@ -81,6 +81,20 @@ def test_a_failed_server_costs_neither_liveness_nor_a_blocking_query(fault: str)
     assert (cluster.server_of(agent), agent.link.pool.changed_at) == chosen
 
 
+def test_a_failover_switches_once() -> None:
+    cluster, agent = settled()
+    for server in cluster.servers:
+        agent.put(f"/v1/agent/join/{server.address}")
+    used = [cluster.server_of(agent)]
+    agent.link.pool.listeners.append(lambda: used.append(cluster.server_of(agent)))
+    used[0].hang(60)
+    # Both other servers have an open connection, so they accept their heartbeats at almost the same time.
+    agent.put(REGISTER, {"Name": "db"})
+    assert "db" in cluster.server_of(agent).registry.catalog.services()
+    cluster.world.advance(1)
+    assert len(set(used)) == 2
+
+
 def test_a_write_that_may_have_been_applied_is_not_repeated() -> None:
     cluster, agent = settled()
     server = cluster.server_of(agent)
@@ -171,7 +185,7 @@ def test_a_delayed_write_does_not_overwrite_a_newer_one(restart: bool) -> None:
     other = cluster.others(slow)[0]
     # The server has checked the write and sent it to the ensemble, where it arrives late.
     world.partition(slow, cluster.ensemble)
-    agent.send("PUT", REGISTER, {"Name": "old"})
+    agent.send("PUT", REGISTER, {"Name": "web", "ID": "old"})
     world.advance(0.1)
     world.partition(slow, agent)
     if restart:
@@ -184,7 +198,7 @@ def test_a_delayed_write_does_not_overwrite_a_newer_one(restart: bool) -> None:
     other.registry.catalog.listeners.append(lambda key, *_: changes.append(key))
     world.network.heal()
     world.advance(10)
-    assert (changes, list(other.registry.catalog.services())) == ([], ["web"])
+    assert (changes, len(other.registry.catalog)) == ([], 1)
 
 
 def test_a_full_sync_repairs_the_catalog_and_adopts_overridden_tags() -> None:
@@ -332,7 +346,8 @@ def test_another_port_needs_a_token_for_membership_and_a_record_must_match_its_i
     assert server.request("POST", protocol.HEARTBEAT, heartbeat, "root").status == 200
     item = ["web", "web", pack(Instance("db", "web")).decode(), "web", False]
     assert server.request("POST", protocol.SYNC, {"node": "a", "epoch": "e", "items": [item]}).json["errors"]
-    for body in ([], {"member": [1]}, {"member": ["a", "b", "c", "d", "e"]}):
+    malformed: list[object] = [[], {"member": [1]}, {"member": ["a", "b", "c", "d", "e"]}]
+    for body in malformed:
         assert server.request("POST", protocol.HEARTBEAT, body, "root").status == 400
 
 

@@ -98,9 +98,12 @@ class Failover:
             self._end(call)
             call.respond(outcome)
             return
-        # The call waits for the next heartbeat, which shows whether another server is better.
+        # A call to the current server waits for the next heartbeat, which shows whether another server is better.
         call.deadline = self._env.now()
-        self._pool.check()
+        if call.server is self._pool.current:
+            self._pool.check()
+        elif call in self._calls:
+            self._dispatch(call)
 
     def _review(self) -> None:
         """Send the waiting calls, and take the others away from a server that is no longer current."""
