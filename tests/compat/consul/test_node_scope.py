@@ -4,7 +4,9 @@ import json
 import re
 from collections.abc import Iterator
 from contextlib import ExitStack
+from pathlib import Path
 from typing import Any
+from uuid import uuid4
 
 import dns.flags
 import dns.message
@@ -222,3 +224,25 @@ def test_agent_without_a_server_fails_its_domain_and_still_recurses(clusters: di
     for tcp in (False, True):
         assert resolve(alone, "web.service.consul", "A", tcp).rcode() == dns.rcode.SERVFAIL
         assert str(resolve(alone, "db.node.outside", "A", tcp).answer[0][0]) == "10.9.9.9"
+
+
+def test_agent_uses_its_default_token_and_transactions_need_permissions(tmp_path: Path) -> None:
+    root = str(uuid4())
+    acl = {"enabled": True, "default_policy": "deny"}
+    with Agents(tmp_path, QUORATE) as agents:
+        server = agents.server("s", settings={"acl": {**acl, "tokens": {"master": root, "agent": root}}}, token=root)
+        client = agents.client("a", server, settings={"acl": {**acl, "tokens": {"agent": root}}}, token=root)
+        client.put("/v1/txn", [node("set"), service("set"), check("set", ServiceID="t1")])
+        writes = [node("delete"), service("delete"), check("delete"), check("set", CheckID="new")]
+        denied = client.request("PUT", "/v1/txn", writes, token="").json["Errors"]
+        assert [error["What"] for error in denied] == ["Permission denied"] * len(writes)
+        reads = [node("get"), service("get"), check("get")]
+        assert client.request("PUT", "/v1/txn", reads, token="").json["Results"] == []
+
+        def wait_for_code(code: dns.rcode.Rcode) -> None:
+            wait_until(lambda: resolve(client, "tx.service.consul", "A").rcode() == code, TIMEOUT_S, code.name)
+
+        wait_for_code(dns.rcode.NXDOMAIN)
+        assert not resolve(client, "1.0.4.10.in-addr.arpa", "PTR").answer
+        client.put("/v1/agent/token/default", {"Token": root})
+        wait_for_code(dns.rcode.NOERROR)

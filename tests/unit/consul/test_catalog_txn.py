@@ -80,3 +80,14 @@ def test_lost_reply_is_not_reported_as_a_conflict(servers: VirtualServers) -> No
     servers.until(lambda: sent.response is not None, "the request completes")
     assert sent.status in (200, 500)
     assert set(ports(servers)) == {"first", "new", "web"}
+
+
+def test_reading_a_member_writes_nothing(servers: VirtualServers) -> None:
+    catalog = servers.registries[1].catalog
+    before = catalog.changes
+    node_get = {"Node": {"Verb": "get", "Node": {"Node": "node-2"}}}
+    service_get = {"Service": {"Verb": "get", "Node": "node-2", "Service": {"ID": "consul"}}}
+    assert len(servers.put("txn", [node_get, service_get])["Results"]) == 2
+    assert catalog.changes == before
+    servers.put("txn", [{"Check": {"Verb": "set", "Check": {"Node": "node-2", "CheckID": "disk"}}}])
+    assert [check.id for check in catalog.nodes()["node-2"].checks] == ["disk"]

@@ -12,14 +12,16 @@ from quorate.consul.catalog.json import JsonObject, check_json, checks_of, node_
 from quorate.consul.catalog.register_request import RegisterRequest, parse_check, parse_instance, parse_node_id
 from quorate.consul.errors import HttpError
 from quorate.consul.http.go_json import Fields
-from quorate.registry.catalog.records import Check, Instance, Key, Node
+from quorate.registry.catalog.hosts import unless_implied
+from quorate.registry.catalog.records import SERF_HEALTH, Check, Instance, Key, Node, without_check
+from quorate.registry.registry import Changes
 
 KINDS: Final = ("Node", "Service", "Check")
 _VERBS: Final = ("get", "set", "cas", "delete", "delete-cas")
 _NODE_FIELDS: Final = frozenset(
     "id node address datacenter taggedaddresses meta createindex modifyindex partition peername locality".split()  # noqa: SIM905
 )
-_CHANGED: Final = 0
+_CHANGED: Final = -1
 """The ``modified`` index of a record that the transaction has changed, until the commit gives it one."""
 
 _Record = TypeVar("_Record", Instance, Node)
@@ -122,6 +124,23 @@ class CatalogTxn:
         # Other errors would tell a client without permission what exists.
         self.errors = [error for error in self.errors if error["What"] == DENIED[1]] or self.errors
 
+    def changes(self) -> Changes:
+        """Return the records to write or verify. A member's node and service are derived, and reading stores neither."""
+        catalog = self._backend.catalog
+        nodes: dict[str, Node | None] = {}
+        for name, node in self.nodes.items():
+            if node is not None and node.modified != _CHANGED:
+                nodes[name] = catalog.nodes().get(name)
+            elif node is not None and not node.agent and name in self._backend.registry.members.alive:
+                nodes[name] = without_check(node, SERF_HEALTH)
+            else:
+                nodes[name] = unless_implied(node)
+        instances = {
+            key: instance if instance is None or instance.modified == _CHANGED else catalog.instance(key)
+            for key, instance in self.instances.items()
+        }
+        return Changes({}, {}) if self.errors else Changes(nodes, instances)
+
     def results(self, index: int) -> list[tuple[int, JsonObject]]:
         """Return the results that the client may read, with their operations' positions. ``index`` is the commit's."""
         backend, allows = self._backend, self._authorizer.allows
@@ -138,7 +157,7 @@ class CatalogTxn:
                 continue
             entry: dict[str, Any]
             if check is not None:
-                entry = {"Check": check_json(check, node, instance, record.created, record.modified)}
+                entry = {"Check": check_json(check, node, instance, max(record.created, 1), max(record.modified, 1))}
                 entry["Check"]["ServiceTags"] = entry["Check"]["ServiceTags"] or None
             elif isinstance(record, Instance):
                 entry = {"Service": service_json(record)}
@@ -213,7 +232,11 @@ class CatalogTxn:
                 matches = operation.verb == "cas" and not operation.modified
             else:
                 stored = self._stored(record)
-                matches = identity not in self._written and stored is not None and stored.modified == operation.modified
+                matches = (
+                    identity not in self._written
+                    and stored is not None
+                    and max(stored.modified, 1) == operation.modified
+                )
             if not matches:
                 action = "set" if operation.verb == "cas" else "delete"
                 raise _FailedError(f"failed to {action} {operation.subject}, index is stale")

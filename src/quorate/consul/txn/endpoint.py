@@ -98,7 +98,7 @@ def _run_on_catalog(
     def plan() -> Changes:
         nonlocal txn
         txn = CatalogTxn(backend, authorizer, operations)
-        return Changes({}, {}) if txn.errors else Changes(txn.nodes, txn.instances)
+        return txn.changes()
 
     def committed(zxid: int) -> None:
         nonlocal index
