@@ -193,6 +193,8 @@ def test_nomad_clients_keep_their_own_services(site: Site) -> None:
     with ExitStack() as stack:
         stack.enter_context(nomad(site, SERVER, site.server))
         eventually(lambda: site.nodes_of("nomad", "tag=rpc"), ["server"])
+        # A client that registers before the server has a signing key waits up to 30 s for its next attempt.
+        eventually(lambda: b'"kid"' in fetch(site.server.host, NOMAD_PORT, "/.well-known/jwks.json")[1], True)
         for host, agent in ((A, site.a), (B, site.b)):
             stack.enter_context(nomad(site, host, agent))
         eventually(ready_clients, ["a", "b"])
