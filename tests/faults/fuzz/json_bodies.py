@@ -99,8 +99,8 @@ READS = [
     "catalog/nodes",
     "health/state/any",
     "catalog/node/n",
-    "catalog/node/quorate",
-    "health/node/quorate",
+    "catalog/node/addr-127-0-0-1",
+    "health/node/addr-127-0-0-1",
     "query",
 ]
 CENTER = {"@class": "com.netflix.appinfo.AmazonInfo", "name": "Amazon", "metadata": {"instance-id": "i"}}

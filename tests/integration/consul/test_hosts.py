@@ -46,8 +46,10 @@ def test_two_hosts_can_use_the_same_service_id(ensemble: Ensemble) -> None:
         assert await seen() == [("web", "10.0.0.5", "critical"), ("web", "10.0.0.6", "passing")]
         await second.request("10.0.0.5", "PUT", "agent/service/deregister/web")
         assert await seen() == [("web", "10.0.0.6", "passing")]
-        # Any host may deregister the only remaining instance.
+        # Only its own host can deregister the remaining instance.
         await first.request("10.0.0.9", "PUT", "agent/service/deregister/web")
+        assert await seen() == [("web", "10.0.0.6", "passing")]
+        await first.request("10.0.0.6", "PUT", "agent/service/deregister/web")
         assert await seen() == []
 
     run(ensemble, main)

@@ -23,7 +23,7 @@ def test_request_permissions_follow_every_change_of_the_token(tmp_path: Path) ->
         store = TokenStore(backend, access)
 
         async def allow(secret: str, service: str) -> None:
-            def edit(policies: ObjectsById, tokens: ObjectsById, index: int) -> None:
+            def edit(policies: ObjectsById, roles: ObjectsById, tokens: ObjectsById, index: int) -> None:
                 rules = f'service "{service}" {{ policy = "read" }}'
                 policies["p"] = {"Rules": rules, "Datacenters": None, "ModifyIndex": index}
                 tokens["t"] = {"Digest": digest(secret), "Policies": ["p"], "ModifyIndex": index}
