@@ -74,8 +74,8 @@ def test_no_datagram_raises() -> None:
             query[rng.randrange(len(query))] = rng.randrange(256)
         lookup = Lookup(bytes(query[: rng.randrange(len(query) + 1)]), False)
         first_question(lookup.query)
-        answer = server.answer(DnsSettings(), lookup, ALLOW_ALL)
-        assert answer is None or answer.response[:2] == bytes(query[:2])
+        result = server.look_up(DnsSettings(), lookup, ALLOW_ALL)
+        assert result is None or result.response[:2] == bytes(query[:2])
     for _ in range(20_000):
         question(
             [rng.choice(["", "_", "service", "node", "addr", "dc1", "web"]) for _ in range(rng.randrange(6))], "dc1"

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from quorate.common.toml import Table
 from quorate.consul.acl.resolver import AclResolver
 from quorate.consul.catalog.backend import CatalogBackend
-from quorate.consul.dns.protocol import BODY_MAX, PATH, Answer, Lookup, pack_frames, unpack_frames
+from quorate.consul.dns.protocol import BODY_MAX, PATH, Lookup, LookupResult, pack_frames, unpack_frames
 from quorate.consul.dns.settings import DnsSettings, load
 from quorate.consul.errors import NO_LEADER, HttpError
 from quorate.consul.http.parameters import has
@@ -39,9 +39,9 @@ class DnsEndpoint:
         """Return the endpoints by path."""
         return {PATH: Endpoint("POST", self._handle, BODY_MAX)}
 
-    def look_up(self, settings: DnsSettings, lookup: Lookup, done: Callable[[Answer | None], None]) -> None:
+    def look_up(self, settings: DnsSettings, lookup: Lookup, done: Callable[[LookupResult | None], None]) -> None:
         """Look a name up with the permissions of a client without a token."""
-        done(self._server.answer(settings, lookup, self._access.anonymous))
+        done(self._server.look_up(settings, lookup, self._access.anonymous))
 
     def _handle(self, request: Request, rest: str) -> Response:
         if not self._backend.registry.loaded:
@@ -51,10 +51,10 @@ class DnsEndpoint:
             settings = _settings(encoded)
         except (ValueError, RecursionError, ConfigError) as error:
             raise HttpError(400, f"Invalid DNS request: {error}") from None
-        answer = self._server.answer(settings, Lookup(query, has(request, "tcp"), resolved), request.authorizer)
-        if answer is None:
+        result = self._server.look_up(settings, Lookup(query, has(request, "tcp"), resolved), request.authorizer)
+        if result is None:
             raise HttpError(400, "Invalid DNS request: expected a query in wire format")
-        return Response(200, pack_frames([answer.response, *answer.wanted]), "application/octet-stream")
+        return Response(200, pack_frames([result.response, *result.wanted]), "application/octet-stream")
 
 
 @lru_cache(64)

@@ -11,7 +11,17 @@ from typing import Final
 
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.consul.dns import protocol
-from quorate.consul.dns.protocol import QR, RA, REFUSED, SERVFAIL, Answer, Lookup, code_of, failure, first_question
+from quorate.consul.dns.protocol import (
+    QR,
+    RA,
+    REFUSED,
+    SERVFAIL,
+    Lookup,
+    LookupResult,
+    code_of,
+    failure,
+    first_question,
+)
 from quorate.consul.dns.settings import DnsSettings, dump
 from quorate.net.http.message import Pending, Request, Response, Router
 
@@ -24,7 +34,7 @@ UPSTREAM_TIMEOUT: Final = 4_000 * MILLISECOND
 
 Respond = Callable[[bytes | None], None]
 """Receives a response, or None if there is none."""
-LookUp = Callable[[DnsSettings, Lookup, Callable[[Answer | None], None]], None]
+LookUp = Callable[[DnsSettings, Lookup, Callable[[LookupResult | None], None]], None]
 """Asks the catalog. The callback receives None on a failure."""
 Exchange = Callable[[tuple[str, int], bytes, bool, int, Respond], None]
 """Sends a query to an address, over TCP if the flag is set, with a timeout in nanoseconds."""
@@ -57,20 +67,20 @@ class DnsFrontend:
         def relay(response: bytes | None) -> None:
             (finish if response is None else respond)(response)
 
-        def looked_up(first: bool, answer: Answer | None) -> None:
-            if not ours and (answer is None or code_of(answer.response) == REFUSED):
+        def on_result(first: bool, result: LookupResult | None) -> None:
+            if not ours and (result is None or code_of(result.response) == REFUSED):
                 self._recurse(settings, settings.recursors, query, tcp, relay)
-            elif answer is not None and first and answer.wanted and settings.recursors:
-                self._resolve(settings, answer.wanted, look_up_again)
+            elif result is not None and first and result.wanted and settings.recursors:
+                self._resolve(settings, result.wanted, look_up_again)
             else:
-                finish(None if answer is None else answer.response)
+                finish(None if result is None else result.response)
 
         def look_up_again(resolved: list[bytes]) -> None:
-            self._look_up(settings, Lookup(query, tcp, resolved), partial(looked_up, False))
+            self._look_up(settings, Lookup(query, tcp, resolved), partial(on_result, False))
 
         ours = settings.inside(labels) is not None
         if ours or labels[-1:] == [b"arpa"]:
-            self._look_up(settings, Lookup(query, tcp), partial(looked_up, True))
+            self._look_up(settings, Lookup(query, tcp), partial(on_result, True))
         elif settings.recursors:
             self._recurse(settings, settings.recursors, query, tcp, relay)
         else:
@@ -109,8 +119,8 @@ class DnsFrontend:
 
 
 def _is_final(response: bytes, query: bytes) -> bool:
-    answered, asked = first_question(response), first_question(query)
-    if answered is None or asked is None or answered[1].lower() != asked[1].lower():
+    repeated, original = first_question(response), first_question(query)
+    if repeated is None or original is None or repeated[1].lower() != original[1].lower():
         return False
     return bool(response[2] & QR) and code_of(response) in (protocol.NOERROR, protocol.NXDOMAIN)
 
@@ -125,7 +135,7 @@ class RemoteCatalog:
         self._failing = False
         self._encoded: tuple[DnsSettings | None, bytes] = None, b""
 
-    def __call__(self, settings: DnsSettings, lookup: Lookup, done: Callable[[Answer | None], None]) -> None:
+    def __call__(self, settings: DnsSettings, lookup: Lookup, done: Callable[[LookupResult | None], None]) -> None:
         if settings is not self._encoded[0]:
             self._encoded = settings, json.dumps(dump(settings)).encode()
         if self._waiting >= IN_FLIGHT_MAX or len(self._encoded[1]) > protocol.MESSAGE_SIZE_MAX:
@@ -135,13 +145,13 @@ class RemoteCatalog:
         query = [("tcp", "")] if lookup.tcp else []
         found = self._upstream(Request("POST", protocol.PATH, query, {}, body, ("127.0.0.1", 0)))
         if not isinstance(found, Pending):
-            done(self._answer(found))
+            done(self._result(found))
             return
 
         def received(response: Response) -> None:
             timer.cancel()
             self._waiting -= 1
-            done(self._answer(response))
+            done(self._result(response))
 
         def expired() -> None:
             found.cancel()
@@ -151,7 +161,7 @@ class RemoteCatalog:
         timer = self._env.call_at(self._env.now() + UPSTREAM_TIMEOUT, expired)
         found.attach(received)
 
-    def _answer(self, response: Response) -> Answer | None:
+    def _result(self, response: Response) -> LookupResult | None:
         if response.status != 200:
             # 400 is the fault of one query.
             if response.status != 400 and not self._failing:
@@ -165,4 +175,4 @@ class RemoteCatalog:
             message, *wanted = protocol.unpack_frames(response.body, 1)
         except ValueError:
             return None
-        return Answer(message, wanted) if len(message) >= protocol.HEADER_SIZE else None
+        return LookupResult(message, wanted) if len(message) >= protocol.HEADER_SIZE else None

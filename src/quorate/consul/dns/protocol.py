@@ -1,7 +1,7 @@
-"""What a DNS port asks of the catalog, and how an agent sends that to a server. Nothing here needs dnspython.
+"""The lookups that a DNS port sends to the catalog, and their encoding over HTTP. Nothing here needs dnspython.
 
 The body of a request to ``PATH`` is a series of frames, each with a two-byte length as in DNS over TCP: the agent's
-settings as JSON, the query, and the recursors' responses. The body of the response has the frames of an ``Answer``.
+settings as JSON, the query, and the recursors' responses. The response has the frames of a ``LookupResult``.
 """
 
 from collections.abc import Iterable, Sequence
@@ -27,10 +27,10 @@ class Lookup(NamedTuple):
     query: bytes
     tcp: bool
     resolved: Sequence[bytes] = ()
-    """The recursors' responses to ``Answer.wanted``."""
+    """The recursors' responses to ``LookupResult.wanted``."""
 
 
-class Answer(NamedTuple):
+class LookupResult(NamedTuple):
     """A response in wire format. It has the code REFUSED if the name is not the catalog's."""
 
     response: bytes

@@ -26,7 +26,7 @@ from dns.rdatatype import AAAA, ANY, AXFR, CNAME, NS, PTR, SOA, SRV, TXT, A, Rda
 from quorate.consul.acl.resolver import Authorizer
 from quorate.consul.catalog.backend import CONSUL_SERVICE, CatalogBackend
 from quorate.consul.dns.names import NODE, QUERY, SERVICE, address_name, named_address, question
-from quorate.consul.dns.protocol import MESSAGE_SIZE_MAX, TARGETS_MAX, Answer, Lookup
+from quorate.consul.dns.protocol import MESSAGE_SIZE_MAX, TARGETS_MAX, Lookup, LookupResult
 from quorate.consul.dns.settings import TTL_MAX, DnsSettings
 from quorate.consul.errors import HttpError
 from quorate.consul.query.prepared_queries import QueryEndpoints
@@ -34,7 +34,7 @@ from quorate.registry.catalog.records import CRITICAL, LEGACY_NODE, PASSING, WAR
 
 UDP_SIZE_MAX: Final = 512
 """The size limit of a response, in bytes, unless the client announces a larger one."""
-_UDP_ANSWERS_MAX: Final = 8
+_UDP_RECORDS_MAX: Final = 8
 """The highest ``udp_answer_limit`` that has an effect."""
 _DATAGRAM_MAX: Final = 65_507
 _ADDRESS_SIZE_MIN, _SRV_SIZE_MIN = 16, 36
@@ -68,7 +68,7 @@ class DnsServer:
         self._backend = backend
         self._queries = queries
 
-    def answer(self, settings: DnsSettings, lookup: Lookup, authorizer: Authorizer) -> Answer | None:
+    def look_up(self, settings: DnsSettings, lookup: Lookup, authorizer: Authorizer) -> LookupResult | None:
         """Return the response, or None if the lookup has no valid DNS query."""
         message = _parse(lookup.query)
         if message is None or message.flags & dns.flags.QR:
@@ -85,8 +85,8 @@ class DnsServer:
             announced = min(max(UDP_SIZE_MAX, message.payload if message.edns >= 0 else 0), _DATAGRAM_MAX)
             resolution = _Resolution(self._backend, self._queries, settings, authorizer, lookup.resolved)
             wire = resolution.fill(response, MESSAGE_SIZE_MAX if lookup.tcp else announced)
-            return Answer(wire, [dns.message.make_query(name, A, id=0).to_wire() for name in resolution.wanted])
-        return Answer(_wire(response))
+            return LookupResult(wire, [dns.message.make_query(name, A, id=0).to_wire() for name in resolution.wanted])
+        return LookupResult(_wire(response))
 
 
 class _Resolution:
@@ -124,7 +124,7 @@ class _Resolution:
         elif kind == AXFR:
             response.set_rcode(dns.rcode.NOTIMP)
         else:
-            small = min(self._settings.udp_answer_limit, _UDP_ANSWERS_MAX)
+            small = min(self._settings.udp_answer_limit, _UDP_RECORDS_MAX)
             most = small if limit <= UDP_SIZE_MAX else limit // (_SRV_SIZE_MIN if kind == SRV else _ADDRESS_SIZE_MIN)
             entries = self._find(name, kind, 0)
             # One more entry shows whether any are omitted.
@@ -161,30 +161,30 @@ class _Resolution:
         """Return the entries of a name in the domain, or None if it does not exist. ``depth`` counts CNAME records."""
         backend, settings, allows = self._backend, self._settings, self._authorizer.allows
         labels = self._labels(name) or []
-        asked = question(labels, backend.datacenter)
-        if asked is None and kind == SRV:
+        parsed = question(labels, backend.datacenter)
+        if parsed is None and kind == SRV:
             # The RFC 2782 form needs no label "service".
-            asked = question([*labels[:2], SERVICE, *labels[2:]], backend.datacenter) if _is_rfc2782(labels) else None
-        if asked is None:
+            parsed = question([*labels[:2], SERVICE, *labels[2:]], backend.datacenter) if _is_rfc2782(labels) else None
+        if parsed is None:
             return None
-        if asked.kind == SERVICE:
+        if parsed.kind == SERVICE:
             return self._instance_entries(
-                self._healthy(asked.name, asked.tag), name, kind, settings.ttl_of(asked.name), depth
+                self._healthy(parsed.name, parsed.tag), name, kind, settings.ttl_of(parsed.name), depth
             )
-        if asked.kind == QUERY:
+        if parsed.kind == QUERY:
             try:
-                instances, ttl = self._queries.find(asked.name, self._authorizer)
+                instances, ttl = self._queries.find(parsed.name, self._authorizer)
             except HttpError:
                 return None
             if ttl is None:
                 ttl = settings.ttl_of(instances[0].service) if instances else 0
             return self._instance_entries(instances, name, kind, min(ttl, TTL_MAX), depth)
-        if asked.kind == NODE:
-            node = backend.node(asked.name)
+        if parsed.kind == NODE:
+            node = backend.node(parsed.name)
             return (
                 None if node is None or not allows("node", node.name) else self._node_entries(node, name, kind, depth)
             )
-        address = named_address(asked.name)
+        address = named_address(parsed.name)
         records = () if address is None else self._addresses(name, kind, str(address), settings.node_ttl, depth)
         return None if address is None else [_Entry(records)] if records else []
 
@@ -284,8 +284,8 @@ class _Resolution:
             entries = self._find(host, ANY, depth + 1) if depth < _CNAME_DEPTH_MAX else None
             records = (record for entry in entries or () for record in entry.records)
         elif host in self._resolved:
-            answer = [one for one in self._resolved[host].answer if one.rdclass == IN]
-            records = (_Record(one.name, one.rdtype, data.to_text(), one.ttl) for one in answer for data in one)
+            section = [one for one in self._resolved[host].answer if one.rdclass == IN]
+            records = (_Record(one.name, one.rdtype, data.to_text(), one.ttl) for one in section for data in one)
         elif len(self.wanted) < TARGETS_MAX:
             self.wanted[host] = None
         kinds = (CNAME, kind) if kind in (A, AAAA) else (CNAME, A, AAAA)

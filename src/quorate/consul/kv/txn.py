@@ -36,7 +36,7 @@ Results = list[tuple[int, dict[str, Any]]]
 """The entries of the response's ``Results``, each with the position of its operation."""
 
 
-class Operation(NamedTuple):
+class KeyOperation(NamedTuple):
     """A parsed operation. ``body`` is its encoded commit, and ``reads`` says whether that commit reads."""
 
     position: int
@@ -56,7 +56,7 @@ class Operation(NamedTuple):
 def run(
     backend: KvBackend,
     authorizer: Authorizer,
-    operations: list[Operation],
+    operations: list[KeyOperation],
     respond: Callable[[Results, list[dict[str, Any]]], Response],
 ) -> Response | Pending:
     """Run at least one operation. ``respond`` builds the response from the results and errors. Raises HttpError."""
@@ -93,7 +93,7 @@ def run(
     return respond_later(partial(backend.command, service, commands.SEQUENCE, body), finished)
 
 
-def _allowed(operation: Operation, authorizer: Authorizer) -> bool:
+def _allowed(operation: KeyOperation, authorizer: Authorizer) -> bool:
     """Return whether the ACLs allow the operation. A get always passes; unreadable keys are dropped from its result."""
     verb, key = operation.verb, key_name(operation.key)
     if verb == "delete-tree":
@@ -103,7 +103,7 @@ def _allowed(operation: Operation, authorizer: Authorizer) -> bool:
     return (verb in READS and not verb.startswith("check-")) or authorizer.allows("key", key, write=changes)
 
 
-def parse(position: int, given: Fields, value_max: int) -> Operation:
+def parse(position: int, given: Fields, value_max: int) -> KeyOperation:
     """Parse an operation. ``value_max`` is the size limit of a value, in bytes. Raises HttpError."""
     given.only(_FIELDS)
     verb, name, session = given.text("Verb"), given.text("Key"), given.text("Session")
@@ -143,7 +143,9 @@ def parse(position: int, given: Fields, value_max: int) -> Operation:
         else:
             conditions = [Condition(commands.ABSENT_OR_MODIFIED, key, index)] if verb == "delete-cas" else []
             writes = [Write(commands.DELETE, key)]
-    return Operation(position, verb, key, index, session, commands.commit_body(conditions, writes, reads), bool(reads))
+    return KeyOperation(
+        position, verb, key, index, session, commands.commit_body(conditions, writes, reads), bool(reads)
+    )
 
 
 _MISSING = {
@@ -162,7 +164,7 @@ _CONFLICT_TEXTS = {
 }
 
 
-def _errors(operations: list[Operation], result: Result, machine: KvStateMachine) -> list[dict[str, object]]:
+def _errors(operations: list[KeyOperation], result: Result, machine: KvStateMachine) -> list[dict[str, object]]:
     delayed, others = [], []
     for found in result.conflicts:
         operation = operations[found.part]
@@ -180,7 +182,7 @@ def _errors(operations: list[Operation], result: Result, machine: KvStateMachine
     return delayed or others
 
 
-def _error_text(operation: Operation, found: KeyConflict, machine: KvStateMachine) -> str:
+def _error_text(operation: KeyOperation, found: KeyConflict, machine: KvStateMachine) -> str:
     verb, session = operation.verb, operation.session
     key = operation.key.decode()
     if verb not in VERBS:
@@ -201,7 +203,9 @@ def _error_text(operation: Operation, found: KeyConflict, machine: KvStateMachin
     )
 
 
-def _results(operations: list[Operation], result: Result, machine: KvStateMachine, authorizer: Authorizer) -> Results:
+def _results(
+    operations: list[KeyOperation], result: Result, machine: KvStateMachine, authorizer: Authorizer
+) -> Results:
     entries: Results = []
     reads = iter(result.items)
     for operation in operations:

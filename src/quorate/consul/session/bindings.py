@@ -22,7 +22,7 @@ _Record = TypeVar("_Record", bound=Node | Instance)
 
 
 class Binding(NamedTuple):
-    """What a session depends on."""
+    """The node and checks that a session depends on."""
 
     node: str
     created: int = 0

@@ -31,7 +31,7 @@ class _FailedError(Exception):
     """An operation has failed. The text is its entry in ``Errors``."""
 
 
-class Operation(NamedTuple):
+class CatalogOperation(NamedTuple):
     """A parsed operation."""
 
     position: int
@@ -48,7 +48,7 @@ class Operation(NamedTuple):
     service: str = ""
     """For a service, its name. For a check, the ID of its service."""
     invalid: str = ""
-    """Why the operation cannot run on any catalog."""
+    """The error of an operation that cannot run on any catalog."""
 
     @property
     def subject(self) -> str:
@@ -58,7 +58,7 @@ class Operation(NamedTuple):
         )
 
 
-def parse(position: int, kind: str, given: Fields) -> Operation:
+def parse(position: int, kind: str, given: Fields) -> CatalogOperation:
     """Parse an operation of one of the ``KINDS``. Raises HttpError if its JSON is invalid."""
     given.only({"verb", kind.lower(), *(["node"] if kind == "Service" else [])})
     fields = given.object(kind) or Fields({}, "")
@@ -66,7 +66,9 @@ def parse(position: int, kind: str, given: Fields) -> Operation:
     name = fields.text({"Node": "ID", "Service": "Service", "Check": "Name"}[kind])
     id_ = fields.text("CheckID" if kind == "Check" else "ID") or name
     service = name if kind == "Service" else fields.text("ServiceID")
-    operation = Operation(position, kind, given.text("Verb"), node, id_, fields.unsigned("ModifyIndex"), None, service)
+    operation = CatalogOperation(
+        position, kind, given.text("Verb"), node, id_, fields.unsigned("ModifyIndex"), None, service
+    )
     if operation.verb == "get":
         return operation
     if operation.verb not in _VERBS:
@@ -80,7 +82,7 @@ def parse(position: int, kind: str, given: Fields) -> Operation:
     return operation._replace(value=value)
 
 
-def _value(operation: Operation, fields: Fields) -> Node | Instance | Check:
+def _value(operation: CatalogOperation, fields: Fields) -> Node | Instance | Check:
     name = operation.node
     if name.startswith(INTERNAL_PREFIX):
         raise HttpError(500, f"Invalid node name '{name}': names that begin with {INTERNAL_PREFIX} are reserved")
@@ -104,7 +106,7 @@ class CatalogTxn:
         instances: Likewise for instances.
     """
 
-    def __init__(self, backend: CatalogBackend, authorizer: Authorizer, operations: Sequence[Operation]) -> None:
+    def __init__(self, backend: CatalogBackend, authorizer: Authorizer, operations: Sequence[CatalogOperation]) -> None:
         self.errors: list[JsonObject] = []
         self.nodes: dict[str, Node | None] = {}
         self.instances: dict[Key, Instance | None] = {}
@@ -125,7 +127,7 @@ class CatalogTxn:
         self.errors = [error for error in self.errors if error["What"] == DENIED[1]] or self.errors
 
     def changes(self) -> Changes:
-        """Return the records to write or verify. A member's node and service are derived, and reading stores neither."""
+        """Return the records to write or verify. A member's node and service are derived; a read stores neither."""
         catalog = self._backend.catalog
         nodes: dict[str, Node | None] = {}
         for name, node in self.nodes.items():
@@ -224,7 +226,7 @@ class CatalogTxn:
     def _require_owner(self, record: Node | Instance) -> None:
         self._require(*(("service", record.service) if isinstance(record, Instance) else ("node", record.name)))
 
-    def _compare(self, operation: Operation, record: Node | Instance | None) -> None:
+    def _compare(self, operation: CatalogOperation, record: Node | Instance | None) -> None:
         """Fail a ``cas`` or ``delete-cas`` whose index is stale. For ``cas``, 0 means that nothing may exist."""
         identity = operation.kind, operation.node.lower(), "" if operation.kind == "Node" else operation.id
         if operation.verb in ("cas", "delete-cas"):
@@ -242,14 +244,14 @@ class CatalogTxn:
                 raise _FailedError(f"failed to {action} {operation.subject}, index is stale")
         self._written.add(identity)
 
-    def _get(self, operation: Operation, record: Node | Instance | None, check: Check | None = None) -> None:
+    def _get(self, operation: CatalogOperation, record: Node | Instance | None, check: Check | None = None) -> None:
         if record is None:
             raise _FailedError(f"{operation.subject} doesn't exist")
         self._results.append((operation.position, record, check))
 
     # ---- operations
 
-    def _run_node(self, operation: Operation) -> None:
+    def _run_node(self, operation: CatalogOperation) -> None:
         same_id = self._node_with_id(operation.id) if operation.id else None
         node = self._node(operation.node)
         if operation.verb == "get":
@@ -273,7 +275,7 @@ class CatalogTxn:
             self._remove_node(same_id)
         self._get(operation, self._put(node, RegisterRequest(wanted, False, None, (), {}).node_edit(node)))
 
-    def _run_service(self, operation: Operation) -> None:
+    def _run_service(self, operation: CatalogOperation) -> None:
         node = self._node(operation.node)
         found = self._service(node, operation.id)
         if operation.verb == "get":
@@ -299,7 +301,7 @@ class CatalogTxn:
         assert after is not None
         self._get(operation, self._put(found, after))
 
-    def _run_check(self, operation: Operation) -> None:
+    def _run_check(self, operation: CatalogOperation) -> None:
         node = self._node(operation.node)
         holder = self._holder(node, operation.id)
         if operation.verb == "get":

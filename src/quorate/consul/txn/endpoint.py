@@ -60,12 +60,12 @@ class TxnEndpoint:
             return run_keys([], [])
         return _run_on_catalog(catalog, authorizer, records, run_keys)
 
-    def _parse(self, body: bytes) -> tuple[list[kv_txn.Operation], list[catalog_txn.Operation]]:
+    def _parse(self, body: bytes) -> tuple[list[kv_txn.KeyOperation], list[catalog_txn.CatalogOperation]]:
         operations = decode(body, kv_txn.PARSE_FAILED, list)
         if len(operations) > OPERATIONS_MAX:
             raise HttpError(413, f"Transaction contains too many operations ({len(operations)} > {OPERATIONS_MAX})")
-        keys: list[kv_txn.Operation] = []
-        records: list[catalog_txn.Operation] = []
+        keys: list[kv_txn.KeyOperation] = []
+        records: list[catalog_txn.CatalogOperation] = []
         supported = [*(["KV"] if self._store else []), *(catalog_txn.KINDS if self._catalog else [])]
         for at, operation in enumerate(operations):
             where = f"{kv_txn.PARSE_FAILED}: operation {at}"
@@ -88,7 +88,7 @@ class TxnEndpoint:
 def _run_on_catalog(
     backend: CatalogBackend,
     authorizer: Authorizer,
-    operations: Sequence[catalog_txn.Operation],
+    operations: Sequence[catalog_txn.CatalogOperation],
     then: Callable[[kv_txn.Results, list[dict[str, Any]]], Response | Pending],
 ) -> Pending:
     """Run the operations. ``then`` receives their results and errors, and may raise HttpError."""
