@@ -19,7 +19,7 @@ SERVICES = b'{"db":[],"web":[]}'
 def test_request_permissions_follow_every_change_of_the_token(tmp_path: Path) -> None:
     async def main(registry: Registry, _: Registry) -> None:
         backend = CatalogBackend(registry.env, registry, "10.0.0.1:8500", Backlog(registry.env))
-        access = AclResolver({})
+        access = AclResolver({}, Authorizer("anonymous"))
         store = TokenStore(backend, access)
 
         async def allow(secret: str, service: str) -> None:
@@ -44,7 +44,7 @@ def test_request_permissions_follow_every_change_of_the_token(tmp_path: Path) ->
         second = access.resolve("second")
         assert (seen(first), seen(second)) == ([], ["web"])
         await allow("second", "db")
-        assert await call(store.change, lambda policies, tokens, index: tokens.clear()) == ""
+        assert await call(store.change, lambda policies, roles, tokens, index: tokens.clear()) == ""
         assert (seen(first), seen(second)) == ([], [])
 
     with Ensemble([OURS], tmp_path) as ensemble:
