@@ -131,7 +131,9 @@ def single(tmp_path: Path) -> Iterator[str]:
 def test_restore_replaces_the_state(members: dict[str, ServerProcess], single: str, tmp_path: Path) -> None:
     first, second, third = members
     secret, file = fill(first), tmp_path / "backup.snap"
-    saved = state(first)
+    for number in range(30):
+        call(first, "PUT", "event/fire/raises-the-index", number)
+    saved, catalog_index = state(first), index(first, "catalog/nodes")
     succeed(second, "save", file)
     assert "Index" in cli(second, "inspect", file).stdout
 
@@ -155,6 +157,7 @@ def test_restore_replaces_the_state(members: dict[str, ServerProcess], single: s
     # A new cluster continues above the indexes and fencing tokens of the old one.
     succeed(single, "restore", file)
     assert state(single) == saved
+    assert index(single, "health/service/web") > catalog_index
     assert all(index(single, path) > last for path, last in indexes.items() if path.startswith("kv/"))
     assert send(single, "PUT", "kv/new", token=secret).status == 200
     # The restored session depends on the restored check.

@@ -182,7 +182,14 @@ class SessionEndpoints:
         """Handle ``GET /v1/session/node/<name>``."""
         if not rest:
             raise HttpError(400, "Missing node name")
-        return self._show(request, lambda lease: str((session_meta(lease) or {}).get("Node")).lower() == rest.lower())
+        name = rest.lower()
+        # Each waiting query reads all sessions after a change, so it avoids decoding those of other nodes.
+        encoded = json.dumps(name).encode() if rest.isascii() else b""
+
+        def wanted(lease: StoredLease) -> bool:
+            return encoded in lease.meta.lower() and str((session_meta(lease) or {}).get("Node")).lower() == name
+
+        return self._show(request, wanted)
 
     def list(self, request: Request, rest: str) -> Pending:
         """Handle ``GET /v1/session/list``."""
