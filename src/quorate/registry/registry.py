@@ -123,6 +123,8 @@ class Registry:
         self.env = env
         self.member = member
         self.catalog = Catalog()
+        self.read_listeners: list[Callable[[], None]] = []
+        """Called when a connection has loaded the catalog, and when the list of members has changed after that."""
         self._ensemble = Ensemble(ensemble_env or env, servers, self._opened, self._read, ROOT, credentials)
         self._writer = Writer(env, self._ensemble, Guards(self._ensemble, ROOT))
         self.members = Members(env, self._ensemble, f"{ROOT}/members", member, address, self._members_changed)
@@ -435,6 +437,8 @@ class Registry:
         if self._curator is not None:
             self._curator.settle()
         self._writer.resume()
+        for listener in self.read_listeners:
+            listener()
 
     def _members_changed(self) -> None:
         if self.loaded:

@@ -1,6 +1,7 @@
 """``quorate consul agent -server`` and ``-dev`` as real processes: bootstrap, crashes, replacement and security."""
 
 import contextlib
+import json
 import shutil
 import signal
 import socket
@@ -8,6 +9,7 @@ import ssl
 import subprocess
 import threading
 import time
+import urllib.request
 from collections.abc import Iterator, Sequence
 from http.client import HTTPException
 from itertools import count
@@ -21,6 +23,7 @@ from tests.support import consul
 from tests.support.consul_agents import QUORATE, TIMEOUT_S, Agent, Agents, Reply
 from tests.support.ensembles import OURS, Ensemble
 from tests.support.processes import wait_until
+from tests.support.registry_nodes import node_with_store
 
 from quorate.consul.server.multiplexer import Channel
 
@@ -91,6 +94,8 @@ def test_dev_mode_serves_from_memory(agents: Agents, tmp_path: Path) -> None:
     temporary.mkdir()
     server = agents.start("dev", "-dev", prefix=["sh", "-c", f'cd {temporary} && TMPDIR=. exec "$@"', "sh"])
     wait_for_servers([server])
+    node_id = server.get("/v1/agent/self")["Config"]["NodeID"]
+    assert [node["ID"] for node in succeed(server, "GET", "/v1/catalog/nodes").json] == [node_id]
     assert_has(server, {"a": write(server, "a")})
     (service,) = succeed(server, "GET", "/v1/catalog/service/consul").json
     assert (service["Node"], service["ServicePort"]) == ("dev", server.ports["server"])
@@ -113,8 +118,10 @@ def test_three_servers_keep_their_writes_through_crashes_and_a_lost_disk(agents:
     second.wait_for_http()
     assert second.get("/v1/status/leader") == ""
     assert second.request("PUT", "/v1/kv/early", b"")[:2] == (500, b"No cluster leader")
+    second.put("/v1/agent/service/register", {"Name": "early"})
     first.start()
     wait_for_servers(servers)
+    wait_until(lambda: bool(succeed(third, "GET", "/v1/catalog/service/early").json), TIMEOUT_S, "it is synced")
     written = {"start": write(first, "start")}
 
     for victim, other in ((first, second), (second, third), (third, first)):
@@ -306,6 +313,13 @@ def test_a_server_uses_an_external_ensemble(agents: Agents, tmp_path: Path) -> N
         assert list(server.data_dir.glob("server/*/ensemble/*")) == []
         ensemble.members[0].kill()
         wait_until(lambda: server.get("/v1/status/leader") == "", TIMEOUT_S, "the server reports no leader")
+
+
+def test_a_member_of_quorate_serve_lists_its_peers(tmp_path: Path) -> None:
+    with node_with_store(tmp_path) as http:
+        url = f"http://{http}/v1/operator/raft/configuration?stale"
+        with urllib.request.urlopen(url, timeout=TIMEOUT_S) as response:
+            assert [(one["Node"], one["Voter"]) for one in json.load(response)["Servers"]] == [("node-1", True)]
 
 
 def test_the_data_of_consuls_server_is_refused(agents: Agents) -> None:

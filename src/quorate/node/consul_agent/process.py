@@ -94,7 +94,7 @@ class AgentProcess:
             )
             self._serve_http(config, ports)
             if config.server:
-                self._server = server.ServerPart(env, config, self._tls, self._backlog)
+                self._server = server.ServerPart(env, config, self._tls, self._backlog, self.agent.link.flush)
                 self.agent.link.join_as_server = self._server.join
                 self.agent.link.leave_as_server = self._server.leave
                 self.agent.server_stats = self._server.stats

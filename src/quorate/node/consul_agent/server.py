@@ -72,12 +72,22 @@ class ServerPart:
     """The resources of a server. The constructor starts it, and raises UsageError or StorageError.
 
     ``config`` must have a ``node_id``. Until the server has a cluster, its API responds "No cluster leader".
+    Whenever it gains a leader, it calls ``sync_agent``, which calls back once the agent has tried to register its node.
     """
 
-    def __init__(self, env: AsyncioEnvironment, config: AgentConfig, tls: AgentTls, backlog: Backlog) -> None:
+    def __init__(
+        self,
+        env: AsyncioEnvironment,
+        config: AgentConfig,
+        tls: AgentTls,
+        backlog: Backlog,
+        sync_agent: Callable[[Callable[[], None]], None],
+    ) -> None:
         self._env = env
         self._config = config
         self._backlog = backlog
+        self._sync_agent = sync_agent
+        self._agent_synced = False
         self._external = _external_ensemble(config)
         self.access = _access(config)
         self._agents_env = with_key(tls.internal, config.encrypt)
@@ -112,7 +122,7 @@ class ServerPart:
         self._membership = ServerMembership(
             agents, self._multiplexer, self._disk, stored, self._describe, self._update, self._fail
         )
-        self._operator = OperatorEndpoints(env, self._membership, self.leader, self.remove)
+        self._operator = OperatorEndpoints(env, self._membership, self._published_leader, self.remove)
         others = Endpoint("GET,PUT,POST,DELETE", _no_leader, public=True)
         self._leaderless = Router({**self._operator.endpoints(), "/": others}, self.access, config.datacenter)
         self.max_body = min(self._leaderless.max_body, config.limits.kv_max_value_size)
@@ -120,7 +130,7 @@ class ServerPart:
         self._listeners.append(agents.listen(config.bind_addr, config.serf_lan_port, http.accept))
         accept = self._multiplexer.accept
         self._listeners.append(self._servers_env.listen(config.bind_addr, config.server_port, accept, members=True))
-        open_ports.warn(_open_ports(config))
+        open_ports.warn(unprotected_ports(config))
         self._start_parts()
         self._started = True
         self._membership.start([*config.start_join, *config.retry_join])
@@ -157,6 +167,13 @@ class ServerPart:
         leader = self.leader()
         is_leader = leader is not None and leader.id == self._membership.state.id
         return {"leader": str(is_leader).lower(), "leader_addr": "" if leader is None else leader.address}
+
+    def _published_leader(self) -> Contact | None:
+        """Return ``leader`` once the agent has synced. Clients that wait for a leader then expect its node."""
+        return self.leader() if self._agent_synced else None
+
+    def _mark_agent_synced(self) -> None:
+        self._agent_synced = True
 
     def join(self, address: str, done: Callable[[str], None]) -> None:
         """Contact the server whose agent port is "host:port". ``done`` receives an error text, or an empty one."""
@@ -266,6 +283,8 @@ class ServerPart:
         if healthy != self._healthy:
             self._healthy = healthy
             self._membership.discovery.announce()
+            if healthy:
+                self._sync_agent(self._mark_agent_synced)
             if healthy and state.previous_id and not self._config.dev:
                 shutil.rmtree(os.path.join(self._folder, state.previous_id), ignore_errors=True)
 
@@ -317,6 +336,7 @@ class ServerPart:
         part.endpoints.update(self._operator.endpoints())
         part.endpoints[FORCE_LEAVE] = self._operator.also_removing(part.endpoints[FORCE_LEAVE])
         part.agents.membership.reconnect_timeout = self._config.reconnect_timeout
+        part.registry.read_listeners.append(self._update_soon)
         part.consul.server_port = self._server_port
         config = self._store_config(state)
         store = StorePart(env, self._members_env, config, part, access, backlog, self._update_soon, self._open_disk)
@@ -431,7 +451,7 @@ def _access(config: AgentConfig) -> AclResolver:
     return AclResolver(tokens, Authorizer("anonymous", "", Rules([], allowed)), allowed)
 
 
-def _open_ports(config: AgentConfig) -> Iterator[OpenPort]:
+def unprotected_ports(config: AgentConfig) -> Iterator[OpenPort]:
     """Yield the server's ports that do not require authentication."""
     tls = config.internal_tls
     if not config.encrypt and not tls.verify_incoming:
