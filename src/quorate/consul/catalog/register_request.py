@@ -232,7 +232,9 @@ def parse_check(given: Fields) -> tuple[Check, str]:
         raise HttpError(500, "failed inserting check: Must provide a name or an ID of the check")
     definition = given.mapping("Definition", object)
     stored: dict[str, Any] = {"shown": definition} if definition else {}
-    kind = given.text("Type") or next((_TYPES[key.lower()] for key in definition if key.lower() in _TYPES), "")
+    kind = given.text("Type") or next(
+        (_TYPES[key.lower()] for key, value in definition.items() if value and key.lower() in _TYPES), ""
+    )
     if kind:
         stored["type"] = kind
     check = Check(

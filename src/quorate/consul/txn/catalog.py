@@ -4,7 +4,7 @@ The operations run in order on a copy of the records that they touch. A check ha
 """
 
 from collections.abc import Sequence
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from quorate.consul.acl.resolver import DENIED, Authorizer
 from quorate.consul.catalog.backend import INTERNAL_PREFIX, CatalogBackend
@@ -23,8 +23,6 @@ _NODE_FIELDS: Final = frozenset(
 )
 _CHANGED: Final = -1
 """The ``modified`` index of a record that the transaction has changed, until the commit gives it one."""
-
-_Record = TypeVar("_Record", Instance, Node)
 
 
 class _FailedError(Exception):
@@ -203,7 +201,7 @@ class CatalogTxn:
         found = next((one for one in self._on_node(node) if any(known.id == check for known in checks_of(one))), None)
         return None if found is None else self.instances.setdefault(found.key, found)
 
-    def _put(self, before: _Record | None, after: _Record) -> _Record:
+    def _put(self, before: Node | Instance | None, after: Node | Instance) -> Node | Instance:
         if after == before:
             return after
         after = after._replace(modified=_CHANGED)
@@ -296,7 +294,8 @@ class CatalogTxn:
         if found is not None and found.key != wanted.key:
             # The service has a new name, which is part of the record's key.
             self.instances[found.key] = None
-            found, wanted = None, wanted._replace(checks=found.checks)
+            wanted = wanted._replace(checks=found.checks)
+            found = None
         after = RegisterRequest(node, True, wanted, (), {}).instance_edit(wanted.key, found)
         assert after is not None
         self._get(operation, self._put(found, after))

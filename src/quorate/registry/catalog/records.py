@@ -199,7 +199,7 @@ def without_check(before: _Record | None, check: str) -> _Record | None:
     return before._replace(checks=tuple(found for found in before.checks if found.id != check))
 
 
-def with_recoveries(before: _Record | None, after: _Record) -> _Record:
+def with_recoveries(before: Instance | Node | None, after: Instance | Node) -> Instance | Node:
     """Return ``after`` with the ``recoveries`` that it must have if it replaces ``before``."""
     recoveries = {}
     if before is not None:
