@@ -3,7 +3,7 @@
 import json
 from collections.abc import Callable
 from types import TracebackType
-from typing import Any
+from typing import Any, Self
 from urllib.parse import parse_qsl
 
 from quorate.common.environment import Environment
@@ -75,7 +75,7 @@ class VirtualConsul:
             self.start(sid)
         self.until(lambda: self.world.leader() != 0, "a leader is elected")
 
-    def __enter__(self) -> "VirtualConsul":
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(

@@ -72,7 +72,7 @@ def test_failure_that_no_member_saw_ends_the_session(failure: str, monkeypatch: 
             if failure in ("node", "check"):
                 servers.put("catalog/deregister", {"Node": "a", "CheckID": "up" if failure == "check" else ""})
             else:
-                report(servers, "a", *(["critical"] if failure == "serf" else ["passing", "critical"]))
+                report(servers, "a", *(("critical", "passing") if failure == "serf" else ("passing", "critical")))
             report(servers, "a")
             assert locked(servers)
         for sid in MEMBERS:
@@ -145,7 +145,9 @@ def test_sessions_of_the_previous_version_keep_working(servers: VirtualServers) 
         id_, lease = new_session_id(env.random)
         meta = {"ID": id_, "Name": name, "Node": "quorate", "NodeChecks": ["serfHealth"], "ServiceChecks": checks}
         body = commands.grant_lease_body(lease, 0, commands.RELEASE_LOCKS, 0, json.dumps(meta).encode())
-        servers.world.enter(1, partial(servers.stores[1].command_all_shards, commands.GRANT_LEASE, body, id))
+        servers.world.enter(
+            1, partial(servers.stores[1].command_all_shards, commands.GRANT_LEASE, body, lambda _: None)
+        )
     servers.advance(2.5)
     assert len(servers.get("session/node/quorate")) == 2
     servers.put("agent/check/fail/service:db")
