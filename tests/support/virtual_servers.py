@@ -57,7 +57,7 @@ class VirtualServers(VirtualConsul):
         disk.open(partial(self.ensemble.enter, env))
         store = Store(disk, disk, env, StoreSettings(preallocate=4096))
         config = member_config(_OPTIONS, ZOOKEEPER, [ZOOKEEPER], [ZOOKEEPER])
-        ZooKeeperMember(env, config, store, lambda word, argument, secure: "", self.world.report_violation).start()
+        ZooKeeperMember(env, config, store, lambda word, argument, secure: None, self.world.report_violation).start()
 
     def _endpoints(self, sid: int, backend: KvBackend) -> dict[str, Endpoint]:
         env, address = backend.env, f"{self.world.machines[sid].address}:{HTTP}"
