@@ -97,9 +97,9 @@ def load(argv: Sequence[str], interfaces: sockaddr.Interfaces = sockaddr.host_in
         ),
         start_join=addresses.remote("start_join", agent_port),
         retry_join=addresses.remote("retry_join", agent_port),
-        retry_interval=_at_least(settings, "retry_interval", 0, _DEFAULT.retry_interval),
-        reconnect_timeout=_at_least(settings, "reconnect_timeout", 0, 0.0) or _DEFAULT.reconnect_timeout,
-        retry_max=_at_least(settings, "retry_max", 0, 0),
+        retry_interval=_in_range(settings, "retry_interval", 0, _DEFAULT.retry_interval),
+        reconnect_timeout=_in_range(settings, "reconnect_timeout", 0, 0.0) or _DEFAULT.reconnect_timeout,
+        retry_max=_in_range(settings, "retry_max", 0, 0),
         encrypt=_gossip_key(settings),
         leave_on_terminate=get("leave_on_terminate", default=not server),
         skip_leave_on_interrupt=get("skip_leave_on_interrupt", default=server),
@@ -107,12 +107,12 @@ def load(argv: Sequence[str], interfaces: sockaddr.Interfaces = sockaddr.host_in
         checks=checks,
         enable_script_checks=scripts,
         enable_local_script_checks=get("enable_local_script_checks", default=scripts),
-        check_update_interval=_at_least(settings, "check_update_interval", 0, _DEFAULT.check_update_interval),
-        check_output_max_size=_at_least(settings, "check_output_max_size", 1, _DEFAULT.check_output_max_size),
+        check_update_interval=_in_range(settings, "check_update_interval", 0, _DEFAULT.check_update_interval),
+        check_output_max_size=_in_range(settings, "check_output_max_size", 1, _DEFAULT.check_output_max_size),
         discard_check_output=get("discard_check_output", default=False),
         enable_agent_tls_for_checks=get("enable_agent_tls_for_checks", default=False),
-        session_ttl_min=_at_least(settings, "session_ttl_min", 0, 0, most=24 * 3600) or _DEFAULT.session_ttl_min,
-        rpc_hold_timeout=_at_least(settings, "performance.rpc_hold_timeout", 0, _DEFAULT.rpc_hold_timeout),
+        session_ttl_min=_in_range(settings, "session_ttl_min", 0, 0, most=24 * 3600) or _DEFAULT.session_ttl_min,
+        rpc_hold_timeout=_in_range(settings, "performance.rpc_hold_timeout", 0, _DEFAULT.rpc_hold_timeout),
         acl=_acl(settings, datacenter),
         https_tls=_tls(settings, "https"),
         internal_tls=_tls(settings, "internal_rpc"),
@@ -151,7 +151,7 @@ def _warn_of_readable_secrets(settings: Settings) -> None:
         settings.warnings.append(f"{file} contains secrets, and all users may read it: chmod o-r {file}")
 
 
-def _at_least(settings: Settings, key: str, least: int, default: float, most: float = math.inf) -> Any:
+def _in_range(settings: Settings, key: str, least: int, default: float, most: float = math.inf) -> Any:
     value = settings.get(key, default=default)
     if not least <= value <= most:
         limit = f"at least {least}" if value < least else f"at most {most}"
@@ -206,7 +206,7 @@ def _data_dir(settings: Settings) -> str:
 
 
 def _bootstrap_expect(settings: Settings, server: bool) -> int:
-    expect: int = _at_least(settings, "bootstrap_expect", 0, 0)
+    expect: int = _in_range(settings, "bootstrap_expect", 0, 0)
     bootstrap = settings.get("bootstrap", default=False)
     if (expect or bootstrap) and not server:
         raise settings.values["bootstrap_expect" if expect else "bootstrap"].error("requires server = true")
@@ -235,9 +235,9 @@ def _gossip_key(settings: Settings) -> bytes:
 def _limits(settings: Settings) -> Limits:
     default = _DEFAULT.limits
     return Limits(
-        _at_least(settings, "limits.http_max_conns_per_client", 0, default.http_max_conns_per_client),
-        _at_least(settings, "limits.kv_max_value_size", 1, default.kv_max_value_size, most=_KV_VALUE_MAX),
-        _at_least(settings, "limits.txn_max_req_len", 1, default.txn_max_req_len, most=_TXN_MAX),
+        _in_range(settings, "limits.http_max_conns_per_client", 0, default.http_max_conns_per_client),
+        _in_range(settings, "limits.kv_max_value_size", 1, default.kv_max_value_size, most=_KV_VALUE_MAX),
+        _in_range(settings, "limits.txn_max_req_len", 1, default.txn_max_req_len, most=_TXN_MAX),
     )
 
 
@@ -263,9 +263,9 @@ def _log(settings: Settings) -> LogConfig:
     return LogConfig(
         settings.get("log_json", default=False),
         settings.get("log_file"),
-        _at_least(settings, "log_rotate_duration", 0, 0) or _DEFAULT.log.rotate_duration,
-        _at_least(settings, "log_rotate_bytes", 0, 0),
-        _at_least(settings, "log_rotate_max_files", -1, 0),
+        _in_range(settings, "log_rotate_duration", 0, 0) or _DEFAULT.log.rotate_duration,
+        _in_range(settings, "log_rotate_bytes", 0, 0),
+        _in_range(settings, "log_rotate_max_files", -1, 0),
         _choice(settings, ["syslog_facility"], _FACILITIES, "local0").upper() if syslog else "",
     )
 
@@ -351,13 +351,13 @@ def _dns(settings: Settings, addresses: Addresses, datacenter: str) -> DnsConfig
     return DnsConfig(
         alt_domain,
         recursors,
-        _at_least(settings, "dns_config.recursor_timeout", 0, _DEFAULT.dns.recursor_timeout),
-        _at_least(settings, "dns_config.node_ttl", 0, 0.0),
+        _in_range(settings, "dns_config.recursor_timeout", 0, _DEFAULT.dns.recursor_timeout),
+        _in_range(settings, "dns_config.node_ttl", 0, 0.0),
         {name: item.seconds() for name, item in settings.get("dns_config.service_ttl", default={}).items()},
         settings.get("dns_config.only_passing", default=False),
         settings.get("dns_config.enable_truncate", default=False),
-        _at_least(settings, "dns_config.udp_answer_limit", 0, _DEFAULT.dns.udp_answer_limit),
-        _at_least(settings, "dns_config.a_record_limit", 0, 0),
+        _in_range(settings, "dns_config.udp_answer_limit", 0, _DEFAULT.dns.udp_answer_limit),
+        _in_range(settings, "dns_config.a_record_limit", 0, 0),
     )
 
 
