@@ -56,6 +56,8 @@ class _Names:
         self._lock = threading.Lock()
         self._running: dict[str, _Lookup] = {}
         self.known: dict[str, list[str]] = {}
+        self.timed_out: dict[str, float] = {}
+        """By IP address, the time at which an attempt to connect was last cancelled."""
 
     def look_up(self, host: str) -> _Lookup:
         """Start a lookup of ``host``, or join the one in progress."""
@@ -110,16 +112,31 @@ async def resolve(host: str) -> Resolved:
 async def connect(host: str, attempt: Callable[[str], Awaitable[Connected]]) -> Connected:
     """Call ``attempt`` with each IP address of ``host`` until one call succeeds, and return its result.
 
+    An address whose attempt is cancelled comes last from then on, so a host that is down cannot use up every timeout.
+
     Raises:
         OSError: The name has no address, or every attempt failed (the error of the last one).
     """
-    *others, last = [host] if is_address(host) else await _addresses(host)
-    for address in others:
+    if is_address(host):
+        return await attempt(host)
+    timed_out = _names.timed_out
+
+    async def watched(address: str) -> Connected:
         try:
             return await attempt(address)
+        except asyncio.CancelledError:
+            if len(timed_out) >= NAMES_MAX:
+                timed_out.clear()
+            timed_out[address] = time.monotonic()
+            raise
+
+    *others, last = sorted(await _addresses(host), key=lambda address: timed_out.get(address, 0.0))
+    for address in others:
+        try:
+            return await watched(address)
         except OSError:
             continue
-    return await attempt(last)
+    return await watched(last)
 
 
 async def _addresses(host: str) -> list[str]:

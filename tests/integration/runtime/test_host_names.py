@@ -1,0 +1,29 @@
+"""Connections to a host name that has several addresses."""
+
+import asyncio
+import socket
+
+import pytest
+
+from quorate.runtime.net import resolver
+
+ADDRESSES = ["192.0.2.1", "192.0.2.2", "192.0.2.3"]
+
+
+def test_addresses_that_do_not_respond_do_not_hide_one_that_does(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: [(0, 0, 0, "", (one, 0)) for one in ADDRESSES])
+
+    async def first_attempt() -> str:
+        tried: asyncio.Future[str] = asyncio.Future()
+
+        async def hang(address: str) -> None:
+            tried.set_result(address)
+            await asyncio.Future()
+
+        connecting = asyncio.create_task(resolver.connect("servers.test", hang))
+        await tried
+        connecting.cancel()
+        await asyncio.wait([connecting])
+        return tried.result()
+
+    assert sorted(asyncio.run(first_attempt()) for _ in ADDRESSES) == ADDRESSES
