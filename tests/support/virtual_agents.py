@@ -15,6 +15,7 @@ from quorate.consul.acl.resolver import ACLS_DISABLED, AclResolver
 from quorate.consul.api import create_router
 from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.config import AgentConfig
+from quorate.consul.errors import NO_LEADER
 from quorate.consul.link.authentication import with_key
 from quorate.consul.link.protocol import PREFIX
 from quorate.consul.link.server_endpoints import AgentEndpoints
@@ -177,6 +178,8 @@ class Server(Host):
         super().__init__(cluster.world, name, address)
         self.cluster = cluster
         self.requests: list[Request] = []
+        self.store_has_leader = True
+        """If false, requests for keys fail as on a server that reaches only the ensemble."""
 
     def _start(self) -> None:
         env, cluster, address = self.env, self.cluster, f"{self.address}:{PORT}"
@@ -191,6 +194,8 @@ class Server(Host):
             if request.path in PATHS:
                 return self.registry.health.witnesses.route(request)
             self.requests.append(request)
+            if not self.store_has_leader and request.path.startswith("/v1/kv/"):
+                return Response(500, NO_LEADER.encode())
             return consul(request)
 
         def agent_port(request: Request) -> Response | Pending:

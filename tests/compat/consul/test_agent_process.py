@@ -3,6 +3,7 @@
 import http.client
 import json
 import os
+import resource
 import signal
 import socket
 import ssl
@@ -100,6 +101,21 @@ def test_the_journal_is_private_and_damage_stops_the_start(ours: Agents) -> None
     wait_until(lambda: not agent.alive, TIMEOUT_S, "the agent exits")
     assert f"{journal}: offset " in agent.output()
     assert "Traceback" not in agent.output()
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs prlimit")
+def test_an_agent_outlives_a_full_disk(agents: Agents) -> None:
+    agent = agents.start("a")
+    agent.put(REGISTER, {"Name": "web"})
+    limits = resource.prlimit(agent.pid, resource.RLIMIT_FSIZE)
+    resource.prlimit(agent.pid, resource.RLIMIT_FSIZE, (0, limits[1]))
+    assert agent.request("PUT", REGISTER, {"Name": "db"}).status == 500
+    assert "web" in agent.get("/v1/agent/services")
+    resource.prlimit(agent.pid, resource.RLIMIT_FSIZE, limits)
+    wait_until(lambda: agent.request("PUT", REGISTER, {"Name": "db"}).status == 200, TIMEOUT_S, "a registration")
+    agent.kill()
+    agent.start()
+    assert sorted(agent.wait_for_http().get("/v1/agent/services")) == ["db", "web"]
 
 
 def test_a_busy_port_changes_nothing_on_disk(ours: Agents) -> None:

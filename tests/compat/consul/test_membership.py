@@ -55,6 +55,20 @@ def test_join_members_leave_and_force_leave(tmp_path: Path, kind: str) -> None:
         wait_until(lambda: "a" not in members(server), TIMEOUT_S, "the member is pruned")
 
 
+@pytest.mark.parametrize(
+    "kind", [pytest.param(kind, marks=[] if kind == QUORATE else pytest.mark.soak) for kind in KINDS]
+)
+def test_a_client_joins_through_another_client(tmp_path: Path, kind: str) -> None:
+    settings = {"encrypt": key()}
+    with Agents(tmp_path, kind) as agents:
+        first = agents.client("a", agents.server("s1", settings=settings), settings=settings)
+        agents.client("b", first, settings=settings)
+        for name, other in (("other-key", {"encrypt": key()}), ("other-datacenter", settings | {"datacenter": "dc2"})):
+            stranger = agents.start(name, settings=other)
+            stranger.request("PUT", f"/v1/agent/join/{first.lan}")
+            assert stranger.request("GET", "/v1/kv/a")[:2] == (500, b"No known Consul servers")
+
+
 def test_only_an_agent_with_the_key_and_a_certificate_joins_a_verified_server(tmp_path: Path) -> None:
     authority, ca_file = trustme.CA(), str(tmp_path / "ca.pem")
     authority.cert_pem.write_to_path(ca_file)

@@ -9,6 +9,8 @@ from tests.support.virtual_agents import PORT, Agent, Cluster, Server
 from quorate.consul.acl.resolver import AclResolver, Authorizer
 from quorate.consul.acl.rules import Rules, parse
 from quorate.consul.config.model import AclConfig
+from quorate.consul.dns import protocol as dns
+from quorate.consul.dns.frontend import UPSTREAM_TIMEOUT
 from quorate.consul.http.parameters import NODE_HEADER
 from quorate.consul.link import protocol
 from quorate.registry.catalog.records import CRITICAL, PASSING, SERF_HEALTH, Instance, Key, Node, pack
@@ -111,6 +113,23 @@ def test_a_write_that_was_not_sent_goes_to_another_server() -> None:
     agent.put("/v1/event/fire/deploy")
 
 
+def test_a_dns_query_moves_to_another_server() -> None:
+    cluster, agent = settled()
+    hung = cluster.server_of(agent)
+    hung.hang(60)
+    call = agent.send("POST", dns.PATH)
+    cluster.world.until(lambda: call.response, UPSTREAM_TIMEOUT / 1e9)
+    assert dns.PATH in [request.path for server in cluster.others(hung) for request in server.requests]
+
+
+def test_an_agent_leaves_a_server_that_takes_heartbeats_but_has_no_leader_for_keys() -> None:
+    cluster, agent = settled()
+    server = cluster.server_of(agent)
+    server.store_has_leader = False
+    assert agent.request("GET", "/v1/kv/a").status == 500
+    cluster.world.until(lambda: cluster.server_of(agent) is not server, 1)
+
+
 def test_a_cancelled_query_frees_the_server() -> None:
     cluster, agent = settled()
     server, parked = cluster.server_of(agent), agent.send("GET", "/v1/catalog/services?index=999999999999999")
@@ -162,6 +181,18 @@ def test_an_agent_remembers_its_servers_and_refuses_another_cluster() -> None:
     cluster.start()
     cluster.servers[0].kill()
     cluster.world.until(lambda: agent.link.pool.healthy)
+
+
+def test_an_agent_that_has_left_joins_the_cluster_that_its_configuration_names() -> None:
+    cluster, agent = settled()
+    neighbor = Cluster(cluster.world, 2)
+    agent.put("/v1/agent/leave")
+    cluster.world.advance(2)
+    agent.kill()
+    agent.config = agent.config._replace(retry_join=(("10.2.0.1", PORT),))
+    agent.start()
+    cluster.world.until(lambda: web(neighbor.servers[0]), 5)
+    assert not serf(cluster.servers[0])
 
 
 # ---- anti-entropy
@@ -286,6 +317,29 @@ def test_a_name_is_taken_until_its_agent_has_failed() -> None:
     first.kill()
     cluster.world.until(lambda: web(server) is None)
     assert server.get("/v1/catalog/node/a")["Node"]["Address"] == second.address
+
+
+@pytest.mark.parametrize(
+    "change", [{"Address": "10.9.9.9"}, {"SkipNodeUpdate": True, "Check": {"Name": SERF_HEALTH, "Status": PASSING}}]
+)
+def test_a_heartbeat_repairs_the_address_and_the_liveness_check(change: dict[str, Any]) -> None:
+    cluster, agent = settled()
+    server = cluster.servers[0]
+    server.put("/v1/catalog/register", {"Node": "a", "Address": agent.address} | change)
+    cluster.world.advance(3)
+    node = server.get("/v1/catalog/node/a")["Node"]
+    assert (node["ID"], node["Address"]) == (agent.config.node_id, agent.address)
+    agent.kill()
+    cluster.world.until(lambda: serf(server) == CRITICAL, 10)
+
+
+def test_a_renamed_agent_loses_its_old_node() -> None:
+    cluster, agent = settled()
+    agent.kill()
+    agent.config = agent.config._replace(node_name="b")
+    agent.start()
+    cluster.world.until(lambda: not serf(cluster.servers[0]))
+    assert [one["Node"] for one in agent.get("/v1/catalog/service/web")] == ["b"]
 
 
 def test_leave_force_leave_and_reaping() -> None:

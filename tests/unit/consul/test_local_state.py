@@ -44,7 +44,6 @@ class Host:
         self.disk.make_folder(FOLDER)
         self.clock = Clock()
         self.forwarded: list[tuple[Request, Pending]] = []
-        self.failures: list[str] = []
         self.start(config)
 
     def start(self, config: AgentConfig = CONFIG, down_ms: int = 0) -> None:
@@ -52,11 +51,16 @@ class Host:
         self.clock = clock = Clock()
         clock.spend(elapsed_ms + down_ms)
         self.disk.open(lambda call: call())
-        self.journal = Journal(clock, self.disk, self.failures.append)
+        self.journal = Journal(clock, self.disk, self._reopen)
         self.state = LocalState(clock, config, self.journal)
         LocalHealth(clock, self.state, lambda definition, alpn: clock, None, config.check_output_max_size)
         AliasChecks(clock, self.state, self._forward)
         self.state.restore(*parse_definitions(config))
+
+    def _reopen(self) -> VirtualDisk:
+        self.disk.crash(power_lost=False)
+        self.disk.open(lambda call: call())
+        return self.disk
 
     def _forward(self, request: Request) -> Pending:
         self.forwarded.append((request, Pending()))
@@ -192,12 +196,17 @@ def test_a_damaged_line_is_an_error_with_its_offset(line: int) -> None:
         host.start()
 
 
-def test_nothing_is_acknowledged_after_a_failed_sync() -> None:
+def test_nothing_is_acknowledged_after_a_failed_sync_until_the_file_is_replaced() -> None:
     host = Host()
     host.files.syncs_to_fail = 1
     for _ in range(2):
         assert "cannot be saved" in host.write(host.state.add_service, WEB, True, "")
-    assert len(host.failures) == 1
+    host.clock.go(2000)
+    while host.step():
+        pass
+    host.add(Instance("db", "db"))
+    host.restart()
+    assert host.ids() == ["db", "web"]
 
 
 def test_a_write_waits_for_the_attempt_to_sync() -> None:

@@ -62,6 +62,7 @@ class AgentLink:
             config.node_name, config.node_id, config.advertise_addr, config.serf_lan_port, config.server
         )
         self._env = env
+        self._save = save
         self._end = end
         self.pool = ServerPool(with_key(env, config.encrypt), self._heartbeat, save)
         self._failover = Failover(env, self.pool, int(config.rpc_hold_timeout * 1000) * MILLISECOND)
@@ -129,6 +130,20 @@ class AgentLink:
             headers[TOKEN_HEADER] = self._config.acl.default_token
         return self._upstream(Request(request.method, request.path, request.query, headers, request.body, request.peer))
 
+    def refer(self, request: Request) -> Response:
+        """Serve a client's agent port, whose only purpose is to tell a joining client where the servers are."""
+        if request.path != protocol.HEARTBEAT:
+            return Response(404, b"this agent is a client, expected a server")
+        try:
+            datacenter = json.loads(request.body)["datacenter"]
+        except (ValueError, TypeError, KeyError, RecursionError):
+            return Response(400)
+        if datacenter != self._config.datacenter:
+            return Response(protocol.CONFLICT, f"it is part of the datacenter {self._config.datacenter!r}".encode())
+        if not self.pool.known:
+            return Response(500, b"it is a client that knows no server")
+        return json_response(self.pool.referral())
+
     def leave(self, done: Callable[[], None]) -> None:
         """Remove the node from the catalog if a server can be reached, then ``stop`` and call ``done``."""
         if self._leaving:
@@ -148,6 +163,9 @@ class AgentLink:
                 if error and self.pool.confirmed_at:
                     log.warning("cannot leave the cluster, so this node will be shown as failed: %s", error)
                 self.stop()
+                if self._config.start_join or self._config.retry_join:
+                    # As in Consul, the next start joins the configured addresses, which may be another cluster's.
+                    self._save({"acls": self.pool.acls})
                 self.leave_as_server(finished)
 
         self._env.call_at(self._env.now() + _LEAVE_TIMEOUT, partial(left, "no server responded in time"))

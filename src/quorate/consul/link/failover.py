@@ -9,7 +9,8 @@ from functools import partial
 from typing import Final
 
 from quorate.common.environment import MILLISECOND, Environment
-from quorate.consul.errors import HttpError
+from quorate.consul.dns import protocol as dns
+from quorate.consul.errors import NO_LEADER, HttpError
 from quorate.consul.http.parameters import blocking
 from quorate.consul.link.server_pool import Server, ServerPool
 from quorate.consul.link.transport import Cancel, Failure
@@ -21,7 +22,8 @@ _WRITE_GRACE: Final = 8000 * MILLISECOND
 _RESPONSE_TIMEOUT: Final = 60_000 * MILLISECOND
 """The limit for one connection that hangs while its server is healthy, on top of a blocking query's wait time."""
 _ATTEMPTS_MAX: Final = 8
-_RENEW: Final = "/v1/session/renew/"
+_REPEATABLE: Final = ("/v1/session/renew/", dns.PATH)
+"""The paths that may be repeated although their method is not GET."""
 _LEADER: Final = "/v1/status/leader"
 
 
@@ -55,7 +57,7 @@ class Failover:
 
     def __call__(self, request: Request) -> Response | Pending:
         pending = Pending()
-        repeatable = request.method == "GET" or request.path.startswith(_RENEW)
+        repeatable = request.method == "GET" or request.path.startswith(_REPEATABLE)
         call = _Call(request, pending.respond, repeatable, _WRITE_GRACE)
         if request.method == "GET" and request.argument("index"):
             try:
@@ -96,6 +98,9 @@ class Failover:
                 self._fail(call, f"rpc error making call: {outcome.reason}")
         elif call.request.path != _LEADER or outcome.body != b'""' or call.attempts > 1 or not self._pool.healthy:
             self._end(call)
+            if outcome.status == 500 and outcome.body == NO_LEADER.encode() and call.server is self._pool.current:
+                # Heartbeats need only the ensemble, so they do not show that a server has lost the store's leader.
+                self._pool.move()
             call.respond(outcome)
             return
         # A call to the current server waits for the next heartbeat, which shows whether another server is better.

@@ -56,6 +56,13 @@ def is_alive(node: Node | None) -> bool:
     return serf is not None and serf.status != CRITICAL
 
 
+def _is_intact(node: Node, member: AgentMember) -> bool:
+    """Return whether the node is as its agent registered it. ``/v1/catalog/register`` can overwrite these fields."""
+    serf = node.check(SERF_HEALTH)
+    expires = serf is not None and (serf.kind, serf.ttl_ms) == (TTL, SERF_TTL_MS)
+    return expires and (member_of(node), node.id, node.address) == (member, member.id, member.address)
+
+
 class Membership:
     """Admits, lists and removes agents, on one server."""
 
@@ -152,7 +159,7 @@ class Membership:
             self.create_cluster(lambda error: done(error) if error else self.heartbeat(member, process, done))
             return
         node = self._nodes().get(member.name)
-        if node is not None and member_of(node) == member and node.check(SERF_HEALTH) is not None:
+        if node is not None and _is_intact(node, member):
             self._registry.heartbeat_node(member.name, SERF_HEALTH, PASSING, _SERF.output, done)
             return
 
@@ -212,18 +219,20 @@ class Membership:
         self._registry.transact(plan, lambda index: None, removed)
 
     def _reap(self) -> None:
-        """Remove the nodes that have been failed for too long. The failure was their record's last write."""
+        """Remove the failed nodes whose agent has been renamed, or has been failed for too long."""
         if self._registry.stopped:
             return
         self._env.call_at(self._env.next_period(_REAP_INTERVAL), self._reap)
+        live_ids = {node.id for node in self._nodes().values() if node.id and is_alive(node)}
 
         def overdue(node: Node) -> bool:
-            age = self._env.wall_ms() - node.modified_ms
-            return node.agent and not is_alive(node) and age >= self.reconnect_timeout * 1000
+            # The failure was the record's last write.
+            expired = self._env.wall_ms() - node.modified_ms >= self.reconnect_timeout * 1000
+            return node.agent and not is_alive(node) and (expired or node.id in live_ids)
 
         for name, node in list(self._nodes().items()):
             if overdue(node) and name not in self._reaping and self._registry.members.mine(node):
-                log.info("removing node %s, whose agent has been failed for reconnect_timeout", name)
+                log.info("removing node %s, whose agent has been renamed, or failed for reconnect_timeout", name)
                 self._reaping.add(name)
                 self.remove(name, overdue, None, partial(self._reaped, name))
 

@@ -2,6 +2,7 @@
 
 ``HEARTBEAT``
     names the agent and its cluster. It registers the node if necessary, renews ``serfHealth``, and returns the servers.
+    A client that receives one only returns the servers.
 ``INVENTORY``
     starts a full sync. It stores the agent's *epoch* in the node's record, and lists the catalog's items with digests.
 ``SYNC``

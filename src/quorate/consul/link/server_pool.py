@@ -26,11 +26,17 @@ _START_DELAY: Final = 100 * MILLISECOND
 """The interval at which a server's agent tries its own server while that starts."""
 _PROBE_TIMEOUT: Final = 4 * _SECOND
 _REBALANCE_INTERVAL: Final = 120 * _SECOND
-"""An agent moves to a random server after one to two times this long, so that a restarted server gets its share."""
+"""An agent moves to another server after one to two times this long, so that a restarted server gets its share."""
 _ADOPTION_DELAY: Final = 3 * _SECOND
 """The time for which the agent's own cluster must be silent before the agent accepts another in its place."""
 _SERVERS_MAX: Final = 32
-_HINT: Final = "; the address must be that of a server, because client agents have no agent port"
+_NOT_ACCEPTED: Final[dict[str, Any]] = {
+    "cluster": "",
+    "servers": [],
+    "acls": False,
+    "accepted": False,
+    "fingerprint": 0,
+}
 LOCAL: Final = ""
 """The address of the server in the agent's own process."""
 
@@ -138,6 +144,15 @@ class ServerPool:
         if not self._searching and not self._stopped:
             self._start_round()
 
+    def move(self) -> None:
+        """Prefer another server than the current one from now on."""
+        self._rebalance_at = 0
+        self.check()
+
+    def referral(self) -> dict[str, Any]:
+        """Return a client's response to a heartbeat, which tells the sender where the servers are."""
+        return _NOT_ACCEPTED | {"cluster": self._cluster, "servers": self.known, "client": True}
+
     def stop(self) -> None:
         """Stop the heartbeats and close the connections."""
         self._stopped = True
@@ -158,7 +173,8 @@ class ServerPool:
         first = self.current
         if self.known and (first is None or now >= self._rebalance_at):
             self._rebalance_at = now + _REBALANCE_INTERVAL + self._env.random.randrange(_REBALANCE_INTERVAL)
-            first = self._servers[self._env.random.choice(self.known)]
+            others = [address for address in self.known if self._servers[address] is not first]
+            first = self._servers[self._env.random.choice(others or self.known)]
         self._schedule(now + self._hedge_delay, self._hedge)
         if first is None:
             self._widen()
@@ -215,6 +231,8 @@ class ServerPool:
         error = found if isinstance(found, str) else ""
         if isinstance(found, str):
             self._failed(server, error)
+        elif found.get("client"):
+            self._referred(server, found)
         else:
             self._responded(server, found)
         joins, server.joins = server.joins, []
@@ -240,19 +258,26 @@ class ServerPool:
 
     def _failed(self, server: Server, error: str) -> None:
         if error != server.error:
-            hint = _HINT if "refused" in error.lower() and not self.known else ""
-            log.warning("cannot join server %s: %s%s", server.address or "in this process", error, hint)
+            log.warning("cannot join server %s: %s", server.address or "in this process", error)
         server.error = error
         server.transport.close_idle(everything=True)
         if server is self.current:
             self._choose(server if server.address == LOCAL else None, healthy=False)
+
+    def _referred(self, client: Server, found: Mapping[str, Any]) -> None:
+        """Add the servers that another client knows, until one of them sends its own list."""
+        client.error = ""
+        if client is self.current:
+            self._choose(None, healthy=False)
+        if not self.healthy:
+            self.known = _addresses([*found["servers"], *self.known])
 
     def _responded(self, server: Server, found: Mapping[str, Any]) -> None:
         server.error, server.cluster = "", found["cluster"]
         if server.cluster:
             self._cluster, self._heard_at, self.acls = server.cluster, self._env.now(), found["acls"]
         if server.address != LOCAL and (found["accepted"] or not self.known):
-            self.known = [one for one in found["servers"] if is_host_port(one)][:_SERVERS_MAX] or self.known
+            self.known = _addresses(found["servers"]) or self.known
         state = {"cluster": self._cluster, "servers": self.known, "acls": self.acls}
         if server.address != LOCAL and state != self._saved:
             self._saved = state
@@ -300,13 +325,17 @@ class ServerPool:
             listener()
 
 
+def _addresses(listed: Iterable[object]) -> list[str]:
+    return list(dict.fromkeys(one for one in listed if isinstance(one, str) and is_host_port(one)))[:_SERVERS_MAX]
+
+
 def _parse(outcome: Response | Failure) -> Mapping[str, Any] | str:
     """Return the response to a heartbeat, or the reason why there is none."""
     if isinstance(outcome, Failure):
         return outcome.reason
     if outcome.body == NO_LEADER.encode():
         # The server has not formed a cluster yet.
-        return {"cluster": "", "servers": [], "acls": None, "accepted": False}
+        return _NOT_ACCEPTED
     if outcome.status != 200:
         return outcome.body[:500].decode(errors="replace").strip() or f"status {outcome.status}"
     try:

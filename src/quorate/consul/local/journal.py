@@ -3,9 +3,12 @@
 Each line is one commit: eight hex digits of CRC-32, a space, and a JSON object of the changed keys, with null for a
 removal. All changes that arrive during a sync form the next commit. A line is written only when the previous one is
 durable, so a crash can tear only the last line. When most of the file is obsolete, it is replaced atomically.
+
+After a failed write, as on a full disk, the file's end is unknown. Commits then fail until the file has been replaced.
 """
 
 import json
+import logging
 import zlib
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
@@ -14,12 +17,15 @@ from quorate.common.disk import Disk, Operation, Remove, Rename, Sync, Write
 from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.errors import CorruptionError, StorageError
 
+log = logging.getLogger(__name__)
+
 FOLDER: Final = "agent"
 PATH: Final = f"{FOLDER}/journal"
 _NEW: Final = f"{PATH}.new"
 _OBSOLETE_MAX: Final = 256 << 10
 """The file is rewritten when it is this many bytes larger than twice its live content."""
 _LAZY_DELAY: Final = 1000 * MILLISECOND
+_RETRY_DELAY: Final = 2000 * MILLISECOND
 _encode: Final = json.JSONEncoder(separators=(",", ":")).encode
 
 Done = Callable[[str], None]
@@ -37,11 +43,11 @@ class Journal:
         StorageError: The file cannot be read.
     """
 
-    def __init__(self, env: Environment, disk: Disk | None, failed: Callable[[str], None] = lambda error: None) -> None:
-        """Read the file. ``failed`` is called once if a write fails; nothing is written or acknowledged after that."""
+    def __init__(self, env: Environment, disk: Disk | None, reopen: Callable[[], Disk] | None = None) -> None:
+        """Read the file. ``reopen`` returns a disk for the same directory, because a failed disk stays failed."""
         self._env = env
         self._disk = disk
-        self._failed = failed
+        self._reopen = reopen
         self._error = ""
         self.is_new = disk is None or not disk.exists(PATH)
         self._restored: dict[str, Any] = {} if disk is None or self.is_new else _replay(disk.read(PATH))
@@ -104,6 +110,11 @@ class Journal:
         self._timer = None
         self.commit(lambda error: None)
 
+    def _retry(self) -> None:
+        if self._reopen is not None:
+            self._disk, self._busy = self._reopen(), True
+            self._write()
+
     def _write(self) -> None:
         assert self._disk is not None
         is_dirty = self._is_dirty
@@ -111,9 +122,15 @@ class Journal:
         waiting, self._waiting = self._waiting, []
 
         def written(error: StorageError | None) -> None:
-            if error is not None and not self._error:
-                self._error = f"the agent's state cannot be saved: {error}"
-                self._failed(self._error)
+            if error is not None:
+                self._error, self._size = f"the agent's state cannot be saved: {error}", -1
+                waiting.extend(self._waiting)
+                self._waiting.clear()
+                self._env.call_at(self._env.now() + _RETRY_DELAY, self._retry)
+            elif self._error:
+                self._error = ""
+                log.info("the agent's state is saved again")
+                self.commit(lambda error: None)  # for the changes during the retry
             self._busy = bool(self._waiting)
             if self._busy:
                 self._env.call_soon(self._write)

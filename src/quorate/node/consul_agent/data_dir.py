@@ -1,7 +1,6 @@
 """An agent's data directory: its lock, the node's ID and the journal."""
 
 import os
-from collections.abc import Callable
 
 from quorate.common.uuid_text import format_uuid
 from quorate.consul.config.model import AgentConfig
@@ -24,8 +23,11 @@ class DataDir:
         StorageError: A file is damaged.
     """
 
-    def __init__(self, env: AsyncioEnvironment, config: AgentConfig, failed: Callable[[str], None]) -> None:
-        """Open the directory. ``failed`` receives the reason if the journal cannot be written later."""
+    def __init__(self, env: AsyncioEnvironment, config: AgentConfig) -> None:
+        self._loop, self._root = env.loop, config.data_dir
+        self._closed = False
+        self._reopened: FileDisk | None = None
+        """The journal's disk after a failed write. The first disk keeps the lock."""
         self._disk = disk = FileDisk(config.data_dir, env.loop) if config.data_dir and not config.dev else None
         self.node_id = config.node_id or format_uuid(env.secret(16))
         try:
@@ -36,7 +38,7 @@ class DataDir:
                 os.chmod(f"{disk.root}/{FOLDER}", 0o700)
                 if not config.node_id:
                     self.node_id = _keep_node_id(disk, self.node_id)
-            self.journal = Journal(env, disk, failed)
+            self.journal = Journal(env, disk, self._reopen)
             if disk is not None and self.journal.is_new:
                 self.journal.seed(read_consul_data(disk))
         except BaseException as error:
@@ -47,10 +49,21 @@ class DataDir:
                 raise StorageError(f"{config.data_dir}/{error}") from None
             raise
 
+    def _reopen(self) -> FileDisk:
+        assert self._disk is not None
+        if self._closed:
+            return self._disk
+        if self._reopened is not None:
+            self._reopened.close()
+        self._reopened = FileDisk(self._root, self._loop)
+        return self._reopened
+
     def close(self) -> None:
-        """Release the lock."""
-        if self._disk is not None:
-            self._disk.close()
+        """Release the lock. Nothing is written after this."""
+        self._closed = True
+        for disk in (self._reopened, self._disk):
+            if disk is not None:
+                disk.close()
 
 
 def _keep_node_id(disk: FileDisk, new: str) -> str:

@@ -13,6 +13,7 @@ from quorate.consul.config.model import AgentConfig
 from quorate.consul.errors import HttpError
 from quorate.consul.http.responses import VERSION
 from quorate.consul.http.router import Endpoint
+from quorate.consul.link.authentication import with_key
 from quorate.consul.local.agent import LocalAgent
 from quorate.consul.local.definitions import parse_definitions
 from quorate.consul.local.http_filter import apply_http_config
@@ -75,7 +76,14 @@ class AgentProcess:
                 from quorate.node.consul_agent import server
 
                 server.check_config(config)
-            self._data = DataDir(env, config, self._fail)
+            elif not (config.internal_tls.verify_outgoing or config.internal_tls.verify_incoming):
+                # With TLS, a joining agent expects the certificate of a server.
+                referrals = HttpServer(
+                    env, lambda request: self.agent.link.refer(request), max_body=4096, max_connections=256
+                )
+                keyed = with_key(env, config.encrypt)
+                ports.callback(keyed.listen(config.bind_addr, config.serf_lan_port, referrals.accept).close)
+            self._data = DataDir(env, config)
             resources.callback(self._data.close)
             config = config._replace(node_id=self._data.node_id)
             endpoints = Telemetry(env, config.node_name, config.data_dir, self._monitor, self._gauges).endpoints()
@@ -172,10 +180,6 @@ class AgentProcess:
         return Response(200)
 
     # ---- shutdown
-
-    def _fail(self, reason: str) -> None:
-        log.error("%s", reason)
-        self._env.end(1)
 
     def stop(self, stopped: Callable[[], None]) -> None:
         """Close the ports, leave the cluster if the signal's setting says so, and call ``stopped``."""
