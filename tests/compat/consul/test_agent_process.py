@@ -137,12 +137,12 @@ def test_checks_run_on_the_agents_host(agents: Agents) -> None:
     agent.start()
     probes = [{"HTTP": f"http://{agent.http}/v1/agent/checks"}, {"TCP": agent.http}]
     agent.wait_for_http().put(REGISTER, {"Name": "web", "Checks": [one | {"Interval": "1s"} for one in probes]})
-    agent.put(REGISTER, {"Name": "proxy", "Check": {"AliasService": "web"}})
     agent.put(REGISTER, {"Name": "job", "Check": {"TTL": "100ms", "Status": "passing"}})
     expected = {"service:web:1": "passing", "service:web:2": "passing", "service:job": "critical"}
-    # The alias includes the node's checks.
-    expected |= {"script": "warning", "service:proxy": "warning"}
-    wait_until(lambda: statuses(agent) == expected, TIMEOUT_S, "the checks have run")
+    wait_until(lambda: statuses(agent) == expected | {"script": "warning"}, TIMEOUT_S, "the checks have run")
+    # The alias includes the node's checks. It comes last, because Consul's may need a minute to notice a change.
+    agent.put(REGISTER, {"Name": "proxy", "Check": {"AliasService": "web"}})
+    wait_until(lambda: statuses(agent)["service:proxy"] == "warning", TIMEOUT_S, "the alias has run")
     assert agent.get("/v1/agent/checks")["script"]["Output"] == "Captured 5 of 11 bytes\n...\n6789\n"
     agent.put("/v1/agent/check/register", {"Name": "long", "TTL": "1h"})
     agent.put("/v1/agent/check/pass/long?note=0123456789")

@@ -51,7 +51,7 @@ class Host:
         self.clock = clock = Clock()
         clock.spend(elapsed_ms + down_ms)
         self.disk.open(lambda call: call())
-        self.journal = Journal(clock, self.disk, self._reopen)
+        self.journal = Journal(clock, self.disk, reopen=self._reopen)
         self.state = LocalState(clock, config, self.journal)
         LocalHealth(clock, self.state, lambda definition, alpn: clock, None, config.check_output_max_size)
         AliasChecks(clock, self.state, self._forward)

@@ -43,7 +43,7 @@ class Journal:
         StorageError: The file cannot be read.
     """
 
-    def __init__(self, env: Environment, disk: Disk | None, reopen: Callable[[], Disk] | None = None) -> None:
+    def __init__(self, env: Environment, disk: Disk | None, *, reopen: Callable[[], Disk] | None = None) -> None:
         """Read the file. ``reopen`` returns a disk for the same directory, because a failed disk stays failed."""
         self._env = env
         self._disk = disk

@@ -38,7 +38,7 @@ class DataDir:
                 os.chmod(f"{disk.root}/{FOLDER}", 0o700)
                 if not config.node_id:
                     self.node_id = _keep_node_id(disk, self.node_id)
-            self.journal = Journal(env, disk, self._reopen)
+            self.journal = Journal(env, disk, reopen=self._reopen)
             if disk is not None and self.journal.is_new:
                 self.journal.seed(read_consul_data(disk))
         except BaseException as error:
