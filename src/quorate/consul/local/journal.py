@@ -43,8 +43,14 @@ class Journal:
         StorageError: The file cannot be read.
     """
 
-    def __init__(self, env: Environment, disk: Disk | None, *, reopen: Callable[[], Disk] | None = None) -> None:
-        """Read the file. ``reopen`` returns a disk for the same directory, because a failed disk stays failed."""
+    def __init__(
+        self, env: Environment, disk: Disk | None, failed: Done = log.error, reopen: Callable[[], Disk] | None = None
+    ) -> None:
+        """Read the file. ``failed`` receives the error of each failed write.
+
+        ``reopen`` returns a new disk for the same directory. Without it, nothing is written after a failure.
+        """
+        self._failed = failed
         self._env = env
         self._disk = disk
         self._reopen = reopen
@@ -124,6 +130,7 @@ class Journal:
         def written(error: StorageError | None) -> None:
             if error is not None:
                 self._error, self._size = f"the agent's state cannot be saved: {error}", -1
+                self._failed(self._error)
                 waiting.extend(self._waiting)
                 self._waiting.clear()
                 self._env.call_at(self._env.now() + _RETRY_DELAY, self._retry)
