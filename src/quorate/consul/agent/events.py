@@ -1,14 +1,22 @@
-"""``/v1/event``: user events. The latest are stored on the ensemble, so that all members list the same ones."""
+"""``/v1/event``: user events. The latest are stored on the ensemble, so that all members list the same ones.
+
+In Consul, an agent keeps the events that it receives and whose filters it matches. Here an event's recipients are
+decided when it is fired, and stored with it. They must not change later, or ``consul watch`` would repeat events.
+"""
 
 from base64 import b64encode
+from functools import partial
 from typing import Any, Final
 from uuid import UUID
 
+from quorate.common.regex import Regex, RegexError
 from quorate.consul.catalog import acl_filter
 from quorate.consul.catalog.backend import INTERNAL_PREFIX, CatalogBackend, encode_json
 from quorate.consul.catalog.blocking_queries import RecordQuery
+from quorate.consul.catalog.read_barrier import after_sync
 from quorate.consul.errors import HttpError
 from quorate.consul.http.blocking_query import QueryResult
+from quorate.consul.http.parameters import NODE_HEADER
 from quorate.consul.http.responses import json_response
 from quorate.net.http.message import Pending, Request
 from quorate.registry.catalog.records import Node
@@ -17,6 +25,9 @@ EVENTS: Final = f"{INTERNAL_PREFIX}events"
 KEPT_MAX: Final = 256
 KEPT_BYTES_MAX: Final = 128 << 10
 PAYLOAD_MAX: Final = 8 << 10
+_FILTER_MAX: Final = 1000
+"""The size limit of a filter, in characters and in compiled instructions."""
+_RECIPIENTS: Final = "recipients"
 
 
 class EventEndpoints:
@@ -32,6 +43,9 @@ class EventEndpoints:
         request.authorizer.require("event", rest, write=True)
         if len(request.body) > PAYLOAD_MAX:
             raise HttpError(500, f"user event of {len(request.body)} bytes exceeds limit of {PAYLOAD_MAX} bytes")
+        node, service, tag = (_filter(request, name) for name in ("node", "service", "tag"))
+        if tag is not None and service is None:
+            raise HttpError(500, "Cannot provide tag filter without service filter")
         event: dict[str, Any] = {
             "ID": str(UUID(int=self._backend.env.random.getrandbits(128), version=4)),
             "Name": rest,
@@ -43,26 +57,53 @@ class EventEndpoints:
             "LTime": 0,
         }
 
-        def edit(before: Node | None) -> Node:
+        def edit(recipients: dict[str, Any], before: Node | None) -> Node:
             place = before or Node(EVENTS)
             events = _events(place)
             later = max((number for one in events if isinstance(number := one.get("LTime"), int)), default=1) + 1
-            events = [*events, {**event, "LTime": later}][-KEPT_MAX:]
+            events = [*events, {**event, "LTime": later, _RECIPIENTS: recipients}][-KEPT_MAX:]
             while len(events) > 1 and len(encode_json(events)) > KEPT_BYTES_MAX:
                 del events[: len(events) // 4 + 1]
             return place._replace(extra={"events": events})
 
-        return self._backend.write(
-            lambda done: self._backend.registry.change_node(EVENTS, edit, done), lambda: json_response(event)
-        )
+        def store() -> Pending:
+            backend, recipients = self._backend, self._recipients(node, service, tag)
+            change = partial(backend.registry.change_node, EVENTS, partial(edit, recipients))
+            return backend.write(change, lambda: json_response(event))
+
+        return after_sync(self._backend, store)
+
+    def _recipients(self, node: Regex | None, service: Regex | None, tag: Regex | None) -> dict[str, Any]:
+        """Return the creation index of the newest node, and the names of the matching nodes if there is a filter."""
+        nodes = self._backend.nodes()
+
+        def offers(name: str) -> bool:
+            # As in Consul, the service filter applies to IDs.
+            return service is None or any(
+                service.search(one.id) and (tag is None or any(map(tag.search, one.tags)))
+                for one in self._backend.on_node(name)
+            )
+
+        found: dict[str, Any] = {"newest": max((one.created for one in nodes.values()), default=0)}
+        if node is not None or service is not None:
+            found["nodes"] = [name for name in nodes if (node is None or node.search(name)) and offers(name)]
+        return found
 
     def list(self, request: Request, rest: str) -> Pending:
         """Handle ``GET /v1/event/list``. The index identifies the last event that is listed."""
-        name = request.argument("name")
+        name, caller = request.argument("name"), self._backend.node_of_request(request)
+
+        def is_recipient(event: dict[str, Any]) -> bool:
+            recipients, node = event.get(_RECIPIENTS), self._backend.catalog.nodes().get(caller)
+            if recipients is None:
+                return True  # An earlier version stored the event.
+            if NODE_HEADER in request.headers and (node is None or node.created > recipients["newest"]):
+                return False  # The agent joined later.
+            return "nodes" not in recipients or caller in recipients["nodes"]
 
         def reader() -> QueryResult:
             place = self._backend.catalog.nodes().get(EVENTS)
-            found = [] if place is None else _events(place)
+            found = [] if place is None else [_shown(one) for one in _events(place) if is_recipient(one)]
             found = acl_filter.events(request.authorizer, [one for one in found if not name or one["Name"] == name])
             index = _index_of(found[-1]) if found else 1
             return index, lambda: self._backend.response(index, encode_json(found), ())
@@ -74,6 +115,19 @@ class _EventQuery(RecordQuery):
     def is_satisfied_by(self, index: int) -> bool:
         """Return whether the index differs from the client's. Event indexes have no order."""
         return index != self._index
+
+
+def _filter(request: Request, name: str) -> Regex | None:
+    """Return the compiled filter in a parameter, or None. Raises HttpError."""
+    pattern = request.argument(name)
+    try:
+        return Regex(pattern, max_length=_FILTER_MAX, max_instructions=_FILTER_MAX) if pattern else None
+    except RegexError as error:
+        raise HttpError(500, f"Invalid {name} filter: {error}") from None
+
+
+def _shown(event: dict[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in event.items() if name != _RECIPIENTS}
 
 
 def _index_of(event: dict[str, Any]) -> int:
