@@ -149,7 +149,8 @@ class VirtualConsul:
         """
         headers = {NODE_HEADER: node} if node else {}
         path, _, query = target.partition("?")
-        data = b"" if body is None else body.encode() if isinstance(body, str) else json.dumps(body).encode()
+        body = b"" if body is None else body.encode() if isinstance(body, str) else body
+        data = body if isinstance(body, bytes) else json.dumps(body).encode()
         request = Request(method, path, parse_qsl(query, keep_blank_values=True), headers, data, ("10.0.1.1", 1))
         exchange = Exchange()
 

@@ -13,6 +13,7 @@ from quorate.consul.kv.backend import KvBackend
 from quorate.consul.kv.settings import ConsulSettings
 from quorate.consul.query.prepared_queries import QueryEndpoints
 from quorate.consul.session.invalidation import SessionInvalidator
+from quorate.consul.snapshot.endpoint import SnapshotEndpoint
 from quorate.net.backlog import Backlog
 from quorate.net.http.server import HttpServer
 from quorate.registry.registry import Registry
@@ -42,6 +43,7 @@ class VirtualServers(VirtualConsul):
     def __init__(self, **options: Any) -> None:
         self.registries: dict[int, Registry] = {}
         self.stores: dict[int, KvBackend] = {}
+        self.catalogs: dict[int, CatalogBackend] = {}
         super().__init__(**options)
         self.ensemble = self.world.machine("zookeeper", address_of(ZOOKEEPER), "zookeeper")
         env = self.ensemble.start(Random(1))
@@ -65,12 +67,14 @@ class VirtualServers(VirtualConsul):
         env.listen("", HTTP, HttpServer(env, registry.health.witnesses.route).accept)
         catalog = CatalogBackend(env, registry, address, Backlog(env))
         SessionInvalidator(env, backend, registry)
-        self.stores[sid] = backend
+        self.stores[sid], self.catalogs[sid] = backend, catalog
+        snapshots = SnapshotEndpoint(backend, catalog)
         registry.start()
-        return {
+        endpoints = {
             **registry_endpoints.endpoints(catalog, QueryEndpoints(catalog)),
             **store_endpoints.endpoints(backend, ConsulSettings(), catalog),
         }
+        return snapshots.holding_writes(endpoints) | snapshots.endpoints
 
     def cut_off_ensemble(self, sid: int) -> None:
         """Partition the member from the ensemble until the network is healed."""

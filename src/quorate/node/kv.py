@@ -132,12 +132,12 @@ class StorePart:
             self._session_invalidator = SessionInvalidator(env, backend, registry.registry)
             self._session_queries = SessionQueries(env, backend, registry.registry, registry.queries)
         store = endpoints(backend, config.consul, None if registry is None else registry.consul)
+        catalog = None
         if registry is not None:
-            self._snapshots = SnapshotEndpoint(backend, registry.consul)
-            store |= self._snapshots.endpoints
-        consul = self.consul = create_router(
-            env, self._access, config.datacenter, store=store, registry=None if registry is None else registry.endpoints
-        )
+            snapshots_api = self._snapshots = SnapshotEndpoint(backend, registry.consul)
+            store = snapshots_api.holding_writes(store) | snapshots_api.endpoints
+            catalog = snapshots_api.holding_writes(registry.endpoints)
+        consul = self.consul = create_router(env, self._access, config.datacenter, store=store, registry=catalog)
 
         def route(request: Request) -> Response | Pending:
             if request.path == STATUS:

@@ -6,15 +6,16 @@ periodically: a session may be created while its check fails, and an attempt may
 """
 
 import logging
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final
 
 from quorate.common.environment import MILLISECOND, Environment
-from quorate.consul.kv.backend import KvBackend
+from quorate.consul.kv.backend import KvBackend, gather
 from quorate.consul.kv.json import session_meta
 from quorate.consul.session.bindings import Binding, LegacyBinding, binding_of
 from quorate.kv.protocol import commands
+from quorate.kv.server.service import KvService
 from quorate.registry.registry import Registry
 
 log = logging.getLogger(__name__)
@@ -93,19 +94,32 @@ class SessionInvalidator:
         return bool(failed)
 
     def _end(self, suspects: _Bindings, fresh: bool) -> None:
-        failed = []
+        failed = {}
         for lease, binding in suspects.items():
             if fresh and (reason := binding.failure(self._registry.catalog)):
                 log.info("a session of node %s ends: %s", binding.node, reason)
-                failed.append(lease)
+                failed[lease] = binding
 
         def ended(result: object) -> None:
             self._ending.difference_update(suspects)
 
         if failed:
-            self._store.command_all_shards(commands.REVOKE_LEASES, commands.numbers_body(failed), ended)
+            gather(self._store.front.shards.services, partial(self._revoke, failed), ended)
         else:
             ended(None)
+
+    def _revoke(self, failed: _Bindings, service: KvService, done: Callable[[object], None]) -> None:
+        """Revoke the sessions in one shard, except those that a restored snapshot has created again meanwhile."""
+
+        def synced(fresh: bool) -> None:
+            leases = [lease for id_ in failed if (lease := service.machine.leases.get(id_)) is not None]
+            same = [lease.id for lease in leases if binding_of(session_meta(lease) or {}) == failed[lease.id]]
+            if fresh and same:
+                self._store.command(service, commands.REVOKE_LEASES, commands.numbers_body(same), done)
+            else:
+                done(None)
+
+        service.read(synced)
 
     def close(self) -> None:
         """Stop the periodic check."""

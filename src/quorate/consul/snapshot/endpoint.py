@@ -1,10 +1,13 @@
 """The handler of ``/v1/snapshot``."""
 
+from collections.abc import Mapping
 from functools import partial
+from typing import Final
 
 from quorate.consul.catalog.backend import CatalogBackend
+from quorate.consul.catalog.read_barrier import Handler, respond_with
 from quorate.consul.errors import HttpError
-from quorate.consul.http.blocking_query import QueryResult
+from quorate.consul.http.blocking_query import HOLD_TIMEOUT, RETRY_DELAY, QueryResult
 from quorate.consul.http.limits import SNAPSHOT_MAX, SNAPSHOT_PATH
 from quorate.consul.http.parameters import has
 from quorate.consul.http.responses import headers, respond_later
@@ -13,11 +16,17 @@ from quorate.consul.kv.backend import KeyQuery, KvBackend
 from quorate.consul.kv.json import sessions_of
 from quorate.consul.snapshot import archive
 from quorate.consul.snapshot.replacement import sync
-from quorate.consul.snapshot.restorer import COMMITTED, IN_PROGRESS, Restorer
+from quorate.consul.snapshot.restorer import IN_PROGRESS, Restorer
 from quorate.consul.snapshot.steps import Steps, run
 from quorate.kv.protocol.commands import RESERVED
 from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.registry import Done
+
+_HELD_PATHS: Final = (
+    "/v1/kv/", "/v1/txn", "/v1/session/create", "/v1/session/destroy/", "/v1/catalog/", "/v1/acl/", "/v1/query",
+    "/v1/agent/service/", "/v1/agent/check/register", "/v1/agent/check/deregister/", "/v1/agent/maintenance",
+)  # fmt: skip
+"""The path prefixes of the writes that a restore would overwrite. Renewals and heartbeats go on."""
 
 
 class SnapshotEndpoint:
@@ -28,6 +37,30 @@ class SnapshotEndpoint:
         self._catalog = catalog
         self._restorer = Restorer(store, catalog)
         self.endpoints = {SNAPSHOT_PATH: Endpoint("GET,PUT", self._handle, SNAPSHOT_MAX, management=True)}
+
+    def holding_writes(self, endpoints: Mapping[str, Endpoint]) -> dict[str, Endpoint]:
+        """Return the endpoints, changed so that a write waits for a restore to finish, or fails after 7 seconds."""
+        return {
+            path: one._replace(handler=partial(self._hold, one.handler)) if path.startswith(_HELD_PATHS) else one
+            for path, one in endpoints.items()
+        }
+
+    def _hold(self, handler: Handler, request: Request, rest: str) -> Response | Pending:
+        if request.method == "GET" or not self._restorer.replacing:
+            return handler(request, rest)
+        env, pending = self._store.env, Pending()
+        until = env.now() + HOLD_TIMEOUT
+
+        def retry() -> None:
+            if not self._restorer.replacing:
+                respond_with(pending, partial(handler, request, rest))
+            elif env.now() < until:
+                pending.cancelled = env.call_at(env.now() + RETRY_DELAY, retry).cancel
+            else:
+                pending.respond(HttpError(500, IN_PROGRESS).response())
+
+        retry()
+        return pending
 
     def close(self) -> None:
         """Stop the background work."""
@@ -62,8 +95,7 @@ class SnapshotEndpoint:
 
     def _capture(self) -> archive.Snapshot | None:
         """Return the current state, whose records are immutable, or None if a restore is changing it."""
-        progress = self._restorer.progress
-        if progress is not None and progress.phase == COMMITTED:
+        if self._restorer.replacing:
             return None
         catalog, machines = self._catalog.catalog, [one.machine for one in self._store.front.shards.services]
         stores = [machine.store for machine in machines]

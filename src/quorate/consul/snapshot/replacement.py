@@ -6,10 +6,12 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Final, TypeVar
 
-from quorate.consul.catalog.backend import CatalogBackend
+from quorate.consul.catalog.backend import INTERNAL_PREFIX, CatalogBackend
 from quorate.consul.errors import NO_LEADER, HttpError
 from quorate.consul.kv.backend import KvBackend
 from quorate.consul.kv.json import session_meta, sessions_of
+from quorate.consul.link.membership import is_alive, member_of
+from quorate.consul.link.protocol import AGENT
 from quorate.consul.query.prepared_queries import QUERIES
 from quorate.consul.session.bindings import FIELD, Binding, bind, binding_of
 from quorate.consul.snapshot.archive import Snapshot, grant_body, is_saved
@@ -20,7 +22,7 @@ from quorate.kv.protocol.results import Result
 from quorate.kv.server.service import KvService
 from quorate.kv.store.backup import SKIPPED
 from quorate.kv.store.state_machine import StoredLease
-from quorate.registry.catalog.records import Instance, Node
+from quorate.registry.catalog.records import Instance, Key, Node
 from quorate.registry.registry import Done, EditRejectedError
 
 _BATCH_ITEMS: Final = 1000
@@ -74,8 +76,7 @@ class Replacement:
             for body in _ranges(items, service.start, service.end):
                 yield [self._command(service, commands.REPLACE_RANGE, body)]
             yield [self._command(service, commands.REVOKE_LEASES, b"", self._floor + commands.RESTORE_SPAN)]
-        queries = next((node for node in snapshot.nodes if node.name == QUERIES), None)
-        yield [partial(self._catalog.registry.change_node, QUERIES, self._edit(queries))]
+        yield [self._replace_node(QUERIES, next((node for node in snapshot.nodes if node.name == QUERIES), None))]
 
     def _replace_catalog(self, snapshot: Snapshot) -> Steps[None]:
         registry, catalog = self._catalog.registry, self._catalog.catalog
@@ -88,19 +89,23 @@ class Replacement:
             name for name, node in catalog.nodes().items() if is_saved(node) and name not in nodes and name != QUERIES
         ]
         old_instances = [key for key, one in catalog.all().items() if is_saved(one) and key not in instances]
-        yield from in_batches(partial(registry.change_node, name, self._edit(node)) for name, node in nodes.items())
-        yield from in_batches(
-            partial(registry.change, key, self._edit(instances.get(key))) for key in (*instances, *old_instances)
-        )
-        yield from in_batches(partial(registry.change_node, name, self._edit(nodes.get(name))) for name in old_nodes)
+        yield from in_batches(self._replace_node(name, node) for name, node in nodes.items())
+        yield from in_batches(self._replace_instance(key, instances.get(key)) for key in (*instances, *old_instances))
+        yield from in_batches(self._replace_node(name, None) for name in old_nodes)
 
-    def _edit(self, after: _Record | None) -> Callable[[_Record | None], _Record | None]:
-        def edit(before: _Record | None) -> _Record | None:
+    def _replace_node(self, name: str, saved: Node | None) -> Call:
+        return partial(self._catalog.registry.change_node, name, self._fenced(partial(_restored_node, saved)))
+
+    def _replace_instance(self, key: Key, saved: Instance | None) -> Call:
+        return partial(self._catalog.registry.change, key, self._fenced(lambda before: saved))
+
+    def _fenced(self, edit: Callable[[_Record | None], _Record | None]) -> Callable[[_Record | None], _Record | None]:
+        def fenced(before: _Record | None) -> _Record | None:
             if not self._in_progress():
                 raise EditRejectedError("another member has finished the restore")
-            return after
+            return edit(before)
 
-        return edit
+        return fenced
 
     def _rebound(self, lease: StoredLease) -> StoredLease | None:
         """Return the session, bound to the restored records, or None if its node or a check has failed."""
@@ -128,6 +133,21 @@ class Replacement:
             self._store.command(service, commands.RESTORE, step, applied)
 
         return call
+
+
+def _restored_node(saved: Node | None, current: Node | None) -> Node | None:
+    """Return the record that replaces ``current``."""
+    if is_alive(current):
+        # The saved node may be another host's, whose name would lock the agent out until that node expires.
+        return current
+    if saved is None:
+        # An internal record is emptied, because its index would go back if it were removed.
+        return Node(current.name) if current is not None and current.name.startswith(INTERNAL_PREFIX) else None
+    member = member_of(saved)
+    if member is not None and member.server and member != member_of(current):
+        # Agents must not fail over to the servers of the cluster that saved the snapshot.
+        return saved._replace(extra={**saved.extra, AGENT: {"member": list(member._replace(server=False))}})
+    return saved
 
 
 def _ranges(items: Sequence[StoredItem], start: bytes, end: bytes) -> Iterator[bytes]:

@@ -74,6 +74,12 @@ class Restorer:
         """The unfinished restore, as far as this member knows."""
         return _progress_in(self._catalog.catalog.nodes().get(RESTORE))
 
+    @property
+    def replacing(self) -> bool:
+        """Whether a restore is committed but not finished, as far as this member knows."""
+        progress = self.progress
+        return progress is not None and progress.phase == COMMITTED
+
     def restore(self, file: bytes, callback: Callable[[HttpError | None], None]) -> None:
         """Validate the file and replace the state. ``callback`` receives None once everything is replaced."""
         if self._busy:
