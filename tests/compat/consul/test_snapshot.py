@@ -39,13 +39,14 @@ def send(address: str, method: str, path: str, body: object = None, token: str =
 
 
 def call(address: str, method: str, path: str, body: object = None) -> Reply:
-    """Send a request until no election fails it."""
+    """Send a request until no election or restore fails it."""
     replies: list[Reply] = []
 
     def is_served() -> bool:
         with suppress(OSError):
             replies.append(send(address, method, path, body))
-            return b"leader" not in replies[-1].body.lower() or replies[-1].status != 500
+            text = replies[-1].body.lower()
+            return replies[-1].status != 500 or not (b"leader" in text or b"in progress" in text)
         return False
 
     wait_until(is_served, TIMEOUT, f"{method} {path}")
@@ -169,6 +170,7 @@ def test_restore_replaces_the_state(members: dict[str, ServerProcess], single: s
     assert index(single, "kv/z/lock") > index(first, "kv/z/lock")
 
 
+@pytest.mark.soak  # It waits for the member's session to expire. tests/unit/consul/test_snapshot.py has a fast variant.
 def test_another_member_finishes_the_restore_of_a_dead_one(members: dict[str, ServerProcess], tmp_path: Path) -> None:
     first, second, _ = members
     for batch in range(10):

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from functools import partial
+from random import Random
 
 import pytest
 from tests.support.virtual_servers import HTTP, VirtualServers
@@ -39,8 +40,11 @@ def value(servers: VirtualServers, key: str) -> bytes:
 
 @pytest.mark.parametrize("powered", [True, False])
 def test_finishing_a_restore_overwrites_no_acknowledged_write(servers: VirtualServers, powered: bool) -> None:
+    large = Random(1).randbytes(400_000)  # The file has two parts.
     servers.put("kv/a", "saved")
+    servers.put("kv/z", large)
     file = save(servers)
+    servers.put("kv/z", "newer")
     servers.put("kv/a", "newer")
     assert value(servers, "a") == b"newer"
     servers.send(1, "PUT", "/v1/snapshot", file)
@@ -52,6 +56,7 @@ def test_finishing_a_restore_overwrites_no_acknowledged_write(servers: VirtualSe
             assert servers.now < 100
     servers.until(lambda: not phase(servers), "another member finishes", 60)
     assert value(servers, "a") == b"acknowledged"
+    assert value(servers, "z") == large
     assert servers.get("catalog/node/n", 2)
 
 
