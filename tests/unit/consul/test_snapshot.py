@@ -38,8 +38,8 @@ def value(servers: VirtualServers, key: str) -> bytes:
     return response.body
 
 
-@pytest.mark.parametrize("powered", [True, False])
-def test_finishing_a_restore_overwrites_no_acknowledged_write(servers: VirtualServers, powered: bool) -> None:
+@pytest.mark.parametrize("fault", ["killed", "cut off from the store", "cut off from the ensemble"])
+def test_finishing_a_restore_overwrites_no_acknowledged_write(servers: VirtualServers, fault: str) -> None:
     large = Random(1).randbytes(400_000)  # The file has two parts.
     servers.put("kv/a", "saved")
     servers.put("kv/z", large)
@@ -50,10 +50,13 @@ def test_finishing_a_restore_overwrites_no_acknowledged_write(servers: VirtualSe
     servers.send(1, "PUT", "/v1/snapshot", file)
     servers.until(lambda: servers.stores[2].front.shards.services[0].machine.store.current[b"a"].value == b"saved", "a")
     assert phase(servers) == COMMITTED
-    servers.world.kill(1, powered=powered, reason="the test")
+    if fault == "killed":
+        servers.world.kill(1, powered=True, reason="the test")
+    else:
+        (servers.cut_off if fault.endswith("store") else servers.cut_off_ensemble)(1)
     for method, target, body in (("PUT", "kv/a", "acknowledged"), ("PUT", "catalog/register", NODE)):
         while servers.request(2, method, f"/v1/{target}", body).status != 200:
-            assert servers.now < 100
+            assert servers.now < 40, "writes wait too long"
     servers.until(lambda: not phase(servers), "another member finishes", 60)
     assert value(servers, "a") == b"acknowledged"
     assert value(servers, "z") == large

@@ -52,6 +52,9 @@ _STEP_BYTES: Final = 128 << 10
 _STEP_RECORDS: Final = 200
 _CONTAINER_MAX: Final = 1 << 20
 """The room for the tar headers and the two small files."""
+_DAMAGE: Final = (
+    zlib.error, tarfile.TarError, struct.error, ValueError, RecursionError, RemoteProtocolError, InvalidRecordError
+)  # fmt: skip
 
 
 @dataclass
@@ -140,7 +143,7 @@ def read(archive: bytes) -> Generator[None, None, Snapshot]:
                 " move the keys with `consul kv export` and `consul kv import`",
             )
         return (yield from _parse(files[_STATE]))
-    except (zlib.error, tarfile.TarError, struct.error, ValueError, RemoteProtocolError, InvalidRecordError) as error:
+    except _DAMAGE as error:
         raise HttpError(400, f"the snapshot is damaged, and nothing was restored: {error}") from None
 
 

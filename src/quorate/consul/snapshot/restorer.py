@@ -31,7 +31,7 @@ _PART_BYTES: Final = 256 << 10
 _PARTS_AT_ONCE: Final = 4
 _POLL_INTERVAL: Final = 1_000 * MILLISECOND
 _TAKEOVER_DELAY: Final = 120_000 * MILLISECOND
-"""After this time in one phase, other members step in although the first one is alive. It may be cut off."""
+"""After this time in one phase, other members step in although the first one is alive."""
 
 
 class Progress(NamedTuple):
@@ -39,6 +39,7 @@ class Progress(NamedTuple):
 
     id: str
     member: str
+    """The member that runs the restore; empty once that member has left it to the others."""
     parts: int
     phase: str = STAGING
     floor: int = 0
@@ -94,6 +95,10 @@ class Restorer:
     def _run(self, steps: Steps[None], callback: Callable[[HttpError | None], None]) -> None:
         def ended(error: HttpError | None) -> None:
             self._busy = False
+            progress = self.progress
+            if error is not None and progress is not None and progress.member == self._registry.member:
+                # This member may be cut off from the store, and writes wait for the restore.
+                self._advance(progress, progress._replace(member=""))(lambda error: None)
             callback(error)
 
         self._busy = True
