@@ -12,6 +12,7 @@ from quorate.console.router import Console
 from quorate.console.sources import Sources
 from quorate.consul.acl.resolver import ACLS_DISABLED, AclResolver, Authorizer
 from quorate.consul.acl_api import managed_endpoints
+from quorate.consul.acl_api.token_store import TokenStore
 from quorate.consul.api import create_router
 from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.dns.endpoint import DnsEndpoint
@@ -84,8 +85,10 @@ class RegistryPart:
         )
         queries = self.queries = QueryEndpoints(backend, access)
         self.endpoints: dict[str, Endpoint] = endpoints(backend, queries)
+        self.tokens: TokenStore | None = None
         if access.enabled and (config.credentials or private_ensemble is not None):
-            self.endpoints.update(managed_endpoints.endpoints(backend, access))
+            self.tokens = TokenStore(backend, access)
+            self.endpoints.update(managed_endpoints.endpoints(backend, self.tokens))
         self.agents = AgentEndpoints(backend, access)
         self.endpoints.update(self.agents.endpoints())
         self._console = Console(Sources(env, config.page, LocalCatalog(self.registry), on_node=True))

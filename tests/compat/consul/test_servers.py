@@ -1,6 +1,7 @@
 """``quorate consul agent -server`` and ``-dev`` as real processes: bootstrap, crashes, replacement and security."""
 
 import contextlib
+import gzip
 import json
 import shutil
 import signal
@@ -11,7 +12,7 @@ import threading
 import time
 import urllib.request
 from collections.abc import Iterator, Sequence
-from http.client import HTTPException
+from http.client import HTTPConnection, HTTPException
 from itertools import count
 from pathlib import Path
 from random import Random
@@ -276,6 +277,33 @@ def test_acl_bootstrap_works_once(agents: Agents) -> None:
         403,
         b"Permission denied: ACL bootstrap no longer allowed",
     )
+
+
+def test_initial_management_closes_the_bootstrap_for_good(agents: Agents) -> None:
+    acl = {"enabled": True, "default_policy": "deny"}
+    server = agents.create("s1", "-server", "-bootstrap", settings={"acl": acl}, token="root")
+    server.configure("token", {"acl": {"tokens": {"initial_management": "root"}}})
+    server.start()
+    server.wait_for_catalog()
+    wait_until(
+        lambda: b"bootstrap_index" in gzip.decompress(succeed(server, "GET", "/v1/snapshot").body),
+        TIMEOUT_S,
+        "the server has written the ACL record",
+    )
+    for path, status in (("/v1/catalog/nodes", 200), ("/metrics", 404), ("/v1/agent/services", 404)):
+        with contextlib.closing(HTTPConnection(server.lan, timeout=TIMEOUT_S)) as agent_port:
+            agent_port.request("GET", f"{path}?stale")
+            assert agent_port.getresponse().status == status
+    server.kill()
+    server.configure("token", {})
+    server.start()
+
+    def is_refused() -> bool:
+        status = server.wait_for_http().request("PUT", "/v1/acl/bootstrap", token="").status
+        assert status != 200
+        return status == 403
+
+    wait_until(is_refused, TIMEOUT_S, "the server refuses the bootstrap")
 
 
 def test_the_server_port_admits_only_the_certificates_of_servers(agents: Agents, tmp_path: Path) -> None:

@@ -1,6 +1,7 @@
 """Agents and their servers, in virtual time: failover, anti-entropy, liveness, membership and ACLs."""
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import pytest
@@ -13,6 +14,7 @@ from quorate.consul.dns import protocol as dns
 from quorate.consul.dns.frontend import UPSTREAM_TIMEOUT
 from quorate.consul.http.parameters import NODE_HEADER
 from quorate.consul.link import protocol
+from quorate.consul.local.journal import FOLDER
 from quorate.registry.catalog.records import CRITICAL, PASSING, SERF_HEALTH, Instance, Key, Node, pack
 
 REGISTER = "/v1/agent/service/register"
@@ -392,15 +394,37 @@ def test_an_agent_without_tokens_or_an_acl_block_is_alive_and_enforces_the_serve
     assert agent.request("PUT", REGISTER, WEB).status == 403
 
 
+def test_only_the_agent_that_joined_acts_for_its_node() -> None:
+    cluster = secured()
+    agent, server = cluster.agent("a"), cluster.servers[0]
+    cluster.world.advance(1)
+    server.route = partial(server.agents.route, agent_port=True)
+    body = {"member": agent.link.member, "node": "a", "id": agent.link.member.id, "datacenter": "dc1"}
+    body |= {"epoch": "other", "process": "other", "secret": "other"}
+    for path in (protocol.HEARTBEAT, protocol.INVENTORY, protocol.LEAVE):
+        assert server.request("POST", path, body).status != 200
+    assert serf(server) == PASSING
+    # An agent that has lost its disk joins once its node has failed.
+    agent.kill()
+    agent.disk = agent.new_disk()
+    agent.disk.make_folder(FOLDER)
+    seen = record_serf(server)
+    agent.start()
+    cluster.world.until(lambda: agent.link.pool.healthy, 15)
+    assert CRITICAL in seen
+
+
 def test_another_port_needs_a_token_for_membership_and_a_record_must_match_its_item() -> None:
     cluster = secured()
     agent, server = cluster.agent("a"), cluster.servers[0]
-    heartbeat = {"member": agent.link.member, "datacenter": "dc1", "process": "p"}
+    other = agent.link.member._replace(name="b", id="b")
+    heartbeat = {"member": other, "datacenter": "dc1", "process": "p", "secret": "s"}
     assert server.request("POST", protocol.HEARTBEAT, heartbeat).status == 403
     assert server.request("POST", protocol.HEARTBEAT, heartbeat, "root").status == 200
     item = ["web", "web", pack(Instance("db", "web")).decode(), "web", False]
     assert server.request("POST", protocol.SYNC, {"node": "a", "epoch": "e", "items": [item]}).json["errors"]
     malformed: list[object] = [[], {"member": [1]}, {"member": ["a", "b", "c", "d", "e"]}]
+    malformed += [heartbeat | {"member": one} for one in (other._replace(port=-1), other._replace(address=""))]
     for body in malformed:
         assert server.request("POST", protocol.HEARTBEAT, body, "root").status == 400
 

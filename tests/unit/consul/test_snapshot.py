@@ -102,7 +102,7 @@ def test_a_restore_that_removes_all_queries_wakes_their_readers(servers: Virtual
 
 def join(servers: VirtualServers, membership: Membership, member: AgentMember) -> str:
     errors: list[str] = []
-    servers.world.enter(1, partial(membership.heartbeat, member, "process", errors.append))
+    servers.world.enter(1, partial(membership.heartbeat, member, "process", "secret", errors.append))
     servers.until(lambda: bool(errors), "the heartbeat is answered")
     return errors[0]
 

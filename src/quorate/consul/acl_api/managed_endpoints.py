@@ -13,7 +13,7 @@ from hashlib import blake2b
 from typing import Final
 from uuid import UUID
 
-from quorate.consul.acl.resolver import HIDDEN, AclResolver, acl_not_found, denied, token_of
+from quorate.consul.acl.resolver import HIDDEN, acl_not_found, denied, token_of
 from quorate.consul.acl.rules import parse
 from quorate.consul.acl_api.grants import GRANTS, grants_json, parse_grants, resolve_links, with_name
 from quorate.consul.acl_api.legacy_rules import parse_legacy, translate
@@ -62,9 +62,8 @@ _TOKEN: Final = (
 )
 
 
-def endpoints(backend: CatalogBackend, access: AclResolver) -> dict[str, Endpoint]:
+def endpoints(backend: CatalogBackend, tokens: TokenStore) -> dict[str, Endpoint]:
     """Return the endpoints by path."""
-    tokens = TokenStore(backend, access)
     policy, token = _PolicyEndpoints(backend, tokens), _TokenEndpoints(backend, tokens)
     role, legacy = _RoleEndpoints(backend, tokens), _LegacyEndpoints(backend, tokens)
     return {

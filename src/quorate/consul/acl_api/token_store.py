@@ -75,6 +75,7 @@ class TokenStore:
         self._authorizers: dict[tuple[str, str], Authorizer] = {}
         """By accessor ID and digest. A token keeps the same object, because blocking queries hold it."""
         self._by_digest: dict[str, Authorizer] = {}
+        self._closing = False
         access.find_managed = self._find
         backend.catalog.node_listeners.append(self._changed)
         self._reload()
@@ -96,6 +97,19 @@ class TokenStore:
             )
 
         self._backend.registry.change_node(ACL_RECORD, change, done)
+
+    def close_bootstrap(self) -> None:
+        """Record that a static token has bootstrapped the ACLs, so that a member without it refuses a bootstrap too.
+
+        The write may fail, so this is called again and again.
+        """
+        place = self._backend.catalog.nodes().get(ACL_RECORD)
+        if self.static_tokens and not self._closing and (place is None or _BOOTSTRAP_INDEX not in place.extra):
+            self._closing = True
+            self.change(lambda *_: None, self._closed, bootstrap=True)
+
+    def _closed(self, error: str) -> None:
+        self._closing = False
 
     def seal(self, secret: str) -> JsonObject:
         """Return the fields that store a secret: its digest, and its encrypted form if there is a management token."""

@@ -39,6 +39,7 @@ class AgentLink:
         env: The clock, and the connections to the servers, with TLS if it is configured. This class adds ``encrypt``.
         config: The agent's settings. The node's ID is taken from ``state``.
         state: The local services and checks.
+        secret: Proves to the servers that this agent is the one that joined. It must outlast a restart.
         save: Receives a JSON object to keep for ``start`` after a restart, whenever that changes.
         end: Ends the process with an exit status: 0 after ``/v1/agent/leave``, and 1 if joining has failed for good.
 
@@ -54,6 +55,7 @@ class AgentLink:
         env: Environment,
         config: AgentConfig,
         state: SyncSource,
+        secret: str,
         save: Callable[[dict[str, Any]], None],
         end: Callable[[int], None],
     ) -> None:
@@ -63,11 +65,12 @@ class AgentLink:
         )
         self._env = env
         self._save = save
+        self._secret = secret
         self._end = end
         self.pool = ServerPool(with_key(env, config.encrypt), self._heartbeat, save)
         self._failover = Failover(env, self.pool, int(config.rpc_hold_timeout * 1000) * MILLISECOND)
         self._upstream: Upstream = self._failover
-        self.syncer = Syncer(env, config, state, self.pool, self._failover)
+        self.syncer = Syncer(env, config, state, self.pool, self._failover, secret)
         self.access = TokenCache(env, config, self.pool, self._failover)
         self.join_as_server: Callable[[str, Callable[[str], None]], None] | None = None
         self.leave_as_server: Callable[[Callable[[], None]], None] = lambda finished: finished()
@@ -185,7 +188,8 @@ class AgentLink:
 
     def _heartbeat(self, cluster: str) -> Request:
         body = {"member": self.member, "datacenter": self._config.datacenter, "cluster": cluster}
-        return protocol.request(protocol.HEARTBEAT, body | {"process": self._process}, self.syncer.agent_token)
+        body |= {"process": self._process, "secret": self._secret}
+        return protocol.request(protocol.HEARTBEAT, body, self.syncer.agent_token)
 
     # ---- endpoints
 

@@ -1,12 +1,13 @@
 """The servers' record of the agents: their nodes, their liveness, and those that have left.
 
-An agent's node has ``agent`` set, its ``AgentMember`` and its epoch in ``extra``, and the TTL check ``serfHealth``. One
-internal record holds the cluster's ID and the agents that left recently.
+An agent's node has ``agent`` set, its ``AgentMember``, its secret's digest and its epoch in ``extra``, and the TTL
+check ``serfHealth``. One internal record holds the cluster's ID and the agents that left recently.
 """
 
 import logging
 from collections.abc import Callable, Mapping
 from functools import partial
+from hashlib import sha256
 from typing import Any, Final
 from zlib import crc32
 
@@ -48,6 +49,15 @@ def member_of(node: Node | None) -> AgentMember | None:
 def epoch_of(node: Node | None) -> str:
     """Return the epoch that writes to the node must have, or an empty string."""
     return node.extra[AGENT].get("epoch", "") if node is not None and member_of(node) is not None else ""
+
+
+def has_secret(node: Node | None, secret: str) -> bool:
+    """Return whether the node's agent joined with this secret."""
+    return node is not None and member_of(node) is not None and node.extra[AGENT].get("digest") == _digest(secret)
+
+
+def _digest(secret: str) -> str:
+    return sha256(secret.encode()).hexdigest()
 
 
 def is_alive(node: Node | None) -> bool:
@@ -122,12 +132,13 @@ class Membership:
                 found[name] = member, ALIVE if is_alive(node) else FAILED
         return sorted(found.values())
 
-    def conflict(self, member: AgentMember, process: str) -> str:
+    def conflict(self, member: AgentMember, process: str, secret: str) -> str:
         """Return why the agent may not have its node, or an empty string."""
         if self._record().get("left", {}).get(member.name, {}).get("process") == process != "":
             return f"node {member.name!r} has left the cluster"
         own = self._nodes().get(member.name)
-        if member_of(own) == member:
+        is_owner = has_secret(own, secret)
+        if is_owner and member_of(own) == member:
             return ""
         # Agents send their tokens to the servers, so an agent must not be able to pose as one.
         address = self._registry.members.alive.get(member.name)
@@ -135,7 +146,7 @@ class Membership:
             return f"node name conflict: {member.name!r} is in use by the server at {address}"
         for node in self._nodes().values():
             other = member_of(node) if is_alive(node) else None
-            if other is None or (node is own and (other.id, other.address) == (member.id, member.address)):
+            if other is None or (node is own and is_owner and (other.id, other.address) == (member.id, member.address)):
                 continue
             if other.name.lower() == member.name.lower():
                 return f"node name conflict: {member.name!r} is in use by the live agent at {other.address}"
@@ -153,23 +164,25 @@ class Membership:
 
     # ---- writes
 
-    def heartbeat(self, member: AgentMember, process: str, done: Done) -> None:
+    def heartbeat(self, member: AgentMember, process: str, secret: str, done: Done) -> None:
         """Renew an agent's ``serfHealth``, after registering its node if necessary. ``done`` may get a ``conflict``."""
         if not self.cluster:
-            self.create_cluster(lambda error: done(error) if error else self.heartbeat(member, process, done))
+            self.create_cluster(lambda error: done(error) if error else self.heartbeat(member, process, secret, done))
             return
         node = self._nodes().get(member.name)
-        if node is not None and _is_intact(node, member):
+        if node is not None and _is_intact(node, member) and has_secret(node, secret):
             self._registry.heartbeat_node(member.name, SERF_HEALTH, PASSING, _SERF.output, done)
             return
 
         def plan() -> Changes:
-            if error := self.conflict(member, process):
+            if error := self.conflict(member, process, secret):
                 raise EditRejectedError(error)
             if member.server and member.name not in self._registry.members.alive:
                 raise EditRejectedError(UNAVAILABLE)
             before = self._nodes().get(member.name) or Node(member.name)
-            extra = before.extra if member_of(before) == member else {**before.extra, AGENT: {"member": list(member)}}
+            joined = {"member": list(member), "digest": _digest(secret)}
+            is_own = member_of(before) == member and has_secret(before, secret)
+            extra = before.extra if is_own else {**before.extra, AGENT: joined}
             node = before._replace(id=member.id, address=member.address, agent=True, extra=extra)
             return Changes({member.name: node.with_check(_SERF)._replace(owner=self._registry.member)}, {})
 

@@ -10,6 +10,9 @@
 ``LEAVE``, ``MEMBERS``, ``TOKEN``
     remove the node, list the agents, and resolve an ACL token.
 
+HEARTBEAT and INVENTORY carry the agent's *secret*, whose digest the node's record gets when the agent joins. The epoch
+is random too. So no other host can act for a live agent, although the agent port asks for no ACL token.
+
 An agent has at most one INVENTORY or SYNC in flight, and chooses a new epoch when it starts and whenever an outcome is
 unknown. So a delayed write cannot overwrite a newer one.
 

@@ -1,7 +1,8 @@
 """The server's side of ``protocol``, and the membership endpoints of Consul's API.
 
 On the agent port, membership needs no ACL token, just as gossip needs none in Consul: ``encrypt`` or TLS protects that
-port. On any other port, it needs ``node:write``. Everything else that an agent writes is authorized item by item.
+port, and an agent's secret protects its node. On any other port, membership also needs ``node:write``. Everything else
+that an agent writes is authorized item by item.
 """
 
 import json
@@ -9,7 +10,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Final, TypeVar
 
-from quorate.common.address import join_host_port
+from quorate.common.address import is_address, join_host_port
 from quorate.consul.acl.resolver import AclResolver, Authorizer, denied
 from quorate.consul.agent.member import ALIVE, AgentMember
 from quorate.consul.catalog.backend import CONSUL_SERVICE, INTERNAL_PREFIX, CatalogBackend, write_error
@@ -19,7 +20,7 @@ from quorate.consul.http.parameters import BOOLEANS, has
 from quorate.consul.http.responses import json_response, respond_later
 from quorate.consul.http.router import Endpoint
 from quorate.consul.link import protocol
-from quorate.consul.link.membership import Membership, epoch_of, is_alive, member_of
+from quorate.consul.link.membership import Membership, epoch_of, has_secret, is_alive
 from quorate.consul.link.protocol import AGENT, CONFLICT, NODE_ITEM, Item, Record, for_catalog
 from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.catalog.hosts import host_of_node
@@ -38,6 +39,7 @@ from quorate.registry.registry import UNKNOWN, Changes, Done, EditRejectedError
 _BODY_MAX: Final = 4 << 20
 _TEXT_MAX: Final = 256
 """The length limit for a node's name, ID and address, and for the IDs of processes and epochs."""
+_PORT_MAX: Final = 65_535
 _OLD_EPOCH: Final = "the node's record has another epoch"
 _Value = TypeVar("_Value")
 _Write = tuple[Item, Record | None, bool]
@@ -92,7 +94,7 @@ class AgentEndpoints:
         member, process, membership = _member(body.get("member")), _text(body.get("process")), self.membership
         if (given := _text(body.get("datacenter"))) != (own := self._backend.datacenter):
             raise HttpError(CONFLICT, f"Member '{member.name}' part of wrong datacenter '{given}', expected '{own}'")
-        known = body.get("cluster")
+        known, secret = body.get("cluster"), _text(body.get("secret"))
 
         def respond(accepted: bool) -> Response:
             # A server that is down stays on the list, because it may be the first to return from an outage.
@@ -108,7 +110,7 @@ class AgentEndpoints:
             )
 
         def renewed(error: str) -> Response:
-            if error and error == membership.conflict(member, process):
+            if error and error == membership.conflict(member, process, secret):
                 raise HttpError(CONFLICT, error)
             return respond(not error)
 
@@ -118,7 +120,7 @@ class AgentEndpoints:
         if known and known != membership.cluster:
             # The agent decides whether this cluster has replaced its own, and needs the ID for that.
             return respond_later(membership.create_cluster, lambda _: respond(False))
-        return respond_later(partial(membership.heartbeat, member, process), renewed)
+        return respond_later(partial(membership.heartbeat, member, process, secret), renewed)
 
     def _leave(self, request: Request, body: dict[str, Any], agent_port: bool) -> Pending:
         name, epoch, process = _text(body.get("node")), _epoch(body), _text(body.get("process"))
@@ -180,7 +182,7 @@ class AgentEndpoints:
         )
 
     def _token(self, request: Request, body: dict[str, Any], agent_port: bool) -> Pending:
-        secret = _typed(body.get("token"), str)
+        secret = _typed(body.get("token"), str).encode(errors="replace").decode()
 
         def respond(fresh: bool) -> Response:
             if not fresh:
@@ -198,14 +200,13 @@ class AgentEndpoints:
     # ---- anti-entropy
 
     def _inventory(self, request: Request, body: dict[str, Any], agent_port: bool) -> Pending:
-        name, id_, epoch = _text(body.get("node")), _text(body.get("id")), _epoch(body)
+        name, secret, epoch = _text(body.get("node")), _text(body.get("secret")), _epoch(body)
         self._admit(request, name, agent_port)
 
         def edit(before: Node | None) -> Node:
-            member = member_of(before)
-            if before is None or member is None or member.id != id_:
-                raise EditRejectedError(f"node {name!r} is not registered with the ID {id_}")
-            return before._replace(extra={**before.extra, AGENT: {"member": list(member), "epoch": epoch}})
+            if before is None or not has_secret(before, secret):
+                raise EditRejectedError(f"node {name!r} is not registered by this agent")
+            return before._replace(extra={**before.extra, AGENT: {**before.extra[AGENT], "epoch": epoch}})
 
         def respond() -> Response:
             items = self._list_items(name, request)
@@ -338,6 +339,9 @@ def _member(value: object) -> AgentMember:
     member = AgentMember(
         _text(found[0]), _text(found[1]), _text(found[2]), _typed(found[3], int), _typed(found[4], bool)
     )
+    # Every client decodes the member list, and Consul's rejects all of it for one invalid port.
+    if isinstance(member.port, bool) or not 0 <= member.port <= _PORT_MAX or not is_address(member.address):
+        raise _malformed()
     if not member.name or member.name.startswith(INTERNAL_PREFIX) or host_of_node(member.name):
         raise HttpError(CONFLICT, f"the node name {member.name!r} is reserved, expected another node_name")
     return member

@@ -48,9 +48,16 @@ class Syncer:
     """Copies ``state`` to the catalog through ``failover``. ``config`` may be replaced, for new tokens."""
 
     def __init__(
-        self, env: Environment, config: AgentConfig, state: SyncSource, pool: ServerPool, failover: Failover
+        self,
+        env: Environment,
+        config: AgentConfig,
+        state: SyncSource,
+        pool: ServerPool,
+        failover: Failover,
+        secret: str,
     ) -> None:
         self.config = config
+        self._secret = secret
         self._env = env
         self._state = state
         self._pool = pool
@@ -132,7 +139,7 @@ class Syncer:
             self._finish_leaving(NO_SERVERS)
         elif not self._epoch or (self._left is None and self._env.now() >= self._full_sync_at):
             self._epoch = self._epoch or self._env.secret(12).hex()
-            self._send(protocol.INVENTORY, {}, self._compare)
+            self._send(protocol.INVENTORY, {"secret": self._secret}, self._compare)
         elif self._left is not None:
             self._send(protocol.LEAVE, {"process": self._process}, lambda _: self._finish_leaving(""))
         else:
@@ -140,7 +147,7 @@ class Syncer:
 
     def _send(self, path: str, body: dict[str, Any], then: Callable[[Any], None]) -> None:
         self._busy = True
-        body |= {"node": self.config.node_name, "id": self.config.node_id, "epoch": self._epoch}
+        body |= {"node": self.config.node_name, "epoch": self._epoch}
         request = protocol.request(path, body, self.agent_token)
         self._failover.call(request, partial(self._responded, then), repeatable=False)
 

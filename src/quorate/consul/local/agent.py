@@ -59,11 +59,14 @@ class LocalAgent:
         self.config = config = self._tokens.config
         self.state = LocalState(env, config, journal)
         self._health = LocalHealth(env, self.state, secured, script, config.check_output_max_size)
-        self.link = AgentLink(servers_env, config, self.state, partial(journal.put, "link/servers"), end)
-        self._known_servers = journal.take("link/").get("servers")
+        saved = journal.take("link/")
+        self._known_servers, secret = saved.get("servers"), saved.get("secret") or env.secret(16).hex()
+        self.link = AgentLink(servers_env, config, self.state, secret, partial(journal.put, "link/servers"), end)
         self.state.sync = self.link.flush
         self._aliases = AliasChecks(env, self.state, self.link.forward)
         self.state.restore(*definitions)
+        journal.put("link/secret", secret)
+        journal.commit(lambda error: None)
         own = {
             **agent_endpoints(env, lambda request: self.state, output_max=config.check_output_max_size),
             "/v1/agent/self": Endpoint("GET", self._describe),

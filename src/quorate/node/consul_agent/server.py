@@ -41,7 +41,6 @@ from quorate.node.kv import StorePart
 from quorate.node.open_ports import OpenPort
 from quorate.node.registry import RegistryPart
 from quorate.node.zookeeper import MemberProcess
-from quorate.registry.health.witnesses import PATHS
 from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.disk.memory_disk import MemoryVolume
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
@@ -147,7 +146,7 @@ class ServerPart:
         if self.access.enabled and not self._registry.registry.loaded:
             # The anonymous token's rules are not known yet.
             return self._leaderless(request)
-        return not_found() if request.path in PATHS else self._store.route(request)
+        return self._store.route(request) if _is_forwarded(request.path) else not_found()
 
     def larger(self, request: Request, size: int) -> Response | None:
         """Return the 413 response if a body above ``max_body`` is too large for its endpoint, or None."""
@@ -280,6 +279,8 @@ class ServerPart:
         if self._autopilot is not None:
             self._autopilot.step()
         healthy = self.leader() is not None
+        if healthy and self._registry is not None and self._registry.tokens is not None:
+            self._registry.tokens.close_bootstrap()
         if healthy != self._healthy:
             self._healthy = healthy
             self._membership.discovery.announce()
@@ -426,6 +427,14 @@ class ServerPart:
             script_checks=False,
             datacenter=config.datacenter,
         )
+
+
+def _is_forwarded(path: str) -> bool:
+    """Return whether agents forward this path.
+
+    The registry's other endpoints would show metrics without a token, and make the server run a stranger's checks.
+    """
+    return path.startswith(FORCE_LEAVE) or (path.startswith("/v1/") and not path.startswith("/v1/agent/"))
 
 
 def _no_leader(request: Request, rest: str) -> Response:
