@@ -11,10 +11,11 @@ from quorate.eureka.edits import delete_status_override, heard_from, metadata_up
 from quorate.eureka.instance_info import dirty_timestamp
 from quorate.eureka.registrations import parse_instance
 from quorate.eureka.statuses import PEER, SOURCE, UNKNOWN, lease_id, status
-from quorate.registry.catalog.records import PASSING, Instance, Key
+from quorate.registry.catalog.records import LEGACY_NODE, PASSING, Instance, Key
+from quorate.registry.curator import is_imported
 from quorate.registry.registry import UNAVAILABLE as UNREACHABLE
 from quorate.registry.registry import UNKNOWN as ABSENT
-from quorate.registry.registry import Edit, Registry
+from quorate.registry.registry import Changes, Edit, Registry
 
 log = logging.getLogger(__name__)
 
@@ -51,9 +52,12 @@ class Leases:
         now = self._env.wall_ms()
         new = parse_instance(fields, app, now)
         old = self._applications.find(app, new.id)
+        if old is not None and old.id != new.id and replicated:
+            # The peer has sent back its copy of an instance of another API.
+            callback(LeaseResult(NO_CONTENT))
+            return
         if old is not None and old.id == new.id:
-            # An ID is one instance, even if its address changes, so the record stays on its node.
-            new = new._replace(service=old.service, node=old.node)
+            new = new._replace(service=old.service, node=old.node if old.node == LEGACY_NODE else new.node)
         else:
             # Another API may have registered it from the same host, under a name that differs in case.
             names = self._applications.services(app)
@@ -73,7 +77,24 @@ class Leases:
                 key = found[0].key if found else new.key
                 self._heartbeat(key, lambda error: callback(_outcome(error) if error else LeaseResult(NO_CONTENT)))
 
-        self._registry.change(new.key, registration(new, self._registry.member, now, replicated), written)
+        edit = registration(new, self._registry.member, now, replicated)
+        if old is not None and old.id == new.id and old.node != new.node and not is_imported(old):
+            self._move(old.key, new.key, edit, written)
+        else:
+            self._registry.change(new.key, edit, written)
+
+    def _move(self, source: Key, target: Key, edit: Edit, done: Callable[[str], None]) -> None:
+        """Register an instance whose address has changed: an ID is one instance, so its record moves."""
+        catalog = self._registry.catalog
+
+        def plan() -> Changes:
+            old = catalog.instance(source)
+            if old is None:
+                return Changes({}, {target: edit(catalog.instance(target))})
+            new = edit(old)
+            return Changes({}, {source: old} if new is old else {target: new, source: None})
+
+        self._registry.transact(plan, lambda index: None, done)
 
     def renew(self, app: str, id: str, dirty_ms: int | None, replicated: bool, callback: LeaseCallback) -> None:
         """Renew a lease. ``dirty_ms`` is the caller's dirty timestamp. NOT_FOUND makes the caller register again."""

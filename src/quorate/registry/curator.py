@@ -7,7 +7,7 @@ Curator's znodes are::
 An instance that a Curator client registers is imported into the catalog, on its address's node, while its znode
 exists. A catalog instance that is not critical is published as a znode. That znode is persistent, so a member's failure
 does not affect it, and has the field ``registry``, which keeps it from being imported again. If both sides register the
-same ID, the Curator client keeps the znode and the catalog shows its own record.
+same instance (see ``_is_twin``), the Curator client keeps the znode and the catalog shows its own record.
 
 Other frameworks, such as Dubbo, keep their own payloads under the same base, and their clients fail on ours. So each
 service is published in the format of the znodes that others keep under its name. If the registry cannot write that
@@ -217,21 +217,33 @@ class CuratorBridge:
 
     def _import(self, key: Key, zxid: int) -> None:
         """Update the catalog from the instance's current znodes."""
-        paths = self._paths.get(key, {})
         known, records = self._in_catalog(key)
-        if not paths:
+        if not self._paths.get(key):
             self._paths.pop(key, None)
             if known is not None:
                 self._env.call_at(self._env.now() + _REMOVAL_DELAY, lambda: self._remove_imported(key, zxid))
         else:
-            newest = max((self._imported[path] for path in paths), key=lambda instance: instance.modified)
-            newest = newest._replace(node=node_name(newest.address))
-            if known is not None and (records or known.key != newest.key):
+            newest = self._newest(key)
+            hidden = any(map(self._is_twin, records))
+            if known is not None and (hidden or known.key != newest.key):
                 self._catalog.remove(known.key, zxid)
-            if not records and (known is None or _content(known) != _content(newest)):
+            if not hidden and (known is None or _content(known) != _content(newest)):
                 self._catalog.put(newest)
         for record in records:
             self._publish(record, True)
+
+    def _newest(self, key: Key) -> Instance:
+        """Return the instance in the latest of a Curator client's znodes, on its address's node."""
+        newest = max((self._imported[path] for path in self._paths[key]), key=lambda instance: instance.modified)
+        return newest._replace(node=node_name(newest.address))
+
+    def _is_twin(self, record: Instance) -> bool:
+        """Return whether a Curator client has registered the record's ID, with the same znode name or host."""
+        key = record.key._replace(node=CURATOR)
+        if not self._paths.get(key):
+            return False
+        addresses = filter(None, (record.address, self._catalog.node_of(record).address))
+        return record.unique_id == record.id or self._newest(key).node in map(node_name, addresses)
 
     def _in_catalog(self, key: Key) -> tuple[Instance | None, list[Instance]]:
         """Return the imported instance with the key's service and ID, and the registry's records with them."""
@@ -250,17 +262,20 @@ class CuratorBridge:
         """Handle a change in the catalog."""
         before, after = (None if one is None or is_imported(one) else one for one in (before, after))
         twin = key._replace(node=CURATOR)
-        if twin in self._paths and (before is None) != (after is None):
+        if twin in self._paths and (before is not None or after is not None):
             # Update the twin at once, so that readers always see one of the two.
             self._import(twin, 0)
         if before is not None and (after is None or after.unique_id != before.unique_id):
-            self._publish(before, False)
+            # A Eureka ID that was registered on two nodes at once has another record for the same znode.
+            _, records = self._in_catalog(key)
+            heir = next((one for one in records if one.unique_id == before.unique_id), None)
+            self._publish(heir or before, heir is not None)
         if after is not None:
             self._publish(after, True)
 
     def _node_changed(self, name: str, before: Node | None, after: Node | None) -> None:
         """Publish the node's instances again, because they inherit its address and health."""
-        for instance in self._catalog.on_node(name):
+        for instance in self._catalog.affected(name, before, after):
             if not is_imported(instance):
                 self._publish(instance, True)
 
@@ -270,9 +285,9 @@ class CuratorBridge:
         if not path:
             return
         healthy = exists and CRITICAL not in (instance.health, self._catalog.node_of(instance).health)
-        if healthy and instance.port and key._replace(node=CURATOR) not in self._paths:
+        if healthy and instance.port and not self._is_twin(instance):
             self._wanted[path] = key
-        elif self._wanted.get(path) == key:
+        elif path in self._wanted and (self._wanted[path] == key or not self._catalog.instance(self._wanted[path])):
             del self._wanted[path]
         self._reconcile(path)
 

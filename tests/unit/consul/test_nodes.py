@@ -17,6 +17,7 @@ from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.http.router import Router
 from quorate.consul.query.prepared_queries import QueryEndpoints
 from quorate.consul.registry_endpoints import endpoints
+from quorate.consul.session.bindings import LegacyBinding, bind
 from quorate.eureka.endpoints import EurekaEndpoints
 from quorate.eureka.instance_info import DATA_CENTER_CLASS
 from quorate.eureka.settings import EurekaSettings
@@ -46,6 +47,7 @@ class Cluster:
         self.world.start(1)
         self.nodes = [RegistryNode(self.world, number, self) for number in (1, 2)]
         self.registries: list[Registry] = []
+        self.backends: list[CatalogBackend] = []
         self._routes: list[tuple[Router, EurekaEndpoints]] = []
         for node in self.nodes:
             node.start()
@@ -56,6 +58,7 @@ class Cluster:
             eureka = EurekaEndpoints(env, registry, EurekaSettings(), Backlog(env))
             self._routes.append((Router(endpoints(backend, QueryEndpoints(backend))), eureka))
             self.registries.append(registry)
+            self.backends.append(backend)
         self.until(lambda: all(len(registry.members.alive) == 2 for registry in self.registries))
 
     def heartbeat_forwarded(self, *_: object) -> None:
@@ -298,3 +301,93 @@ def test_records_of_the_shared_node_keep_working(cluster: Cluster) -> None:
     cluster.put(A, "agent/service/register", WEB)
     assert [(one["Node"], one["Status"]) for one in cluster.get("health/checks/web")] == [(NODE_A, "critical")]
     assert cluster.node_names() == [NODE_A, "node-1", "node-2"]
+
+
+def write_legacy_host(cluster: Cluster) -> None:
+    """Write the service "web" and the node check "disk" of the host A, as earlier versions did."""
+    registry = cluster.registries[0]
+    check = Check("service:web", status=PASSING, kind=TTL, ttl_ms=300_000)
+    extra = {"consul": {"host": A}}
+    cluster.write(registry.register, Instance("web", "web", port=80, checks=(check,), source="consul", extra=extra))
+    disk = check._replace(id=f"disk@{A}", definition={"id": "disk", "host": A})
+    cluster.write(registry.change_node, LEGACY_NODE, lambda before: Node(LEGACY_NODE, checks=(disk,)))
+
+
+@pytest.mark.parametrize("moved", [False, True])
+def test_node_checks_apply_to_a_hosts_services_on_both_of_its_nodes(cluster: Cluster, moved: bool) -> None:
+    write_legacy_host(cluster)
+    if moved:
+        cluster.put(A, "agent/service/register", WEB)
+    changes = ["maintenance?enable=true", "maintenance?enable=false", "check/fail/disk", "check/pass/disk"]
+    for change, up in zip(changes, (False, True, False, True), strict=True):
+        index = dict(cluster.send(A, "GET", "/v1/health/service/web", member=1).headers)["X-Consul-Index"]
+        woken = cluster.start(A, "GET", f"/v1/health/service/web?passing&index={index}&wait=10m", member=1)
+        cluster.put(A, f"agent/{change}")
+        assert len(cluster.in_curator()) == up, change
+        assert [len(json.loads(one.body)) for one in woken] == [up], change
+        assert list(cluster.in_eureka("/eureka/apps").values()) == ["UP" if up else "DOWN"], change
+
+
+def test_sessions_outlive_the_upgrade_and_the_move_of_their_checks(cluster: Cluster) -> None:
+    write_legacy_host(cluster)
+    cluster.advance(1)
+    backend = cluster.backends[1]
+    ids = ["disk", "service:web"]
+    bindings = [one for id_ in ids for one in (LegacyBinding(LEGACY_NODE, [id_]), bind(backend, NODE_A, [id_], True))]
+
+    def ended() -> list[bool]:
+        cluster.advance(1)
+        return [bool(binding.failure(backend.catalog)) for binding in bindings]
+
+    assert ended() == [False] * 4
+    cluster.put(A, "agent/service/register", WEB)
+    assert ended() == [False] * 4
+    cluster.put(A, "agent/check/register", {"Name": "disk", "TTL": "5m"})
+    assert ended() == [False] * 4
+    cluster.put(A, "agent/check/fail/disk")
+    assert ended() == [True, True, False, False]
+    cluster.put(A, "agent/service/deregister/web")
+    assert ended() == [True] * 4
+
+
+def test_eureka_instance_follows_its_address_to_another_node(cluster: Cluster) -> None:
+    assert cluster.send(A, "POST", "/eureka/apps/WEB", eureka_instance(A, 1)).status == 204
+    assert cluster.send(B, "POST", "/eureka/apps/WEB", eureka_instance(B, 3), member=1).status == 204
+    # An older registration changes nothing, and the former host has no say any more.
+    assert cluster.send(A, "POST", "/eureka/apps/WEB", eureka_instance(A, 2)).status == 204
+    cluster.put(A, "agent/maintenance?enable=true")
+    cluster.put(A, "agent/service/deregister/e1")
+    assert (cluster.healthy(), cluster.in_curator()) == ([B], ["e1"])
+    assert cluster.send(A, "PUT", "/eureka/apps/WEB/e1/status?value=OUT_OF_SERVICE").status == 200
+    assert cluster.send(A, "POST", "/eureka/apps/WEB", eureka_instance(PROXY, 4)).status == 204
+    assert cluster.in_eureka() == {"e1": "OUT_OF_SERVICE"}
+
+
+def test_curator_keeps_the_survivor_of_two_registrations_of_a_eureka_id(cluster: Cluster) -> None:
+    registry = cluster.registries[0]
+    records = [Instance("web", "e1", node_name(host), host, 80, source="eureka") for host in (A, B)]
+    for record in records:
+        cluster.write(registry.register, record)
+    cluster.write(registry.deregister, records[1].key)
+    assert cluster.in_curator() == ["e1"]
+
+
+def test_consul_instance_that_a_peer_sends_back_is_not_listed_twice(cluster: Cluster) -> None:
+    cluster.put(A, "agent/service/register", WEB, member=1)
+    copy = cluster.get(f"/eureka/apps/WEB/{NODE_A}:web")
+    headers = {"x-netflix-discovery-replication": "true"}
+    assert cluster.send(PROXY, "POST", "/eureka/apps/WEB", copy, member=1, **headers).status == 204
+    assert cluster.healthy() == [A]
+
+
+def test_curator_and_consul_clients_on_different_hosts_may_use_one_id(cluster: Cluster) -> None:
+    ensemble = cluster.registries[0]._ensemble
+    cluster.put(A, "agent/service/register", WEB)
+    cluster.advance(1)
+    data = json.dumps({"name": "web", "id": "web", "address": B, "port": 80}).encode()
+    cluster.run(0, ensemble.submit, ensemble.create("/services/web/web", data), lambda reply: None)
+    assert cluster.in_curator() == [f"{NODE_A}:web", "web"]
+    assert (cluster.healthy(), list(cluster.in_eureka())) == ([A, B], [f"{NODE_A}:web", "web"])
+    # With the same address, they are one instance.
+    cluster.put(A, "agent/service/register", {**WEB, "Address": B})
+    assert (cluster.in_curator(), cluster.healthy()) == (["web"], [A])

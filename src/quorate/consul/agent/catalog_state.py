@@ -136,7 +136,7 @@ class CatalogState:
 
         def edit_node(before: Node | None) -> Node:
             node = before or implied_node(self._name)._replace(owner=self._registry.member)
-            return node.with_check(keeping_status(before or self.node()))
+            return node.with_check(keeping_status(node if node.check(check.id) else self.node()))
 
         def edit(before: Instance | None) -> Instance | None:
             return None if before is None else before.with_check(keeping_status(before))

@@ -103,7 +103,7 @@ class TopicWatches:
         if name.startswith(self._internal_prefix):
             self._notify([record(name)])
         elif self._callbacks:
-            services = dict.fromkeys(instance.service for instance in self._catalog.on_node(name))
+            services = dict.fromkeys(instance.service for instance in self._catalog.affected(name, before, after))
             self._notify(_node_topics(name, services, before, after))
 
     def _member_changed(self, name: str) -> None:

@@ -12,7 +12,7 @@ from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.errors import HttpError
 from quorate.registry.catalog.catalog import Catalog
 from quorate.registry.catalog.hosts import host_of_node
-from quorate.registry.catalog.legacy import legacy_host
+from quorate.registry.catalog.legacy import legacy_host, legacy_hosts, legacy_node
 from quorate.registry.catalog.records import CRITICAL, LEGACY_NODE, PASSING, SERF_HEALTH, Instance, Node
 
 FIELD: Final = "Binding"
@@ -28,7 +28,10 @@ class Binding(NamedTuple):
     created: int = 0
     """The creation index of the node's record, or 0 if the session does not depend on the record."""
     checks: Mapping[str, Sequence[int]] = {}
-    """By check ID: the creation index of the check's record, and the check's entry in its ``recoveries``."""
+    """By check ID: the creation index of the check's record, and the check's entry in its ``recoveries``.
+
+    The index is 0 for a record on ``LEGACY_NODE``, because its check may move to another record.
+    """
 
     def failure(self, catalog: Catalog) -> str:
         """Return why the session must end, or an empty string. The catalog must be newer than the session."""
@@ -36,7 +39,7 @@ class Binding(NamedTuple):
         if self.created and (node is None or node.created != self.created):
             return f"node {self.node} was deregistered"
         for id_, (created, recovered) in self.checks.items():
-            holder = next((one for one in _holders(catalog, self.node, id_) if one.created == created), None)
+            holder = next((one for one in _holders(catalog, self.node, id_) if created in (0, one.created)), None)
             if holder is None:
                 return f"check {id_} was deregistered"
             if _is_critical(holder, id_) or holder.recoveries.get(id_, 0) > recovered:
@@ -96,7 +99,8 @@ def bind(backend: CatalogBackend, name: str, checks: Iterable[str], implicit: bo
             raise missing_check(id_)
         if _is_critical(holder, id_):
             raise HttpError(500, f"Check '{id_}' is in critical state")
-        bound[id_] = (holder.created, holder.recoveries.get(id_, 0))
+        legacy = (holder.name if isinstance(holder, Node) else holder.node) == LEGACY_NODE
+        bound[id_] = (0 if legacy else holder.created, holder.recoveries.get(id_, 0))
     return Binding(name, 0 if node is None or agentless else node.created, bound)
 
 
@@ -133,7 +137,11 @@ def _holders(catalog: Catalog, node: str, id_: str) -> Iterator[Node | Instance]
     if record is not None and record.check(id_) is not None:
         yield record
     yield from _with_check(id_, catalog.on_node(node))
-    if host := host_of_node(node):
+    host, shared = host_of_node(node), catalog.nodes().get(LEGACY_NODE)
+    if shared is not None:
+        hosts = legacy_hosts(shared) if node == LEGACY_NODE else [host]
+        yield from _with_check(id_, (legacy_node(shared, one) for one in hosts if one))
+    if host:
         yield from (one for one in _with_check(id_, catalog.on_node(LEGACY_NODE)) if legacy_host(one) == host)
 
 

@@ -21,6 +21,11 @@ def legacy_id(id_: str, host: str) -> str:
     return f"{id_}@{host}"
 
 
+def legacy_hosts(node: Node | None) -> list[str]:
+    """Return the hosts that have checks in the record of ``LEGACY_NODE``."""
+    return [] if node is None else list(dict.fromkeys(check.id.rpartition("@")[2] for check in node.checks))
+
+
 def legacy_node(node: Node, host: str) -> Node:
     """Return the part of ``LEGACY_NODE`` that is about one host: its address, and its checks with the given IDs."""
     suffix = legacy_id("", host)

@@ -130,7 +130,8 @@ class Instance(NamedTuple):
     @property
     def unique_id(self) -> str:
         """An ID that is unique within the service, for Eureka and Curator. Consul's are unique only within a node."""
-        return self.id if self.source == "eureka" or self.node == LEGACY_NODE else f"{self.node}:{self.id}"
+        plain = self.source in ("eureka", "curator") or self.node == LEGACY_NODE
+        return self.id if plain else f"{self.node}:{self.id}"
 
     @property
     def health(self) -> str:
