@@ -85,6 +85,55 @@ def test_a_failed_server_costs_neither_liveness_nor_a_blocking_query(fault: str)
     assert (cluster.server_of(agent), agent.link.pool.changed_at) == chosen
 
 
+def test_a_blocking_query_resumes_on_a_server_that_returns_first() -> None:
+    cluster, agent = settled()
+    world, server = cluster.world, cluster.server_of(agent)
+    response = agent.request("GET", "/v1/health/checks/web").response
+    assert response is not None
+    parked = agent.send("GET", f"/v1/health/checks/web?index={dict(response.headers)['X-Consul-Index']}")
+    world.partition(agent, *cluster.others(server))
+    world.advance(0.1)
+    server.kill(powered=False)
+    world.until(lambda: agent.link.pool.current is None)
+    server.start()
+    agent.put("/v1/agent/check/warn/service:web")
+    world.until(lambda: parked.response)
+    assert [check["Status"] for check in parked.json] == ["warning"]
+
+
+def test_one_hanging_connection_does_not_stop_anti_entropy_for_long() -> None:
+    cluster, agent = settled()
+    world, server = cluster.world, cluster.server_of(agent)
+    dropped: list[bytes] = []
+
+    def drop_one_response(data: bytes) -> bytes:
+        if dropped or b'"drift"' not in data:
+            return data
+        dropped.append(data)
+        return b""
+
+    for end in world.network.ends:
+        end.forge = drop_one_response
+    world.network.on_connection = lambda near, far: setattr(far, "forge", drop_one_response)
+    agent.send("PUT", "/v1/agent/check/warn/service:web")
+    world.until(lambda: dropped)
+    agent.put("/v1/agent/service/deregister/web")
+    world.until(lambda: web(server) is None)
+
+
+@pytest.mark.parametrize("kind", ["service", "check"])
+def test_a_repeated_deregistration_waits_until_the_first_is_durable(kind: str) -> None:
+    _, agent = settled()
+    agent.put("/v1/agent/check/register", {"Name": "web", "TTL": "1h"})
+    agent.disk.slowdown = 1000
+    agent.send("PUT", f"/v1/agent/{kind}/deregister/web")
+    agent.put(f"/v1/agent/{kind}/deregister/web")
+    agent.machine.end(powered=False)
+    agent.disk.crash(power_lost=True)
+    agent.start()
+    assert "web" not in agent.get(f"/v1/agent/{kind}s")
+
+
 def test_a_failover_switches_once() -> None:
     cluster, agent = settled()
     for server in cluster.servers:

@@ -123,6 +123,13 @@ def test_member_with_a_stale_catalog_neither_ends_nor_creates_sessions(servers: 
     assert locked(servers) == {"a/a", "z/a", "a/new", "z/new"}
 
 
+def test_server_whose_agent_has_not_joined_gets_no_session(servers: VirtualServers) -> None:
+    """The node would count as agentless, so the session would keep its locks after the server's death."""
+    response = servers.request(1, "PUT", "/v1/session/create", node="node-1").response
+    assert response is not None
+    assert (response.status, response.body) == (500, b"Missing node registration")
+
+
 def test_agentless_session_needs_no_ensemble_and_outlives_the_services(
     servers: VirtualServers, caplog: pytest.LogCaptureFixture
 ) -> None:

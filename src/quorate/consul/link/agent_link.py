@@ -29,6 +29,7 @@ from quorate.net.http.message import Pending, Request, Response
 log = logging.getLogger(__name__)
 
 _AGENT_PORT: Final = 8301
+_CREATE_SESSION: Final = "/v1/session/create"
 _LEAVE_TIMEOUT: Final = 10_000 * MILLISECOND
 
 
@@ -131,7 +132,13 @@ class AgentLink:
         headers = {**request.headers, NODE_HEADER: self.member.name}
         if self._config.acl.default_token and not token_of(request):
             headers[TOKEN_HEADER] = self._config.acl.default_token
-        return self._upstream(Request(request.method, request.path, request.query, headers, request.body, request.peer))
+        forwarded = Request(request.method, request.path, request.query, headers, request.body, request.peer)
+        if self.pool.starting and request.path == _CREATE_SESSION:
+            # A session needs its node's ``serfHealth``.
+            pending = Pending()
+            self.flush(partial(self._failover.call, forwarded, pending.respond, repeatable=False))
+            return pending
+        return self._upstream(forwarded)
 
     def refer(self, request: Request) -> Response:
         """Serve a client's agent port, whose only purpose is to tell a joining client where the servers are."""

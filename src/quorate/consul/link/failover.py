@@ -12,6 +12,7 @@ from quorate.common.environment import MILLISECOND, Environment
 from quorate.consul.dns import protocol as dns
 from quorate.consul.errors import NO_LEADER, HttpError
 from quorate.consul.http.parameters import blocking
+from quorate.consul.link.protocol import PREFIX
 from quorate.consul.link.server_pool import Server, ServerPool
 from quorate.consul.link.transport import Cancel, Failure
 from quorate.net.http.message import Pending, Request, Response
@@ -21,6 +22,8 @@ _WRITE_GRACE: Final = 8000 * MILLISECOND
 """The time that a write still waits for a former server. A server without a leader responds within 7 s."""
 _RESPONSE_TIMEOUT: Final = 60_000 * MILLISECOND
 """The limit for one connection that hangs while its server is healthy, on top of a blocking query's wait time."""
+_OWN_TIMEOUT: Final = 20_000 * MILLISECOND
+"""The same limit for the agent's own requests. While a sync hangs, all later changes wait for it."""
 _ATTEMPTS_MAX: Final = 8
 _REPEATABLE: Final = ("/v1/session/renew/", dns.PATH)
 """The paths that may be repeated although their method is not GET."""
@@ -88,7 +91,8 @@ class Failover:
             query = [*others, ("wait", f"{wait // MILLISECOND}ms")]
             request = Request(request.method, request.path, query, request.headers, request.body, request.peer)
         call.attempts += 1
-        call.server, call.deadline = pool.current, now + wait + wait // 16 + _RESPONSE_TIMEOUT
+        timeout = _OWN_TIMEOUT if request.path.startswith(PREFIX) else _RESPONSE_TIMEOUT
+        call.server, call.deadline = pool.current, now + wait + wait // 16 + timeout
         call.cancel = pool.current.send(request, partial(self._finished, call))
 
     def _finished(self, call: _Call, outcome: Response | Failure) -> None:
@@ -121,7 +125,8 @@ class Failover:
                     self._dispatch(call)
             elif call.server is not pool.current and call.repeatable:
                 call.cancel()
-                call.cancel = None
+                # The same server may be the next to become current.
+                call.cancel = call.server = None
                 self._dispatch(call)
             elif now >= call.deadline or (call.server is not pool.current and now - pool.changed_at >= call.grace):
                 call.cancel()

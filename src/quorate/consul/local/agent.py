@@ -5,9 +5,10 @@ from functools import partial
 from typing import Final
 
 from quorate.common.environment import Environment
-from quorate.consul.agent.routes import agent_endpoints
+from quorate.consul.agent.routes import Handler, agent_endpoints
+from quorate.consul.agent.state import respond_when_done
 from quorate.consul.config.model import AgentConfig, Limits
-from quorate.consul.errors import OPTIONS_URL
+from quorate.consul.errors import OPTIONS_URL, NotFoundError
 from quorate.consul.http.limits import SNAPSHOT_MAX, SNAPSHOT_PATH
 from quorate.consul.http.responses import VERSION, json_response
 from quorate.consul.http.router import Endpoint, Router
@@ -67,8 +68,9 @@ class LocalAgent:
         self.state.restore(*definitions)
         journal.put("link/secret", secret)
         journal.commit(lambda error: None)
+        durable = partial(_commit_if_not_found, journal)
         own = {
-            **agent_endpoints(env, lambda request: self.state, output_max=config.check_output_max_size),
+            **agent_endpoints(env, lambda request: self.state, write=durable, output_max=config.check_output_max_size),
             "/v1/agent/self": Endpoint("GET", self._describe),
             "/v1/agent/token/": Endpoint("PUT", self._tokens.update),
         }
@@ -146,6 +148,20 @@ class LocalAgent:
                 "Meta": self.state.node().meta,
             }
         )
+
+
+def _commit_if_not_found(journal: Journal, handler: Handler) -> Handler:
+    """Wrap a handler so that a deregistration that finds nothing waits until an earlier removal is durable."""
+
+    def handle(request: Request, rest: str) -> Response | Pending:
+        try:
+            return handler(request, rest)
+        except NotFoundError as error:
+            if error.status != 200:
+                raise
+            return respond_when_done(journal.commit)
+
+    return handle
 
 
 def _body_limits(limits: Limits, forward: Upstream) -> Router:

@@ -94,7 +94,14 @@ class SessionEndpoints:
         if implicit and not other_checks and is_agentless(catalog, node):
             # The session depends on nothing in the catalog, so it needs no ensemble.
             return self._grant(meta, ttl, Binding(node))
-        return after_sync(catalog, lambda: self._grant(meta, ttl, bind(catalog, node, checks, implicit)))
+
+        def grant() -> Pending:
+            if forwarded and node == caller and is_agentless(catalog, node):
+                # A server's node exists before its agent has joined, but has no ``serfHealth`` that could fail.
+                raise HttpError(500, MISSING_NODE)
+            return self._grant(meta, ttl, bind(catalog, node, checks, implicit))
+
+        return after_sync(catalog, grant)
 
     def _grant(self, meta: Mapping[str, Any], ttl: int, binding: Binding) -> Pending:
         id_, lease = new_session_id(self._backend.env.random)
