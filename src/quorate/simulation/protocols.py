@@ -14,6 +14,7 @@ PROTOCOLS: Final[dict[str, str]] = {
     "txn": "quorate.simulation.transactions.run:SIMULATION",
     "sentinel": "quorate.simulation.sentinel.run:SIMULATION",
     "registry": "quorate.simulation.registry.run:SIMULATION",
+    "agents": "quorate.simulation.agents.run:SIMULATION",
     "kafka": "quorate.simulation.kafka.run:SIMULATION",
 }
 """The location of each simulation, as ``module:attribute``. A module is imported only when it is needed."""

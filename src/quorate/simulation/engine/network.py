@@ -463,6 +463,10 @@ class ConnectionEnd:
         other._in_flight.append((data, link))
         network.scheduler.at(arrival, other._arrive)
 
+    def delay_until(self, when: int) -> None:
+        """Let no further data arrive at this end before ``when``. It may then arrive although its sender has left."""
+        self._last_arrival = max(self._last_arrival, when)
+
     def _arrive(self) -> None:
         if not self._in_flight:
             return  # The data was lost when the connection broke.

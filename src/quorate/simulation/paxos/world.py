@@ -132,7 +132,7 @@ class HostIncarnation:
             segment=options["segment"],
             preallocate=options["preallocate"],
         )
-        journal, snapshots = world.disks[self.sid].disks
+        journal, snapshots, *_ = world.disks[self.sid].disks
         host = Host(
             self.env,
             journal,

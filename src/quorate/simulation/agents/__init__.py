@@ -1,0 +1,1 @@
+"""The simulation of Consul agents and their servers."""

@@ -1,0 +1,159 @@
+"""Planted bugs in Consul agents, and in the servers' side of their protocol."""
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+from tests.mutation.bugs import Bug, Catalog, Patch
+
+from quorate.consul.kv.keys import KvEndpoint
+from quorate.consul.link import failover, membership, server_pool
+from quorate.consul.link.server_endpoints import AgentEndpoints
+from quorate.consul.link.server_pool import ServerPool
+from quorate.consul.link.syncer import Syncer
+from quorate.consul.local.state import LocalState
+from quorate.consul.session.bindings import Binding
+from quorate.consul.session.invalidation import SessionInvalidator
+from quorate.kv.protocol import commands
+from quorate.kv.protocol.commands import Write
+from quorate.net.http.message import Pending, Request, Response
+from quorate.registry.catalog.catalog import Catalog as ServiceCatalog
+from quorate.registry.catalog.records import Key
+from quorate.registry.registry import Changes, Done, Registry
+from quorate.simulation.agents.run import SIMULATION
+from quorate.simulation.engine.scheduler import SECOND
+
+_write = KvEndpoint._write
+_plan = AgentEndpoints._plan
+_call = failover._Call.__init__
+_failure = Binding.failure
+_compare = Syncer._compare
+_heartbeat_node = Registry.heartbeat_node
+
+
+def _acknowledge_from_memory(self: LocalState, done: Done) -> None:
+    self.sync(partial(done, ""))
+
+
+def _plan_in_any_epoch(self: AgentEndpoints, name: str, epoch: str, writes: Any) -> Changes:
+    return _plan(self, name, membership.epoch_of(self._backend.catalog.nodes().get(name)), writes)
+
+
+def _remove_from_all_nodes(self: AgentEndpoints, name: str, epoch: str, writes: Any) -> Changes:
+    nodes, instances = _plan(self, name, epoch, writes)
+    removed = {key[:2] for key, instance in instances.items() if instance is None}
+    others: dict[Key, None] = {key: None for key in self._backend.catalog.all() if key[:2] in removed}
+    return Changes(nodes, {**instances, **others})
+
+
+def _compare_only_local_items(self: Syncer, inventory: Any) -> None:
+    known = [item for item in inventory["items"] if not item[0] or self._state.service(item[1]) is not None]
+    _compare(self, {**inventory, "items": known})
+
+
+def _acknowledge_at_once(self: Registry, node: str, check: str, status: str, output: str, done: Done) -> None:
+    _heartbeat_node(self, node, check, status, output, lambda error: None)
+    done("")
+
+
+def _keep_the_server(self: ServerPool) -> None:
+    self._widened = True
+    for server in [self.current] if self.current and self.known else list(self._servers.values()):
+        self._probe(server)
+
+
+def _always_repeatable(self: Any, request: Request, respond: Callable[[Response], None], _: bool, grace: int) -> None:
+    _call(self, request, respond, bool(grace), grace)
+
+
+def _fail_with_any_check(self: Binding, catalog: ServiceCatalog) -> str:
+    node = catalog.nodes().get(self.node)
+    return _failure(self, catalog) or ("a check is critical" if node is not None and node.health == "critical" else "")
+
+
+def _write_without_lock(self: KvEndpoint, key: bytes, conditions: Any, write: Write, session: str = "") -> Pending:
+    return _write(self, key, conditions, Write(commands.PUT, key, write.value), session)
+
+
+_bug = partial(Bug, SIMULATION)
+_SHORT: Final = {"duration": 30 * SECOND, "faults": 16, "think": SECOND}
+
+BUGS: Final = Catalog(
+    _bug(
+        "acknowledged-from-memory",
+        "An agent acknowledges a change before its journal is synced.",
+        Patch(LocalState, "_acknowledge", _acknowledge_from_memory),
+        faults=("power", "host_dies", "blackout"),
+        options=_SHORT,
+    ),
+    _bug(
+        "epoch-ignored",
+        "A server applies a delayed batch of an earlier epoch.",
+        Patch(AgentEndpoints, "_plan", _plan_in_any_epoch),
+        faults=("host_delayed",),
+        options=_SHORT,
+    ),
+    _bug(
+        "removed-from-all-nodes",
+        "A deregistration also removes the services with that ID from other nodes.",
+        Patch(AgentEndpoints, "_plan", _remove_from_all_nodes),
+        options=_SHORT,
+    ),
+    _bug(
+        "leftovers-stay",
+        "A full sync does not remove a service that the agent removed before its restart.",
+        Patch(Syncer, "_compare", _compare_only_local_items),
+        faults=("host_cut", "host_dies", "crash", "outage"),
+        options={**_SHORT, "think": 5 * SECOND},
+    ),
+    _bug(
+        "heartbeat-without-witness",
+        "A server acknowledges a heartbeat that no other server knows of.",
+        Patch(Registry, "heartbeat_node", _acknowledge_at_once),
+        faults=("server_cut",),
+        options=_SHORT,
+    ),
+    _bug(
+        "slow-failover",
+        "An agent waits for a silent server as long as its TTL.",
+        Patch(ServerPool, "_widen", _keep_the_server),
+        Patch(server_pool, "_PROBE_TIMEOUT", 8 * SECOND),
+        faults=("server_hangs",),
+        options={"faults": 2},
+    ),
+    _bug(
+        "late-failure",
+        "The servers wait two seconds too long for a heartbeat.",
+        Patch(membership, "_SERF", membership._SERF._replace(ttl_ms=10_000)),
+        faults=("host_dies",),
+        options={"faults": 4},
+    ),
+    _bug(
+        "sessions-outlive-nodes",
+        "A server never ends the sessions of a failed node.",
+        Patch(SessionInvalidator, "_check", lambda self, nodes: False),
+        faults=("host_dies",),
+        options={"faults": 4},
+    ),
+    _bug(
+        "any-check-ends-sessions",
+        "A session also ends with a check that it does not name.",
+        Patch(Binding, "failure", _fail_with_any_check),
+        options=_SHORT,
+    ),
+    _bug(
+        "acquire-without-lock",
+        "An acquisition is a plain write.",
+        Patch(KvEndpoint, "_write", _write_without_lock),
+        options=_SHORT,
+    ),
+    _bug(
+        "writes-repeated",
+        "An agent repeats a write whose outcome is unknown.",
+        Patch(failover._Call, "__init__", _always_repeatable),
+        faults=("host_cut", "server_hangs"),
+        options=_SHORT,
+    ),
+)
+
+__getattr__ = BUGS.attribute
