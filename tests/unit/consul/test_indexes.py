@@ -47,7 +47,7 @@ def test_compaction_does_not_hide_a_deletion_under_a_prefix() -> None:
 
 def test_a_change_reaches_only_the_queries_of_its_node_and_service() -> None:
     catalog = Catalog()
-    watches = topics.TopicWatches(catalog, "_", "consul")
+    watches = topics.TopicWatches(catalog, "_", "consul", lambda name: False)
     woken: list[topics.Topic] = []
     for number in range(300):
         catalog.put_node(Node(f"n{number}", checks=(Check("alive", status=PASSING),)))
@@ -60,3 +60,15 @@ def test_a_change_reaches_only_the_queries_of_its_node_and_service() -> None:
     assert woken == []
     catalog.put_node(Node("n7", checks=(Check("alive", status=CRITICAL),), modified=6))
     assert set(woken) == {topics.node_checks("n7"), topics.service_health("s7")}
+
+
+def test_a_check_of_a_servers_node_reaches_the_queries_of_the_service_consul() -> None:
+    catalog = Catalog()
+    watches = topics.TopicWatches(catalog, "_", "consul", lambda name: name == "server")
+    woken: list[bool] = []
+    for name in ("client", "server"):
+        catalog.put_node(Node(name, checks=(Check("alive", status=PASSING),)))
+    watches.add([topics.service_health("consul")], lambda: woken.append(True))
+    for name in ("client", "server"):
+        catalog.put_node(Node(name, checks=(Check("alive", status=CRITICAL),), modified=2))
+        assert bool(woken) == (name == "server")

@@ -68,6 +68,8 @@ class CatalogBackend:
         self.backlog = backlog
         self.server_port: Callable[[str], int] = lambda member: 0
         """Returns a member's ``ports.server`` for the service "consul", or 0 if it is not an agent."""
+        self.server_agents: dict[str, int] = {}
+        """The agent port of each node whose agent is a server, alive or failed. ``link.membership`` keeps it."""
         self._trusted_proxies = trusted_proxies
         self._checks: dict[tuple[str, str], dict[Key, None]] = {}
         """The instances that have a check, by node and check ID."""
@@ -78,7 +80,7 @@ class CatalogBackend:
         self._last: tuple[tuple[object, ...], Response] = (), Response(200)
         """The inputs of the latest response, and that response."""
         self.acl_filter_cache = AclFilterCache()
-        self.watches = TopicWatches(self.catalog, INTERNAL_PREFIX, CONSUL_SERVICE)
+        self.watches = TopicWatches(self.catalog, INTERNAL_PREFIX, CONSUL_SERVICE, self._is_server)
         for service in self.catalog.services().values():
             for instance in service.instances:
                 self._changed(instance.key, None, instance)
@@ -112,22 +114,24 @@ class CatalogBackend:
         return next(iter(self._names.get(name.lower(), ())), name)
 
     def instances(self, service: str) -> tuple[Instance, ...]:
-        """Return a service's instances. For the service "consul", these include the members."""
+        """Return a service's instances. For the service "consul", these include the servers."""
         found = self.catalog.instances(service)
-        return (
-            (*found, *map(self._consul_instance, sorted(self.registry.members.alive)))
-            if service == CONSUL_SERVICE
-            else found
-        )
+        if service != CONSUL_SERVICE:
+            return found
+        return (*found, *map(self._consul_instance, sorted({*self.registry.members.alive, *self.server_agents})))
 
     def on_node(self, node: str) -> tuple[Instance, ...]:
-        """Return a node's instances. On a member's node, these include the service "consul"."""
+        """Return a node's instances. On a server's node, these include the service "consul"."""
         found = self.catalog.on_node(node)
-        return (*found, self._consul_instance(node)) if node in self.registry.members.alive else found
+        return (*found, self._consul_instance(node)) if self._is_server(node) else found
+
+    def _is_server(self, node: str) -> bool:
+        """Return whether the node is a live member, or that of a server's agent which has not left."""
+        return node in self.registry.members.alive or node in self.server_agents
 
     def _consul_instance(self, member: str) -> Instance:
-        """Return a live member as an instance of the service "consul", through which some clients find servers."""
-        port = self.server_port(member) or _port(self.registry.members.alive[member])
+        """Return a server as an instance of the service "consul", through which some clients find servers."""
+        port = self.server_port(member) or self.server_agents.get(member) or _port(self.registry.members.alive[member])
         return Instance(CONSUL_SERVICE, CONSUL_SERVICE, member, port=port, meta={"version": VERSION}, source=SOURCE)
 
     def _member_node(self, name: str) -> Node:

@@ -70,10 +70,14 @@ def record(name: str) -> Topic:
 class TopicWatches:
     """Turns the catalog's changes into topics.
 
-    The names of internal records start with ``internal_prefix``. Each member is an instance of ``member_service``.
+    The names of internal records start with ``internal_prefix``. The nodes for which ``is_member`` holds are instances
+    of ``member_service``.
     """
 
-    def __init__(self, catalog: Catalog, internal_prefix: str, member_service: str) -> None:
+    def __init__(
+        self, catalog: Catalog, internal_prefix: str, member_service: str, is_member: Callable[[str], bool]
+    ) -> None:
+        self._is_member = is_member
         self._member_service = member_service
         self._catalog = catalog
         self._internal_prefix = internal_prefix
@@ -104,6 +108,8 @@ class TopicWatches:
             self._notify([record(name)])
         elif self._callbacks:
             services = dict.fromkeys(instance.service for instance in self._catalog.affected(name, before, after))
+            if self._is_member(name):
+                services[self._member_service] = None
             self._notify(_node_topics(name, services, before, after))
 
     def _member_changed(self, name: str) -> None:

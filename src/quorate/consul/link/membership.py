@@ -85,7 +85,7 @@ class Membership:
         """The time that a failed node stays in the catalog, in seconds."""
         self._sums: dict[str, int] = {}
         """By node, the sum of the indexes of the instances that its agent wrote."""
-        self._servers: dict[str, AgentMember] = {}
+        self._servers = backend.server_agents
         self._reaping: set[str] = set()
         for instance in self._catalog.all().values():
             self._instance_changed(instance.key, None, instance)
@@ -103,7 +103,7 @@ class Membership:
     def _node_changed(self, name: str, before: Node | None, after: Node | None) -> None:
         member = member_of(after)
         if member is not None and member.server:
-            self._servers[name] = member
+            self._servers[name] = member.port
         else:
             self._servers.pop(name, None)
 
@@ -116,7 +116,7 @@ class Membership:
 
     def servers(self) -> list[AgentMember]:
         """Return the agents that are servers, alive or not."""
-        return sorted(self._servers.values())
+        return sorted(filter(None, (member_of(self._nodes().get(name)) for name in self._servers)))
 
     def fingerprint(self, name: str) -> int:
         """Return a number that changes whenever anything changes that the node's agent has written."""
