@@ -107,8 +107,7 @@ class MemberProcess:
         )
         report.attach(self.member)
         env.advancing.append(self.member.age)
-        # Touch the sessions again: the leader may have advanced last, which discards the touches that it got earlier.
-        env.advanced.append(lambda _: self.member.server.touch_connected())
+        env.advanced.append(self._advanced)
         self._purger = Purger(log_disk, data_disk, env, config.purge_snapshots_kept, config.purge_interval)
         log_disk.syncs = _SyncTimes(self.member.server.stats)
         self._pauses = _Pauses(env, self.member.server.stats.jvm_pause_time_ms)
@@ -129,6 +128,10 @@ class MemberProcess:
         except BaseException:
             self.stop(lambda: None)
             raise
+
+    def _advanced(self, duration: int) -> None:
+        # Touch the sessions again: the leader may have advanced last, which discards the touches that it got earlier.
+        self.member.server.touch_connected()
 
     def _secure(self) -> Ports:
         """Return the environment of each port, with TLS where it is configured."""
@@ -201,6 +204,9 @@ class MemberProcess:
     def stop(self, stopped: Callable[[], None]) -> None:
         for listener in self._listeners:
             listener.close()
+        # A process that embeds the member may start another one. This one's tree must not stay in memory.
+        self._env.advancing[:] = [age for age in self._env.advancing if age != self.member.age]
+        self._env.advanced[:] = [advanced for advanced in self._env.advanced if advanced != self._advanced]
         self._purger.stop()
         self._pauses.stop()
         self.member.stop()
