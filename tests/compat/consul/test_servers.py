@@ -22,7 +22,7 @@ import pytest
 import trustme
 from tests.support import consul
 from tests.support.consul_agents import QUORATE, TIMEOUT_S, Agent, Agents, Reply
-from tests.support.ensembles import OURS, Ensemble
+from tests.support.ensembles import OURS, THEIRS, Ensemble
 from tests.support.processes import wait_until
 from tests.support.registry_nodes import node_with_store
 
@@ -103,6 +103,10 @@ def test_dev_mode_serves_from_memory(agents: Agents, tmp_path: Path) -> None:
     for number in range(12):  # more than a snapshot's worth
         succeed(server, "PUT", "/v1/kv/large", bytes([number]) * 500_000)
     assert succeed(server, "GET", "/v1/kv/large?raw").body == bytes([11]) * 500_000
+    for number in range(400):  # enough for the catalog to purge a log
+        check = {"Name": "c", "Notes": f"{number:100000}"}
+        succeed(server, "PUT", "/v1/catalog/register", {"Node": "n", "Address": "10.0.0.1", "Check": check})
+    wait_until(lambda: "purge: removing version-2/log." in server.output(), TIMEOUT_S, "a log is purged")
     assert list(temporary.iterdir()) == []
     server.signal(signal.SIGINT)
     wait_until(lambda: not server.alive, TIMEOUT_S, "the agent exits")
@@ -153,7 +157,7 @@ def test_three_servers_keep_their_writes_through_crashes_and_a_lost_disk(agents:
 
 @pytest.mark.skipif(bool(consul.why_no_consul()), reason="Consul is not installed")
 def test_a_cluster_grows_and_shrinks(agents: Agents) -> None:
-    first = agents.start("s1", "-server", "-bootstrap")
+    first = agents.start("s1", "-server", "-bootstrap").wait_for_catalog()
     written = {"alone": write(first, "alone")}
     second, third = (agents.start(name, "-server", f"-retry-join={first.lan}") for name in ("s2", "s3"))
     wait_for_servers([first, second, third])
@@ -170,6 +174,13 @@ def test_a_cluster_grows_and_shrinks(agents: Agents) -> None:
         return any((one["Name"], one["SerfStatus"]) == ("s1", "failed") for one in listed)
 
     wait_until(lambda: sees_failure(second) and sees_failure(third), TIMEOUT_S, "s1 is shown as failed")
+
+    def is_critical() -> bool:
+        entries = succeed(second, "GET", "/v1/health/service/consul").json
+        found = [(one["Node"]["Node"], one["Service"]["Port"], one["Checks"][0]["Status"]) for one in entries]
+        return ("s1", first.ports["server"], "critical") in found
+
+    wait_until(is_critical, TIMEOUT_S, "s1 is a critical instance of the service consul")
     refused = second.request("DELETE", f"/v1/operator/raft/peer?address={address(third)}")
     assert refused.status == 500, "the removal would leave no quorum"
 
@@ -333,14 +344,18 @@ def test_the_server_port_admits_only_the_certificates_of_servers(agents: Agents,
     assert [is_served(role) for role in ("server", "client", "")] == [True, False, False]
 
 
-def test_a_server_uses_an_external_ensemble(agents: Agents, tmp_path: Path) -> None:
-    with Ensemble([OURS], tmp_path / "ensemble") as ensemble:
+@pytest.mark.parametrize("kind", [OURS, THEIRS])
+def test_a_server_uses_an_external_ensemble(agents: Agents, tmp_path: Path, kind: str) -> None:
+    with Ensemble([kind], tmp_path / "ensemble") as ensemble:
         server = agents.start("s1", "-server", "-bootstrap", settings={"zookeeper": {"ensemble": ensemble.addresses}})
         wait_for_servers([server])
-        assert_has(server, {"a": write(server, "a")})
+        written = {"a": write(server, "a")}
         assert list(server.data_dir.glob("server/*/ensemble/*")) == []
         ensemble.members[0].kill()
         wait_until(lambda: server.get("/v1/status/leader") == "", TIMEOUT_S, "the server reports no leader")
+        ensemble.members[0].start()
+        wait_for_servers([server])
+        assert_has(server, written)
 
 
 def test_a_member_of_quorate_serve_lists_its_peers(tmp_path: Path) -> None:

@@ -1,9 +1,9 @@
 """Adds and removes servers, one at a time (docs/decisions/0038).
 
 The store's Paxos log decides the member list, and each server restarts its Zab member when the list changes. Zab
-members connect only to members with the same list. The store's leader starts a change only while its own Zab member
-serves with the current list, which shows that a majority has adopted it. So at most two lists can have a quorum, and
-they differ by one server: their majorities overlap.
+members connect only to members with the same list. The store's leader starts a change only when a majority has stored
+the current list and serves with it. So at most two lists can have a quorum, and they differ by one server: their
+majorities overlap.
 """
 
 import logging
@@ -38,17 +38,13 @@ class Autopilot:
         env: The clock.
         membership: This server's view of the others.
         host: The store's member.
-        ensemble_serves: Returns whether this server's Zab member is serving with the given list.
     """
 
-    def __init__(
-        self, env: Environment, membership: ServerMembership, host: Host, ensemble_serves: Callable[[Voters], bool]
-    ) -> None:
+    def __init__(self, env: Environment, membership: ServerMembership, host: Host) -> None:
         self._env = env
         self._membership = membership
         self._host = host
         self._group = host.groups[GROUP]
-        self._ensemble_serves = ensemble_serves
         self._changing = False
         membership.discovery.routes[_REMOVE_PATH] = self._forwarded
 
@@ -78,7 +74,21 @@ class Autopilot:
 
     def _may_change(self) -> bool:
         voters = self._membership.state.voters
-        return self._group.leading and not self._changing and self._chosen() == voters and self._ensemble_serves(voters)
+        return self._group.leading and not self._changing and self._chosen() == voters and self._is_adopted()
+
+    def _is_adopted(self) -> bool:
+        """Return whether a majority has stored the current list and serves with it.
+
+        A quorum in Zab does not show that. If a server was added and removed again, the list equals an earlier one,
+        and a server that still has that one may yet move on to the list in between.
+        """
+        state = self._membership.state
+        adopted = [
+            id_
+            for id_, status in self._membership.statuses().items()
+            if status.zab_serving and status.state.log_index >= state.log_index and state.voter(id_) is not None
+        ]
+        return len(adopted) > len(state.voters) // 2
 
     def _admit(self, joiner: Status, statuses: dict[str, Status]) -> None:
         """Add a server, after removing the one that it replaces."""

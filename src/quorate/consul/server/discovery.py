@@ -263,4 +263,4 @@ def _realm(status: Status) -> str:
 
 def _revision(status: Status) -> str:
     """Return two words that change with the server's state."""
-    return f"{_realm(status)} {status.contact.id}/{status.state.version}/{status.healthy:d}"
+    return f"{_realm(status)} {status.contact.id}/{status.state.version}/{status.healthy:d}/{status.zab_serving:d}"

@@ -104,6 +104,8 @@ class Status(NamedTuple):
     """The server addresses that respond to its polls."""
     healthy: bool = False
     """True if it serves reads and writes."""
+    zab_serving: bool = False
+    """True if its Zab member serves with the list in ``state``, or if the ensemble is external."""
     applied: int = 0
     """The last applied index of the store's log."""
     term: int = 0

@@ -42,7 +42,7 @@ from quorate.node.open_ports import OpenPort
 from quorate.node.registry import RegistryPart
 from quorate.node.zookeeper import MemberProcess
 from quorate.runtime.disk.file_disk import FileDisk
-from quorate.runtime.disk.memory_disk import MemoryVolume
+from quorate.runtime.disk.memory_disk import MemoryVolume, OpenDisk
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process.sd_notify import ELECTING
 from quorate.zookeeper.config.member_config import Address, MemberConfig, ServerSpec
@@ -72,6 +72,7 @@ class ServerPart:
 
     ``config`` must have a ``node_id``. Until the server has a cluster, its API responds "No cluster leader".
     Whenever it gains a leader, it calls ``sync_agent``, which calls back once the agent has tried to register its node.
+    ``open_disk`` opens its directories if they do not consist of files.
     """
 
     def __init__(
@@ -81,6 +82,7 @@ class ServerPart:
         tls: AgentTls,
         backlog: Backlog,
         sync_agent: Callable[[Callable[[], None]], None],
+        open_disk: OpenDisk | None = None,
     ) -> None:
         self._env = env
         self._config = config
@@ -104,7 +106,7 @@ class ServerPart:
         self._join_timer: Timer | None = None
         self._healthy = self._stopped = self._started = False
         self._folder = os.path.join(config.data_dir, FOLDER)
-        self._open_disk = MemoryVolume(env.loop).open if config.dev else None
+        self._open_disk = MemoryVolume(env.loop).open if config.dev else open_disk
         self._disk = FileDisk(self._folder, env.loop) if self._open_disk is None else self._open_disk(self._folder)
         try:
             self._start()
@@ -115,7 +117,7 @@ class ServerPart:
     def _start(self) -> None:
         env, config, agents = self._env, self._config, self._agents_env
         self._disk.lock()
-        if not config.dev:
+        if self._open_disk is None:
             os.chmod(self._folder, 0o700)
         stored = records.load(self._disk, self._folder)
         self._membership = ServerMembership(
@@ -257,8 +259,12 @@ class ServerPart:
         if self._store is None or self._store.host is None:
             return status
         group = self._store.host.groups[GROUP]
-        healthy = self.leader() is not None
-        return status._replace(healthy=healthy, applied=group.applied, term=group.peer.acceptor.promised)
+        return status._replace(
+            healthy=self.leader() is not None,
+            zab_serving=self._ensemble_serves(state.voters),
+            applied=group.applied,
+            term=group.peer.acceptor.promised,
+        )
 
     def _update(self) -> None:
         """Bring the parts in line with the membership's state."""
@@ -286,7 +292,7 @@ class ServerPart:
             self._membership.discovery.announce()
             if healthy:
                 self._sync_agent(self._mark_agent_synced)
-            if healthy and state.previous_id and not self._config.dev:
+            if healthy and state.previous_id and self._open_disk is None:
                 shutil.rmtree(os.path.join(self._folder, state.previous_id), ignore_errors=True)
 
     def _update_soon(self, *_: object) -> None:
@@ -322,6 +328,7 @@ class ServerPart:
 
     def _zab_role_changed(self, role: str) -> None:
         self._in_process.set_ready(role != ELECTING)
+        self._env.call_soon(self._membership.discovery.announce)
         self._update_soon()
 
     def _ensemble_serves(self, voters: Voters) -> bool:
@@ -343,7 +350,7 @@ class ServerPart:
         store = StorePart(env, self._members_env, config, part, access, backlog, self._update_soon, self._open_disk)
         assert store.host is not None
         self._registry, self._store = part, store
-        self._autopilot = Autopilot(env, self._membership, store.host, self._ensemble_serves)
+        self._autopilot = Autopilot(env, self._membership, store.host)
         witness = HttpServer(env, part.registry.health.witnesses.route)
         self._listeners.append(self._members_env.listen(state.id, Channel.WITNESS, witness.accept))
         self._listeners.append(self._members_env.listen(state.id, Channel.FORWARDING, store.front.accept))
@@ -387,7 +394,9 @@ class ServerPart:
             min_session_timeout=1_000,
             max_session_timeout=60_000,
             preallocate=64 << 10 if self._config.dev else 16 << 20,
-            purge_interval=600_000,
+            # With Apache's limit of 4 GiB, the logs of the kept snapshots could fill a small disk, or the memory.
+            snap_size_limit=8 << 20 if self._config.dev else 128 << 20,
+            purge_interval=500 if self._config.dev else 30_000,
             admin_enabled=False,
         )
 

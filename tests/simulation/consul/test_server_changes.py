@@ -1,0 +1,119 @@
+"""No acknowledged write is lost while servers join, leave and are replaced under faults (docs/decisions/0038).
+
+All sides of a partition get writes. So if two leaders commit, one of them loses what it has acknowledged.
+"""
+
+from contextlib import nullcontext
+
+import pytest
+from tests.support.virtual_cluster import VirtualCluster
+
+from quorate.consul.server.autopilot import Autopilot
+from quorate.simulation.engine.scheduler import SECOND
+
+ACTIONS = ("split", "heal", "block", "crash", "pause", "slow", "wipe", *("start", "leave", "remove") * 2)
+
+
+def may_wipe(cluster: VirtualCluster) -> bool:
+    """Return whether all servers run and vote, so that the cluster survives a lost disk and a removal under way."""
+    ids = {server.state.id for server in cluster.servers}
+    return all({voter.id for voter in server.state.voters} == ids for server in cluster.servers)
+
+
+def disturb(cluster: VirtualCluster) -> None:
+    random, servers = cluster.random, cluster.servers
+    server, other = random.sample(servers, 2)
+    action = random.choice(ACTIONS)
+    if action == "start":
+        for one in servers:
+            one.start()
+    elif action in ("heal", "split"):
+        cluster.network.heal()
+        if action == "split":
+            side = random.sample(servers, random.randint(1, 2))
+            cluster.split(side, [one for one in servers if one not in side])
+    elif action == "block":
+        cluster.network.block(server.machine, other.machine)
+    elif action == "crash":
+        server.crash(power_lost=random.random() < 0.5)
+    elif action == "pause":
+        server.machine.pause(cluster.scheduler.now + random.randrange(6 * SECOND))
+    elif action == "slow" and server.part is not None:
+        server.state_disk.slowdown = random.choice([1, 100, 1000])
+    elif action == "wipe" and may_wipe(cluster):
+        server.wipe()
+    elif action == "leave":
+        server.leave()
+    elif action == "remove":
+        server.send("DELETE", f"operator/raft/peer?id={other.name}")
+
+
+def run(seed: int, steps: int) -> VirtualCluster:
+    cluster = VirtualCluster(seed, 1 + seed % 4, 4 - seed % 4)
+    for _ in range(steps):
+        disturb(cluster)
+        for _ in range(cluster.random.choice([1, 1, 2, 6])):
+            cluster.write(cluster.random.choice(cluster.servers))
+            cluster.run(cluster.random.choice([0.005, 0.05, 0.3, 1]))
+    cluster.network.heal()
+    # A removed server exits at its first start, and a removal may still be under way.
+    for _ in range(20):
+        for server in cluster.servers:
+            server.start()
+            server.state_disk.restore_speed()
+        cluster.run(1)
+    cluster.await_voters(cluster.servers)
+    cluster.assert_nothing_is_lost(cluster.servers)
+    return cluster
+
+
+def test_no_write_is_lost_under_random_faults() -> None:
+    assert run(seed=1, steps=20).written
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("seed", range(2, 42))
+def test_no_write_is_lost_under_random_faults_for_many_seeds(seed: int) -> None:
+    run(seed, steps=60)
+
+
+@pytest.mark.parametrize("bug", [False, True])
+def test_a_list_that_returns_does_not_count_servers_that_never_left_it(
+    bug: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Add a server, remove it and add another, while two of four servers are still storing the first change.
+
+    The list after the removal equals the one that these two still use, so they help its Zab members to a quorum.
+    With the deliberate ``bug``, that quorum suffices for the next change.
+    """
+    if bug:
+        monkeypatch.setattr(Autopilot, "_is_adopted", lambda self: self._membership.status().zab_serving)
+    cluster = VirtualCluster(1, 4, 2)
+    *founders, first, second = cluster.servers
+    leader = next(one for one in founders if one.part is not None and one.part.stats()["leader"] == "true")
+    other, *lagging = [one for one in founders if one is not leader]
+    for server in lagging:
+        server.state_disk.slowdown = 10**6
+    first.start()
+    cluster.await_voters([*founders, first], [leader, other, first])
+    cluster.split([first], [*founders, second])
+    leader.succeed("DELETE", f"operator/raft/peer?id={first.name}")
+    second.start()
+    cluster.run(4, lambda: second.healthy)
+    cluster.network.heal()
+    cluster.split([leader, other, second], [*lagging, first])
+    for server in lagging:
+        server.state_disk.restore_speed()
+        cluster.run(1, lambda: len(server.state.voters) == 5)  # noqa: B023
+        server.state_disk.slowdown = 10**6
+    for _ in range(3):
+        cluster.run(3)
+        cluster.write(leader)
+        cluster.write(lagging[0])
+    cluster.network.heal()
+    for server in lagging:
+        server.state_disk.restore_speed()
+    first.crash()
+    cluster.await_voters([*founders, second])
+    with pytest.raises(AssertionError, match="lost acknowledged writes") if bug else nullcontext():
+        cluster.assert_nothing_is_lost([*founders, second])
