@@ -361,8 +361,13 @@ def test_a_server_uses_an_external_ensemble(agents: Agents, tmp_path: Path, kind
 def test_a_member_of_quorate_serve_lists_its_peers(tmp_path: Path) -> None:
     with node_with_store(tmp_path) as http:
         url = f"http://{http}/v1/operator/raft/configuration?stale"
-        with urllib.request.urlopen(url, timeout=TIMEOUT_S) as response:
-            assert [(one["Node"], one["Voter"]) for one in json.load(response)["Servers"]] == [("node-1", True)]
+
+        def peers() -> list[tuple[str, bool]]:
+            with urllib.request.urlopen(url, timeout=TIMEOUT_S) as response:
+                return [(one["Node"], one["Voter"]) for one in json.load(response)["Servers"]]
+
+        # A member may serve the catalog before it is on the member list.
+        wait_until(lambda: peers() == [("node-1", True)], TIMEOUT_S, "the member lists itself")
 
 
 def test_the_data_of_consuls_server_is_refused(agents: Agents) -> None:
