@@ -303,6 +303,14 @@ def test_a_full_sync_repairs_the_catalog_and_adopts_overridden_tags() -> None:
     assert checks == {SERF_HEALTH: "", "disk": "ttl", "service:db": "ttl", "service:web": "ttl"}
 
 
+def test_node_checks_that_are_too_large_do_not_block_a_service() -> None:
+    cluster, agent = settled()
+    for number in range(11):
+        agent.put("/v1/agent/check/register", {"Name": f"c{number}", "TTL": "1h", "Notes": "x" * 50_000})
+    cluster.servers[0].put("/v1/catalog/deregister", {"Node": "a", "ServiceID": "web"})
+    cluster.world.until(lambda: web(cluster.servers[0]), 5)
+
+
 def test_output_is_deferred_and_an_idle_agent_writes_nothing() -> None:
     cluster, agent = settled(check_update_interval=10.0)
     server = cluster.servers[0]

@@ -228,8 +228,8 @@ class Syncer:
             local = self._local(key)
             changes = self._changes(key, local)
             size += sum(len(text or "") + 4 * len(name + id_) for name, id_, text, _, _ in changes)
-            if batch and size > 2 * _BATCH_BYTES:
-                break  # A large record is sent alone, so that the servers' size limit affects no other.
+            if batch and changes and (size > 2 * _BATCH_BYTES or not key or "" in taken):
+                break  # The node and large records are sent alone, so that the servers' size limit affects no other.
             del self._dirty[key]
             if changes:
                 taken[key] = local
