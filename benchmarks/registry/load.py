@@ -14,6 +14,7 @@ import json
 import sys
 import time
 from collections.abc import Callable
+from itertools import cycle
 from typing import cast
 
 import uvloop
@@ -76,13 +77,14 @@ def _ignore(_: bytes) -> None:
     """Discard responses that arrive after the measurement."""
 
 
-async def connect(address: str, count: int) -> list[Client]:
+async def connect(addresses: str, count: int) -> list[Client]:
+    """Open connections to the comma-separated addresses in turn."""
     loop = asyncio.get_running_loop()
-    host, _, port = address.rpartition(":")
+    targets = cycle([(host, int(port)) for host, _, port in (one.rpartition(":") for one in addresses.split(","))])
     clients: list[Client] = []
     while len(clients) < count:
         wanted = min(_BATCH, count - len(clients))
-        opened = await asyncio.gather(*[loop.create_connection(Client, host, int(port)) for _ in range(wanted)])
+        opened = await asyncio.gather(*[loop.create_connection(Client, *next(targets)) for _ in range(wanted)])
         clients += [client for _, client in opened]
     return clients
 

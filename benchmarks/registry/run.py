@@ -48,7 +48,7 @@ class Api(NamedTuple):
     read: str
 
 
-_AGENT_REGISTRATION: Final = (
+AGENT_REGISTRATION: Final = (
     "PUT",
     "/v1/agent/service/register",
     '{"ID":"h{n}","Name":"h{s}","Address":"10.0.0.1","Port":80,"Check":{"TTL":"600s","Status":"passing"}}',
@@ -162,7 +162,7 @@ def measure_requests(server: Server, api: Api, arguments: argparse.Namespace) ->
             server, f"read a service of {WEB_INSTANCES} instances, stale", ("GET", f"{api.read}&stale"), *seconds
         )
         figures |= calls(
-            server, f"register {AGENT_INSTANCES} on one host", _AGENT_REGISTRATION, "--count", AGENT_INSTANCES
+            server, f"register {AGENT_INSTANCES} on one host", AGENT_REGISTRATION, "--count", AGENT_INSTANCES
         )
         figures |= calls(server, f"heartbeats of {AGENT_INSTANCES}", api.heartbeat, "--keys", AGENT_INSTANCES, *seconds)
     before = server.memory()
@@ -240,21 +240,23 @@ def main() -> int:
                         flush=True,
                     )
     RESULTS.write_text(json.dumps(samples, indent=1, ensure_ascii=False))
-    text = "\n\n".join([machine, *[_table(name, kinds) for name, kinds in samples.items()]])
+    tables = [table(f"through {name.capitalize()}'s API", name, kinds) for name, kinds in samples.items()]
+    text = "\n\n".join([machine, *tables])
     print(text)
     if arguments.write:
         report.write("registry", text, _plot(samples.get(CONSUL, {}), arguments.watchers))
     return 0
 
 
-def _table(name: str, kinds: dict[str, list[Figures]]) -> str:
+def table(title: str, name: str, kinds: dict[str, list[Figures]]) -> str:
+    """Return the medians of the rounds as Markdown. ``name`` is the original, which may lack some rows."""
     lines = [
-        f"| through {name.capitalize()}'s API | Quorate | {name.capitalize()} | ratio |",
+        f"| {title} | Quorate | {name.capitalize()} | ratio |",
         "| --- | ---: | ---: | ---: |",
     ]
     rows = next(iter(kinds.values()))[0]
     for row in rows:
-        values = {kind: statistics.median(figures[row] for figures in runs) for kind, runs in kinds.items()}
+        values = {kind: statistics.median(figures[row] for figures in runs) for kind, runs in kinds.items() if row in runs[0]}
         theirs = values.get(name)
         ratio = f"{values[OURS] / theirs:.2f}" if theirs else "-"
         lines.append(f"| {row} | {_format(values[OURS])} | {'-' if theirs is None else _format(theirs)} | {ratio} |")

@@ -1,0 +1,225 @@
+"""Compare ``quorate consul agent`` with ``consul agent``: memory, registrations, and the detection of dead hosts.
+
+Both get the same flags, configuration and requests. ``--write`` updates docs/benchmarks/registry.md.
+"""
+
+import argparse
+import contextlib
+import json
+import signal
+import sys
+import tempfile
+import threading
+import time
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+from typing import Final
+
+import dns.message
+import dns.query
+import psutil
+from tests.support.consul import why_no_consul
+from tests.support.consul_agents import CONSUL, QUORATE, TIMEOUT_S, Agent, Agents
+from tests.support.processes import wait_until
+
+from benchmarks import report
+from benchmarks.registry.run import AGENT_REGISTRATION, CONSUL_API, RESULTS, SETTLE_SECONDS, Figures, calls, table
+from benchmarks.registry.servers import Server
+from benchmarks.registry.simulated import SimulatedAgents
+
+SERVICES: Final = 10
+"""The number of services on a host, except where registrations are measured."""
+QUERIES_PER_SECOND: Final = 10
+"""The rate of both the DNS and the HTTP queries to a client."""
+HOSTS: Final = 10
+REGISTRATIONS_PER_HOST: Final = 100
+"""More would favour Quorate, because Consul's agent scans all its services on each registration."""
+DEATHS: Final = 10
+"""The number of simulated agents that die. The deaths are spread over one heartbeat interval."""
+_MIB: Final = 2**20
+
+
+def start_servers(agents: Agents, count: int) -> list[Agent]:
+    servers = [agents.create(f"server-{one}", "-server", f"-bootstrap-expect={count}") for one in range(count)]
+    for server in servers:
+        joins = [other.lan for other in servers if other is not server]
+        server.configure("join", {"retry_join": joins, "retry_interval": "1s"})
+        server.start()
+    return [server.wait_for_catalog() for server in servers]
+
+
+def combined(targets: Sequence[Agent], counted: Sequence[Agent]) -> Server:
+    """Return a registry whose requests go to ``targets``, and whose CPU time is that of ``counted``."""
+    return Server(",".join(one.http for one in targets), {one.name: one.pid for one in counted}, lambda: None)
+
+
+def cpu_percent(agents: Sequence[Agent], work: Callable[[], None]) -> list[float]:
+    """Return each agent's CPU time during ``work``, in percent of one core."""
+    meters = [combined([], [agent]) for agent in agents]
+    started, before = time.monotonic(), [meter.cpu() for meter in meters]
+    work()
+    return [100 * (one.cpu() - was) / (time.monotonic() - started) for one, was in zip(meters, before, strict=True)]
+
+
+def memory(name: str, agent: Agent) -> Figures:
+    found = psutil.Process(agent.pid).memory_info()
+    return {f"{name}: RSS MiB": found.rss / _MIB, f"{name}: anonymous MiB": (found.rss - found.shared) / _MIB}
+
+
+def measure_memory(agents: Agents, arguments: argparse.Namespace) -> Figures:
+    servers = start_servers(agents, 3)
+    client = agents.client("client", *servers)
+    check = {"HTTP": f"http://{servers[0].http}/v1/status/leader", "Interval": "10s", "Status": "passing"}
+    for number in range(SERVICES):
+        client.put("/v1/agent/service/register", {"Name": f"s{number}", "Port": 80, "Check": check})
+
+    def query() -> None:
+        started = time.monotonic()
+        for number in range(int(arguments.seconds * QUERIES_PER_SECOND)):
+            time.sleep(max(started + number / QUERIES_PER_SECOND - time.monotonic(), 0))
+            name = f"s{number % SERVICES}"
+            question = dns.message.make_query(f"{name}.service.consul", "SRV")
+            answer = dns.query.udp(question, client.host, TIMEOUT_S, client.ports["dns"]).answer
+            if not answer or not client.get(f"/v1/health/service/{name}?passing"):
+                raise SystemExit(f"{agents.kind}: expected a passing instance of {name}")
+
+    (percent,) = cpu_percent([client], query)
+    largest = max(servers, key=lambda server: psutil.Process(server.pid).memory_info().rss)
+    return {**memory("client", client), "client: CPU, % of a core": percent, **memory("largest of 3 servers", largest)}
+
+
+def registrations(server: Server, name: str, request: tuple[str, ...], *options: object) -> Figures:
+    time.sleep(SETTLE_SECONDS)
+    figures = calls(server, name, request, *options)
+    return {row: figures[row] for row in (f"{name}: CPU µs", f"{name}: per second")}
+
+
+def measure_catalog(agents: Agents, count: int, instances: int) -> Figures:
+    servers = start_servers(agents, count)
+    name = f"register {instances:,} in the catalog, {count} server{'s' * (count > 1)}"
+    return registrations(combined(servers, servers), name, CONSUL_API.register, "--count", instances)
+
+
+def measure_one_server(agents: Agents, arguments: argparse.Namespace) -> Figures:
+    return measure_catalog(agents, 1, arguments.instances)
+
+
+def measure_three_servers(agents: Agents, arguments: argparse.Namespace) -> Figures:
+    return measure_catalog(agents, 3, arguments.instances)
+
+
+def measure_clients(agents: Agents, arguments: argparse.Namespace) -> Figures:
+    servers = start_servers(agents, 3)
+    clients = [agents.client(f"client-{number}", *servers) for number in range(HOSTS)]
+    count = HOSTS * REGISTRATIONS_PER_HOST
+    name = f"register {count:,} through {HOSTS} clients, 3 servers"
+    everything = combined(clients, agents.all)
+    figures = registrations(everything, name, AGENT_REGISTRATION, "--count", count, "--clients", HOSTS)
+    if (found := passing(servers[0])) != count + len(agents.all):
+        raise SystemExit(f"{agents.kind}: expected {count + len(agents.all)} passing checks, found {found}")
+    with watch_failures(servers) as failures:
+        died = {clients[0].name: time.monotonic()}
+        clients[0].kill()
+        return figures | {f"a dead host among {HOSTS}: s until critical": max(detection_times(failures, died))}
+
+
+def passing(server: Agent) -> int:
+    return len(server.get("/v1/health/state/passing?consistent"))
+
+
+@contextlib.contextmanager
+def watch_failures(servers: Sequence[Agent]) -> Iterator[list[dict[str, float]]]:
+    """Yield, for each server, the time at which a blocking query first showed each node as critical."""
+    failures: list[dict[str, float]] = [{} for _ in servers]
+    stopped = threading.Event()
+
+    def watch(server: Agent, seen: dict[str, float]) -> None:
+        index = "0"
+        while not stopped.is_set():
+            reply = server.request("GET", f"/v1/health/state/critical?index={index}&wait=2s")
+            index = reply.headers["X-Consul-Index"]
+            for check in reply.json:
+                seen.setdefault(check["Node"], time.monotonic())
+
+    threads = [threading.Thread(target=watch, args=pair) for pair in zip(servers, failures, strict=True)]
+    for thread in threads:
+        thread.start()
+    try:
+        yield failures
+    finally:
+        stopped.set()
+        for thread in threads:
+            thread.join()
+
+
+def detection_times(failures: list[dict[str, float]], died: dict[str, float]) -> list[float]:
+    """Return the seconds from each death until the last server showed it."""
+    wait_until(lambda: all(name in seen for seen in failures for name in died), TIMEOUT_S, "the dead hosts are critical")
+    return [max(seen[name] for seen in failures) - at for name, at in died.items()]
+
+
+def measure_simulated(agents: Agents, arguments: argparse.Namespace) -> Figures:
+    if agents.kind != QUORATE:
+        return {}
+    servers, count = start_servers(agents, 3), arguments.simulated
+    addresses = [(server.host, server.ports["serf_lan"]) for server in servers]
+    with watch_failures(servers) as failures, SimulatedAgents(count, addresses, SERVICES) as simulated:
+        wait_until(lambda: passing(servers[0]) == count * (SERVICES + 1) + len(servers), TIMEOUT_S, "all have joined")
+        time.sleep(SETTLE_SECONDS)
+        idle = cpu_percent(servers, lambda: time.sleep(arguments.seconds))
+        died = {}
+        for name in simulated.names[:DEATHS]:
+            died[name] = time.monotonic()
+            simulated.kill(name)
+            time.sleep(2 / DEATHS)
+        times = detection_times(failures, died)
+        wrongly = {name for seen in failures for name, at in dict(seen).items() if at < died.get(name, float("inf"))}
+    name = f"{count} simulated agents"
+    return {
+        f"{name}: s until a dead host is critical, slowest of {DEATHS}": max(times),
+        f"{name}: live hosts that turned critical": len(wrongly),
+        f"{name}: idle CPU of all 3 servers, % of a core": sum(idle),
+    }
+
+
+PARTS: Final = {
+    "memory": measure_memory,
+    "one-server": measure_one_server,
+    "three-servers": measure_three_servers,
+    "clients": measure_clients,
+    "simulated": measure_simulated,
+}
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python -m benchmarks.registry.agents", description=__doc__)
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--seconds", type=float, default=60.0, help="the duration of the steady loads")
+    parser.add_argument("--instances", type=int, default=10_000)
+    parser.add_argument("--simulated", type=int, default=200, help="the number of simulated agents")
+    parser.add_argument("--only", choices=PARTS, nargs="+", default=list(PARTS), help="measure only these parts")
+    parser.add_argument("--ours-only", action="store_true", help="measure only Quorate")
+    arguments = report.parse(parser)
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    if not arguments.ours_only and (problem := why_no_consul()):
+        raise SystemExit(problem)
+    RESULTS.parent.mkdir(exist_ok=True)
+    machine = f"{report.machine()}; medians of {arguments.rounds} rounds; steady loads of {arguments.seconds:g} s."
+    kinds = [QUORATE] if arguments.ours_only else [QUORATE, CONSUL]
+    samples: dict[str, list[Figures]] = {kind: [{} for _ in range(arguments.rounds)] for kind in kinds}
+    for round_ in range(arguments.rounds):
+        for part in arguments.only:
+            for kind in kinds:
+                with tempfile.TemporaryDirectory(dir=RESULTS.parent) as folder, Agents(Path(folder), kind) as agents:
+                    figures = PARTS[part](agents, arguments)
+                samples[kind][round_] |= figures
+                print(f"# {part}: {kind}", json.dumps(figures, ensure_ascii=False), file=sys.stderr, flush=True)
+    text = f"{machine}\n\n{table('agents', CONSUL, samples)}"
+    print(text)
+    if arguments.write:
+        report.write("registry agents", text)
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
