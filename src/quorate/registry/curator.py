@@ -28,7 +28,7 @@ from quorate.registry.catalog.catalog import Catalog
 from quorate.registry.catalog.ensemble import Ensemble
 from quorate.registry.catalog.hosts import node_name
 from quorate.registry.catalog.members import Members
-from quorate.registry.catalog.records import CRITICAL, SECURE_TAG, Instance, Key, Node, encode_name
+from quorate.registry.catalog.records import CRITICAL, SECURE_TAG, Instance, Key, Node, encode_json, encode_name
 from quorate.registry.catalog.tree_cache import ChildData
 from quorate.zookeeper.client import Reply, UnsentError, requests
 from quorate.zookeeper.client.requests import Request, Stat
@@ -336,7 +336,7 @@ class CuratorBridge:
         if published is None:
             # A published znode never has version 0, which is that of a replacement by a Curator client.
             operations = [self._ensemble.create(whole, data), requests.set_data(whole, data, 0)]
-            self._send(requests.multi(operations), path)
+            self._send(requests.multi(operations), path, data)
         elif published.data != data:
             self._send(requests.set_data(whole, data, published.version), path)
 
@@ -357,17 +357,24 @@ class CuratorBridge:
             "uriSpec": _URI,
             _MARKER[0]: _MARKER[1],
         }
-        return json.dumps(fields, separators=(",", ":"), ensure_ascii=False).encode()
+        return encode_json(fields).encode()
 
-    def _send(self, request: Request, path: str) -> None:
+    def _send(self, request: Request, path: str, created: bytes | None = None) -> None:
+        """Send a write. ``created`` is the data of a new znode."""
+        whole = f"{self._base}/{path}"
+
         def done(reply: Reply) -> None:
             if reply.code == Code.NO_NODE and path in self._wanted:
-                self._create_parents(f"{self._base}/{path}".rpartition("/")[0], path)
+                self._create_parents(whole.rpartition("/")[0], path)
             elif reply.code not in (0, Code.NO_NODE, Code.NODE_EXISTS, Code.BAD_VERSION, Code.CONNECTION_LOSS):
                 log.warning("%s/%s cannot be written: error %d", self._base, path, reply.code)
 
         try:
-            self._ensemble.submit(request, done)
+            if created is None:
+                self._ensemble.submit(request, done)
+            else:
+                self._ensemble.prepare_parent(whole)
+                self._ensemble.write(request, whole, created, done, events=2)
         except UnsentError:
             return  # The next connection reconciles everything.
 

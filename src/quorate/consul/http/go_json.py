@@ -47,7 +47,7 @@ class Fields:
         if not isinstance(value, str):
             raise self.type_error(name, "string")
         # Go replaces a lone surrogate with U+FFFD.
-        return value.encode("utf-16", "surrogatepass").decode("utf-16", "replace")
+        return value if value.isascii() else value.encode("utf-16", "surrogatepass").decode("utf-16", "replace")
 
     def unsigned(self, name: str) -> int:
         """Return a uint64 field, or 0."""

@@ -9,7 +9,7 @@ from quorate.registry.catalog.tree_cache import ChildData, TreeCache
 from quorate.zookeeper.client import Client, Reply, UnsentError, WatchedEvent, requests
 from quorate.zookeeper.client.requests import Request
 from quorate.zookeeper.client.session import Done
-from quorate.zookeeper.protocol.acl import OPEN_ACL, AclEntry, intern_acl
+from quorate.zookeeper.protocol.acl import OPEN_ACL, Acl, AclEntry, intern_acl
 from quorate.zookeeper.protocol.constants import ALL, Event, KeeperState
 
 log = logging.getLogger(__name__)
@@ -62,6 +62,8 @@ class Ensemble:
         self._opened = opened
         self._read = read
         self._caches: list[TreeCache] = []
+        self._parents: set[str] = set()
+        """The parents that ``prepare_parent`` has created or found, and whose deletion has not been reported."""
         self._lost = env.now()
         self._fresh = -1
         """The start time of the latest successful sync, in nanoseconds."""
@@ -114,8 +116,26 @@ class Ensemble:
 
     def create(self, path: str, data: bytes = b"", *, ephemeral: bool = False, container: bool = False) -> Request:
         """Return a create request with the right ACL for the path."""
-        own = path == self._own or path.startswith(f"{self._own}/")
-        return requests.create(path, data, self._acl if own else OPEN_ACL, ephemeral=ephemeral, container=container)
+        return requests.create(path, data, self.acl(path), ephemeral=ephemeral, container=container)
+
+    def acl(self, path: str) -> Acl:
+        """Return the ACL for a new znode."""
+        return self._acl if path == self._own or path.startswith(f"{self._own}/") else OPEN_ACL
+
+    def prepare_parent(self, path: str) -> None:
+        """Create the parent of ``path`` as a container, unless that was done before. Raises UnsentError.
+
+        Otherwise all concurrent registrations of a new service would fail, and each would create the parent. The caller
+        must still handle a missing parent.
+        """
+        parent = path.rpartition("/")[0]
+        if parent not in self._parents:
+            self.client.send(self.create(parent, container=True), lambda reply: None)
+            self._parents.add(parent)
+
+    def write(self, request: Request, path: str, data: bytes, done: Done, events: int = 1) -> None:
+        """Send a write below one of the caches' roots, which need not be read back. See ``TreeCache.write``."""
+        next(cache for cache in self._caches if cache.covers(path)).write(request, path, data, events, done)
 
     def submit(self, request: Request, done: Done) -> None:
         """Send a request. Raises UnsentError."""
@@ -187,12 +207,15 @@ class Ensemble:
 
     def _on_event(self, event: WatchedEvent) -> None:
         if event.type != Event.NONE:
+            if event.type == Event.DELETED:
+                self._parents.discard(event.path)
             for cache in self._caches:
                 cache.event(event)
         elif event.state == KeeperState.SYNC_CONNECTED:
             log.info("connected to the ensemble")
             self.connected = True
             self.rereading = self.loaded
+            self._parents.clear()
             for cache in self._caches:
                 cache.open()
             self._opened()

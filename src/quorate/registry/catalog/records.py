@@ -255,6 +255,9 @@ _NODE_FIELDS = Node._fields[: Node._fields.index("created")]
 _TUPLES = ("tags", "weights")
 _WEIGHTS = Instance._field_defaults["weights"]
 _INNER: dict[str, type] = {"tags": str, "weights": int, "meta": str, "tagged_addresses": str, "recoveries": int}
+_DEFAULTS = {kind: tuple(map(kind._field_defaults.get, kind._fields)) for kind in (Instance, Node, Check)}
+encode_json: Final = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False, check_circular=False).encode
+"""Returns compact JSON. ``json.dumps`` would create an encoder on each call."""
 
 
 def pack(record: Instance | Node) -> bytes:
@@ -263,12 +266,13 @@ def pack(record: Instance | Node) -> bytes:
     stored = _stored(record, fields)
     if record.checks:
         stored["checks"] = [_stored(check, Check._fields) for check in record.checks]
-    return json.dumps({"v": _VERSION, **stored}, separators=(",", ":"), ensure_ascii=False).encode()
+    return encode_json({"v": _VERSION, **stored}).encode()
 
 
 def _stored(record: Instance | Node | Check, fields: tuple[str, ...]) -> dict[str, Any]:
-    defaults = record._field_defaults
-    return {name: value for name in fields if (value := getattr(record, name)) != defaults.get(name)}
+    """Return those of the record's first ``fields`` that do not have their default value."""
+    defaults = _DEFAULTS[type(record)]
+    return {name: value for name, value, default in zip(fields, record, defaults, strict=False) if value != default}
 
 
 def unpack_instance(data: bytes) -> Instance:

@@ -6,7 +6,7 @@ did not exist. The first round on each connection reads the whole subtree, becau
 happened while disconnected.
 
 A server sends a watch event before its reply to any later request. ``after`` can therefore guarantee that earlier
-writes and syncs have been delivered.
+writes and syncs have been delivered. For the same reason, the reply to one of this client's writes can replace the read.
 """
 
 import logging
@@ -17,7 +17,7 @@ from typing import NamedTuple
 from quorate.zookeeper.client import Reply, UnsentError, requests
 from quorate.zookeeper.client.requests import Request, Stat, WatchedEvent
 from quorate.zookeeper.client.session import Done
-from quorate.zookeeper.protocol.constants import Code
+from quorate.zookeeper.protocol.constants import Code, Op
 
 log = logging.getLogger(__name__)
 
@@ -52,6 +52,12 @@ class _Round:
         """True if an ACL denied a required read."""
 
 
+class _Write:
+    """A write in flight, and the number of events that have arrived for its path since it was sent."""
+
+    events = 0
+
+
 class TreeCache:
     """Reads and watches the znodes below ``root``.
 
@@ -77,7 +83,9 @@ class TreeCache:
         self._submit = submit
         self._soon = soon
         self._listener = listener
-        self._changed: dict[str, None] = {}
+        self._changed: dict[str, tuple[bytes, Stat] | None] = {}
+        """The paths for the next round, each with its state if that is known from a write."""
+        self._writes: dict[str, _Write] = {}
         self._waiting: list[Callable[[bool], None]] = []
         """The callbacks that wait for the end of the next round."""
         self._ending: list[Callable[[bool], None]] = []
@@ -93,6 +101,7 @@ class TreeCache:
         self.connected = True
         self._needs_full_read = True
         self._changed.clear()
+        self._writes.clear()
         self._round = None
         try:
             self._submit(requests.add_watch(self.root, recursive=True), self._watched)
@@ -123,9 +132,33 @@ class TreeCache:
 
     def event(self, event: WatchedEvent) -> None:
         """Handle a watch event."""
-        if event.path == self.root or event.path.startswith(f"{self.root}/"):
+        if self.covers(event.path):
             self._changed[event.path] = None
+            if event.path in self._writes:
+                self._writes[event.path].events += 1
             self._schedule()
+
+    def covers(self, path: str) -> bool:
+        """Return whether the absolute path is in the subtree."""
+        return path == self.root or path.startswith(f"{self.root}/")
+
+    def write(self, request: Request, path: str, data: bytes, events: int, done: Done) -> None:
+        """Send a write, and use its result instead of reading the znode, unless another change may have followed.
+
+        ``request`` must leave ``data`` at ``path``, cause ``events`` events there, and return the Stat, in a multi as
+        the last value. Raises UnsentError.
+        """
+        write = _Write()
+
+        def on_reply(reply: Reply) -> None:
+            if self._writes.get(path) is write:
+                del self._writes[path]
+                if reply.code == 0 and write.events == events and path in self._changed:
+                    self._changed[path] = data, reply.value[-1] if request.op == Op.MULTI else reply.value
+            done(reply)
+
+        self._submit(request, on_reply)
+        self._writes[path] = write
 
     def behind(self, path: str) -> bool:
         """Return whether the last delivered state of this absolute path may be outdated until a round ends."""
@@ -158,8 +191,12 @@ class TreeCache:
         round = self._round = _Round(self._needs_full_read)
         self._ending, self._waiting = self._waiting, []
         changed, self._changed, self._needs_full_read = self._changed, {}, False
-        for path in [self.root] if round.whole else changed:
-            self._read(round, path)
+        for path, known in {self.root: None}.items() if round.whole else changed.items():
+            if known is None:
+                self._read(round, path)
+            else:
+                round.requested.add(path)
+                round.nodes[path] = known
         self._send_reads(round)
 
     def _read(self, round: _Round, path: str) -> None:

@@ -46,6 +46,8 @@ class Writer:
         self.env = env
         self.ensemble = ensemble
         self.guards = guards
+        self.creating: dict[str, list[Callable[[bool], None]]] = {}
+        """The paths whose creation is in flight, each with the changes that wait for the reply."""
         self._open = 0
         self._queue: deque[Callable[[], None]] = deque()
         self._held: dict[Callable[[], None], None] = {}
@@ -204,7 +206,7 @@ class _Change(Operation, Generic[Record]):
         except EditRejectedError as error:
             self._end_if_synced(str(error))
             return
-        data = b"" if after is None else pack(with_recoveries(before, after))
+        data = b"" if after is None or after is before else pack(with_recoveries(before, after))
         size = len(self._path) + len(data)
         if after is before or (after is not None and before is not None and data == pack(before)):
             self._end_if_synced("")
@@ -218,9 +220,37 @@ class _Change(Operation, Generic[Record]):
             # The existing znode is not a valid record, or the catalog would have it.
             self._send(requests.get_data(self._path), lambda reply: self._replace(reply, data))
         elif before is None:
-            self._send(self._writer.ensemble.create(self._path, data), self._on_reply)
+            self._create(data)
         else:
-            self._send(self._writer.guards.set_data(self._path, data, before.version), self._on_reply)
+            self._set_data(data, before.version)
+
+    def _create(self, data: bytes) -> None:
+        """Create the znode. If another change is doing that, wait for it, because only one could succeed."""
+        ensemble, creating, path = self._writer.ensemble, self._writer.creating, self._path
+        if path in creating:
+            creating[path].append(lambda _: self.attempt())
+            return
+
+        def on_reply(reply: Reply) -> None:
+            waiting = creating.pop(path)
+            self._on_reply(reply)
+            for attempt in waiting:
+                ensemble.after(attempt)
+
+        try:
+            ensemble.prepare_parent(path)
+            ensemble.write(requests.create2(path, data, ensemble.acl(path)), path, data, on_reply)
+        except UnsentError:
+            self._hold()
+        else:
+            creating[path] = []
+
+    def _set_data(self, data: bytes, version: int) -> None:
+        request = self._writer.guards.set_data(self._path, data, version)
+        try:
+            self._writer.ensemble.write(request, self._path, data, self._on_reply)
+        except UnsentError:
+            self._hold()
 
     def _replace(self, reply: Reply, data: bytes) -> None:
         if reply.code:
@@ -229,7 +259,7 @@ class _Change(Operation, Generic[Record]):
             # The reply may contain a record that the edit has not seen.
             self._writer.ensemble.after(lambda _: self.attempt())
         else:
-            self._send(self._writer.guards.set_data(self._path, data, reply.value[1].version), self._on_reply)
+            self._set_data(data, reply.value[1].version)
 
     def _on_reply(self, reply: Reply) -> None:
         self._occupied = reply.code == Code.NODE_EXISTS

@@ -3,6 +3,7 @@
 Each function builds one :class:`Request`. If the code of its :class:`Reply` is 0, the reply's value is:
 
     create                       the path, with its sequence number if it is sequential
+    create2                      Stat
     get_data                     (data, Stat)
     set_data                     Stat
     exists                       Stat, or None if the node does not exist
@@ -141,6 +142,11 @@ def create(
     return Request(Op.CREATE, path, head + INT.pack(flags))
 
 
+def create2(path: str, data: bytes = b"", acl: Acl = OPEN_ACL) -> Request:
+    """Create a persistent znode, and return its Stat. Do not use it in a multi, where ZooKeeper may omit the Stat."""
+    return Request(Op.CREATE2, path, create(path, data, acl).body)
+
+
 def delete(path: str, version: int = -1) -> Request:
     """Delete a znode that has no children, if it has this version. Version -1 matches any version."""
     return Request(Op.DELETE, path, pack_string(path) + INT.pack(version))
@@ -230,9 +236,8 @@ def _value(op: int, reader: Reader) -> Any:
         return [reader.text() for _ in range(reader.count(4))], _stat(reader)
     if op in (Op.CREATE, Op.CREATE2, Op.CREATE_CONTAINER, Op.CREATE_TTL):
         path = reader.text()
-        if op != Op.CREATE:
-            _stat(reader)
-        return path
+        stat = None if op == Op.CREATE else _stat(reader)
+        return stat if op == Op.CREATE2 else path
     return None
 
 
