@@ -7,6 +7,7 @@ import argparse
 import contextlib
 import json
 import signal
+import subprocess
 import sys
 import tempfile
 import threading
@@ -85,7 +86,19 @@ def measure_memory(agents: Agents, arguments: argparse.Namespace) -> Figures:
 
     (percent,) = cpu_percent([client], query)
     largest = max(servers, key=lambda server: psutil.Process(server.pid).memory_info().rss)
-    return {**memory("client", client), "client: CPU, % of a core": percent, **memory("largest of 3 servers", largest)}
+    figures = {**memory("client", client), "client: CPU, % of a core": percent, **memory("largest server", largest)}
+    return figures | ({"Python and uvloop alone: RSS MiB": empty_loop_mib()} if agents.kind == QUORATE else {})
+
+
+def empty_loop_mib() -> float:
+    """Return the resident memory of a process that has an event loop and none of Quorate's code."""
+    code = "import json, logging, uvloop; loop = uvloop.new_event_loop(); print(flush=True); input()"
+    with subprocess.Popen([sys.executable, "-c", code], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        assert process.stdout is not None
+        process.stdout.readline()
+        rss: int = psutil.Process(process.pid).memory_info().rss
+        process.communicate(b"\n")
+    return rss / _MIB
 
 
 def registrations(server: Server, name: str, request: tuple[str, ...], *options: object) -> Figures:
@@ -154,7 +167,9 @@ def watch_failures(servers: Sequence[Agent]) -> Iterator[list[dict[str, float]]]
 
 def detection_times(failures: list[dict[str, float]], died: dict[str, float]) -> list[float]:
     """Return the seconds from each death until the last server showed it."""
-    wait_until(lambda: all(name in seen for seen in failures for name in died), TIMEOUT_S, "the dead hosts are critical")
+    wait_until(
+        lambda: all(name in seen for seen in failures for name in died), TIMEOUT_S, "the dead hosts are critical"
+    )
     return [max(seen[name] for seen in failures) - at for name, at in died.items()]
 
 

@@ -256,7 +256,9 @@ def table(title: str, name: str, kinds: dict[str, list[Figures]]) -> str:
     ]
     rows = next(iter(kinds.values()))[0]
     for row in rows:
-        values = {kind: statistics.median(figures[row] for figures in runs) for kind, runs in kinds.items() if row in runs[0]}
+        values = {
+            kind: statistics.median(figures[row] for figures in runs) for kind, runs in kinds.items() if row in runs[0]
+        }
         theirs = values.get(name)
         ratio = f"{values[OURS] / theirs:.2f}" if theirs else "-"
         lines.append(f"| {row} | {_format(values[OURS])} | {'-' if theirs is None else _format(theirs)} | {ratio} |")

@@ -1,6 +1,7 @@
 """Callbacks that schedule themselves again."""
 
 from collections.abc import Callable
+from functools import partial
 from typing import Concatenate, ParamSpec
 
 _P = ParamSpec("_P")
@@ -13,8 +14,8 @@ def recursive(function: Callable[Concatenate[Callable[..., None], _P], None]) ->
     request body. Servers rarely run the garbage collector (``runtime.loop``), so that memory would stay in use for a
     long time.
     """
+    return partial(_call, function)
 
-    def call(*arguments: _P.args, **named: _P.kwargs) -> None:
-        function(recursive(function), *arguments, **named)
 
-    return call
+def _call(function: Callable[..., None], /, *arguments: object, **named: object) -> None:
+    function(partial(_call, function), *arguments, **named)

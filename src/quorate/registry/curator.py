@@ -28,7 +28,7 @@ from quorate.registry.catalog.catalog import Catalog
 from quorate.registry.catalog.ensemble import Ensemble
 from quorate.registry.catalog.hosts import node_name
 from quorate.registry.catalog.members import Members
-from quorate.registry.catalog.records import CRITICAL, SECURE_TAG, Instance, Key, Node, encode_json, encode_name
+from quorate.registry.catalog.records import CRITICAL, SECURE_TAG, Instance, Key, Node, compact_json, encode_name
 from quorate.registry.catalog.tree_cache import ChildData
 from quorate.zookeeper.client import Reply, UnsentError, requests
 from quorate.zookeeper.client.requests import Request, Stat
@@ -57,6 +57,8 @@ _URI: Final = {
         {"value": "port", "variable": True},
     ]
 }
+_CONSTANT_FIELDS: Final = compact_json({"serviceType": "DYNAMIC", "uriSpec": _URI, _MARKER[0]: _MARKER[1]})
+"""The end of each published znode. It would take most of the time to encode one."""
 
 
 def is_imported(instance: Instance) -> bool:
@@ -114,7 +116,7 @@ class CuratorBridge:
 
     def remove(self, key: Key, done: Callable[[str], None]) -> None:
         """Delete the znodes of an imported instance."""
-        key = key._replace(node=CURATOR)
+        key = _twin(key)
         paths = list(self._paths.get(key, ()))
         foreign = next((path for path in paths if self._formats[path] not in _WRITABLE), None)
         if foreign is not None:
@@ -239,7 +241,7 @@ class CuratorBridge:
 
     def _is_twin(self, record: Instance) -> bool:
         """Return whether a Curator client has registered the record's ID, with the same znode name or host."""
-        key = record.key._replace(node=CURATOR)
+        key = record._twin(key)
         if not self._paths.get(key):
             return False
         addresses = filter(None, (record.address, self._catalog.node_of(record).address))
@@ -261,7 +263,7 @@ class CuratorBridge:
     def _changed(self, key: Key, before: Instance | None, after: Instance | None) -> None:
         """Handle a change in the catalog."""
         before, after = (None if one is None or is_imported(one) else one for one in (before, after))
-        twin = key._replace(node=CURATOR)
+        twin = _twin(key)
         if twin in self._paths and (before is not None or after is not None):
             # Update the twin at once, so that readers always see one of the two.
             self._import(twin, 0)
@@ -353,11 +355,8 @@ class CuratorBridge:
             "sslPort": instance.port if instance.secure else None,
             "payload": payload,
             "registrationTimeUTC": instance.created_ms,
-            "serviceType": "DYNAMIC",
-            "uriSpec": _URI,
-            _MARKER[0]: _MARKER[1],
         }
-        return encode_json(fields).encode()
+        return f"{compact_json(fields)[:-1]},{_CONSTANT_FIELDS[1:]}".encode()
 
     def _send(self, request: Request, path: str, created: bytes | None = None) -> None:
         """Send a write. ``created`` is the data of a new znode."""
@@ -399,6 +398,11 @@ def _path(instance: Instance) -> str:
     if "/" in name or not name.isprintable() or name in (".", "..", ""):
         return ""
     return f"{name}/{encode_name(id) if '/' in id or not id.isprintable() or id in ('.', '..') else id}"
+
+
+def _twin(key: Key) -> Key:
+    """Return the bridge's own key for the service and ID."""
+    return Key(key.service, key.id, CURATOR)
 
 
 def _service(path: str) -> str:

@@ -246,10 +246,12 @@ class CatalogBackend:
     def write(self, start: Callable[[Done], None], response: Callable[[], Response] = lambda: Response(200)) -> Pending:
         """Start a write, and respond once it is visible to reads at this member."""
 
-        def callback(one: Callable[[str | HttpError], None]) -> None:
-            start(lambda error: one(write_error(error) if error else error))
+        def respond(error: str) -> Response:
+            if error:
+                raise write_error(error)
+            return response()
 
-        return respond_later(callback, lambda _: response())
+        return respond_later(start, respond)
 
 
 def write_error(error: str) -> HttpError:

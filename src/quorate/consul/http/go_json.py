@@ -27,9 +27,9 @@ class Fields:
 
     def only(self, names: Collection[str]) -> None:
         """Raise HttpError if the object has a field that is not in ``names``, which are in lower case."""
-        unknown = next((name for name in self._given if name.lower() not in names), None)
-        if unknown is not None:
-            raise HttpError(400, f'{self._error_prefix}: json: unknown field "{unknown}"')
+        for name in self._given:
+            if name.lower() not in names:
+                raise HttpError(400, f'{self._error_prefix}: json: unknown field "{name}"')
 
     def has(self, name: str) -> bool:
         """Return whether the field is present, even if it is null."""
@@ -41,7 +41,7 @@ class Fields:
 
     def text(self, name: str, default: str = "") -> str:
         """Return a string field, or ``default``."""
-        value = self.value(name)
+        value = self._values.get(name.lower())
         if value is None:
             return default
         if not isinstance(value, str):

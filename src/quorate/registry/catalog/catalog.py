@@ -196,9 +196,10 @@ class Catalog:
 
         It may be older than the known one, if the ensemble was restored from a backup.
         """
-        before = self._all.get(instance.key)
+        key = instance.key
+        before = self._all.get(key)
         if instance != before:
-            self._replace(instance.key, before, instance, instance.modified)
+            self._replace(key, before, instance, instance.modified)
 
     def remove(self, key: Key, index: int) -> None:
         """Remove an instance. ``index`` is the zxid of the removal."""

@@ -15,6 +15,7 @@ from quorate.registry.catalog.records import (
     unpack_node,
 )
 from quorate.registry.catalog.tree_cache import ChildData
+from quorate.zookeeper.client.requests import Stat
 
 log = logging.getLogger(__name__)
 
@@ -80,22 +81,14 @@ class CatalogUpdater:
             self._catalog.remove(key, node.zxid)
             return
         try:
-            record = unpack_instance(node.data)
+            record = unpack_instance(node.data, **_stat_fields(stat))
             if record.key != key:
                 raise InvalidRecordError(f"the record belongs to {record.key}")
         except InvalidRecordError as error:
             self._warn(node.path, error)
             self._catalog.remove(key, node.zxid)
             return
-        self._catalog.put(
-            record._replace(
-                created=stat.czxid,
-                modified=stat.mzxid,
-                created_ms=stat.ctime,
-                modified_ms=stat.mtime,
-                version=stat.version,
-            )
-        )
+        self._catalog.put(record)
 
     def _node(self, name: str, node: ChildData) -> None:
         stat = node.stat
@@ -103,25 +96,27 @@ class CatalogUpdater:
             self._catalog.remove_node(name, node.zxid)
             return
         try:
-            record = unpack_node(node.data)
+            record = unpack_node(node.data, **_stat_fields(stat))
             if record.name != name:
                 raise InvalidRecordError(f"the record belongs to {record.name}")
         except InvalidRecordError as error:
             self._warn(node.path, error)
             self._catalog.remove_node(name, node.zxid)
             return
-        self._catalog.put_node(
-            record._replace(
-                created=stat.czxid,
-                modified=stat.mzxid,
-                created_ms=stat.ctime,
-                modified_ms=stat.mtime,
-                version=stat.version,
-            )
-        )
+        self._catalog.put_node(record)
 
     def _warn(self, path: str, error: InvalidRecordError) -> None:
         """Log an invalid record, once per znode."""
         if path not in self._failures and len(self._failures) < _WARNINGS_MAX:
             self._failures.add(path)
             log.warning("ignoring %s: %s", path, error)
+
+
+def _stat_fields(stat: Stat) -> dict[str, int]:
+    return {
+        "created": stat.czxid,
+        "modified": stat.mzxid,
+        "created_ms": stat.ctime,
+        "modified_ms": stat.mtime,
+        "version": stat.version,
+    }

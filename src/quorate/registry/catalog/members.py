@@ -59,6 +59,8 @@ class Members:
         return bool(self.alive) and self._choose(what) == self.name
 
     def _choose(self, what: str) -> str:
+        if len(self.alive) == 1:
+            return next(iter(self.alive))
         return max(self.alive, key=lambda name: (blake2b(f"{name}/{what}".encode(), digest_size=8).digest(), name))
 
     def mine(self, record: Instance | Node) -> bool:

@@ -214,7 +214,10 @@ def with_recoveries(before: Instance | Node | None, after: Instance | Node) -> I
 
 def worst(checks: tuple[Check, ...]) -> str:
     """Return the worst status of the checks. An unknown status counts as CRITICAL."""
-    return _BY_SEVERITY[max((_SEVERITY.get(check.status, 2) for check in checks), default=0)]
+    severity = 0
+    for check in checks:
+        severity = max(severity, _SEVERITY.get(check.status, 2))
+    return _BY_SEVERITY[severity]
 
 
 def _with(checks: tuple[Check, ...], new: Check) -> tuple[Check, ...]:
@@ -252,11 +255,14 @@ def split_instance_name(part: str) -> tuple[str, str]:
 
 _INSTANCE_FIELDS = Instance._fields[: Instance._fields.index("created")]
 _NODE_FIELDS = Node._fields[: Node._fields.index("created")]
-_TUPLES = ("tags", "weights")
+_TYPES: dict[type, dict[str, type]] = {
+    kind: {name: type(kind._field_defaults.get(name, "")) for name in fields}
+    for kind, fields in ((Instance, _INSTANCE_FIELDS), (Node, _NODE_FIELDS), (Check, Check._fields))
+}
 _WEIGHTS = Instance._field_defaults["weights"]
 _INNER: dict[str, type] = {"tags": str, "weights": int, "meta": str, "tagged_addresses": str, "recoveries": int}
 _DEFAULTS = {kind: tuple(map(kind._field_defaults.get, kind._fields)) for kind in (Instance, Node, Check)}
-encode_json: Final = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False, check_circular=False).encode
+compact_json: Final = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False, check_circular=False).encode
 """Returns compact JSON. ``json.dumps`` would create an encoder on each call."""
 
 
@@ -266,7 +272,7 @@ def pack(record: Instance | Node) -> bytes:
     stored = _stored(record, fields)
     if record.checks:
         stored["checks"] = [_stored(check, Check._fields) for check in record.checks]
-    return encode_json({"v": _VERSION, **stored}).encode()
+    return compact_json({"v": _VERSION, **stored}).encode()
 
 
 def _stored(record: Instance | Node | Check, fields: tuple[str, ...]) -> dict[str, Any]:
@@ -275,47 +281,44 @@ def _stored(record: Instance | Node | Check, fields: tuple[str, ...]) -> dict[st
     return {name: value for name, value, default in zip(fields, record, defaults, strict=False) if value != default}
 
 
-def unpack_instance(data: bytes) -> Instance:
-    """Decode an instance. Raises InvalidRecordError."""
-    return Instance(**_loaded(data, Instance, _INSTANCE_FIELDS, ("service", "id")))
+def unpack_instance(data: bytes, **stat: Any) -> Instance:
+    """Decode an instance. ``stat`` has the fields that are not stored. Raises InvalidRecordError."""
+    return Instance(**_loaded(data, Instance, ("service", "id")), **stat)
 
 
-def unpack_node(data: bytes) -> Node:
-    """Decode a node. Raises InvalidRecordError."""
-    return Node(**_loaded(data, Node, _NODE_FIELDS, ("name",)))
+def unpack_node(data: bytes, **stat: Any) -> Node:
+    """Decode a node. ``stat`` has the fields that are not stored. Raises InvalidRecordError."""
+    return Node(**_loaded(data, Node, ("name",)), **stat)
 
 
-def _loaded(
-    data: bytes, kind: type[Instance] | type[Node], fields: tuple[str, ...], needed: tuple[str, ...]
-) -> dict[str, Any]:
-    """Decode and validate the fields of a record. Fields of a later format version are ignored."""
+def _loaded(data: bytes, kind: type[Instance] | type[Node], needed: tuple[str, ...]) -> dict[str, Any]:
+    """Decode and validate the fields of a record."""
     try:
-        found = json.loads(data)
-        record = {name: found[name] for name in fields if name in found}
-        for name in _TUPLES:
-            if name in record:
-                record[name] = tuple(record[name])
-        if "checks" in record:
-            record["checks"] = tuple(_check(check) for check in record["checks"])
-        missing = [name for name in needed if name not in record]
-        _verify(kind, record)
+        record = _verified(kind, json.loads(data))
     except (ValueError, TypeError, AttributeError, KeyError, RecursionError) as error:
         raise InvalidRecordError(f"not a registry record: {error}") from None
-    if missing:
-        raise InvalidRecordError(f"the record has no {missing[0]}")
+    for name in needed:
+        if name not in record:
+            raise InvalidRecordError(f"the record has no {name}")
     return record
 
 
 def _check(stored: Mapping[str, Any]) -> Check:
-    values = {name: value for name, value in stored.items() if name in Check._fields}
-    _verify(Check, values)
-    return Check(**values)
+    return Check(**_verified(Check, stored))
 
 
-def _verify(kind: type[Instance] | type[Node] | type[Check], values: Mapping[str, Any]) -> None:
-    """Raise TypeError if a value has the wrong type. Any client of the ensemble could have written it."""
-    for name, value in values.items():
-        expected = type(kind._field_defaults.get(name, ""))
+def _verified(kind: type[Instance] | type[Node] | type[Check], stored: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the fields of a JSON object, without those of a later format version.
+
+    Raises TypeError if a value has the wrong type. Any client of the ensemble could have written it.
+    """
+    types, values = _TYPES[kind], {}
+    for name, found in stored.items():
+        expected, value = types.get(name), found
+        if expected is None:
+            continue
+        if expected is tuple:
+            value = tuple(map(_check, found)) if name == "checks" else tuple(found)
         if type(value) is not expected:
             raise TypeError(f"{name} is {type(value).__name__}, expected {expected.__name__}")
         inner = _INNER.get(name)
@@ -323,8 +326,10 @@ def _verify(kind: type[Instance] | type[Node] | type[Check], values: Mapping[str
             type(part) is inner for part in (value.values() if expected is dict else value)
         ):
             raise TypeError(f"{name} has an element that is not {inner.__name__}")
+        values[name] = value
     if len(values.get("weights", _WEIGHTS)) != len(_WEIGHTS):
         raise TypeError("weights must have two elements")
+    return values
 
 
 def to_fields(record: Instance | Check) -> dict[str, Any]:

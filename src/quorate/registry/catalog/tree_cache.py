@@ -78,6 +78,7 @@ class TreeCache:
         own: bool = True,
     ) -> None:
         self.root = root
+        self._prefix = f"{root}/"
         self._own = own
         self.connected = False
         self._submit = submit
@@ -140,7 +141,7 @@ class TreeCache:
 
     def covers(self, path: str) -> bool:
         """Return whether the absolute path is in the subtree."""
-        return path == self.root or path.startswith(f"{self.root}/")
+        return path.startswith(self._prefix) or path == self.root
 
     def write(self, request: Request, path: str, data: bytes, events: int, done: Done) -> None:
         """Send a write, and use its result instead of reading the znode, unless another change may have followed.
