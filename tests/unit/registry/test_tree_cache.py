@@ -27,13 +27,12 @@ STAT = Stat(*[0] * len(Stat._fields))
 )
 def test_a_write_replaces_the_read_unless_another_event_arrives(messages: str, expected: bytes) -> None:
     reads: list[Done] = []
-    writes: list[Done] = []
     scheduled: list[Callable[[], None]] = []
     delivered: list[ChildData] = []
 
     def submit(request: Request, done: Done) -> None:
-        if request.op != Op.ADD_WATCH:
-            (reads if request.op == Op.GET_DATA else writes).append(done)
+        if request.op == Op.GET_DATA:
+            reads.append(done)
 
     def settle() -> None:
         while scheduled or reads:
@@ -45,13 +44,13 @@ def test_a_write_replaces_the_read_unless_another_event_arrives(messages: str, e
     cache = TreeCache("/root", submit, scheduled.append, lambda found, whole: delivered.extend(found))
     cache.open()
     settle()
-    cache.write(requests.create2(PATH, b"written"), PATH, b"written", 1, lambda reply: None)
+    on_reply = cache.track(requests.create2(PATH, b"written"), PATH, b"written", 1, lambda reply: None)
     for message in messages.split():
         if message == "event":
             cache.event(WatchedEvent(Event.CREATED, KeeperState.SYNC_CONNECTED, PATH))
         elif message == "round":
             scheduled.pop()()
         else:
-            writes.pop()(Reply(0, 1, STAT) if message == "reply" else Reply(Code.NODE_EXISTS))
+            on_reply(Reply(0, 1, STAT) if message == "reply" else Reply(Code.NODE_EXISTS))
     settle()
     assert {node.data for node in delivered if node.path == "a"} == {expected}

@@ -134,8 +134,9 @@ class Ensemble:
             self._parents.add(parent)
 
     def write(self, request: Request, path: str, data: bytes, done: Done, events: int = 1) -> None:
-        """Send a write below one of the caches' roots, which need not be read back. See ``TreeCache.write``."""
-        next(cache for cache in self._caches if cache.covers(path)).write(request, path, data, events, done)
+        """Send a write below one of the caches' roots, which need not be read back. See ``TreeCache.track``."""
+        cache = next(cache for cache in self._caches if cache.covers(path))
+        self.submit(request, cache.track(request, path, data, events, done))
 
     def submit(self, request: Request, done: Done) -> None:
         """Send a request. Raises UnsentError."""

@@ -6,7 +6,7 @@ did not exist. The first round on each connection reads the whole subtree, becau
 happened while disconnected.
 
 A server sends a watch event before its reply to any later request. ``after`` can therefore guarantee that earlier
-writes and syncs have been delivered. For the same reason, the reply to one of this client's writes can replace the read.
+writes and syncs have been delivered. For the same reason, the result of this client's write can replace a read.
 """
 
 import logging
@@ -143,13 +143,13 @@ class TreeCache:
         """Return whether the absolute path is in the subtree."""
         return path.startswith(self._prefix) or path == self.root
 
-    def write(self, request: Request, path: str, data: bytes, events: int, done: Done) -> None:
-        """Send a write, and use its result instead of reading the znode, unless another change may have followed.
+    def track(self, request: Request, path: str, data: bytes, events: int, done: Done) -> Done:
+        """Wrap the callback of a write, whose result then replaces the read unless another change may have followed.
 
         ``request`` must leave ``data`` at ``path``, cause ``events`` events there, and return the Stat, in a multi as
-        the last value. Raises UnsentError.
+        the last value.
         """
-        write = _Write()
+        write = self._writes[path] = _Write()
 
         def on_reply(reply: Reply) -> None:
             if self._writes.get(path) is write:
@@ -158,8 +158,7 @@ class TreeCache:
                     self._changed[path] = data, reply.value[-1] if request.op == Op.MULTI else reply.value
             done(reply)
 
-        self._submit(request, on_reply)
-        self._writes[path] = write
+        return on_reply
 
     def behind(self, path: str) -> bool:
         """Return whether the last delivered state of this absolute path may be outdated until a round ends."""
