@@ -241,7 +241,7 @@ class CuratorBridge:
 
     def _is_twin(self, record: Instance) -> bool:
         """Return whether a Curator client has registered the record's ID, with the same znode name or host."""
-        key = record._twin(key)
+        key = _twin(record.key)
         if not self._paths.get(key):
             return False
         addresses = filter(None, (record.address, self._catalog.node_of(record).address))
