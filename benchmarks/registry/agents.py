@@ -209,7 +209,7 @@ PARTS: Final = {
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.registry.agents", description=__doc__)
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--seconds", type=float, default=60.0, help="the duration of the steady loads")
+    parser.add_argument("--seconds", type=float, default=30.0, help="the duration of the steady loads")
     parser.add_argument("--instances", type=int, default=10_000)
     parser.add_argument("--simulated", type=int, default=200, help="the number of simulated agents")
     parser.add_argument("--only", choices=PARTS, nargs="+", default=list(PARTS), help="measure only these parts")

@@ -1,5 +1,6 @@
 """Agents and their servers, in virtual time: failover, anti-entropy, liveness, membership and ACLs."""
 
+import json
 from collections.abc import Callable
 from functools import partial
 from typing import Any
@@ -77,6 +78,10 @@ def test_a_failed_server_costs_neither_liveness_nor_a_blocking_query(fault: str)
     start = world.now
     agent.put("/v1/agent/check/warn/service:web")
     world.until(lambda: parked.response)
+    if parked.response is not None and parked.json == json.loads(response.body):
+        # The agent's new epoch raised the index before the query reached the next server.
+        parked = agent.send("GET", f"/v1/health/checks/web?index={dict(parked.response.headers)['X-Consul-Index']}")
+        world.until(lambda: parked.response)
     assert parked.at - start < 4
     assert [check["Status"] for check in parked.json] == ["warning"]
     chosen = cluster.server_of(agent), agent.link.pool.changed_at
