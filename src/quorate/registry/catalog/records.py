@@ -312,22 +312,22 @@ def _verified(kind: type[Instance] | type[Node] | type[Check], stored: Mapping[s
 
     Raises TypeError if a value has the wrong type. Any client of the ensemble could have written it.
     """
-    types, values = _TYPES[kind], {}
+    types = _TYPES[kind]
+    values: dict[str, Any] = {}
     for name, found in stored.items():
-        expected, value = types.get(name), found
+        expected = types.get(name)
         if expected is None:
             continue
-        if expected is tuple:
-            value = tuple(map(_check, found)) if name == "checks" else tuple(found)
+        value: Any = tuple(map(_check, found) if name == "checks" else found) if expected is tuple else found
         if type(value) is not expected:
             raise TypeError(f"{name} is {type(value).__name__}, expected {expected.__name__}")
         inner = _INNER.get(name)
         if inner is not None and not all(
-            type(part) is inner for part in (value.values() if expected is dict else value)
+            type(part) is inner for part in (found.values() if expected is dict else found)
         ):
             raise TypeError(f"{name} has an element that is not {inner.__name__}")
         values[name] = value
-    if len(values.get("weights", _WEIGHTS)) != len(_WEIGHTS):
+    if "weights" in values and len(values["weights"]) != len(_WEIGHTS):
         raise TypeError("weights must have two elements")
     return values
 
