@@ -200,6 +200,10 @@ class VirtualCluster:
         states = [(one.name, one.healthy, [each.name for each in one.state.contacts]) for one in self.servers]
         raise AssertionError(f"the voters do not become {expected}: {states}")
 
+    def leader(self) -> Server:
+        """Return the store's leader."""
+        return next(one for one in self.servers if one.part is not None and one.part.stats()["leader"] == "true")
+
     def split(self, *sides: Sequence[Server]) -> None:
         """Drop all traffic between different sides until the network is healed."""
         for side in sides:

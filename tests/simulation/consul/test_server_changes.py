@@ -90,7 +90,7 @@ def test_a_list_that_returns_does_not_count_servers_that_never_left_it(
         monkeypatch.setattr(Autopilot, "_is_adopted", lambda self: self._membership.status().zab_serving)
     cluster = VirtualCluster(1, 4, 2)
     *founders, first, second = cluster.servers
-    leader = next(one for one in founders if one.part is not None and one.part.stats()["leader"] == "true")
+    leader = cluster.leader()
     other, *lagging = [one for one in founders if one is not leader]
     for server in lagging:
         server.state_disk.slowdown = 10**6
@@ -117,3 +117,19 @@ def test_a_list_that_returns_does_not_count_servers_that_never_left_it(
     cluster.await_voters([*founders, second])
     with pytest.raises(AssertionError, match="lost acknowledged writes") if bug else nullcontext():
         cluster.assert_nothing_is_lost([*founders, second])
+
+
+def test_a_voter_that_no_server_knows_is_removed() -> None:
+    """Only the leader has seen a new server. It crashes during the admission, and the new server loses its disk."""
+    cluster = VirtualCluster(1, 3, 1)
+    *founders, joiner = cluster.servers
+    leader = cluster.leader()
+    others = [one for one in founders if one is not leader]
+    leader.state_disk.slowdown = 10**6
+    cluster.split([joiner], others)
+    joiner.start()
+    assert cluster.run(20, lambda: all(len(one.state.voters) == 4 for one in others))
+    joiner.wipe()
+    leader.crash()
+    leader.start()
+    assert cluster.run(30, lambda: all(one.healthy and len(one.state.voters) == 3 for one in others))

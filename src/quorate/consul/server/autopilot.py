@@ -54,13 +54,19 @@ class Autopilot:
         return next((state.contact(one.id) for one in state.voters if one.store_id == self._group.leader), None)
 
     def step(self) -> None:
-        """Report the store's member list to ``membership``, and admit a waiting server. Call this regularly."""
+        """Report the store's member list to ``membership``, and start a change that is due. Call this regularly."""
         if voters := self._chosen():
             self._membership.chosen(voters, self._group.peer.acceptor.log.members_at)
         if not self._may_change():
             return
         membership = self._membership
         statuses = membership.statuses()
+        known = {*statuses, *[contact.id for status in statuses.values() for contact in status.state.contacts]}
+        for voter in membership.state.voters:
+            # Its admission has outlasted both the server and the leader that knew it. No operator can see or name it.
+            if voter.id not in known and not self._removal_error(voter.id):
+                self._start_removal(voter.id, lambda error: None)
+                return
         for id_, status in statuses.items():
             if membership.state.voter(id_) is None and status.state.voter(id_) is None and not status.state.removed:
                 self._admit(status, statuses)
