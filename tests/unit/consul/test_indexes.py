@@ -34,6 +34,12 @@ def test_the_first_write_of_a_new_store_has_a_higher_index(query: str, write: st
         assert index_of(parked) > index
 
 
+def test_no_write_gets_the_index_of_an_empty_store() -> None:
+    with VirtualConsul() as consul:
+        assert consul.request(1, "PUT", "/v1/kv/a").json is True
+        assert consul.request(1, "PUT", "/v1/kv/a?cas=1").json is False
+
+
 def test_compaction_does_not_hide_a_deletion_under_a_prefix() -> None:
     with VirtualConsul(history=2) as consul:
         for key in ("a/deleted", "a/kept"):

@@ -65,7 +65,7 @@ class CatalogEndpoints:
 
         def entry() -> dict[str, list[str]]:
             found: dict[str, dict[str, None]] = {CONSUL_SERVICE: {}} if plain else {}
-            for name in backend.catalog.services():
+            for name in {CONSUL_SERVICE, *backend.catalog.services()}:
                 for instance in backend.instances(name):
                     if plain or is_selected(instance):
                         found.setdefault(name, {}).update(dict.fromkeys(instance.tags))

@@ -74,12 +74,8 @@ class KvBackend:
         def ready(fresh: bool) -> None:
             if not fresh or service.machine.store.revision:
                 callback(fresh)
-                return
-            key = service.start or b"\0"
-            put = commands.commit_body([Condition(commands.ABSENT, key)], [Write(commands.PUT, key)])
-            # The two writes cancel out: they take a revision and leave no trace.
-            body = commands.sequence_body([put, commands.commit_body([], [Write(commands.DELETE, key)])])
-            self.command(service, commands.SEQUENCE, body, advanced)
+            else:
+                self._take_first_revision(service, advanced)
 
         def advanced(result: Result | HttpError) -> None:
             if isinstance(result, HttpError):
@@ -89,16 +85,35 @@ class KvBackend:
 
         service.read(ready, staleness)
 
+    def _take_first_revision(self, service: KvService, callback: Callback[Result]) -> None:
+        key = service.start or b"\0"
+        put = commands.commit_body([Condition(commands.ABSENT, key)], [Write(commands.PUT, key)])
+        # The two writes cancel out: they take a revision and leave no trace.
+        body = commands.sequence_body([put, commands.commit_body([], [Write(commands.DELETE, key)])])
+        self._submit(service, commands.SEQUENCE, body, callback)
+
     # ---- commands
+
+    def _submit(self, service: KvService, kind: int, body: bytes, callback: Callback[Result]) -> None:
+        command = commands.pack_command(kind, body)
+        self._forwarder.submit(service, command, lambda status, response: callback(result_of(status, response)))
 
     def command(
         self, service: KvService, kind: int, body: bytes, callback: Callable[[Result | HttpError], None]
     ) -> None:
-        """Validate a command and send it to the shard's leader."""
+        """Validate a command and send it to the shard's leader. As in Consul, no write gets index 1."""
 
         def attempt(one: Callback[Result]) -> None:
-            command = commands.pack_command(kind, body)
-            self._forwarder.submit(service, command, lambda status, response: one(result_of(status, response)))
+            def advanced(result: Result | HttpError) -> None:
+                if isinstance(result, HttpError):
+                    one(result)
+                else:
+                    self._submit(service, kind, body, one)
+
+            if service.machine.store.revision:
+                self._submit(service, kind, body, one)
+            else:
+                self._take_first_revision(service, advanced)
 
         self._execute(service, kind, body, attempt, callback)
 
