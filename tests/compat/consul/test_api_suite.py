@@ -6,13 +6,19 @@ The harness starts ``consul agent`` from the PATH for each test. Here, that comm
 import os
 import re
 import shlex
+import shutil
+import signal
 import subprocess
 import sys
+import tempfile
+import time
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 from tests.support.go import build_go_program
+from tests.support.namespaces import network_or_skip
 from tests.support.processes import PACKAGES, ROOT
 
 MODULE = "github.com/hashicorp/consul/api"
@@ -28,41 +34,89 @@ NOT_APPLICABLE = {
 }
 """Patterns of test names, by the reason why they say nothing about Quorate."""
 APPLICABLE = 131
-EXPECTED_FAILURES: dict[str, str] = {}
+_NO_AUTOPILOT = "there is no autopilot to configure: a dead server is removed only by an operator"
+EXPECTED_FAILURES = {
+    "TestAPI_AgentChecks_Docker": "Docker checks are refused",
+    "TestAPI_AgentService": "it expects the literal ContentHash, which Consul computes from its own Go structures",
+    "TestAPI_CatalogServiceCached": "agents have no response cache, so X-Cache is never HIT",
+    "TestAPI_OperatorAutopilotCASConfiguration": _NO_AUTOPILOT,
+    "TestAPI_OperatorAutopilotGetSetConfiguration": _NO_AUTOPILOT,
+}
 """The reason for each applicable test that fails."""
-ATTEMPTS = 3
-"""Many of the tests give the agent only a few seconds, which a busy machine can miss."""
+WORKERS = 3
+"""The harness sleeps for 2 s in each test, during which the agent needs about half a second of CPU time."""
+ATTEMPTS = 5
+"""How often a test that failed beside others is repeated alone. Many tests give the agent only a few seconds."""
+START_FAILURES = ("api unavailable", "Consul leader status", "failed OK response", "consul index should be at least 2")
+"""The harness's messages for an agent that was not ready in time. Such a run is no attempt."""
+REPEAT_LIMIT_S = 600
+"""After this time, every repetition counts as an attempt."""
+SCRATCH = Path("/tmp/consul-test")
+"""The harness creates this folder whatever TMPDIR is."""
 
 
-@pytest.mark.timeout(1200)
-def test_hashicorps_api_tests(tmp_path: Path, report: list[str]) -> None:
+@pytest.fixture
+def namespace() -> Iterator[list[str]]:
+    """Provide the prefix for a network namespace. The harness binds thousands of ports, also those of other tests."""
+    existed = SCRATCH.exists()
+    with network_or_skip(1) as network:
+        yield network.prefix(0)
+    if not existed:
+        shutil.rmtree(SCRATCH, ignore_errors=True)
+
+
+def run_test(command: list[str], folder: Path) -> str:
+    """Run one test, and return the output if it fails. ``folder`` has the program ``consul``.
+
+    Each test has its own process, because one that panics would end the others. Its agents are killed with it.
+    """
+    with tempfile.TemporaryDirectory(dir=folder, ignore_cleanup_errors=True) as temp, tempfile.TemporaryFile() as out:
+        variables = {"PATH": f"{folder}{os.pathsep}{os.environ['PATH']}", "PYTHONPATH": PACKAGES, "TMPDIR": temp}
+        # The harness stops an agent with SIGINT and waits for it. A shell's background jobs ignore that signal, and so
+        # would an agent that is still starting.
+        process = subprocess.Popen(
+            ["env", "--default-signal=INT", *command],
+            cwd=temp,
+            env=os.environ | variables,
+            stdout=out,
+            stderr=out,
+            start_new_session=True,
+        )
+        try:
+            # The process is reaped only after the kill, so that no other can have got its ID.
+            os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT)
+        finally:
+            os.killpg(process.pid, signal.SIGKILL)
+        out.seek(0)
+        return f"exit status {process.returncode}: {out.read().decode(errors='replace')}" if process.wait() else ""
+
+
+@pytest.mark.timeout(2400)
+def test_hashicorps_api_tests(tmp_path: Path, namespace: list[str], report: list[str]) -> None:
     build = ["go", "test", "-c", "-vet=off", "-o", str(ROOT / "build" / "consul-api.test"), MODULE]
     suite = build_go_program("consul-api.test", build, Path(__file__).parent / "apitests")
     wrapper = tmp_path / "consul"
     wrapper.write_text(f'#!/bin/sh\nexec {shlex.quote(sys.executable)} -m quorate consul "$@"\n')
     wrapper.chmod(0o755)
-    environment = {**os.environ, "PATH": f"{tmp_path}{os.pathsep}{os.environ['PATH']}", "PYTHONPATH": PACKAGES}
     listed = subprocess.run([suite, "-test.list=."], capture_output=True, text=True, check=True).stdout.split()
     names = [name for name in listed if not re.search("|".join(NOT_APPLICABLE.values()), name)]
     assert len(names) == APPLICABLE
     assert set(EXPECTED_FAILURES) <= set(names)
-    repeated: list[str] = []
 
     def failure(name: str) -> str:
-        """Run one test in its own process, because a test that panics would end the others."""
-        for attempt in range(ATTEMPTS):
-            log = tmp_path / f"{name}-{attempt}.log"
-            with log.open("wb") as out:
-                command = [suite, f"-test.run=^{name}$", "-test.timeout=120s"]
-                ended = subprocess.run(command, cwd=tmp_path, env=environment, stdout=out, stderr=out, check=False)
-            if ended.returncode == 0:
-                return ""
-            repeated.append(name)
-        return log.read_text(errors="replace")[-3000:]
+        return run_test([*namespace, suite, f"-test.run=^{name}$", "-test.timeout=60s"], tmp_path)
 
     run = [name for name in names if name not in EXPECTED_FAILURES]
-    with ThreadPoolExecutor(2) as pool:
-        failures = {name: output for name, output in zip(run, pool.map(failure, run), strict=True) if output}
+    with ThreadPoolExecutor(WORKERS) as pool:
+        repeated = [name for name, output in zip(run, pool.map(failure, run), strict=True) if output]
+    failures = {}
+    limit = time.monotonic() + REPEAT_LIMIT_S
+    for name in repeated:
+        attempts = 0
+        while attempts < ATTEMPTS and (output := failure(name)):
+            attempts += time.monotonic() > limit or not any(message in output for message in START_FAILURES)
+        if output:
+            failures[name] = output[:3000]
     again = f"; repeated: {', '.join(repeated)}" if repeated else ""
     report.append(f"HashiCorp's api tests: {len(run) - len(failures)} of {len(names)} passed{again}")
     assert not failures, "\n\n".join(f"{name}:\n{output}" for name, output in failures.items())
