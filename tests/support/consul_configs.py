@@ -233,7 +233,7 @@ REFUSED = {
     'acl_datacenter = "other"': "acl_datacenter: expected dc1",
     "acl { enable_key_list_policy = true }": "acl.enable_key_list_policy: not supported",
     'serf_lan_allowed_cidrs = ["10.0.0.0/8"]': "serf_lan_allowed_cidrs: not supported",
-    'watches = [{ type = "key" key = "a" args = ["true"] }]': "watches: not supported",
+    'watches = [{ type = "key" key = "a" args = ["true"] datacenter = "other" }]': "watches.datacenter: expected dc1",
     'service { name = "a" kind = "mesh-gateway" port = 1 }': "kind is not supported",
     '\nservice { name = "a" check { http = "http://a" } }': "a.hcl:2: service: Invalid check: Interval must be > 0",
     "limits { kv_max_value_size = 2000000 }": "limits.kv_max_value_size: expected at most 1048576",

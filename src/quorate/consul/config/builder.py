@@ -23,6 +23,7 @@ from quorate.consul.config.model import (
     LogConfig,
     TlsConfig,
     UnixSockets,
+    WatchConfig,
     ZooKeeperConfig,
 )
 from quorate.consul.config.sources import Settings, from_arguments
@@ -105,6 +106,7 @@ def load(argv: Sequence[str], interfaces: sockaddr.Interfaces = sockaddr.host_in
         skip_leave_on_interrupt=get("skip_leave_on_interrupt", default=server),
         services=services,
         checks=checks,
+        watches=_watches(settings, datacenter),
         enable_script_checks=scripts,
         enable_local_script_checks=get("enable_local_script_checks", default=scripts),
         check_update_interval=_in_range(settings, "check_update_interval", 0, _DEFAULT.check_update_interval),
@@ -278,6 +280,14 @@ def _definitions(settings: Settings) -> tuple[tuple[Definition, ...], tuple[Defi
         tuple(definitions.service(block, settings) for block in settings.get("services", default=())),
         tuple(definitions.check(block, settings) for block in settings.get("checks", default=())),
     )
+
+
+def _watches(settings: Settings, datacenter: str) -> tuple[WatchConfig, ...]:
+    if not settings.get("watches"):
+        return ()
+    from quorate.consul.config.watches import watch
+
+    return tuple(watch(block, datacenter) for block in settings.get("watches"))
 
 
 def _acl(settings: Settings, datacenter: str) -> AclConfig:

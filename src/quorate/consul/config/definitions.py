@@ -4,7 +4,7 @@ Source: Consul's documentation ("Services configuration reference", "Health chec
 """
 
 import json
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any, Final
 
 from quorate.common.settings import did_you_mean
@@ -49,7 +49,7 @@ _INITIALISMS: Final = ("id", "http", "tcp", "udp", "grpc", "tls", "ttl", "os", "
 
 def service(block: Value, settings: Settings) -> Definition:
     """Return the definition of a service. Raises ConfigError."""
-    fields = _fields(block, _SERVICE)
+    fields = typed_fields(block, _SERVICE)
     for name in ("kind", "proxy"):
         if name in fields and fields.pop(name).value:
             raise block.error(f"{name} is not supported: {NO_MESH}")
@@ -71,7 +71,7 @@ def service(block: Value, settings: Settings) -> Definition:
 
 def check(block: Value, settings: Settings) -> Definition:
     """Return the definition of a check outside a service. Raises ConfigError."""
-    fields = _fields(block, _CHECK)
+    fields = typed_fields(block, _CHECK)
     token = _token(fields, settings)
     body = _json(fields)
     # Unlike the HTTP API, a file may give only an ID.
@@ -84,7 +84,9 @@ def check(block: Value, settings: Settings) -> Definition:
 
 
 def _service_check(block: Value) -> dict[str, Any]:
-    body = _json({name: value for name, value in _fields(block, _CHECK).items() if name not in ("token", "service_id")})
+    body = _json(
+        {name: value for name, value in typed_fields(block, _CHECK).items() if name not in ("token", "service_id")}
+    )
     return {"CheckID" if name == "ID" else name: value for name, value in body.items()}
 
 
@@ -93,13 +95,18 @@ def _token(fields: dict[str, Value], settings: Settings) -> str:
     return str(token or settings.get("acl.tokens.config_file_service_registration"))
 
 
-def _fields(block: Value, kinds: Mapping[str, str]) -> dict[str, Value]:
+def typed_fields(block: Value, kinds: Mapping[str, str], lists: Collection[str] = ()) -> dict[str, Value]:
+    """Return a block's entries with the types in ``kinds``. Raises ConfigError for any other key.
+
+    For the keys in ``lists``, a string stands for a list of one.
+    """
     found = {}
     for name, child in block.children(_ALIASES).items():
         if name not in kinds:
             raise child.error(f"unknown key{did_you_mean(name, kinds)}")
         if name not in ("namespace", "partition"):
-            found[name] = child.typed(kinds[name])
+            is_single = name in lists and isinstance(child.value, str)
+            found[name] = (child._replace(value=[child.value]) if is_single else child).typed(kinds[name])
         elif child.value not in ("", "default"):
             raise child.error(f"not supported: {ENTERPRISE}")
     return found
@@ -114,16 +121,16 @@ def _json(fields: Mapping[str, Value]) -> dict[str, Any]:
 
 def _plain(name: str, field: Value) -> Any:
     if name == "weights":
-        return {"Passing": 1, "Warning": 1} | _json(_fields(field, {"passing": INT, "warning": INT}))
+        return {"Passing": 1, "Warning": 1} | _json(typed_fields(field, {"passing": INT, "warning": INT}))
     if name == "connect":
         # The catalog records only that the service is in the mesh, so that lookups in the mesh fail with an error.
-        given = _fields(field, {"native": BOOL, "sidecar_service": BLOCK})
+        given = typed_fields(field, {"native": BOOL, "sidecar_service": BLOCK})
         return {"SidecarService": {}} if "sidecar_service" in given else _json(given)
     if name == "locality":
-        return _json(_fields(field, {"region": STRING, "zone": STRING}))
+        return _json(typed_fields(field, {"region": STRING, "zone": STRING}))
     if name == "tagged_addresses":
         kinds = {"address": STRING, "port": INT}
-        return {tag: _json(_fields(item.typed(BLOCK), kinds)) for tag, item in field.children().items()}
+        return {tag: _json(typed_fields(item.typed(BLOCK), kinds)) for tag, item in field.children().items()}
     if name == "header":
         return {header: _plain("", item.typed(STRINGS)) for header, item in field.children().items()}
     if isinstance(field.value, dict):

@@ -82,7 +82,7 @@ _CARRIED_OUT: Final = _keys({
     STRINGS: "start_join retry_join recursors http_config.block_endpoints http_config.allow_write_http_from",
     MAP: "node_meta tagged_addresses dns_config.service_ttl http_config.response_headers",
     BLOCK: "service check",
-    BLOCKS: "services checks",
+    BLOCKS: "services checks watches",
 })  # fmt: skip
 
 _WARNED: Final = {
@@ -210,7 +210,6 @@ _REFUSED: Final = {
         refused=True,
     ),
     **_keys({STRINGS: "serf_lan_allowed_cidrs"}, "restrict the agent port with a firewall or TLS", refused=True),
-    **_keys({BLOCKS: "watches"}, "the handlers would never run; run `consul watch` for each", refused=True),
     **_keys(
         {STRING: "segment partition", BOOL: "audit.enabled non_voting_server read_replica", BLOCKS: "segments"},
         ENTERPRISE,

@@ -26,6 +26,30 @@ class Definition(NamedTuple):
     """Its file and line, such as ``web.hcl:3``, for error messages."""
 
 
+class HttpHandler(NamedTuple):
+    """A watch's ``http_handler_config``."""
+
+    url: str
+    method: str
+    header: Mapping[str, list[str]]
+    tls_skip_verify: bool
+    timeout: float = 10.0
+
+
+class WatchConfig(NamedTuple):
+    """An entry of ``watches``, with the path and the query of the request that it repeats."""
+
+    type: str
+    path: str
+    query: tuple[tuple[str, str], ...]
+    token: str
+    """If it is empty, the agent's default token is used."""
+    handler: tuple[str, ...] | HttpHandler
+    """A program with its arguments, or a request."""
+    source: str
+    """Its file and line, for the log."""
+
+
 class AclConfig(NamedTuple):
     """The ``acl`` block, or the legacy ``acl_*`` keys. A token that is not set is empty."""
 
@@ -191,6 +215,7 @@ class AgentConfig(NamedTuple):
 
     services: tuple[Definition, ...] = ()
     checks: tuple[Definition, ...] = ()
+    watches: tuple[WatchConfig, ...] = ()
     enable_local_script_checks: bool = False
     """Whether checks from configuration files may run programs. ``enable_script_checks`` implies it."""
     enable_script_checks: bool = False

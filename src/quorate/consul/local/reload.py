@@ -9,6 +9,7 @@ _RELOADABLE: Final = frozenset(
     [
         "services",
         "checks",
+        "watches",
         "node_meta",
         "dns",
         "log_level",

@@ -36,6 +36,7 @@ from quorate.runtime.process.scripts import Script
 
 if TYPE_CHECKING:
     from quorate.node.consul_agent.server import ServerPart
+    from quorate.node.consul_agent.watch_handlers import WatchHandlers
 
 log = logging.getLogger(__name__)
 
@@ -60,6 +61,7 @@ class AgentProcess:
         self._loaded = config
         """The settings as they are in the files, without the generated node ID."""
         self._server: ServerPart | None = None
+        self._watches: WatchHandlers | None = None
         self._http: HttpServer
         env.loop.add_signal_handler(signal.SIGHUP, self._hangup)
         # The steps that can reject the configuration come before any change on disk.
@@ -111,6 +113,7 @@ class AgentProcess:
                 resources.enter_context(pid_file(config.pid_file))
             self.agent.start(None if self._server is None else self._server.route)
             self._resources, self._ports = resources.pop_all(), ports.pop_all()
+        self._configure_watches(config)
         if not config.log.json:
             print(_banner(config), flush=True)  # noqa: T201
         env.report_role("server" if config.server else "client")
@@ -136,6 +139,14 @@ class AgentProcess:
             may = "run programs on this host" if config.enable_script_checks else "use the HTTP API"
             open_ports.warn(open_ports.OpenPort(*address, may, "acl.enabled") for address in exposed)
 
+    def _configure_watches(self, config: AgentConfig) -> None:
+        if config.watches and self._watches is None:
+            from quorate.node.consul_agent.watch_handlers import WatchHandlers
+
+            self._watches = WatchHandlers(self._env, self.agent.route)
+        if self._watches is not None:
+            self._watches.configure(config.watches)
+
     def _gauges(self) -> list[Gauge]:
         services, checks = self.agent.state.counts()
         is_leader = int(self.agent.server_stats().get("leader") == "true")
@@ -156,6 +167,7 @@ class AgentProcess:
         apply_tls = self._tls.prepare_reload(config)
         self.agent.reload(config, definitions)
         apply_tls()
+        self._configure_watches(config)
         self._monitor.set_log_level(config.log_level)
         self._http.limiter.limit = config.limits.http_max_conns_per_client
         for warning in loaded.warnings:
@@ -187,6 +199,8 @@ class AgentProcess:
         leaves = {signal.SIGTERM: config.leave_on_terminate, signal.SIGINT: not config.skip_leave_on_interrupt}
         self._env.loop.add_signal_handler(signal.SIGHUP, lambda: None)
         self._ports.close()
+        if self._watches is not None:
+            self._watches.stop()
 
         def saved(error: str) -> None:
             self._resources.close()

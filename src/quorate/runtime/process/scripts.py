@@ -7,7 +7,7 @@ import asyncio
 import contextlib
 import os
 import signal
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import cast
 
 from quorate.common.environment import MILLISECOND
@@ -21,38 +21,49 @@ ExitCallback = Callable[[int | None, bytes, int], None]
 class Script(asyncio.SubprocessProtocol):
     """A program that starts on construction. ``callback`` is called once, unless the script is cancelled.
 
-    The last ``output_max`` bytes of its standard output and standard error are kept.
+    The last ``output_max`` bytes of its standard output and standard error are kept. It reads ``stdin``, and has the
+    environment ``variables``, or else this process's. Without ``timeout_ms``, it may run for any time.
     """
 
     def __init__(
         self,
         loop: asyncio.AbstractEventLoop,
         args: Sequence[str],
-        timeout_ms: int,
+        timeout_ms: int | None,
         output_max: int,
         callback: ExitCallback,
+        stdin: bytes = b"",
+        variables: Mapping[str, str] | None = None,
     ) -> None:
         self._callback: ExitCallback | None = callback
         self._output_max = output_max
         self._output = b""
         self._size = 0
         self._transport: asyncio.SubprocessTransport | None = None
-        self._timer = loop.call_later(timeout_ms * MILLISECOND / 1e9, self._end, None)
-        self._start = loop.create_task(self._run(loop, args))
+        self._timer = None if timeout_ms is None else loop.call_later(timeout_ms * MILLISECOND / 1e9, self._end, None)
+        self._start = loop.create_task(self._run(loop, args, stdin, variables))
 
-    async def _run(self, loop: asyncio.AbstractEventLoop, args: Sequence[str]) -> None:
+    async def _run(
+        self, loop: asyncio.AbstractEventLoop, args: Sequence[str], stdin: bytes, variables: Mapping[str, str] | None
+    ) -> None:
         try:
-            await loop.subprocess_exec(
+            transport, _ = await loop.subprocess_exec(
                 lambda: self,
                 *args,
-                stdin=asyncio.subprocess.DEVNULL,
+                stdin=asyncio.subprocess.PIPE if stdin else asyncio.subprocess.DEVNULL,
                 stdout=asyncio.subprocess.PIPE,
                 stderr=asyncio.subprocess.STDOUT,
                 start_new_session=True,
+                env=variables,
             )
         except (OSError, ValueError) as error:
             reason = (getattr(error, "strerror", None) or str(error)).lower()
             self._end(NOT_RUN, f"fork/exec {args[0]}: {reason}".encode(errors="replace"))
+            return
+        pipe = cast(asyncio.WriteTransport, transport.get_pipe_transport(0))
+        if stdin and not pipe.is_closing():
+            pipe.write(stdin)
+            pipe.close()
 
     def cancel(self) -> None:
         """Kill the program without calling the callback."""
@@ -66,7 +77,8 @@ class Script(asyncio.SubprocessProtocol):
             callback(status, output or self._output, len(output) or self._size)
 
     def _kill(self) -> None:
-        self._timer.cancel()
+        if self._timer is not None:
+            self._timer.cancel()
         transport, self._transport = self._transport, None
         if transport is not None:
             # Kill its children too. The group keeps this ID as long as any of its processes is alive.
