@@ -96,7 +96,7 @@ class _Watch:
         headers = {name.lower(): value for name, value in response.headers}
         index, content_hash = headers.get("x-consul-index", "0"), headers.get("x-consul-contenthash")
         self._blocking = [("hash", content_hash) if content_hash else ("index", index)]
-        result = json.loads(response.body) if response.status == 200 else None
+        result: Any = json.loads(response.body) if response.status == 200 else None
         last, is_first = self._last, not self._has_result
         self._last, self._has_result = result, True
         if kind == "event":
