@@ -11,6 +11,7 @@ contains the tokens' secrets. An import skips what already exists, so you can re
 import json
 import os
 import sys
+import time
 from typing import Any
 from urllib.error import HTTPError
 from urllib.parse import quote
@@ -44,6 +45,16 @@ def portable(entry: Entry, *without: str) -> Entry:
     return {name: value for name, value in (entry | links).items() if value and name not in GENERATED + without}
 
 
+def read_tokens() -> list[Entry]:
+    """Return the tokens with their secrets. Consul assigns a legacy token's accessor ID in the background."""
+    for _ in range(120):
+        accessors = [token.get("AccessorID") for token in call("acl/tokens")]
+        if all(accessors):
+            return [call(f"acl/token/{accessor}") for accessor in accessors]
+        time.sleep(0.5)
+    sys.exit("acl/tokens: a legacy token still has no accessor ID after a minute")
+
+
 def export() -> Entry:
     nodes = []
     for node in call("catalog/nodes"):
@@ -55,7 +66,7 @@ def export() -> Entry:
     return {
         "policies": [call(f"acl/policy/{policy['ID']}") for policy in call("acl/policies")],
         "roles": call("acl/roles"),
-        "tokens": [call(f"acl/token/{token['AccessorID']}") for token in call("acl/tokens")],
+        "tokens": read_tokens(),
         "queries": call("query"),
         "nodes": nodes,
     }
@@ -67,7 +78,7 @@ def import_acls(saved: Entry) -> None:
         for entry in saved[plural]:
             if entry["Name"] not in existing:
                 call(f"acl/{kind}", portable(entry, "ID"))
-    secrets = {TOKEN, *(call(f"acl/token/{token['AccessorID']}")["SecretID"] for token in call("acl/tokens"))}
+    secrets = {TOKEN, *(token["SecretID"] for token in read_tokens())}
     for token in saved["tokens"]:
         if token["AccessorID"] == ANONYMOUS:
             call(f"acl/token/{ANONYMOUS}", portable(token))

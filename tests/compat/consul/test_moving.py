@@ -3,6 +3,7 @@
 import os
 import subprocess
 import sys
+import time
 from base64 import b64encode
 from collections.abc import Callable
 from pathlib import Path
@@ -23,12 +24,12 @@ COPY = [sys.executable, str(ROOT / "examples" / "copy_consul.py")]
 def run(server: Agent, command: list[str], stdin: str = "") -> str:
     """Run a command until it succeeds, because a cluster that has just formed may still change its leader."""
     variables = os.environ | {"CONSUL_HTTP_ADDR": server.http, "CONSUL_HTTP_TOKEN": MANAGEMENT}
-    for _ in range(5):
+    deadline = time.monotonic() + TIMEOUT_S
+    while True:
         ended = subprocess.run(command, input=stdin, env=variables, capture_output=True, text=True, check=False)
         if ended.returncode == 0:
             return ended.stdout
-        server.wait_for_catalog()
-    raise AssertionError(f"{command}: {ended.stderr}")
+        assert time.monotonic() < deadline, f"{command}: {ended.stderr}"
 
 
 def settled(agent: Agent, method: str, target: str, body: object = None, token: str | None = None) -> Reply:
