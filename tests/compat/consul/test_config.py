@@ -67,8 +67,8 @@ def as_debug_config(config: AgentConfig) -> dict[str, Any]:
         "ACLDownPolicy": config.acl.down_policy,
         "ACLTokenTTL": config.acl.token_ttl,
         "DNSAltDomain": config.dns.alt_domain,
-        "DNSRecursorTimeout": config.dns.recursor_timeout,
-        "DNSNodeTTL": config.dns.node_ttl,
+        "DNSRecursorTimeout": config.dns.recursor_timeout / 1e9,
+        "DNSNodeTTL": float(config.dns.node_ttl),
         "DNSOnlyPassing": config.dns.only_passing,
         "DNSEnableTruncate": config.dns.enable_truncate,
         "DNSUDPAnswerLimit": config.dns.udp_answer_limit,
@@ -121,7 +121,7 @@ def test_resolved_values_equal_consuls(tmp_path: Path, name: str) -> None:
     ours = as_debug_config(config)
     assert ours == {key: seconds(theirs[key]) if type(ours[key]) is float else theirs[key] for key in ours}
     assert config.node_id in ("", theirs["NodeID"])
-    assert config.domain == theirs["DNSDomain"].lower().strip(".")
+    assert config.dns.domain == theirs["DNSDomain"].lower().strip(".")
     assert config.bootstrap_expect == (1 if theirs["Bootstrap"] or theirs["DevMode"] else theirs["BootstrapExpect"])
     assert config.session_ttl_min == (seconds(theirs["SessionTTLMin"]) or 10)
     assert list(config.retry_join) == with_ports(theirs["RetryJoinLAN"], config.serf_lan_port)

@@ -98,6 +98,12 @@ def resolve(agent: Agent, name: str, kind: str, tcp: bool = False) -> dns.messag
     return send(dns.message.make_query(name, kind), agent.host, port=agent.ports["dns"], timeout=TIMEOUT_S)
 
 
+def resolve_patiently(agent: Agent, name: str) -> dns.message.Message:
+    """Send an A query. A stalled server causes SERVFAIL, which clients retry."""
+    responses = (resolve(agent, name, "A") for _ in range(30))
+    return next(response for response in responses if response.rcode() != dns.rcode.SERVFAIL)
+
+
 @pytest.mark.parametrize("tcp", [False, True])
 @pytest.mark.parametrize("line", QUESTIONS)
 def test_dns_responses_match_consul(clients: list[Agent], line: str, tcp: bool) -> None:
@@ -116,6 +122,32 @@ def test_dns_limits_match_consul(clients: list[Agent]) -> None:
         responses = [resolve(client, "many.service.alt", kind, tcp) for kind in ("A", "SRV") for tcp in (False, True)]
         sizes = [(len(response.answer[0]), bool(response.flags & dns.flags.TC)) for response in responses]
         assert sizes == [(2, True), (4, False), (2, True), (6, False)], client.kind
+
+
+def test_query_names_ignore_case_and_near_applies_to_dns(clients: list[Agent]) -> None:
+    for client in clients:
+        query = {"Name": "Closest", "Service": {"Service": "many", "Near": "m4"}}
+        assert client.request("POST", "/v1/query", query).status == 200
+        assert client.request("POST", "/v1/query", {**query, "Name": "closest"}).status == 500
+        assert client.get("/v1/query/CLOSEST/execute")["Nodes"][0]["Node"]["Node"] == "m4"
+        client.put("/v1/agent/service/register", {"Name": "local"})
+        client.put("/v1/catalog/register", {"Node": "far", "Address": "10.5.0.1", "Service": {"Service": "local"}})
+        template = {"Name": "my-", "Template": {"Type": "name_prefix_match"}}
+        client.request("POST", "/v1/query", {**template, "Service": {"Service": "${name.suffix}", "Near": "_agent"}})
+        wait_until(lambda c=client: len(c.get("/v1/catalog/service/local")) == 2, TIMEOUT_S, "the service is synced")  # type: ignore[misc]
+        for name, nearest in (("closest", "10.3.0.4"), ("my-local", client.host)):
+            responses = [resolve_patiently(client, f"{name}.query.alt") for _ in range(10)]
+            assert {str(one.answer[0][0]) for one in responses} == {nearest}, client.kind
+
+
+def test_reload_applies_dns_settings_except_the_domain(clusters: dict[str, Agents]) -> None:
+    for agents in clusters.values():
+        server = agents.all[0]
+        changed = {"node_ttl": "9s", "soa": {"min_ttl": 4}, "enable_additional_node_meta_txt": False}
+        server.configure("later", {"domain": "other", "dns_config": changed})
+        server.put("/v1/agent/reload")
+        found, missing = (resolve_patiently(server, f"{name}.node.corp.example") for name in ("n1", "none"))
+        assert (found.answer[0].ttl, found.additional, missing.authority[0].ttl) == (9, [], 4), server.kind
 
 
 def outcome(agent: Agent, method: str, target: str, body: object = None) -> tuple[int, Any]:

@@ -48,7 +48,7 @@ def test_flags_override_files_and_lists_are_appended(tmp_path: Path) -> None:
     directory = consul_configs.write(tmp_path, files)
     flags = "--node flag -datacenter=flag -retry-join flag -node-meta y:flag:1 -server -serf-lan-port 9 --server=false"
     config = load(["-hcl", 'datacenter = "hcl" retry_join = ["::1"]', *flags.split(), f"-config-file={directory}"])
-    assert (config.pid_file, config.domain, config.node_name, config.datacenter) == ("a", "b", "flag", "hcl")
+    assert (config.pid_file, config.dns.domain, config.node_name, config.datacenter) == ("a", "b", "flag", "hcl")
     assert config.retry_join == (("flag", 9), ("a", 1), ("b", 9), ("::1", 9))
     assert (config.node_meta, config.server) == ({"x": "b", "y": "flag:1"}, False)
 

@@ -17,7 +17,6 @@ from quorate.consul.config.model import (
     AclConfig,
     AgentConfig,
     Definition,
-    DnsConfig,
     HttpConfig,
     Limits,
     LogConfig,
@@ -27,6 +26,7 @@ from quorate.consul.config.model import (
     ZooKeeperConfig,
 )
 from quorate.consul.config.sources import Settings, from_arguments
+from quorate.consul.dns.settings import DOMAIN, SECOND, TTL_MAX, DnsSettings, Soa
 from quorate.errors import ConfigError
 
 _DEFAULT: Final = AgentConfig("")
@@ -76,7 +76,6 @@ def load(argv: Sequence[str], interfaces: sockaddr.Interfaces = sockaddr.host_in
         node_id=_matching(settings, "node_id", _UUID, "a UUID"),
         node_meta=_node_meta(settings),
         datacenter=datacenter,
-        domain=_matching(settings, "domain", r"\.?[\w-]+(\.[\w-]+)*\.?", "a DNS name").strip(".") or "consul",
         data_dir=_data_dir(settings),
         dev=settings.dev,
         server=server,
@@ -346,8 +345,19 @@ def _tls(settings: Settings, protocol: str) -> TlsConfig:
     return tls
 
 
-def _dns(settings: Settings, addresses: Addresses, datacenter: str) -> DnsConfig:
-    alt_domain = str(settings.get("alt_domain")).lower().strip(".")
+def _domain(settings: Settings, key: str) -> str:
+    """Return a domain in lower case and without dots at its ends, or an empty string if it is not set."""
+    domain = str(settings.get(key)).lower().strip(".")
+    if (domain or (key == "domain" and settings.find(key))) and not DOMAIN.fullmatch(domain):
+        raise settings.values[key].error(f"expected a DNS name, found {settings.get(key)!r}")
+    return domain
+
+
+def _dns(settings: Settings, addresses: Addresses, datacenter: str) -> DnsSettings:
+    def number(key: str, default: int = 0) -> int:
+        return int(_in_range(settings, f"dns_config.{key}", 0, default, TTL_MAX))
+
+    alt_domain, default = _domain(settings, "alt_domain"), _DEFAULT.dns
     if (
         alt_domain.partition(".")[0] in ("service", "connect", "node", "query", "addr", datacenter)
         and "." in alt_domain
@@ -358,16 +368,20 @@ def _dns(settings: Settings, addresses: Addresses, datacenter: str) -> DnsConfig
     recursors = addresses.remote("recursors", 53)
     if any(host in ("0.0.0.0", "::") for host, _ in recursors):
         raise settings.values["recursors"].error("expected the address of a DNS server, found a wildcard")
-    return DnsConfig(
+    ttls = settings.get("dns_config.service_ttl", default={})
+    return DnsSettings(
+        _domain(settings, "domain") or default.domain,
         alt_domain,
         recursors,
-        _in_range(settings, "dns_config.recursor_timeout", 0, _DEFAULT.dns.recursor_timeout),
-        _in_range(settings, "dns_config.node_ttl", 0, 0.0),
-        {name: item.seconds() for name, item in settings.get("dns_config.service_ttl", default={}).items()},
+        int(_in_range(settings, "dns_config.recursor_timeout", 0, 0) * SECOND) or default.recursor_timeout,
+        number("node_ttl"),
+        {name: min(max(int(item.seconds()), 0), TTL_MAX) for name, item in ttls.items()},
         settings.get("dns_config.only_passing", default=False),
         settings.get("dns_config.enable_truncate", default=False),
-        _in_range(settings, "dns_config.udp_answer_limit", 0, _DEFAULT.dns.udp_answer_limit),
-        _in_range(settings, "dns_config.a_record_limit", 0, 0),
+        number("a_record_limit"),
+        number("udp_answer_limit") or default.udp_answer_limit,
+        settings.get("dns_config.enable_additional_node_meta_txt", default=True),
+        Soa(*(number(f"soa.{name}", value) for name, value in default.soa._asdict().items())),
     )
 
 

@@ -71,10 +71,11 @@ _CARRIED_OUT: Final = _keys({
         verify_incoming verify_incoming_https verify_incoming_rpc verify_outgoing verify_server_hostname
         {_each(_TLS, "verify_incoming verify_outgoing")}
         {_each("tls.defaults tls.internal_rpc", "verify_server_hostname")}
-        log_json enable_syslog dns_config.only_passing dns_config.enable_truncate""",
+        log_json enable_syslog {_each("dns_config", "only_passing enable_truncate enable_additional_node_meta_txt")}""",
     INT: f"""
         bootstrap_expect retry_max check_output_max_size {_each("ports", "dns http https serf_lan server")}
         log_rotate_bytes log_rotate_max_files dns_config.udp_answer_limit dns_config.a_record_limit
+        {_each("dns_config.soa", "refresh retry expire min_ttl")}
         {_each("limits", "http_max_conns_per_client kv_max_value_size txn_max_req_len")}""",
     DURATION: """
         retry_interval check_update_interval session_ttl_min acl_ttl acl.token_ttl performance.rpc_hold_timeout
@@ -149,8 +150,7 @@ _WARNED: Final = {
     **_keys({BOOL: "dns_config.allow_stale"}, "any server responds to DNS queries", in_effect=True),
     **_keys({
         STRING: "dns_config.recursor_strategy",
-        BOOL: "dns_config.disable_compression dns_config.enable_additional_node_meta_txt",
-        INT: _each("dns_config.soa", "refresh retry expire min_ttl"),
+        BOOL: "dns_config.disable_compression",
     }, "this part of a DNS response is fixed"),
     **_keys({
         INT: "limits.rpc_max_burst limits.rpc_max_conns_per_client http_config.max_header_bytes",

@@ -10,6 +10,8 @@ from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 
+from quorate.consul.dns.settings import DnsSettings
+
 Address = tuple[str, int]
 """An IP address without brackets, and a port."""
 _EMPTY: Final[Mapping[str, Any]] = MappingProxyType({})
@@ -89,24 +91,6 @@ class TlsConfig(NamedTuple):
     """A member of ``ssl.TLSVersion``: ``TLSv1_2`` or ``TLSv1_3``."""
 
 
-class DnsConfig(NamedTuple):
-    """The ``dns_config`` block, with ``recursors`` and ``alt_domain``."""
-
-    alt_domain: str = ""
-    """A second domain, in lower case and without dots at its ends, or empty."""
-    recursors: tuple[Address, ...] = ()
-    """The servers for names outside the domain."""
-    recursor_timeout: float = 2.0
-    node_ttl: float = 0.0
-    service_ttl: Mapping[str, float] = _EMPTY
-    """By service name. A name that ends in ``*`` is a prefix, and the longest prefix wins."""
-    only_passing: bool = False
-    enable_truncate: bool = False
-    udp_answer_limit: int = 3
-    a_record_limit: int = 0
-    """0 means no limit."""
-
-
 class HttpConfig(NamedTuple):
     """The ``http_config`` block."""
 
@@ -171,8 +155,6 @@ class AgentConfig(NamedTuple):
     """A UUID in lower case. If it is empty, the agent generates one and keeps it in ``data_dir``."""
     node_meta: Mapping[str, str] = _EMPTY
     datacenter: str = "dc1"
-    domain: str = "consul"
-    """In lower case and without dots at its ends."""
     data_dir: str = ""
     """Empty only with ``dev``, which keeps nothing."""
 
@@ -234,7 +216,7 @@ class AgentConfig(NamedTuple):
     https_tls: TlsConfig = TlsConfig()
     internal_tls: TlsConfig = TlsConfig()
     """For connections between agents and servers (Consul's ``internal_rpc``)."""
-    dns: DnsConfig = DnsConfig()
+    dns: DnsSettings = DnsSettings()
     http: HttpConfig = HttpConfig()
     limits: Limits = Limits()
     zookeeper: ZooKeeperConfig = ZooKeeperConfig()

@@ -11,7 +11,7 @@ from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.dns.protocol import BODY_MAX, PATH, Lookup, LookupResult, pack_frames, unpack_frames
 from quorate.consul.dns.settings import DnsSettings, load
 from quorate.consul.errors import NO_LEADER, HttpError
-from quorate.consul.http.parameters import has
+from quorate.consul.http.parameters import NODE_HEADER, has
 from quorate.consul.http.router import Endpoint
 from quorate.consul.query.prepared_queries import QueryEndpoints
 from quorate.errors import ConfigError
@@ -51,7 +51,8 @@ class DnsEndpoint:
             settings = _settings(encoded)
         except (ValueError, RecursionError, ConfigError) as error:
             raise HttpError(400, f"Invalid DNS request: {error}") from None
-        result = self._server.look_up(settings, Lookup(query, has(request, "tcp"), resolved), request.authorizer)
+        lookup = Lookup(query, has(request, "tcp"), resolved, request.headers.get(NODE_HEADER, ""))
+        result = self._server.look_up(settings, lookup, request.authorizer)
         if result is None:
             raise HttpError(400, "Invalid DNS request: expected a query in wire format")
         return Response(200, pack_frames([result.response, *result.wanted]), "application/octet-stream")

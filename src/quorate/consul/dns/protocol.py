@@ -28,6 +28,8 @@ class Lookup(NamedTuple):
     tcp: bool
     resolved: Sequence[bytes] = ()
     """The recursors' responses to ``LookupResult.wanted``."""
+    agent: str = ""
+    """The node of the agent that received the query, or empty."""
 
 
 class LookupResult(NamedTuple):

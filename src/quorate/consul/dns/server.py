@@ -83,7 +83,7 @@ class DnsServer:
             response.set_rcode(dns.rcode.SERVFAIL)
         else:
             announced = min(max(UDP_SIZE_MAX, message.payload if message.edns >= 0 else 0), _DATAGRAM_MAX)
-            resolution = _Resolution(self._backend, self._queries, settings, authorizer, lookup.resolved)
+            resolution = _Resolution(self._backend, self._queries, settings, authorizer, lookup)
             wire = resolution.fill(response, MESSAGE_SIZE_MAX if lookup.tcp else announced)
             return LookupResult(wire, [dns.message.make_query(name, A, id=0).to_wire() for name in resolution.wanted])
         return LookupResult(_wire(response))
@@ -98,14 +98,15 @@ class _Resolution:
         queries: QueryEndpoints,
         settings: DnsSettings,
         authorizer: Authorizer,
-        resolved: Sequence[bytes],
+        lookup: Lookup,
     ) -> None:
         self.wanted: dict[dns.name.Name, None] = {}
         self._backend = backend
         self._queries = queries
         self._settings = settings
         self._authorizer = authorizer
-        self._resolved = {one.question[0].name: one for one in map(_parse, resolved) if one and one.question}
+        self._agent = lookup.agent
+        self._resolved = {one.question[0].name: one for one in map(_parse, lookup.resolved) if one and one.question}
         self._domain = dns.name.from_text(settings.domain)
 
     def fill(self, response: dns.message.Message, limit: int) -> bytes:
@@ -173,7 +174,7 @@ class _Resolution:
             )
         if parsed.kind == QUERY:
             try:
-                instances, ttl = self._queries.find(parsed.name, self._authorizer)
+                instances, ttl = self._queries.find(parsed.name, self._authorizer, self._agent)
             except HttpError:
                 return None
             if ttl is None:
@@ -189,15 +190,18 @@ class _Resolution:
         return None if address is None else [_Entry(records)] if records else []
 
     def _healthy(self, service: str, tag: str = "") -> list[Instance]:
+        """Return the instances that a response may have, shuffled."""
         service, allows = self._backend.service_name(service), self._authorizer.allows
         accepted = (PASSING,) if self._settings.only_passing else (PASSING, WARNING)
-        return [
+        found = [
             instance
             for instance in (self._backend.instances(service) if allows("service", service) else ())
             if allows("node", instance.node)
             and (not tag or tag in (own.lower() for own in instance.tags))
             and self._status(instance) in accepted
         ]
+        self._backend.env.random.shuffle(found)
+        return found
 
     def _status(self, instance: Instance) -> str:
         statuses = instance.health, self._backend.node_of(instance).health
@@ -208,7 +212,6 @@ class _Resolution:
     ) -> Iterable[_Entry] | None:
         if not instances:
             return None
-        self._backend.env.random.shuffle(instances)
         if kind == SRV:
             return _distinct(entry for one in instances if (entry := self._srv_entry(one, name, ttl, depth)))
         entries = self._address_entries(instances, name, kind, ttl, depth)
@@ -318,7 +321,6 @@ class _Resolution:
 
     def _authority(self, response: dns.message.Message, kind: RdataType) -> None:
         servers, ttl = self._healthy(CONSUL_SERVICE), self._settings.node_ttl
-        self._backend.env.random.shuffle(servers)
         if kind == SOA:
             _add(response.answer, [self._soa()])
         for node in map(self._backend.node_of, servers[:_NAME_SERVERS_MAX]):

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 SECOND: Final = 1000 * MILLISECOND
 TTL_MAX: Final = (1 << 31) - 1
 """In seconds (RFC 2181, section 8)."""
-_DOMAIN: Final = re.compile(r"(?=.{1,200}$)[a-z0-9_-]{1,63}(\.[a-z0-9_-]{1,63})*")
+DOMAIN: Final = re.compile(r"(?=.{1,200}$)[a-z0-9_-]{1,63}(\.[a-z0-9_-]{1,63})*")
 
 
 class Soa(NamedTuple):
@@ -131,7 +131,7 @@ def _optional(table: "Table", key: str) -> "Table":
 def _domain(table: "Table", key: str, default: str) -> str:
     text = table.text(key, default)
     domain = text.lower().removesuffix(".")
-    if not _DOMAIN.fullmatch(domain):
+    if not DOMAIN.fullmatch(domain):
         raise ConfigError(f'{table.key(key)}: expected a domain name such as "consul", found {text!r}', table.file)
     return domain
 

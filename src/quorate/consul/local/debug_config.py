@@ -31,7 +31,7 @@ def debug_config(config: AgentConfig) -> dict[str, Any]:
         "ClientAddrs": list(dict.fromkeys(host for host, _ in (*http, *https, *dns))),
         "ConnectEnabled": False,
         "DNSAddrs": [*_urls("tcp", dns), *_urls("udp", dns)],
-        "DNSDomain": f"{config.domain}.",
+        "DNSDomain": f"{config.dns.domain}.",
         "DNSPort": _port(dns),
         "DataDir": config.data_dir,
         "Datacenter": config.datacenter,

@@ -3,6 +3,7 @@
 from typing import Any, Final
 
 from quorate.consul.config.model import AgentConfig
+from quorate.consul.dns.settings import DnsSettings
 
 _TLS_FILES: Final = ("ca_file", "ca_path", "cert_file", "key_file", "min_version")
 _RELOADABLE: Final = frozenset(
@@ -11,7 +12,7 @@ _RELOADABLE: Final = frozenset(
         "checks",
         "watches",
         "node_meta",
-        "dns",
+        *(f"dns.{name}" for name in DnsSettings._fields if name != "domain"),
         "log_level",
         "discard_check_output",
         "warnings",

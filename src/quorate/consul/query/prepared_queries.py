@@ -130,7 +130,7 @@ class QueryEndpoints:
             others = {known: found for known, found in _queries_in(place).items() if known != id_}
             if query is None:
                 return place._replace(extra={"queries": others})
-            if query["Name"] and any(found["Name"] == query["Name"] for found in others.values()):
+            if query["Name"] and any(found["Name"].lower() == query["Name"].lower() for found in others.values()):
                 raise EditRejectedError(f"name '{query['Name']}' aliases an existing query name")
             if session_error:
                 raise EditRejectedError(session_error)
@@ -181,18 +181,21 @@ class QueryEndpoints:
     # ---- execution
 
     def _resolved(self, name: str) -> tuple[JsonObject, JsonObject]:
-        """Return the query for a name or ID, both as stored and as rendered for that name. Raises HttpError."""
+        """Return the query for a name or ID, as stored and as rendered. Names ignore case. Raises HttpError."""
         if len(name) > _NAME_MAX:
             raise HttpError(*_NOT_FOUND)
-        known = self._known()
-        found = known.get(name) or next(
-            (one for one in known.values() if one["Name"] == name and not _is_template(one)), None
+        known, folded = self._known(), name.lower()
+        matching = [
+            one
+            for one in known.values()
+            if (folded.startswith(one["Name"].lower()) if _is_template(one) else one["Name"].lower() == folded)
+        ]
+        # Earlier versions stored names that differ only in case.
+        found = known.get(name) or max(
+            matching, key=lambda one: (len(one["Name"]), name.startswith(one["Name"])), default=None
         )
         if found is None:
-            matching = [one for one in known.values() if _is_template(one) and name.startswith(one["Name"])]
-            if not matching:
-                raise HttpError(*_NOT_FOUND)
-            found = max(matching, key=lambda one: len(one["Name"]))
+            raise HttpError(*_NOT_FOUND)
         if not _is_template(found):
             return found, found
         try:
@@ -228,8 +231,11 @@ class QueryEndpoints:
             request, {**result, "Datacenter": self._backend.datacenter, "Failovers": 0, **_meta(request)}
         )
 
-    def find(self, name: str, authorizer: Authorizer) -> tuple[list[Instance], int | None]:
-        """Execute a query for DNS. Return its instances and its TTL in seconds, if any. Raises HttpError."""
+    def find(self, name: str, authorizer: Authorizer, agent: str) -> tuple[list[Instance], int | None]:
+        """Execute a query for DNS. ``agent`` is the node that ``_agent`` stands for, or empty. Raises HttpError.
+
+        Return its instances, shuffled but with those of its ``Near`` node first, and its TTL in seconds, if any.
+        """
         _, query = self._resolved(name)
         if query["Token"]:
             authorizer = self._access.resolve(query["Token"])
@@ -238,7 +244,9 @@ class QueryEndpoints:
             for one in self._instances(query["Service"])
             if authorizer.allows("service", one.service) and authorizer.allows("node", one.node)
         ]
-        ttl = query["DNS"]["TTL"]
+        near, ttl = query["Service"]["Near"], query["DNS"]["TTL"]
+        self._backend.env.random.shuffle(found)
+        found.sort(key=lambda one: one.node.lower() != (agent if near == "_agent" else near).lower())
         return found, max(parse_duration(ttl), 0) // 10**9 if ttl else None
 
     def _instances(self, service: JsonObject) -> list[Instance]:

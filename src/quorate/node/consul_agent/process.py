@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 from quorate.common.environment import Handler
 from quorate.consul import config as configuration
 from quorate.consul.config.model import AgentConfig
+from quorate.consul.dns.frontend import RemoteCatalog
 from quorate.consul.errors import HttpError
 from quorate.consul.http.responses import VERSION
 from quorate.consul.http.router import Endpoint
@@ -25,10 +26,10 @@ from quorate.net.http.server import HttpServer
 from quorate.node import open_ports
 from quorate.node.consul_agent import unix_sockets
 from quorate.node.consul_agent.data_dir import DataDir
-from quorate.node.consul_agent.dns_ports import DnsPorts
 from quorate.node.consul_agent.pid_file import pid_file
 from quorate.node.consul_agent.telemetry import Gauge, LogMonitor, Telemetry
 from quorate.node.consul_agent.tls import AgentTls
+from quorate.node.dns_listener import DnsListener
 from quorate.node.http_server import create_http_server
 from quorate.runtime import loop
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
@@ -123,12 +124,14 @@ class AgentProcess:
 
     def _serve_http(self, config: AgentConfig, ports: ExitStack) -> None:
         """Create the HTTP servers and bind the unix sockets. That replaces their files, so it needs the lock."""
-        agent, domain = self.agent, config.domain
+        agent, domain = self.agent, config.dns.domain
         names = [config.node_name, f"*.{domain}"]
         route = apply_http_config(config.http, agent.route)
         self._http = create_http_server(self._env, route, agent, names, self._backlog, _HOSTS_SETTING)
         self._http.limiter.limit = config.limits.http_max_conns_per_client
-        DnsPorts(self._env, lambda: agent.config, agent.link.forward, ports)
+        catalog = RemoteCatalog(self._env, agent.link.forward)
+        for address in config.dns_addresses:
+            ports.callback(DnsListener(self._env, lambda: agent.config.dns, catalog, *address).close)
         sockets = config.unix_sockets
         local = create_http_server(self._env, route, agent, None, self._backlog)
         for env, paths in ((self._env, sockets.http), (self._tls.https, sockets.https)):

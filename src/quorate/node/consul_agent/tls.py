@@ -87,7 +87,7 @@ class _Files(PemSource):
 
 
 def _server_name(config: AgentConfig) -> str:
-    return f"server.{config.datacenter}.{config.domain}"
+    return f"server.{config.datacenter}.{config.dns.domain}"
 
 
 def _server(config: TlsConfig, clients: frozenset[str] = frozenset()) -> ssl.SSLContext:
