@@ -126,7 +126,7 @@ def test_resolved_values_equal_consuls(tmp_path: Path, name: str) -> None:
     assert config.session_ttl_min == (seconds(theirs["SessionTTLMin"]) or 10)
     assert list(config.retry_join) == with_ports(theirs["RetryJoinLAN"], config.serf_lan_port)
     assert list(config.dns.recursors) == with_ports(theirs["DNSRecursors"], 53)
-    assert config.dns.service_ttl == {name: seconds(ttl) for name, ttl in theirs["DNSServiceTTL"].items()}
+    assert config.dns.service_ttl == {name: int(seconds(ttl)) for name, ttl in theirs["DNSServiceTTL"].items()}
     for definition, found in zip(config.services + config.checks, theirs["Services"] + theirs["Checks"], strict=True):
         assert_same_definition(definition.body, found)
 

@@ -278,3 +278,13 @@ def test_agent_uses_its_default_token_and_transactions_need_permissions(tmp_path
         assert not resolve(client, "1.0.4.10.in-addr.arpa", "PTR").answer
         client.put("/v1/agent/token/default", {"Token": root})
         wait_for_code(dns.rcode.NOERROR)
+
+
+@pytest.mark.parametrize("target", ["session/create", "kv/first"])
+def test_first_request_to_a_new_server_waits_for_its_leader(tmp_path: Path, target: str) -> None:
+    with Agents(tmp_path, QUORATE) as agents:
+        server = agents.start(
+            "s", "-server", "-bootstrap-expect=1", settings={"performance": {"rpc_hold_timeout": "2m"}}
+        )
+        reply = server.request("PUT", f"/v1/{target}")
+        assert reply.status == 200, reply.body

@@ -117,7 +117,7 @@ def test_three_servers_keep_their_writes_through_crashes_and_a_lost_disk(agents:
     servers = [agents.create(f"s{n}", "-server", "-bootstrap-expect=3", settings={"encrypt": KEY}) for n in (1, 2, 3)]
     first, second, third = servers
     for server in servers:
-        server.configure("join", {"retry_join": [first.lan]})
+        server.configure("join", {"retry_join": [first.lan], "performance": {"rpc_hold_timeout": "1s"}})
     for server in (second, third):
         server.start()
     second.wait_for_http()

@@ -11,7 +11,7 @@ from quorate.common.environment import MILLISECOND, Environment
 from quorate.consul.acl.resolver import token_of
 from quorate.consul.agent.member import ALIVE, AgentMember
 from quorate.consul.config import AgentConfig
-from quorate.consul.errors import HttpError
+from quorate.consul.errors import NO_LEADER, HttpError
 from quorate.consul.http.parameters import BOOLEANS, NODE_HEADER
 from quorate.consul.http.responses import json_response
 from quorate.consul.http.router import Endpoint
@@ -30,6 +30,7 @@ log = logging.getLogger(__name__)
 
 _AGENT_PORT: Final = 8301
 _CREATE_SESSION: Final = "/v1/session/create"
+_START_POLL: Final = 50 * MILLISECOND
 _LEAVE_TIMEOUT: Final = 10_000 * MILLISECOND
 
 
@@ -69,7 +70,8 @@ class AgentLink:
         self._secret = secret
         self._end = end
         self.pool = ServerPool(with_key(env, config.encrypt), self._heartbeat, save)
-        self._failover = Failover(env, self.pool, int(config.rpc_hold_timeout * 1000) * MILLISECOND)
+        self._hold = int(config.rpc_hold_timeout * 1000) * MILLISECOND
+        self._failover = Failover(env, self.pool, self._hold)
         self._upstream: Upstream = self._failover
         self.syncer = Syncer(env, config, state, self.pool, self._failover, secret)
         self.access = TokenCache(env, config, self.pool, self._failover)
@@ -133,12 +135,27 @@ class AgentLink:
         if self._config.acl.default_token and not token_of(request):
             headers[TOKEN_HEADER] = self._config.acl.default_token
         forwarded = Request(request.method, request.path, request.query, headers, request.body, request.peer)
-        if self.pool.starting and request.path == _CREATE_SESSION:
-            # A session needs its node's ``serfHealth``.
-            pending = Pending()
-            self.flush(partial(self._failover.call, forwarded, pending.respond, repeatable=False))
-            return pending
-        return self._upstream(forwarded)
+        if not self.pool.starting:
+            return self._upstream(forwarded)
+        pending = Pending()
+        self._send_when_started(forwarded, pending, self._env.now() + self._hold)
+        return pending
+
+    def _send_when_started(self, request: Request, pending: Pending, deadline: int) -> None:
+        """Hold a request until the deadline while the server in this process cannot serve it yet, as Consul does."""
+        may_wait = self.pool.starting and self._env.now() < deadline
+        # A session needs its node's ``serfHealth``.
+        if not (may_wait and request.path == _CREATE_SESSION):
+            found = self._upstream(request)
+            if isinstance(found, Pending):
+                pending.cancelled = found.cancel
+                found.attach(pending.respond)
+                return
+            if not may_wait or (found.status, found.body) != (500, NO_LEADER.encode()):
+                pending.respond(found)
+                return
+        again = partial(self._send_when_started, request, pending, deadline)
+        pending.cancelled = self._env.call_at(self._env.now() + _START_POLL, again).cancel
 
     def refer(self, request: Request) -> Response:
         """Serve a client's agent port, whose only purpose is to tell a joining client where the servers are."""
