@@ -39,10 +39,11 @@ class Client(Protocol):
 class Backlog:
     """The queue of expensive work, shared by all client ports of a process."""
 
-    __slots__ = ("_check_scheduled", "_env", "_scheduled", "_total", "_unread", "_work")
+    __slots__ = ("_check_scheduled", "_env", "_scheduled", "_stall_timeout", "_total", "_unread", "_work")
 
-    def __init__(self, env: Environment) -> None:
+    def __init__(self, env: Environment, stall_timeout: int = _STALL_TIMEOUT) -> None:
         self._env = env
+        self._stall_timeout = stall_timeout
         self._work: deque[Callable[[], None]] = deque()
         self._unread: dict[Client, int] = {}
         self._total = 0
@@ -81,7 +82,7 @@ class Backlog:
             if not self._check_scheduled:
                 self._check_scheduled = True
                 before = {client: client.queued() for client in self._unread}
-                self._env.call_at(self._env.now() + _STALL_TIMEOUT, lambda: self._drop_stalled(before))
+                self._env.call_at(self._env.now() + self._stall_timeout, lambda: self._drop_stalled(before))
         elif not self._scheduled:
             self._scheduled = True
             self._env.call_soon(self._run_slice)

@@ -1,7 +1,9 @@
 """A client agent and its server as real processes, beside Consul: the commands for membership, TLS and ``encrypt``."""
 
 import base64
+import json
 import os
+import stat
 import subprocess
 from pathlib import Path
 from typing import Any
@@ -67,6 +69,43 @@ def test_a_client_joins_through_another_client(tmp_path: Path, kind: str) -> Non
             stranger = agents.start(name, settings=other)
             stranger.request("PUT", f"/v1/agent/join/{first.lan}")
             assert stranger.request("GET", "/v1/kv/a")[:2] == (500, b"No known Consul servers")
+
+
+@pytest.mark.parametrize(
+    "kind", [pytest.param(kind, marks=[] if kind == QUORATE else pytest.mark.soak) for kind in KINDS]
+)
+def test_the_stored_key_outlasts_the_setting(tmp_path: Path, kind: str) -> None:
+    current, retired = key(), key()
+    with Agents(tmp_path, kind) as agents:
+        server = agents.create("s1", "-server", "-bootstrap-expect=1")
+        server.configure("key", {"encrypt": current})
+        server.start()
+        server.wait_for_catalog().kill()
+        stored = server.data_dir / "serf" / "local.keyring"
+        assert (json.loads(stored.read_text()), stat.S_IMODE(stored.stat().st_mode)) == ([current], 0o600)
+        server.configure("key", {})
+        server.start()
+
+        rotated = agents.create("a", f"-retry-join={server.lan}", "-retry-interval=1s", f"-encrypt={retired}")
+        keyless = agents.create("b", "-disable-keyring-file")
+        for agent in (rotated, keyless):
+            (agent.data_dir / "serf").mkdir(parents=True)
+            (agent.data_dir / "serf" / "local.keyring").write_text(json.dumps([current, retired]))
+            agent.start()
+        server.wait_for_catalog()
+        assert keyless.wait_for_http().request("PUT", f"/v1/agent/join/{server.lan}").status == 500
+        rotated.wait_for_catalog()
+
+
+def test_a_damaged_keyring_stops_the_start(tmp_path: Path) -> None:
+    with Agents(tmp_path, QUORATE) as agents:
+        agent = agents.create("a")
+        (agent.data_dir / "serf").mkdir(parents=True)
+        (agent.data_dir / "serf" / "local.keyring").write_text('["s3cret"]')
+        agent.start()
+        wait_until(lambda: not agent.alive, TIMEOUT_S, "the agent exits")
+        assert "local.keyring: expected a JSON list" in agent.output()
+        assert "s3cret" not in agent.output()
 
 
 def test_only_an_agent_with_the_key_and_a_certificate_joins_a_verified_server(tmp_path: Path) -> None:

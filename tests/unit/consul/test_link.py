@@ -16,6 +16,7 @@ from quorate.consul.dns.frontend import UPSTREAM_TIMEOUT
 from quorate.consul.http.parameters import NODE_HEADER
 from quorate.consul.link import protocol
 from quorate.consul.local.journal import FOLDER
+from quorate.net.backlog import UNREAD_MAX
 from quorate.registry.catalog.records import CRITICAL, PASSING, SERF_HEALTH, Instance, Key, Node, pack
 
 REGISTER = "/v1/agent/service/register"
@@ -184,6 +185,44 @@ def test_an_agent_leaves_a_server_that_takes_heartbeats_but_has_no_leader_for_ke
     server.store_has_leader = False
     assert agent.request("GET", "/v1/kv/a").status == 500
     cluster.world.until(lambda: cluster.server_of(agent) is not server, 1)
+
+
+def test_heartbeats_need_no_new_connection_while_queries_take_the_others() -> None:
+    cluster, agent = settled()
+    world, server = cluster.world, cluster.server_of(agent)
+    seen = record_serf(server)
+    for one in cluster.servers:
+        one.http.max_connections = 0
+    for _ in range(5):
+        agent.send("GET", f"/v1/health/checks/web?index={1 << 60}")
+    chosen = agent.link.pool.changed_at
+    world.advance(15)
+    assert CRITICAL not in seen
+    assert agent.link.pool.changed_at == chosen
+
+
+def test_a_large_response_waits_until_a_client_that_does_not_read_is_dropped() -> None:
+    cluster, agent = settled()
+    world, backlog = cluster.world, agent.link.pool.backlog
+    agent.put(REGISTER, {"Name": "large", "Tags": ["x" * 300_000]})
+    world.advance(1)
+    dropped: list[float] = []
+
+    class Stalled:
+        def queued(self) -> int:
+            return UNREAD_MAX
+
+        def drop(self, why: str) -> None:
+            dropped.append(world.now)
+            backlog.unread(self, 0)
+
+    agent.run(lambda: backlog.unread(Stalled(), UNREAD_MAX))
+    large = agent.send("GET", "/v1/catalog/service/large")
+    assert agent.get("/v1/catalog/service/web")
+    assert not dropped
+    world.until(lambda: large.response)
+    assert len(large.json[0]["ServiceTags"][0]) == 300_000
+    assert len(dropped) == 1
 
 
 def test_a_cancelled_query_frees_the_server() -> None:

@@ -101,6 +101,7 @@ def load(argv: Sequence[str], interfaces: sockaddr.Interfaces = sockaddr.host_in
         reconnect_timeout=_in_range(settings, "reconnect_timeout", 0, 0.0) or _DEFAULT.reconnect_timeout,
         retry_max=_in_range(settings, "retry_max", 0, 0),
         encrypt=_gossip_key(settings),
+        disable_keyring_file=get("disable_keyring_file", default=False),
         leave_on_terminate=get("leave_on_terminate", default=not server),
         skip_leave_on_interrupt=get("skip_leave_on_interrupt", default=server),
         services=services,
@@ -225,11 +226,16 @@ def _gossip_key(settings: Settings) -> bytes:
     if value is None or not value.value:
         return b""
     try:
-        key = binascii.a2b_base64(value.value.strip(), strict_mode=True)
+        return decode_key(value.value)
     except ValueError:
-        key = b""
+        raise value.error("expected 16, 24 or 32 bytes in Base64, as `consul keygen` prints them") from None
+
+
+def decode_key(text: str) -> bytes:
+    """Return the gossip key that ``text`` has in Base64. Raises ValueError."""
+    key = binascii.a2b_base64(text.strip(), strict_mode=True)
     if len(key) not in (16, 24, 32):
-        raise value.error("expected 16, 24 or 32 bytes in Base64, as `consul keygen` prints them")
+        raise ValueError("invalid key length")
     return key
 
 

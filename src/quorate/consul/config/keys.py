@@ -71,6 +71,7 @@ _CARRIED_OUT: Final = _keys({
         verify_incoming verify_incoming_https verify_incoming_rpc verify_outgoing verify_server_hostname
         {_each(_TLS, "verify_incoming verify_outgoing")}
         {_each("tls.defaults tls.internal_rpc", "verify_server_hostname")}
+        disable_keyring_file
         log_json enable_syslog {_each("dns_config", "only_passing enable_truncate enable_additional_node_meta_txt")}""",
     INT: f"""
         bootstrap_expect retry_max check_output_max_size {_each("ports", "dns http https serf_lan server")}
@@ -89,7 +90,6 @@ _CARRIED_OUT: Final = _keys({
 _WARNED: Final = {
     **_keys({
         STRING: "serf_wan",
-        BOOL: "disable_keyring_file",
         INT: f"protocol {_each(_GOSSIP, 'gossip_nodes suspicion_mult retransmit_mult')}",
         DURATION: f"""
             reconnect_timeout_wan advertise_reconnect_timeout

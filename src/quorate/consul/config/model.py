@@ -190,6 +190,7 @@ class AgentConfig(NamedTuple):
     """The time for which the servers keep the node of a failed agent."""
     encrypt: bytes = b""
     """The gossip key (16, 24 or 32 bytes), or empty. In Consul, only agents that know it can join."""
+    disable_keyring_file: bool = False
     leave_on_terminate: bool = True
     """Whether SIGTERM makes the agent leave the cluster before it exits. The default is False on a server."""
     skip_leave_on_interrupt: bool = False

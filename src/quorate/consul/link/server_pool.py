@@ -16,6 +16,7 @@ from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.consul.errors import NO_LEADER
 from quorate.consul.link.protocol import HEARTBEAT_INTERVAL
 from quorate.consul.link.transport import Callback, Cancel, Failure, HttpTransport, Transport
+from quorate.net.backlog import Backlog
 from quorate.net.http.message import Request, Response
 
 log = logging.getLogger(__name__)
@@ -29,6 +30,8 @@ _REBALANCE_INTERVAL: Final = 120 * _SECOND
 """An agent moves to another server after one to two times this long, so that a restarted server gets its share."""
 _ADOPTION_DELAY: Final = 3 * _SECOND
 """The time for which the agent's own cluster must be silent before the agent accepts another in its place."""
+_STALL_TIMEOUT: Final = _SECOND
+"""Shorter than a server's limit, because a response that waits for this agent also takes up the server's memory."""
 _SERVERS_MAX: Final = 32
 _NOT_ACCEPTED: Final[dict[str, Any]] = {
     "cluster": "",
@@ -47,9 +50,11 @@ Joined = Callable[[str], None]
 class Server:
     """One address, and what the agent knows about it."""
 
-    def __init__(self, address: str, transport: Transport) -> None:
+    def __init__(self, address: str, transport: Transport, heartbeats: Transport) -> None:
         self.address = address
         self.transport = transport
+        self.heartbeats = heartbeats
+        """Heartbeats keep their own connection, because either side may have run out of file descriptors."""
         self.cluster = ""
         """The cluster ID in its last response."""
         self.error = ""
@@ -62,6 +67,11 @@ class Server:
     def send(self, request: Request, callback: Callback) -> Cancel:
         """See ``Transport.send``."""
         return self.transport.send(request, callback)
+
+    def close_idle(self, everything: bool) -> None:
+        """See ``Transport.close_idle``."""
+        self.transport.close_idle(everything)
+        self.heartbeats.close_idle(everything)
 
 
 class ServerPool:
@@ -91,6 +101,8 @@ class ServerPool:
         """Called after each heartbeat's outcome, and at least once per round."""
         self.accepted: Callable[[Mapping[str, Any], int], None] = lambda response, sent_at: None
         """Called with the response to each accepted heartbeat, and the time at which the heartbeat was sent."""
+        self.backlog = Backlog(env, _STALL_TIMEOUT)
+        """The memory budget for the servers' large responses. A client agent's HTTP ports must use it too."""
         self._env = env
         self._heartbeat = heartbeat
         self._save = save
@@ -129,7 +141,7 @@ class ServerPool:
 
     def start_local(self, transport: Transport) -> None:
         """Start with the server in this process as the only one."""
-        self._servers[LOCAL] = self.current = Server(LOCAL, transport)
+        self._servers[LOCAL] = self.current = Server(LOCAL, transport, transport)
         self._hedge_delay = _START_DELAY
         self._start_round()
 
@@ -196,7 +208,7 @@ class ServerPool:
 
     def _maintain(self) -> None:
         for server in list(self._servers.values()):
-            server.transport.close_idle(everything=False)
+            server.close_idle(everything=False)
             if server.probe is not None and self._env.now() - server.probed_at >= _PROBE_TIMEOUT:
                 server.probe()
                 self._probed(server, Failure(f"no response within {_PROBE_TIMEOUT // _SECOND} s", sent=True))
@@ -210,7 +222,7 @@ class ServerPool:
     def _probe(self, server: Server) -> None:
         if server.probe is None and not self._stopped:
             server.probed_at = self._env.now()
-            server.probe = server.send(self._heartbeat(self._cluster), partial(self._probed, server))
+            server.probe = server.heartbeats.send(self._heartbeat(self._cluster), partial(self._probed, server))
 
     # ---- responses
 
@@ -260,7 +272,7 @@ class ServerPool:
         if error != server.error:
             log.warning("cannot join server %s: %s", server.address or "in this process", error)
         server.error = error
-        server.transport.close_idle(everything=True)
+        server.close_idle(everything=True)
         if server is self.current:
             self._choose(server if server.address == LOCAL else None, healthy=False)
 
@@ -312,13 +324,14 @@ class ServerPool:
 
     def _add(self, address: str) -> None:
         if address not in self._servers:
-            self._servers[address] = Server(address, HttpTransport(self._env, *split_host_port(address)))
+            transport = partial(HttpTransport, self._env, self.backlog, *split_host_port(address))
+            self._servers[address] = Server(address, transport(), transport())
 
     def _close(self, server: Server) -> None:
         if server.probe is not None:
             server.probe()
             server.probe = None
-        server.transport.close_idle(everything=True)
+        server.close_idle(everything=True)
 
     def _notify(self) -> None:
         for listener in self.listeners:

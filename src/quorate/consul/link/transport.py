@@ -1,15 +1,17 @@
 """Carries requests to one server: over pooled HTTP connections, or by a call in the same process.
 
 A server's responses always have a Content-Length, so they are parsed here. h11 would double the CPU time of a forwarded
-request.
+request. A large response is read only while the ``Backlog`` has room, so slow clients cannot fill the agent's memory.
 """
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final, NamedTuple, Protocol
 from urllib.parse import quote, urlencode
 
 from quorate.common.environment import MILLISECOND, BaseHandler, Connection, Environment
 from quorate.consul.link.interfaces import Upstream
+from quorate.net.backlog import Backlog
 from quorate.net.http.message import Request, Response
 
 _CONNECT_MS: Final = 3000
@@ -18,6 +20,8 @@ _IDLE_TIMEOUT: Final = 20_000 * MILLISECOND
 """Far below the servers' idle timeout, because a write is lost if a server closes the connection as it is sent."""
 _HEAD_MAX: Final = 64 << 10
 _BODY_MAX: Final = 1 << 30
+_LARGE: Final = 256 << 10
+"""A response of this size counts against the backlog. Smaller ones, such as those to heartbeats, never wait."""
 _NOT_FORWARDED: Final = frozenset(
     {"accept-encoding", "connection", "content-length", "expect", "host", "keep-alive", "origin", "sec-fetch-site"}
     | {"proxy-authorization", "proxy-connection", "te", "trailer", "transfer-encoding", "upgrade"}
@@ -79,8 +83,9 @@ class LocalTransport:
 class HttpTransport:
     """The connections to one server. A host name is resolved again for each new connection."""
 
-    def __init__(self, env: Environment, host: str, port: int) -> None:
+    def __init__(self, env: Environment, backlog: Backlog, host: str, port: int) -> None:
         self._env = env
+        self._backlog = backlog
         self._address = host, port
         self._idle: dict[_Channel, int] = {}
         """The unused connections, with the time of their last use, oldest first."""
@@ -90,7 +95,7 @@ class HttpTransport:
             channel, _ = self._idle.popitem()
             channel.start(_encode(request), callback)
         else:
-            channel = _Channel(self._env, self._idle)
+            channel = _Channel(self._env, self._backlog, self._idle)
             channel.start(_encode(request), callback)
             self._env.connect(*self._address, channel, _CONNECT_MS)
         return channel.abort
@@ -122,10 +127,22 @@ def _encode(request: Request) -> bytes:
 class _Channel(BaseHandler):
     """One connection, which carries one request at a time."""
 
-    __slots__ = ("_buffer", "_callback", "_connection", "_env", "_idle", "_keep", "_length", "_response", "_unsent")
+    __slots__ = (
+        "_backlog",
+        "_buffer",
+        "_callback",
+        "_connection",
+        "_env",
+        "_idle",
+        "_keep",
+        "_length",
+        "_response",
+        "_unsent",
+    )
 
-    def __init__(self, env: Environment, idle: "dict[_Channel, int]") -> None:
+    def __init__(self, env: Environment, backlog: Backlog, idle: "dict[_Channel, int]") -> None:
         self._env = env
+        self._backlog = backlog
         self._idle = idle
         self._connection: Connection | None = None
         self._callback: Callback | None = None
@@ -144,11 +161,20 @@ class _Channel(BaseHandler):
             self._connection.write(data)
 
     def abort(self) -> None:
-        self._callback = None
+        self._callback = self._response = None
+        self._buffer.clear()
+        self._backlog.unread(self, 0)
         self._idle.pop(self, None)
         connection, self._connection = self._connection, None
         if connection is not None:
             connection.abort()
+
+    def queued(self) -> int:
+        """Return the number of bytes of the response that have yet to arrive."""
+        return self._length - len(self._buffer)
+
+    def drop(self, why: str) -> None:
+        """Do nothing: ``Failover`` decides when a server has stopped responding."""
 
     def connected(self, connection: Connection) -> None:
         if self._callback is None:
@@ -164,13 +190,21 @@ class _Channel(BaseHandler):
             self.abort()
             return
         buffer += data
+        is_new = self._response is None
         try:
             response = self._response = self._response or self._read_head()
         except ValueError:
             self.closed("the peer is not an HTTP server; does only one side use TLS or `encrypt`?")
             return
-        if response is None or len(buffer) < self._length:
+        if response is None:
             return
+        if len(buffer) < self._length:
+            if is_new and self._length >= _LARGE and self._connection is not None:
+                self._connection.pause_reading()
+                self._backlog.run(partial(self._read_body, self._connection))
+            return
+        if self._length >= _LARGE:
+            self._backlog.unread(self, 0)
         response.body = bytes(buffer)
         self._response = self._callback = None
         if self._keep and len(buffer) == self._length and len(self._idle) < _IDLE_MAX:
@@ -179,6 +213,11 @@ class _Channel(BaseHandler):
             self.abort()
         buffer.clear()
         callback(response)
+
+    def _read_body(self, connection: Connection) -> None:
+        if self._response is not None:
+            self._backlog.unread(self, self._length)
+        connection.resume_reading()
 
     def _read_head(self) -> Response | None:
         """Remove a complete head from the buffer and return it, or return None. Raises ValueError."""

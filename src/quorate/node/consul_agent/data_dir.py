@@ -1,4 +1,4 @@
-"""An agent's data directory: its lock, the node's ID and the journal."""
+"""An agent's data directory: its lock, the node's ID, the gossip key and the journal."""
 
 import os
 
@@ -7,6 +7,7 @@ from quorate.consul.config.model import AgentConfig
 from quorate.consul.local.journal import FOLDER, Journal
 from quorate.consul.local.takeover import read_consul_data
 from quorate.errors import CorruptionError, StorageError, UsageError
+from quorate.node.consul_agent import keyring
 from quorate.runtime.disk import atomic_write
 from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
@@ -36,6 +37,7 @@ class DataDir:
                 disk.make_folder(FOLDER)
                 # The journal contains ACL tokens.
                 os.chmod(f"{disk.root}/{FOLDER}", 0o700)
+                keyring.save(disk, config)
                 if not config.node_id:
                     self.node_id = _keep_node_id(disk, self.node_id)
             self.journal = Journal(env, disk, reopen=self._reopen)

@@ -24,7 +24,7 @@ from quorate.net.backlog import Backlog
 from quorate.net.http.message import Request, Response
 from quorate.net.http.server import HttpServer
 from quorate.node import open_ports
-from quorate.node.consul_agent import unix_sockets
+from quorate.node.consul_agent import keyring, unix_sockets
 from quorate.node.consul_agent.data_dir import DataDir
 from quorate.node.consul_agent.pid_file import pid_file
 from quorate.node.consul_agent.telemetry import Gauge, LogMonitor, Telemetry
@@ -67,9 +67,9 @@ class AgentProcess:
         env.loop.add_signal_handler(signal.SIGHUP, self._hangup)
         # The steps that can reject the configuration come before any change on disk.
         definitions = parse_definitions(config)
+        config = config._replace(encrypt=keyring.load(config))
         self._tls = AgentTls(env, config)
         self._monitor = LogMonitor(env, config.log_level)
-        self._backlog = Backlog(env)
         with ExitStack() as resources, ExitStack() as ports:
             # The ports open early, so that clients wait for a slow start and are not refused.
             for secured, addresses in ((env, config.http_addresses), (self._tls.https, config.https_addresses)):
@@ -103,6 +103,7 @@ class AgentProcess:
                 self._tls.internal,
                 env.end,
             )
+            self._backlog = Backlog(env) if config.server else self.agent.link.pool.backlog
             self._serve_http(config, ports)
             if config.server:
                 self._server = server.ServerPart(env, config, self._tls, self._backlog, self.agent.link.flush)

@@ -7,18 +7,19 @@ import stat
 from quorate.runtime.process import syscalls
 
 NEW = ".new"
-_MODE = 0o644
 
 
-def replace(path: str, data: bytes) -> None:
+def replace(path: str, data: bytes, mode: int = 0o644) -> None:
     """Durably replace the content of ``path``. Permissions, owner and symbolic links are preserved.
+
+    A new file gets ``mode``, less the umask.
 
     Raises:
         OSError: The write failed. The old file is still in place.
     """
     path = os.path.realpath(path)
     new = path + NEW
-    mode, owner = _MODE, None
+    owner = None
     with contextlib.suppress(FileNotFoundError):
         before = os.stat(path)
         mode, owner = stat.S_IMODE(before.st_mode), (before.st_uid, before.st_gid)
