@@ -343,6 +343,19 @@ def test_the_server_port_admits_only_the_certificates_of_servers(agents: Agents,
 
     assert [is_served(role) for role in ("server", "client", "")] == [True, False, False]
 
+    def reload(verify: bool) -> None:
+        first.configure("tls", {"verify_server_hostname": verify})
+        first.put("/v1/agent/reload")
+
+    reload(verify=False)
+    assert is_served("client")
+    first.kill()
+    first.start()
+    first.wait_for_http()
+    reload(verify=True)
+    wait_until(lambda: is_served("server"), TIMEOUT_S, "the server port is open")
+    assert not is_served("client")
+
 
 @pytest.mark.parametrize("kind", [OURS, THEIRS])
 def test_a_server_uses_an_external_ensemble(agents: Agents, tmp_path: Path, kind: str) -> None:

@@ -12,7 +12,7 @@ from quorate.common.disk import Write
 from quorate.consul.acl.resolver import AclResolver, Authorizer
 from quorate.consul.acl.rules import Rules, parse
 from quorate.consul.agent.routes import agent_endpoints
-from quorate.consul.config.model import AclConfig, AgentConfig, Definition
+from quorate.consul.config.model import AclConfig, AgentConfig, Definition, TlsConfig
 from quorate.consul.errors import HttpError
 from quorate.consul.http.router import Router
 from quorate.consul.local.aliases import AliasChecks
@@ -359,3 +359,10 @@ def test_a_reload_names_the_settings_that_need_a_restart() -> None:
     merged, fixed = merge_reloaded(CONFIG, loaded)
     assert merged == CONFIG._replace(log_level="debug", acl=AclConfig(agent_token="t"))
     assert fixed == ["datacenter", "acl.enabled"]
+
+
+def test_a_server_needs_a_restart_for_its_first_certificate() -> None:
+    server = CONFIG._replace(server=True)
+    first, second = (server._replace(internal_tls=TlsConfig(cert_file=name, key_file=name)) for name in "ab")
+    assert merge_reloaded(server, first) == (server, ["internal_tls.cert_file", "internal_tls.key_file"])
+    assert merge_reloaded(first, second) == (second, [])

@@ -30,9 +30,13 @@ _RELOADABLE: Final = frozenset(
 def merge_reloaded(running: AgentConfig, loaded: AgentConfig) -> tuple[AgentConfig, list[str]]:
     """Return ``running`` with the reloadable settings of ``loaded``, and the names of the other changed settings."""
     fixed: list[str] = []
+    reloadable = _RELOADABLE
+    if running.server and not running.internal_tls.cert_file:
+        # The server's ports were opened without TLS.
+        reloadable -= {"internal_tls.cert_file", "internal_tls.key_file"}
 
     def merge(old: Any, new: Any, path: str) -> Any:
-        if old == new or path in _RELOADABLE:
+        if old == new or path in reloadable:
             return new
         if hasattr(old, "_fields"):
             prefix = f"{path}." if path else ""

@@ -35,9 +35,8 @@ class AgentTls:
         outgoing = self._reloadable(_to_servers) if internal.verify_outgoing else None
         self.https = env.secured(https, None)
         self.internal = env.secured(incoming, outgoing, allow_plaintext=not internal.verify_incoming)
-        if serves and internal.verify_server_hostname:
-            incoming = self._reloadable(lambda new: _server(new.internal_tls, frozenset([_server_name(new)])))
-        self.servers = env.secured(incoming, outgoing, allow_plaintext=not internal.verify_incoming)
+        from_servers = self._reloadable(_from_servers) if serves else None
+        self.servers = env.secured(from_servers, outgoing, allow_plaintext=not internal.verify_incoming)
 
     def _reloadable(self, make: Callable[[AgentConfig], ssl.SSLContext]) -> ReloadableContext:
         self._contexts.append((ReloadableContext(partial(make, self._config)), make))
@@ -108,6 +107,11 @@ def _client(config: TlsConfig, name: str) -> ssl.SSLContext:
     if not (config.ca_file or config.ca_path):
         context.load_default_certs()
     return context
+
+
+def _from_servers(config: AgentConfig) -> ssl.SSLContext:
+    tls = config.internal_tls
+    return _server(tls, frozenset([_server_name(config)] if tls.verify_server_hostname else []))
 
 
 def _to_servers(config: AgentConfig) -> ssl.SSLContext:
