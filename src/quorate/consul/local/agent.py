@@ -140,9 +140,8 @@ class LocalAgent:
                     "build": {"prerelease": "", "revision": "", "version": VERSION},
                     "consul": {
                         "acl": "enabled" if self.link.access.enabled else "disabled",
-                        "known_servers": str(len(self.link.pool.known)),
                         "server": str(config.server).lower(),
-                        **self.server_stats(),
+                        **(self.server_stats() if config.server else {"known_servers": str(len(self.link.pool.known))}),
                     },
                 },
                 "Meta": self.state.node().meta,
