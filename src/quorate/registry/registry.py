@@ -14,6 +14,7 @@ The znodes are::
 """
 
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
 
 from quorate.common.callbacks import recursive
@@ -22,10 +23,12 @@ from quorate.registry.catalog.catalog import Catalog
 from quorate.registry.catalog.catalog_updater import CatalogUpdater
 from quorate.registry.catalog.ensemble import SYNC_AGE_MAX, Ensemble
 from quorate.registry.catalog.guards import Guards
+from quorate.registry.catalog.hosts import host_of_node
 from quorate.registry.catalog.index_offset import IndexOffset
 from quorate.registry.catalog.members import Members
 from quorate.registry.catalog.records import (
     CRITICAL,
+    LEGACY_NODE,
     OUT_OF_SERVICE,
     Check,
     Instance,
@@ -406,9 +409,32 @@ class Registry:
             elif left:
                 self.deregister(left.pop(), resume)
             else:
-                self.change_node(name, lambda _: None, done)
+                self.change_node(name, lambda _: None, lambda error: done(error) if error else sweep())
 
+        sweep = partial(self.remove_orphans, [name], done)
         removed()
+
+    def remove_orphans(self, names: Sequence[str], done: Done) -> None:
+        """Remove the instances that were written while the records of these nodes were being deleted.
+
+        Both writers call this after their write, so the later one sees both. The registration then counts as having
+        come first. Members and client addresses are skipped, because their instances need no node record.
+        """
+
+        def plan() -> Changes:
+            gone = [
+                name
+                for name in names
+                if ((node := self.catalog.nodes().get(name)) is None or node.version < 0)
+                and not (name in self.members.alive or name == LEGACY_NODE or host_of_node(name))
+            ]
+            keys = [one.key for name in gone for one in self.catalog.on_node(name) if not is_imported(one)]
+            return Changes(dict.fromkeys(gone), dict.fromkeys(keys))
+
+        if plan().instances:
+            self.transact(plan, lambda zxid: None, done)
+        else:
+            done("")
 
     def _check(self, heartbeat: CheckMessage) -> Check | None:
         key = heartbeat.key

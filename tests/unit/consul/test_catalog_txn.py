@@ -91,3 +91,19 @@ def test_reading_a_member_writes_nothing(servers: VirtualServers) -> None:
     assert catalog.changes == before
     servers.put("txn", [{"Check": {"Verb": "set", "Check": {"Node": "node-2", "CheckID": "disk"}}}])
     assert [check.id for check in catalog.nodes()["node-2"].checks] == ["disk"]
+
+
+@pytest.mark.parametrize(("path", "body"), [("txn", [node("delete")]), ("catalog/deregister", {"Node": "a"})])
+def test_service_does_not_outlive_a_node_that_is_deleted_meanwhile(
+    servers: VirtualServers, path: str, body: object
+) -> None:
+    registration = {"Node": "a", "Address": "10.9.9.9", "Service": {"Service": "late"}}
+    for step in range(-10, 11):
+        servers.put("catalog/deregister", {"Node": "a"})
+        servers.put("txn", [node("set"), service("set", "web")])
+        requests = [(1, "PUT", f"/v1/{path}", body), (2, "PUT", "/v1/catalog/register", registration)]
+        for request in requests[:: 1 if step > 0 else -1]:
+            servers.send(*request)
+            servers.advance(abs(step) * 0.0004)
+        servers.advance(0.1)
+        assert [found["Address"] for found in servers.get("catalog/service/late")] in ([], ["10.9.9.9"]), step

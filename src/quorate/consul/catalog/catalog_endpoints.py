@@ -186,17 +186,30 @@ class CatalogEndpoints:
             return given.node_edit(before)
 
         def start(done: Done) -> None:
+            recorded: list[str] = []
+
+            def edit_and_note(before: Node | None) -> Node | None:
+                after = edit(before)
+                recorded[:] = [] if after is None else [after.name]
+                return after
+
             def write_node(error: str) -> None:
                 if error:
                     done(error)
                 else:
-                    backend.registry.change_node(given.node.name, edit, node_done)
+                    backend.registry.change_node(given.node.name, edit_and_note, node_done)
 
             def node_done(error: str) -> None:
                 if error:
                     done(error)
                 else:
-                    self._write_instances(request.authorizer, given, done)
+                    self._write_instances(request.authorizer, given, instances_done)
+
+            def instances_done(error: str) -> None:
+                if error:
+                    done(error)
+                else:
+                    backend.registry.remove_orphans(recorded, done)
 
             if renamed is None:
                 write_node("")

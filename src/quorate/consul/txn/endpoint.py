@@ -105,7 +105,14 @@ def _run_on_catalog(
         index = zxid
 
     def done(error: str) -> None:
-        respond_with(pending, write_error(error).response if error else lambda: then(txn.results(index), txn.errors))
+        if error:
+            pending.respond(write_error(error).response())
+            return
+        deleted = [name for name, node in txn.nodes.items() if node is None and index]
+        # The transaction has committed, whatever becomes of this.
+        backend.registry.remove_orphans(
+            deleted, lambda _: respond_with(pending, lambda: then(txn.results(index), txn.errors))
+        )
 
     backend.registry.transact(plan, committed, done)
     return pending
