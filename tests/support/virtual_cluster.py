@@ -10,6 +10,7 @@ from typing import Any
 
 from quorate.common.delegating_environment import DelegatingEnvironment
 from quorate.consul import config as configuration
+from quorate.consul.server.autopilot import GROUP
 from quorate.consul.server.state import State
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response
@@ -82,6 +83,11 @@ class Server:
     def healthy(self) -> bool:
         return self.part is not None and self.part.leader() is not None
 
+    @property
+    def is_changing(self) -> bool:
+        """Whether this server is adding or removing one."""
+        return self.part is not None and self.part._autopilot is not None and self.part._autopilot._changing
+
     def start(self) -> None:
         if not self.machine.alive:
             env = self.machine.start(Random(self._cluster.random.random()))
@@ -125,6 +131,16 @@ class Server:
         env = self.machine.environment
         if self.part is not None and env is not None:
             self.machine.enter(env, self.part.leave, partial(self._exit_soon, env))
+
+    def hand_over(self, successor: "Server") -> None:
+        """Make ``successor`` the store's leader in place of this server, as an election could."""
+        part: Any = self.part
+        env = self.machine.environment
+        assert env is not None
+        errors: list[object] = []
+        self.machine.enter(env, part._store.host.hand_over, GROUP, successor.state.store_id, errors.append)
+        assert self._cluster.run(10, partial(bool, errors))
+        assert errors == [None]
 
     def send(
         self, method: str, target: str, body: object = None, done: Callable[[Response], None] = lambda _: None
@@ -191,7 +207,8 @@ class VirtualCluster:
         expected = sorted(server.name for server in voters)
 
         def is_ready(server: Server) -> bool:
-            return server.healthy and sorted(one.name for one in server.state.contacts) == expected
+            state = server.state
+            return server.healthy and state.served and sorted(one.name for one in state.contacts) == expected
 
         for _ in range(1200):
             if all(map(is_ready, among or voters)):

@@ -317,6 +317,25 @@ def test_initial_management_closes_the_bootstrap_for_good(agents: Agents) -> Non
     wait_until(is_refused, TIMEOUT_S, "the server refuses the bootstrap")
 
 
+def test_a_server_that_has_lost_a_part_of_its_files_does_not_start(agents: Agents, tmp_path: Path) -> None:
+    server = agents.server("s")
+    folder = server.data_dir / "server"
+    wait_until(lambda: json.loads((folder / "state.json").read_bytes())["served"], TIMEOUT_S, "the stored state")
+    server.kill()
+    (store,) = folder.glob("*/store")
+    for lost in (folder / "state.json", store, store.with_name("ensemble")):
+        lost.rename(tmp_path / "aside")
+        if lost.parent != folder:
+            lost.mkdir()
+        server.start()
+        wait_until(lambda: not server.alive, TIMEOUT_S, "the exit")
+        assert f"quorate: {lost}: " in server.output()
+        shutil.rmtree(lost, ignore_errors=True)
+        (tmp_path / "aside").rename(lost)
+    server.start()
+    server.wait_for_catalog()
+
+
 def test_the_server_port_admits_only_the_certificates_of_servers(agents: Agents, tmp_path: Path) -> None:
     authority = trustme.CA()
     authority.cert_pem.write_to_path(tmp_path / "ca.pem")

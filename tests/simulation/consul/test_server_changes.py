@@ -3,9 +3,11 @@
 All sides of a partition get writes. So if two leaders commit, one of them loses what it has acknowledged.
 """
 
+import time
 from contextlib import nullcontext
 
 import pytest
+from tests.support import soaking
 from tests.support.virtual_cluster import VirtualCluster
 
 from quorate.consul.server.autopilot import Autopilot
@@ -72,19 +74,45 @@ def test_no_write_is_lost_under_random_faults() -> None:
 
 
 @pytest.mark.soak
-@pytest.mark.parametrize("seed", range(2, 42))
-def test_no_write_is_lost_under_random_faults_for_many_seeds(seed: int) -> None:
-    run(seed, steps=60)
+@pytest.mark.chaos
+def test_no_write_is_lost_for_fresh_seeds(report: list[str]) -> None:
+    first = seed = soaking.seed()
+    end = time.monotonic() + soaking.seconds(200)
+    while time.monotonic() < end:
+        try:
+            run(seed, steps=60)
+        except Exception as error:
+            error.add_note(f"QUORATE_SEED={seed} repeats this run")
+            raise
+        seed += 1
+    report.append(f"changes of Consul servers: {seed - first} seeds from {first}")
 
 
-@pytest.mark.parametrize("bug", [False, True])
+@pytest.mark.soak
+def test_random_faults_detect_changes_that_do_not_wait_for_zab(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The deliberate bug: Zab members with different lists connect, and a change does not wait for the previous one."""
+    monkeypatch.setattr("quorate.node.consul_agent.server.fingerprint", lambda voters: "any")
+    monkeypatch.setattr(Autopilot, "_is_adopted", lambda self: True)
+
+    def loses_writes(seed: int) -> bool:
+        try:
+            run(seed, steps=60)
+        except Exception as error:  # the bug also breaks the members' own invariants
+            return "lost acknowledged writes" in str(error)
+        return False
+
+    assert any(map(loses_writes, range(100)))
+
+
+@pytest.mark.parametrize(("bug", "leader_lags"), [(False, False), (False, True), (True, False)])
 def test_a_list_that_returns_does_not_count_servers_that_never_left_it(
-    bug: bool, monkeypatch: pytest.MonkeyPatch
+    bug: bool, leader_lags: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Add a server, remove it and add another, while two of four servers are still storing the first change.
 
     The list after the removal equals the one that these two still use, so they help its Zab members to a quorum.
-    With the deliberate ``bug``, that quorum suffices for the next change.
+    With the deliberate ``bug``, that quorum suffices for the next change. With ``leader_lags``, one of the two
+    decides on that change, and the list that it has stored equals the store's.
     """
     if bug:
         monkeypatch.setattr(Autopilot, "_is_adopted", lambda self: self._membership.status().zab_serving)
@@ -98,6 +126,8 @@ def test_a_list_that_returns_does_not_count_servers_that_never_left_it(
     cluster.await_voters([*founders, first], [leader, other, first])
     cluster.split([first], [*founders, second])
     leader.succeed("DELETE", f"operator/raft/peer?id={first.name}")
+    if leader_lags:
+        leader.hand_over(lagging[0])
     second.start()
     cluster.run(4, lambda: second.healthy)
     cluster.network.heal()
@@ -133,3 +163,13 @@ def test_a_voter_that_no_server_knows_is_removed() -> None:
     leader.crash()
     leader.start()
     assert cluster.run(30, lambda: all(one.healthy and len(one.state.voters) == 3 for one in others))
+
+
+def test_a_joiner_that_dies_does_not_delay_the_next_one() -> None:
+    cluster = VirtualCluster(1, 1, 2)
+    founder, dying, joiner = cluster.servers
+    dying.start()
+    assert cluster.run(10, lambda: founder.is_changing)
+    dying.crash()
+    joiner.start()
+    assert cluster.run(15, lambda: joiner.healthy)

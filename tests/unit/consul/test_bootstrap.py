@@ -12,7 +12,7 @@ from quorate.consul.server.membership import ServerMembership
 from quorate.consul.server.multiplexer import Channel, Multiplexer, Route
 from quorate.consul.server.state import Contact, State, Status, Voters
 from quorate.errors import CorruptionError
-from quorate.net.http.message import Response
+from quorate.net.http.message import Request, Response
 from quorate.net.http.server import HttpServer
 from quorate.simulation.engine.disk.device import VirtualDisk
 from quorate.simulation.engine.disk.files import VirtualFiles
@@ -231,6 +231,18 @@ def test_a_server_with_a_part_of_its_data_does_not_start(damage: str) -> None:
         server.disk.files.discard(f"{server.state.id}/{records.STORE}")
     with pytest.raises(CorruptionError, match="joins the others as a new one"):
         records.load(server.disk, "server")
+
+
+@pytest.mark.parametrize("address", ["a\0b:1", "a\nb:1", "\ufffd:1"])
+def test_a_poll_from_an_invalid_address_adds_no_server(address: str) -> None:
+    world = World()
+    server = world.add(2)
+    world.run(1)
+    assert server.membership is not None
+    discovery = server.membership.discovery
+    request = Request("POST", "/status", [], {}, f"{address} dc1/1 x".encode(), ("10.0.1.1", 1))
+    discovery.routes["/status"](request)
+    assert not discovery.peers
 
 
 @pytest.mark.parametrize(("name", "expected"), [("own", [b"hello"]), ("other", [])])

@@ -25,6 +25,7 @@ log = logging.getLogger(__name__)
 GROUP: Final = 1
 """The store's only Paxos group."""
 _CATCH_UP_TIMEOUT: Final = 60_000 * MILLISECOND
+_DEAD_JOINER_TIMEOUT: Final = 1000 * MILLISECOND
 _REMOVE_PATH: Final = "/remove"
 _REMOVE_TIMEOUT_MS: Final = 7000
 _RETRY_DELAY: Final = 100 * MILLISECOND
@@ -46,6 +47,8 @@ class Autopilot:
         self._host = host
         self._group = host.groups[GROUP]
         self._changing = False
+        self._joiner: Voter | None = None
+        """The server that is being added, as long as it responds."""
         membership.discovery.routes[_REMOVE_PATH] = self._forwarded
 
     def leader(self) -> Contact | None:
@@ -57,6 +60,7 @@ class Autopilot:
         """Report the store's member list to ``membership``, and start a change that is due. Call this regularly."""
         if voters := self._chosen():
             self._membership.chosen(voters, self._group.peer.acceptor.log.members_at)
+        self._abandon_dead_joiner()
         if not self._may_change():
             return
         membership = self._membership
@@ -88,11 +92,12 @@ class Autopilot:
         A quorum in Zab does not show that. If a server was added and removed again, the list equals an earlier one,
         and a server that still has that one may yet move on to the list in between.
         """
-        state = self._membership.state
+        # This server's own stored list may be that earlier one, so the index must come from the store.
+        state, index = self._membership.state, self._group.peer.acceptor.log.members_at
         adopted = [
             id_
             for id_, status in self._membership.statuses().items()
-            if status.zab_serving and status.state.log_index >= state.log_index and state.voter(id_) is not None
+            if status.zab_serving and status.state.log_index >= index and state.voter(id_) is not None
         ]
         return len(adopted) > len(state.voters) // 2
 
@@ -111,12 +116,21 @@ class Autopilot:
             return
         log.info("adding server %s at %s", new.name, new.address)
         zab_id = next(number for number in count(1) if all(voter.zab_id != number for voter in state.voters))
-        self._changing = True
-        member = Voter(new.id, joiner.state.store_id, zab_id).store_member()
-        self._host.add_member(GROUP, member, _CATCH_UP_TIMEOUT, self._ended)
+        self._changing, self._joiner = True, Voter(new.id, joiner.state.store_id, zab_id)
+        self._host.add_member(GROUP, self._joiner.store_member(), _CATCH_UP_TIMEOUT, self._ended)
+
+    def _abandon_dead_joiner(self) -> None:
+        """Shorten the wait for a new server that has failed, because no other change can start until it ends."""
+        joiner = self._joiner
+        if joiner is None or not self._group.leading:
+            return
+        if not self._host.linked(joiner.store_id) and joiner.id not in self._membership.statuses():
+            self._joiner = None
+            # Repeating the request replaces its timeout.
+            self._host.add_member(GROUP, joiner.store_member(), _DEAD_JOINER_TIMEOUT, lambda error: None)
 
     def _ended(self, error: QuorateError | None) -> None:
-        self._changing = False
+        self._changing, self._joiner = False, None
         if error is not None:
             self._membership.discovery.warn(f"the list of servers was not changed: {error}")
         else:

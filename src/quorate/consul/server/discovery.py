@@ -166,7 +166,8 @@ class Discovery:
 
     def _add(self, address: str) -> None:
         known = address in self.peers or address == self._own().contact.address
-        if not known and not self._stopped and is_host_port(address) and len(self.peers) < _PEERS_MAX:
+        valid = is_host_port(address) and address.isascii() and address.isprintable() and " " not in address
+        if not known and not self._stopped and valid and len(self.peers) < _PEERS_MAX:
             self.peers[address] = Peer(self._env.now())
             self._poll(address)
 

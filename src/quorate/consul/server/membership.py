@@ -73,7 +73,7 @@ class ServerMembership:
         """Start looking for other servers at the agent ports ``joins``. A removed server joins again with a new ID."""
         old = self.state
         if old.removed:
-            new = old._replace(id=self._env.secret(8).hex(), removed=False, previous_id=old.id)
+            new = old._replace(id=self._env.secret(8).hex(), served=False, removed=False, previous_id=old.id)
             self._save(new._replace(store_id=self._draw_store_id(old)))
         self.discovery.start(joins)
 
@@ -138,7 +138,9 @@ class ServerMembership:
                 )
         newest = max([status.state for status in self.statuses().values()], key=lambda state: state.log_index)
         newest = newest if newest.log_index > self.state.log_index else self.state
-        return self._with_voters(newest.voters, newest.log_index)
+        return self._with_voters(newest.voters, newest.log_index)._replace(
+            served=self.state.served or self.status().healthy
+        )
 
     def _with_voters(self, voters: Voters, index: int) -> State:
         before = self.state

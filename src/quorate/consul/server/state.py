@@ -78,6 +78,8 @@ class State(NamedTuple):
     """An index of the store's log at which ``voters`` was the chosen member list."""
     contacts: tuple[Contact, ...] = ()
     """The last known addresses of the voters."""
+    served: bool = False
+    """True once this server has served as a voter. From then on, its logs must not be empty."""
     removed: bool = False
     """True if this server was a voter and is none now."""
     previous_id: str = ""
@@ -157,6 +159,11 @@ def _typed(kind: Any, value: Any) -> Any:
     return value
 
 
+def advice_for(folder: str) -> str:
+    """Return the end of the message about a damaged or missing file of the server in ``folder``."""
+    return f"restore it, or remove {folder} so that this server joins the others as a new one"
+
+
 def load(disk: Disk, folder: str) -> State | None:
     """Return the stored state, or None for a new server. ``folder`` is the disk's root, for messages.
 
@@ -166,7 +173,7 @@ def load(disk: Disk, folder: str) -> State | None:
     """
     if not disk.exists(FILE):
         return None
-    advice = f"restore it, or remove {folder} so that this server joins the others as a new one"
+    advice = advice_for(folder)
     try:
         state = decode(State, disk.read(FILE))
     except ValueError as error:

@@ -28,7 +28,7 @@ from quorate.consul.server.membership import ServerMembership
 from quorate.consul.server.multiplexer import Channel, Multiplexer, Route
 from quorate.consul.server.operator import FORCE_LEAVE, OperatorEndpoints
 from quorate.consul.server.state import Contact, State, Status, Voter, Voters, fingerprint
-from quorate.errors import QuorateError, UsageError
+from quorate.errors import CorruptionError, QuorateError, UsageError
 from quorate.eureka.settings import EurekaSettings
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response, not_found
@@ -41,7 +41,7 @@ from quorate.node.kv import StorePart
 from quorate.node.open_ports import OpenPort
 from quorate.node.registry import RegistryPart
 from quorate.node.zookeeper import MemberProcess
-from quorate.runtime.disk.file_disk import FileDisk
+from quorate.runtime.disk.file_disk import LOCK_FILE, FileDisk
 from quorate.runtime.disk.memory_disk import MemoryVolume, OpenDisk
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process.sd_notify import ELECTING
@@ -117,9 +117,10 @@ class ServerPart:
     def _start(self) -> None:
         env, config, agents = self._env, self._config, self._agents_env
         self._disk.lock()
+        stored = records.load(self._disk, self._folder)
         if self._open_disk is None:
             os.chmod(self._folder, 0o700)
-        stored = records.load(self._disk, self._folder)
+            _check_files(self._folder, stored, embedded=not self._external)
         self._membership = ServerMembership(
             agents, self._multiplexer, self._disk, stored, self._describe, self._update, self._fail
         )
@@ -436,6 +437,25 @@ class ServerPart:
             script_checks=False,
             datacenter=config.datacenter,
         )
+
+
+def _check_files(folder: str, state: State | None, embedded: bool) -> None:
+    """Raise CorruptionError if the logs have lost their state file, or a voter has lost all files of a log.
+
+    The server would otherwise form a new, empty cluster, or vote without the writes that it has acknowledged.
+    """
+    advice = records.advice_for(folder)
+    if state is None:
+        if any(_has_data(os.path.join(folder, name, records.STORE)) for name in os.listdir(folder)):
+            raise CorruptionError(os.path.join(folder, records.FILE), 0, f"the file is missing; {advice}")
+    elif state.served and not state.removed:
+        for part in (records.ENSEMBLE, records.STORE) if embedded else (records.STORE,):
+            if not _has_data(path := os.path.join(folder, state.id, part)):
+                raise CorruptionError(path, 0, f"the directory is empty; {advice}")
+
+
+def _has_data(folder: str) -> bool:
+    return any(name != LOCK_FILE for _, _, names in os.walk(folder) for name in names)
 
 
 def _is_forwarded(path: str) -> bool:
