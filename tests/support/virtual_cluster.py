@@ -57,6 +57,9 @@ class _Process(DelegatingEnvironment):
         self.advanced: list[object] = []
         self.end = end
 
+    def collect_garbage(self) -> None:
+        """Do nothing: the test's process collects garbage by itself."""
+
 
 class Server:
     """One server on a machine that can crash and lose its disk. ``part`` is None while it is down."""

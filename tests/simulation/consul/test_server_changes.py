@@ -3,8 +3,11 @@
 All sides of a partition get writes. So if two leaders commit, one of them loses what it has acknowledged.
 """
 
+import gc
 import time
+import weakref
 from contextlib import nullcontext
+from typing import Any
 
 import pytest
 from tests.support import soaking
@@ -173,3 +176,19 @@ def test_a_joiner_that_dies_does_not_delay_the_next_one() -> None:
     dying.crash()
     joiner.start()
     assert cluster.run(15, lambda: joiner.healthy)
+
+
+def test_a_change_frees_the_previous_zab_member(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = VirtualCluster(1, 1, 1)
+    founder, joiner = cluster.servers
+    part: Any = founder.part
+    previous, freed = weakref.ref(part._zab.member), []
+
+    def collect_garbage() -> None:
+        gc.collect()
+        freed.append(previous() is None)
+
+    monkeypatch.setattr(part._env, "collect_garbage", collect_garbage)
+    joiner.start()
+    assert cluster.run(15, lambda: bool(freed))
+    assert freed == [True]

@@ -52,6 +52,7 @@ log = logging.getLogger(__name__)
 
 FOLDER: Final = "server"
 """The server's directory in ``data_dir``."""
+_COLLECT_DELAY: Final = 100 * MILLISECOND
 _LEAVE_TIMEOUT: Final = 2_000 * MILLISECOND
 """The time for which a server that was removed at its own request waits for the new member list."""
 
@@ -313,7 +314,10 @@ class ServerPart:
             return
         own = state.voter(state.id)
         if own is not None and not self._external and state.voters != self._zab_voters:
-            self._stop_zab()
+            if self._zab is not None:
+                self._stop_zab()
+                # The old member's tree is garbage once its connections have closed.
+                self._env.call_at(self._env.now() + _COLLECT_DELAY, self._env.collect_garbage)
             self._zab_voters = state.voters
             ports = Ports(self._in_process, None, self._members_env)
             config = self._zab_config(state, own)

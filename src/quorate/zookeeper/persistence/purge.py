@@ -78,9 +78,9 @@ class Purger:
 
     def _repeat(self) -> None:
         def purged(error: StorageError | None) -> None:
-            if error is not None:
-                _log.error("purge failed: %s", error)
             if not self._stopped:
+                if error is not None:
+                    _log.error("purge failed: %s", error)
                 self._timer = self._env.call_at(self._env.now() + self._interval, self._repeat)
 
         self.purge(purged)
