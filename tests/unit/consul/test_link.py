@@ -290,6 +290,17 @@ def test_an_agent_that_has_left_joins_the_cluster_that_its_configuration_names()
     assert not serf(cluster.servers[0])
 
 
+def test_a_blocking_query_sees_that_its_agent_has_left() -> None:
+    """The holder of a semaphore learns in this way that its session has ended. It would retry an error for 3 s."""
+    cluster, agent = settled()
+    cluster.world.advance(1.5)
+    query = agent.send("GET", "/v1/catalog/service/db?index=1000000&wait=700ms")
+    agent.put("/v1/agent/leave")
+    assert query.status == 200
+    cluster.world.advance(3)
+    assert (agent.exit_status, serf(cluster.servers[0])) == (0, "")
+
+
 # ---- anti-entropy
 
 

@@ -32,6 +32,8 @@ _AGENT_PORT: Final = 8301
 _CREATE_SESSION: Final = "/v1/session/create"
 _START_POLL: Final = 50 * MILLISECOND
 _LEAVE_TIMEOUT: Final = 10_000 * MILLISECOND
+_DRAIN_TIME: Final = 1000 * MILLISECOND
+"""The time for which an agent that has left still serves blocking queries, which then show that its sessions ended."""
 
 
 class AgentLink:
@@ -81,6 +83,7 @@ class AgentLink:
         self._members: list[dict[str, Any]] = []
         """The last member list, which is served while no server responds."""
         self._leaving: list[Callable[[], None]] = []
+        self._had_blocking_query = False
         self._stopped = False
 
     def start(self, saved: Mapping[str, Any] | None = None) -> None:
@@ -131,6 +134,7 @@ class AgentLink:
         if not request.path.startswith("/v1/"):
             # The servers trust an agent more than its clients.
             return Response(404)
+        self._had_blocking_query = self._had_blocking_query or bool(request.argument("index"))
         headers = {**request.headers, NODE_HEADER: self.member.name}
         if self._config.acl.default_token and not token_of(request):
             headers[TOKEN_HEADER] = self._config.acl.default_token
@@ -195,8 +199,17 @@ class AgentLink:
                     self._save({"acls": self.pool.acls})
                 self.leave_as_server(finished)
 
+        def removed(error: str) -> None:
+            if error or not self._had_blocking_query:
+                left(error)
+            else:
+                # A semaphore has no lock delay, and its holder would go on for seconds after a connection error.
+                self.pool.stop_heartbeats()
+                self.syncer.stop()
+                self._env.call_at(self._env.now() + _DRAIN_TIME, partial(left, ""))
+
         self._env.call_at(self._env.now() + _LEAVE_TIMEOUT, partial(left, "no server responded in time"))
-        self.syncer.leave(self._process, left)
+        self.syncer.leave(self._process, removed)
 
     def stop(self) -> None:
         """Stop without leaving. The node turns critical unless an agent resumes its heartbeats within 8 s."""

@@ -165,13 +165,18 @@ class ServerPool:
         """Return a client's response to a heartbeat, which tells the sender where the servers are."""
         return _NOT_ACCEPTED | {"cluster": self._cluster, "servers": self.known, "client": True}
 
-    def stop(self) -> None:
-        """Stop the heartbeats and close the connections."""
+    def stop_heartbeats(self) -> None:
+        """Stop the heartbeats. Requests still go to the current server."""
         self._stopped = True
         if self._timer is not None:
             self._timer.cancel()
         for server in list(self._servers.values()):
             self._close(server)
+
+    def stop(self) -> None:
+        """Stop the heartbeats and close the connections."""
+        self.stop_heartbeats()
+        for server in list(self._servers.values()):
             while server.joins:
                 server.joins.pop()("the agent is stopping")
         self._choose(None, healthy=False)
