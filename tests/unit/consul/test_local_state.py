@@ -22,6 +22,7 @@ from quorate.consul.local.journal import FOLDER, PATH, Journal
 from quorate.consul.local.reload import merge_reloaded
 from quorate.consul.local.state import LocalState
 from quorate.consul.local.takeover import read_consul_data
+from quorate.consul.local.tokens import AgentTokens
 from quorate.errors import ConfigError, CorruptionError
 from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.catalog.records import ALIAS, CRITICAL, PASSING, SCRIPT, TCP, TTL, WARNING, Check, Instance
@@ -366,3 +367,27 @@ def test_a_server_needs_a_restart_for_its_first_certificate() -> None:
     first, second = (server._replace(internal_tls=TlsConfig(cert_file=name, key_file=name)) for name in "ab")
     assert merge_reloaded(server, first) == (server, ["internal_tls.cert_file", "internal_tls.key_file"])
     assert merge_reloaded(first, second) == (second, [])
+
+
+@pytest.mark.parametrize("server", [False, True])
+def test_tls_that_stays_on_until_a_restart_keeps_its_files(server: bool) -> None:
+    """Without its CA, the agent would trust the system's, and lose its servers with the next connection."""
+    files = TlsConfig(ca_file="ca", cert_file="cert", key_file="key")
+    plain = CONFIG._replace(server=server)
+    secured = plain._replace(internal_tls=files._replace(verify_outgoing=True, verify_server_hostname=True))
+    merged, fixed = merge_reloaded(secured, plain)
+    assert merged == secured
+    assert "internal_tls.ca_file" in fixed
+    moved = secured._replace(internal_tls=secured.internal_tls._replace(ca_file="", ca_path="cas"))
+    assert merge_reloaded(secured, moved) == (moved, [])
+
+
+def test_a_reload_applies_the_files_token_unless_another_persists(caplog: pytest.LogCaptureFixture) -> None:
+    config = CONFIG._replace(acl=AclConfig(enabled=True, enable_token_persistence=True, default_token="file"))
+    tokens = AgentTokens(config, Host().journal, lambda: None)
+    for given, expected in (("", "file"), ("api", "api")):
+        request = Request("PUT", "", [], {}, json.dumps({"Token": given}).encode(), ("", 0))
+        request.authorizer = Authorizer()
+        tokens.update(request, "default")
+        tokens.reload(config)
+        assert (tokens.config.acl.default_token, "is ignored" in caplog.text) == (expected, bool(given))

@@ -31,8 +31,12 @@ def merge_reloaded(running: AgentConfig, loaded: AgentConfig) -> tuple[AgentConf
     """Return ``running`` with the reloadable settings of ``loaded``, and the names of the other changed settings."""
     fixed: list[str] = []
     reloadable = _RELOADABLE
-    if running.server and not running.internal_tls.cert_file:
-        # The server's ports were opened without TLS.
+    before, after = running.internal_tls, loaded.internal_tls
+    # The server's ports were opened with or without TLS, and the settings that turn verification on are fixed.
+    loses_ca = (before.verify_incoming or before.verify_outgoing) and not (after.ca_file or after.ca_path)
+    if loses_ca:
+        reloadable -= {"internal_tls.ca_file", "internal_tls.ca_path", "internal_tls.verify_server_hostname"}
+    if (running.server and bool(before.cert_file) != bool(after.cert_file)) or (loses_ca and not after.cert_file):
         reloadable -= {"internal_tls.cert_file", "internal_tls.key_file"}
 
     def merge(old: Any, new: Any, path: str) -> Any:

@@ -41,8 +41,15 @@ class AgentTokens:
     def reload(self, config: AgentConfig) -> None:
         """Take the tokens from ``config``, except those that persist."""
         self._config = config
-        while self._replaced and not config.acl.enable_token_persistence:
-            self._journal.put(f"token/{self._replaced.popitem()[0]}", None)
+        for setting, token in list(self._replaced.items()):
+            if not (token and config.acl.enable_token_persistence):
+                del self._replaced[setting]
+                self._journal.put(f"token/{setting}", None)
+            elif getattr(config.acl, setting) not in ("", token):
+                log.warning(
+                    "acl.tokens.%s is ignored, because a token from the API persists; set an empty one to remove that",
+                    setting.removesuffix("_token"),
+                )
 
     def update(self, request: Request, rest: str) -> Response | Pending:
         """Handle ``PUT /v1/agent/token/<name>``. Raises HttpError."""
