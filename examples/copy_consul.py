@@ -4,20 +4,23 @@
     python copy_consul.py import < cluster.json
 
 It works in both directions between Consul and Quorate, and reads CONSUL_HTTP_ADDR and CONSUL_HTTP_TOKEN, which must be
-a management token. For HTTPS, start the address with https:// and name the authority in SSL_CERT_FILE. The file
-contains the tokens' secrets. An import skips what already exists, so you can repeat it.
+a management token. For HTTPS, it reads CONSUL_HTTP_SSL, CONSUL_HTTP_SSL_VERIFY, CONSUL_CACERT, CONSUL_CLIENT_CERT and
+CONSUL_CLIENT_KEY. The file contains the tokens' secrets. An import skips what already exists, so you can repeat it.
 """
 
 import json
 import os
+import ssl
 import sys
 import time
+from functools import cache
 from typing import Any
 from urllib.error import HTTPError
 from urllib.parse import quote
 from urllib.request import Request, urlopen
 
 ADDRESS = os.environ.get("CONSUL_HTTP_ADDR", "127.0.0.1:8500")
+SCHEME = "https" if os.environ.get("CONSUL_HTTP_SSL", "").lower() in ("1", "t", "true") else "http"
 TOKEN = os.environ.get("CONSUL_HTTP_TOKEN", "")
 ANONYMOUS = "00000000-0000-0000-0000-000000000002"
 HIDDEN = "<hidden>"
@@ -25,18 +28,32 @@ GENERATED = ("CreateIndex", "ModifyIndex", "CreateTime", "Hash")
 Entry = dict[str, Any]
 
 
+@cache
+def tls() -> ssl.SSLContext:
+    context = ssl.create_default_context(cafile=os.environ.get("CONSUL_CACERT") or None)
+    # The strict checks of Python 3.13 reject certificates that Consul accepts.
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    if os.environ.get("CONSUL_HTTP_SSL_VERIFY", "").lower() in ("0", "f", "false"):
+        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    if certificate := os.environ.get("CONSUL_CLIENT_CERT"):
+        context.load_cert_chain(certificate, os.environ.get("CONSUL_CLIENT_KEY") or None)
+    return context
+
+
 def call(path: str, body: Entry | None = None, method: str = "PUT") -> Any:
     """Return the JSON of a response. Without a body, the request is a GET. Exit if it fails."""
-    url = f"{ADDRESS if '://' in ADDRESS else 'http://' + ADDRESS}/v1/{quote(path)}"
+    url = f"{ADDRESS if '://' in ADDRESS else SCHEME + '://' + ADDRESS}/v1/{quote(path)}"
     data = None if body is None else json.dumps(body).encode()
     request = Request(url, data, {"X-Consul-Token": TOKEN}, method="GET" if body is None else method)
     try:
-        with urlopen(request, timeout=60) as response:
+        with urlopen(request, timeout=60, context=tls()) as response:
             return json.load(response)
     except HTTPError as error:
         if error.code == 401 and body is None and path.startswith("acl/"):
             return []  # ACLs are disabled.
         sys.exit(f"{path}: {error.code} {error.read().decode()}")
+    except OSError as error:
+        sys.exit(f"{ADDRESS}: {error}")
 
 
 def portable(entry: Entry, *without: str) -> Entry:

@@ -10,9 +10,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import trustme
 from tests.support import consul
-from tests.support.consul_agents import CONSUL, TIMEOUT_S, Agent, Agents, Reply
-from tests.support.processes import ROOT, wait_until
+from tests.support.certificates import issue
+from tests.support.consul_agents import CONSUL, QUORATE, TIMEOUT_S, Agent, Agents, Reply
+from tests.support.processes import ROOT, free_ports, wait_until
 
 pytestmark = pytest.mark.skipif(bool(consul.why_no_consul()), reason=consul.why_no_consul() or "-")
 
@@ -21,9 +23,9 @@ LEGACY = "legacy-secret"
 COPY = [sys.executable, str(ROOT / "examples" / "copy_consul.py")]
 
 
-def run(server: Agent, command: list[str], stdin: str = "") -> str:
+def run(server: Agent, command: list[str], stdin: str = "", **environment: str) -> str:
     """Run a command until it succeeds, because a cluster that has just formed may still change its leader."""
-    variables = os.environ | {"CONSUL_HTTP_ADDR": server.http, "CONSUL_HTTP_TOKEN": MANAGEMENT}
+    variables = os.environ | {"CONSUL_HTTP_ADDR": server.http, "CONSUL_HTTP_TOKEN": MANAGEMENT} | environment
     deadline = time.monotonic() + TIMEOUT_S
     while True:
         ended = subprocess.run(command, input=stdin, env=variables, capture_output=True, text=True, check=False)
@@ -147,3 +149,15 @@ def test_moving_from_consul_and_back(size: int, tmp_path: Path) -> None:
         move(servers, client, [consul.program()], "server")
         verify(client)
         eventually(client, "/v1/kv/later")
+
+
+def test_the_script_uses_the_tls_variables_of_consuls_cli(tmp_path: Path) -> None:
+    authority, ca_file, (port,) = trustme.CA(), str(tmp_path / "ca.pem"), free_ports(1)
+    authority.cert_pem.write_to_path(ca_file)
+    cert, key = issue(authority, tmp_path, "agent")
+    tls = {"ca_file": ca_file, "cert_file": cert, "key_file": key, "verify_incoming_https": True}
+    with Agents(tmp_path, QUORATE) as agents:
+        agent = agents.start("a", "-dev", settings=tls | {"ports": {"https": port}}).wait_for_catalog()
+        files = {"CONSUL_CACERT": ca_file, "CONSUL_CLIENT_CERT": cert, "CONSUL_CLIENT_KEY": key}
+        address = {"CONSUL_HTTP_ADDR": f"127.0.0.1:{port}", "CONSUL_HTTP_SSL": "true"}
+        assert '"nodes"' in run(agent, [*COPY, "export"], **files, **address)
