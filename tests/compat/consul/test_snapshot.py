@@ -219,6 +219,15 @@ def test_refused_restores_change_nothing(single: str, tmp_path: Path) -> None:
     assert state(single) == before
 
 
+def test_a_snapshot_needs_acl_write(single: str, tmp_path: Path) -> None:
+    for policy in ("read", "write"):
+        call(single, "PUT", "acl/policy", {"Name": f"acl-{policy}", "Rules": f'acl = "{policy}"'})
+        secret = call(single, "PUT", "acl/token", {"Policies": [{"Name": f"acl-{policy}"}]}).json["SecretID"]
+        for command in ("save", "restore") if policy == "write" else ("save",):
+            ended = cli(single, command, tmp_path / "backup.snap", token=secret)
+            assert ("403" in ended.stderr, ended.returncode == 0) == (policy == "read", policy == "write"), ended.stderr
+
+
 def test_save_and_restore_through_a_client_agent(single: str, tmp_path: Path) -> None:
     values = {f"kv/{number}": random.Random(number).randbytes(400_000) for number in range(4)}
     for path, value in values.items():

@@ -145,6 +145,15 @@ def test_agentless_session_needs_no_ensemble_and_outlives_the_services(
     servers.put("session/create", {"TTL": "10s"})
 
 
+def test_agentless_session_ends_when_its_node_is_deregistered(servers: VirtualServers) -> None:
+    lock(servers, "a")
+    session = servers.put("session/create")["ID"]
+    for shard in "az":
+        assert servers.put(f"kv/{shard}/agentless?acquire={session}")
+    servers.put("catalog/deregister", {"Node": servers.get(f"session/info/{session}")[0]["Node"]}, 2)
+    assert locked(servers) == {"a/a", "z/a"}
+
+
 def test_sessions_of_the_previous_version_keep_working(servers: VirtualServers) -> None:
     servers.put("agent/service/register", {"Name": "db", "Check": {"TTL": "1h", "Status": "passing"}})
     env = servers.registries[1].env

@@ -68,6 +68,8 @@ class CatalogBackend:
         self.backlog = backlog
         self.server_port: Callable[[str], int] = lambda member: 0
         """Returns a member's ``ports.server`` for the service "consul", or 0 if it is not an agent."""
+        self.end_sessions: Callable[[str, Done], None] = lambda node, done: done("")
+        """Ends the sessions of a deregistered node that has no agent. ``SessionEndpoints`` sets it."""
         self.server_agents: dict[str, int] = {}
         """The agent port of each node whose agent is a server, alive or failed. ``link.membership`` keeps it."""
         self._trusted_proxies = trusted_proxies

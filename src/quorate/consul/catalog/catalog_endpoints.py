@@ -300,6 +300,12 @@ class CatalogEndpoints:
             def gone(error: str) -> None:
                 done("" if error == UNKNOWN else error)
 
+            def node_gone(error: str) -> None:
+                if error in ("", UNKNOWN):
+                    self._backend.end_sessions(node, done)
+                else:
+                    done(error)
+
             if service:
                 found = self._instance_on_node(node, service)
                 if found is None:
@@ -309,7 +315,7 @@ class CatalogEndpoints:
             elif check:
                 self._remove_check(node, check, gone)
             else:
-                registry.deregister_node(node, gone)
+                registry.deregister_node(node, node_gone)
 
         return self._backend.write(start, lambda: json_response(True))
 

@@ -5,7 +5,7 @@ from collections.abc import Callable, Mapping
 from typing import NamedTuple
 from urllib.parse import quote, urlencode
 
-from quorate.consul.acl.resolver import ACLS_DISABLED, AclResolver, denied
+from quorate.consul.acl.resolver import ACLS_DISABLED, AclResolver
 from quorate.consul.errors import HttpError
 from quorate.consul.http.parameters import check_scope, has
 from quorate.consul.http.responses import DEFAULT_DATACENTER, JSON
@@ -28,7 +28,7 @@ class Endpoint(NamedTuple):
     public: bool = False
     """True if the token is ignored. Other handlers must check ``request.authorizer``."""
     management: bool = False
-    """True if only a management token may call it. Other clients are refused before they send a large body."""
+    """True if it needs ``acl = "write"``. Other clients are refused before they send a large body."""
 
 
 def _cleaned(path: str) -> str:
@@ -144,5 +144,5 @@ class Router:
     def _authorize(self, request: Request, endpoint: Endpoint) -> None:
         if not endpoint.public:
             request.authorizer = self._access.resolve_request(request)
-        if endpoint.management and request.authorizer.restricted:
-            raise denied()
+        if endpoint.management:
+            request.authorizer.require("acl", write=True)

@@ -17,13 +17,13 @@ from quorate.common.go_duration import format_duration, parse_duration
 from quorate.consul.acl.resolver import Authorizer, denied
 from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.catalog.read_barrier import after_sync
-from quorate.consul.errors import DECODE_FAILED, HttpError
+from quorate.consul.errors import DECODE_FAILED, NO_LEADER, HttpError
 from quorate.consul.http.blocking_query import ComparingQuery, QueryResult
 from quorate.consul.http.go_json import Fields, decode
 from quorate.consul.http.parameters import NODE_HEADER
 from quorate.consul.http.responses import json_response, respond_later
 from quorate.consul.http.unsupported import check_scope_fields
-from quorate.consul.kv.backend import KvBackend
+from quorate.consul.kv.backend import KvBackend, gather
 from quorate.consul.kv.json import (
     BEHAVIORS,
     known_lease_of,
@@ -33,7 +33,16 @@ from quorate.consul.kv.json import (
     sessions_of,
 )
 from quorate.consul.kv.settings import TTL_MAX, ConsulSettings
-from quorate.consul.session.bindings import FIELD, MISSING_NODE, Binding, bind, checks_of, is_agentless, missing_check
+from quorate.consul.session.bindings import (
+    FIELD,
+    MISSING_NODE,
+    Binding,
+    bind,
+    binding_of,
+    checks_of,
+    is_agentless,
+    missing_check,
+)
 from quorate.kv.protocol import commands
 from quorate.kv.server.service import KvService
 from quorate.kv.store.state_machine import StoredLease
@@ -55,6 +64,8 @@ class SessionEndpoints:
         self._warned = False
         self._backend = backend
         self._settings = settings
+        if catalog is not None:
+            catalog.end_sessions = partial(self._end_agentless, catalog)
 
     # ---- writes
 
@@ -152,6 +163,33 @@ class SessionEndpoints:
         return respond_later(
             partial(self._backend.command_all_shards, commands.REVOKE_LEASES, body), lambda results: json_response(True)
         )
+
+    def _end_agentless(self, catalog: CatalogBackend, node: str, done: Callable[[str], None]) -> None:
+        """End the sessions of a node without an agent. It has no record whose removal ``invalidation`` could see."""
+
+        def is_wanted(meta: Mapping[str, Any]) -> bool:
+            # A server's agent may have registered its node again, and created a session that is bound to the record.
+            binding = binding_of(meta)
+            is_bound = isinstance(binding, Binding) and binding.created
+            return str(meta.get("Node")).lower() == node.lower() and not is_bound
+
+        def revoke(service: KvService, one: Callable[[object], None], fresh: bool) -> None:
+            leases = [id_ for id_, lease in service.machine.leases.items() if is_wanted(session_meta(lease) or {})]
+            if fresh and leases:
+                self._backend.command(service, commands.REVOKE_LEASES, commands.numbers_body(leases), one)
+            else:
+                one(None if fresh else HttpError(500, NO_LEADER))
+
+        def start(service: KvService, one: Callable[[object], None]) -> None:
+            self._backend.sync_read(service, partial(revoke, service, one))
+
+        def ended(results: list[object]) -> None:
+            done(next((str(result) for result in results if isinstance(result, HttpError)), ""))
+
+        if is_agentless(catalog, node):
+            gather(self._backend.front.shards.services, start, ended)
+        else:
+            done("")
 
     def renew(self, request: Request, rest: str) -> Pending:
         """Handle ``PUT /v1/session/renew/<id>``."""
