@@ -107,3 +107,30 @@ def test_service_does_not_outlive_a_node_that_is_deleted_meanwhile(
             servers.advance(abs(step) * 0.0004)
         servers.advance(0.1)
         assert [found["Address"] for found in servers.get("catalog/service/late")] in ([], ["10.9.9.9"]), step
+
+
+def test_reader_never_sees_a_part_of_a_transaction(servers: VirtualServers) -> None:
+    servers.advance(0.1)
+    reads = []
+    for port in range(1, 16):
+        for sid in (1, 2):
+            servers.send(sid, "PUT", "/v1/txn", [service("set", f"{name}{sid}", Port=port) for name in "xy"])
+        for _ in range(12):
+            reads.append(servers.send(3, "GET", "/v1/catalog/node/a?stale"))
+            servers.advance(0.0008)
+    servers.advance(1)
+    for read in reads:
+        found = {name: one["Port"] for name, one in read.json["Services"].items()}
+        assert [found.get("x1"), found.get("x2")] == [found.get("y1"), found.get("y2")]
+
+
+def test_slow_member_shows_a_transaction_at_once_and_with_the_same_index(servers: VirtualServers) -> None:
+    servers.advance(0.1)
+    servers.world.network.block(servers.world.machines[3], servers.ensemble)
+    servers.put("txn", [service("set", "web", Port=1)])
+    servers.put("txn", [service("set", "web", Port=2), service("set", "db", Port=2)])
+    read = servers.send(3, "GET", f"/v1/catalog/node/a?stale&index={servers.registries[3].catalog.index}")
+    servers.world.network.heal()
+    servers.advance(1)
+    assert [one["Port"] for one in read.json["Services"].values()] == [2, 2]
+    assert len({registry.catalog.index_of("db") for registry in servers.registries.values()}) == 1

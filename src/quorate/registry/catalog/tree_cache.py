@@ -1,9 +1,9 @@
 """Follows a subtree of the ensemble, like Curator's ``TreeCache``.
 
 Every znode below the root is read once, and again whenever a watch reports a change. Reads run in rounds. A round reads
-everything that changed before it began and delivers the results as one batch, so the listener never sees a state that
-did not exist. The first round on each connection reads the whole subtree, because watches do not report changes that
-happened while disconnected.
+everything that changed before it began and delivers the results as one batch. If they may show only a part of a multi,
+it first makes another pass over what has changed meanwhile. The first round on each connection reads the whole subtree,
+because watches do not report changes that happened while disconnected.
 
 A server sends a watch event before its reply to any later request. ``after`` can therefore guarantee that earlier
 writes and syncs have been delivered. For the same reason, the result of this client's write can replace a read.
@@ -23,6 +23,8 @@ log = logging.getLogger(__name__)
 
 _IN_FLIGHT_MAX = 500
 """The maximum number of outstanding reads."""
+_PASSES_MAX = 8
+"""The maximum number of passes in a round, so that a znode that changes all the time cannot hold back the others."""
 
 
 class ChildData(NamedTuple):
@@ -47,7 +49,9 @@ class _Round:
         self.open = 0
         self.nodes: dict[str, tuple[bytes, Stat] | None] = {}
         """The results by absolute path; None for a deleted znode."""
+        self.passes = 0
         self.requested: set[str] = set()
+        """The paths of the current pass."""
         self.denied = False
         """True if an ACL denied a required read."""
 
@@ -162,7 +166,8 @@ class TreeCache:
 
     def behind(self, path: str) -> bool:
         """Return whether the last delivered state of this absolute path may be outdated until a round ends."""
-        return path in self._changed or (self._round is not None and path in self._round.requested)
+        round = self._round
+        return path in self._changed or (round is not None and (path in round.requested or path in round.nodes))
 
     def after(self, done: Callable[[bool], None]) -> None:
         """Call ``done(True)`` once all events so far are delivered, or ``done(False)`` on a connection loss."""
@@ -189,9 +194,16 @@ class TreeCache:
         if self._round is not None or not self.connected:
             return
         round = self._round = _Round(self._needs_full_read)
-        self._ending, self._waiting = self._waiting, []
-        changed, self._changed, self._needs_full_read = self._changed, {}, False
-        for path, known in {self.root: None}.items() if round.whole else changed.items():
+        if round.whole:
+            self._changed, self._needs_full_read = {self.root: None}, False
+        self._begin_pass(round)
+
+    def _begin_pass(self, round: _Round) -> None:
+        round.passes += 1
+        round.requested.clear()
+        self._ending += self._waiting
+        changed, self._changed, self._waiting = self._changed, {}, []
+        for path, known in changed.items():
             if known is None:
                 self._read(round, path)
             else:
@@ -203,17 +215,18 @@ class TreeCache:
         if path in round.requested:
             return
         round.requested.add(path)
+        recursive = round.whole and round.passes == 1
 
         def found(reply: Reply) -> None:
             if reply.code == 0:
                 round.nodes[path] = reply.value
-                if round.whole and reply.value[1].num_children:
+                if recursive and reply.value[1].num_children:
                     round.reads.append(
                         (requests.get_children(path), lambda children: self._list(round, path, children))
                     )
             elif reply.code == Code.NO_NODE:
                 round.nodes[path] = None
-                if path != "/" and not round.whole:
+                if path != "/" and not recursive:
                     # The parent's stat has the zxid of the deletion.
                     self._read(round, path.rpartition("/")[0] or "/")
             elif reply.code == Code.NO_AUTH and self._own:
@@ -247,8 +260,20 @@ class TreeCache:
                 # The connection is about to close, and the next one starts over.
                 log.info("reading %s was interrupted: %s", self.root, error)
                 return
-        if not round.open and not round.reads:
+        if round.open:
+            return
+        if round.passes < _PASSES_MAX and self._may_be_torn(round):
+            self._begin_pass(round)
+        else:
             self._end(round)
+
+    def _may_be_torn(self, round: _Round) -> bool:
+        """Return whether the results may show only a part of a multi.
+
+        The first pass may have begun between two events of a multi. Later ones begin at a reply, which follows them
+        all. A read in any pass may have seen a newer multi, whose event for that path has then arrived.
+        """
+        return bool(self._changed) and (round.passes == 1 or not round.requested.isdisjoint(self._changed))
 
     def _end(self, round: _Round) -> None:
         self._round = None
