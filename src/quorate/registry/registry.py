@@ -50,6 +50,7 @@ from quorate.registry.health.monitor import HealthMonitor, Record, expires, node
 __all__ = ["ROOT", "UNAVAILABLE", "UNKNOWN", "Changes", "Done", "Edit", "EditNode", "EditRejectedError", "Registry"]
 
 ROOT: Final = "/quorate/registry"
+_NODES: Final = f"{ROOT}/nodes"
 OUTPUT_EVERY: Final = 300_000 * MILLISECOND
 
 Edit = Callable[[Instance | None], Instance | None]
@@ -73,7 +74,7 @@ def _instance_path(key: Key) -> str:
 
 
 def _node_path(name: str) -> str:
-    return f"{ROOT}/nodes/{encode_name(name)}"
+    return f"{_NODES}/{encode_name(name)}"
 
 
 def _step(before: _Record | None, after: _Record | None) -> tuple[_Record | None, _Record | None]:
@@ -264,7 +265,7 @@ class Registry:
                 found[_instance_path(key)] = _step(before, instance)
             return found
 
-        self._writer.start(Transaction(self._writer, steps, committed, done, optimistic), done)
+        self._writer.start(Transaction(self._writer, steps, committed, done, optimistic, _NODES), done)
 
     def raise_index(self, index: int, done: Done) -> None:
         """Make the indexes of all members at least ``index``, for clients that come from another cluster."""

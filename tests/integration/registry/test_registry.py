@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 from tests.support.ensembles import OURS, THEIRS, Ensemble
-from tests.support.registry import call, fresh, run, stop
+from tests.support.registry import call, fresh, hold_write, run, stop
 
 from quorate.registry.catalog.records import CRITICAL, PASSING, Check, Instance, Key, Node
 from quorate.registry.registry import ROOT, UNKNOWN, Registry
@@ -93,6 +93,25 @@ def test_deregistering_a_node_removes_its_instances(ensemble: Ensemble) -> None:
         await fresh(one)
         assert not one.catalog.nodes()
         assert one.catalog.on_node("db 1") == ()
+
+    run(ensemble, main)
+
+
+def test_removal_of_orphans_spares_a_node_that_is_registered_again(ensemble: Ensemble) -> None:
+    async def main(one: Registry, two: Registry) -> None:
+        orphan = JOB._replace(node="gone")
+        assert await call(one.register, orphan) == ""
+        held = hold_write(one)
+        removal = asyncio.ensure_future(call(one.remove_orphans, ["gone"]))
+        send = await held
+        assert await call(two.change_node, "gone", lambda _: Node("gone")) == ""
+        assert await call(two.register, orphan) == ""
+        send()
+        assert await removal == ""
+        assert one.catalog.instance(orphan.key) is not None
+        assert await call(one.change_node, "gone", lambda _: None) == ""
+        assert await call(one.remove_orphans, ["gone"]) == ""
+        assert "gone" not in one.catalog.nodes()
 
     run(ensemble, main)
 

@@ -485,6 +485,25 @@ def test_leave_force_leave_and_reaping() -> None:
     assert members(a) == {"a": 1, "b": 1, "c": 3}
 
 
+def test_a_service_that_is_registered_while_its_agent_leaves_goes_with_the_node() -> None:
+    cluster, agent = settled()
+    world, server = cluster.world, cluster.server_of(agent)
+    world.network.block(server.machine, cluster.ensemble.machine)
+    agent.send("PUT", "/v1/agent/leave")
+    world.advance(0.1)
+    # The server gets the reply to its sync before the registration, and its removal arrives after it.
+    world.network.block(cluster.ensemble.machine, server.machine)
+    world.network.unblock(server.machine, cluster.ensemble.machine)
+    world.advance(0.1)
+    world.network.block(server.machine, cluster.ensemble.machine)
+    world.network.unblock(cluster.ensemble.machine, server.machine)
+    other = cluster.others(server)[0]
+    other.put("/v1/catalog/register", {"Node": "a", "SkipNodeUpdate": True, "Service": {"Service": "late"}})
+    world.network.heal()
+    world.advance(1)
+    assert (agent.exit_status, other.get("/v1/catalog/service/late")) == (0, [])
+
+
 # ---- ACLs
 
 

@@ -224,10 +224,12 @@ class Membership:
 
         @recursive
         def removed(resume: Done, error: str) -> None:
-            if more and not error:
+            if error:
+                done(error)
+            elif more:
                 self._registry.transact(plan, lambda index: None, resume)
             else:
-                done(error)
+                self._registry.remove_orphans([name], done)
 
         self._registry.transact(plan, lambda index: None, removed)
 

@@ -27,6 +27,7 @@ class Transaction(Operation):
         committed: Receives the zxid of the multi, before ``done``. It is not called if nothing had to be written.
         done: Receives an error text or an empty string.
         optimistic: True if ``plan`` reads only the records of its steps. It then needs no sync before its first run.
+        nodes: The parent of the nodes' znodes. The multi verifies that a node is absent; for an instance, a sync does.
     """
 
     def __init__(
@@ -36,11 +37,13 @@ class Transaction(Operation):
         committed: Callable[[int], None],
         done: Done,
         optimistic: bool,
+        nodes: str,
     ) -> None:
         super().__init__(writer, done)
         self._plan = plan
         self._committed = committed
         self._optimistic = optimistic
+        self._nodes = f"{nodes}/"
         self._needs_parents = False
 
     def _run(self) -> None:
@@ -53,7 +56,7 @@ class Transaction(Operation):
         except EditRejectedError as error:
             self._end_if_synced(str(error))
             return
-        parts = [part for path, step in steps.items() if (part := self._request(path, step)) is not None]
+        parts = [part for path, step in steps.items() for part in self._requests(path, step)]
         size = sum(len(part.body) + _OVERHEAD for part in parts)
         existing = {path: after is None for path, (before, after) in steps.items() if before is not None}
         if any(map(ensemble.behind, steps)):
@@ -62,27 +65,28 @@ class Transaction(Operation):
         elif all(after is before for before, after in steps.values()):
             self._end_if_synced("")
         elif not self._fresh and (None, None) in steps.values():
-            # A multi cannot verify that a record is absent.
             ensemble.sync_read(self._on_sync, quorum=True)
         elif size > RECORD_MAX:
             self._end(f"the transaction is too large: {size} bytes, expected at most {RECORD_MAX}")
         elif self._needs_parents:
             self._needs_parents = False
-            self._create(
-                [parent for path in steps if path not in existing and steps[path][1] for parent in _parents(path)]
-            )
+            self._create([parent for part in parts if part.path not in existing for parent in _parents(part.path)])
         else:
             self._send(requests.multi([*self._writer.guards.protect(existing), *parts]), self._on_reply)
 
-    def _request(self, path: str, step: Step) -> Request | None:
+    def _requests(self, path: str, step: Step) -> list[Request]:
         before, after = step
-        if after is None:
-            return None if before is None else requests.delete(path, before.version)
+        create = self._writer.ensemble.create
         if before is None:
-            return self._writer.ensemble.create(path, pack(with_recoveries(None, after)))
+            if after is not None:
+                return [create(path, pack(with_recoveries(None, after)))]
+            # Only a creation fails if a znode exists.
+            return [create(path), requests.delete(path)] if path.startswith(self._nodes) else []
+        if after is None:
+            return [requests.delete(path, before.version)]
         if after is before:
-            return requests.check(path, before.version)
-        return requests.set_data(path, pack(with_recoveries(before, after)), before.version)
+            return [requests.check(path, before.version)]
+        return [requests.set_data(path, pack(with_recoveries(before, after)), before.version)]
 
     def _create(self, parents: list[str]) -> None:
         """Create these container znodes in order, and try again. Some of them exist already."""
