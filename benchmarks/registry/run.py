@@ -20,6 +20,7 @@ from typing import Any, Final, NamedTuple
 
 from tests.support.consul import why_no_consul
 from tests.support.eureka import why_no_eureka
+from tests.support.processes import wait_until
 
 from benchmarks import report
 from benchmarks.registry.servers import CONSUL, EUREKA, OURS, Server, start
@@ -27,6 +28,8 @@ from benchmarks.registry.servers import CONSUL, EUREKA, OURS, Server, start
 ROOT: Final = Path(__file__).resolve().parents[2]
 RESULTS: Final = ROOT / "build" / "registry-benchmarks.json"
 SETTLE_SECONDS: Final = 2.0
+MIRROR_SECONDS: Final = 0.2
+"""The time for the registry to handle the replies to the mirror's last writes."""
 WARM_UP_SECONDS: Final = 20.0
 """The JIT warm-up time for each type of request to Eureka."""
 WEB_INSTANCES: Final = 10
@@ -112,13 +115,19 @@ def load(
     return figures
 
 
-def calls(server: Server, name: str, request: tuple[str, ...], *options: object) -> Figures:
+def calls(server: Server, name: str, request: tuple[str, ...], *options: object, added: int = 0) -> Figures:
+    """Measure the requests. If they add ``added`` instances, CPU time counts until the Curator mirror has them all."""
     marks: list[float] = []
+    expected = server.mirrored() + added if added and server.ensemble else 0
+
+    def on_mark(word: str) -> None:
+        if word == "counted" and expected:
+            wait_until(lambda: server.mirrored() >= expected, 60, "the Curator mirror has caught up")
+            time.sleep(MIRROR_SECONDS)
+        marks.append(server.cpu())
+
     method, target, body = (*request, "")[:3]
-    figures = load(
-        server, "calls", "--method", method, "--target", target, "--body", body, *options,
-        on_mark=lambda _: marks.append(server.cpu()),
-    )  # fmt: skip
+    figures = load(server, "calls", "--method", method, "--target", target, "--body", body, *options, on_mark=on_mark)
     return {
         f"{name}: per second": figures["done"] / figures["seconds"],
         f"{name}: CPU µs": (marks[1] - marks[0]) / figures["done"] * 1e6,
@@ -162,12 +171,17 @@ def measure_requests(server: Server, api: Api, arguments: argparse.Namespace) ->
             server, f"read a service of {WEB_INSTANCES} instances, stale", ("GET", f"{api.read}&stale"), *seconds
         )
         figures |= calls(
-            server, f"register {AGENT_INSTANCES} on one host", AGENT_REGISTRATION, "--count", AGENT_INSTANCES
+            server,
+            f"register {AGENT_INSTANCES} on one host",
+            AGENT_REGISTRATION,
+            "--count",
+            AGENT_INSTANCES,
+            added=AGENT_INSTANCES,
         )
         figures |= calls(server, f"heartbeats of {AGENT_INSTANCES}", api.heartbeat, "--keys", AGENT_INSTANCES, *seconds)
     before = server.memory()
     count = arguments.instances
-    figures |= calls(server, f"register {count:,}", api.register, "--count", count)
+    figures |= calls(server, f"register {count:,}", api.register, "--count", count, added=count)
     time.sleep(SETTLE_SECONDS)
     figures[f"memory of {count:,} instances: MiB"] = (server.memory() - before) / 2**20
     if api is EUREKA_API:

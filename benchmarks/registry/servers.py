@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 import psutil
+from kazoo.client import KazooClient
 from tests.support.consul import Consul
 from tests.support.eureka import Eureka
 from tests.support.registry_nodes import RegistryNodes
@@ -22,6 +23,19 @@ class Server(NamedTuple):
     pids: dict[str, int]
     """The process ids, by role."""
     close: Callable[[], None]
+    ensemble: str = ""
+    """The address of the ensemble, if the registry mirrors its instances there for Curator's clients."""
+
+    def mirrored(self) -> int:
+        """Return the number of instances that Curator's clients see."""
+        client = KazooClient(self.ensemble)
+        client.start()
+        try:
+            stats = [client.exists_async(f"/services/{name}") for name in client.get_children("/services")]
+            return sum(stat.get().numChildren for stat in stats)
+        finally:
+            client.stop()
+            client.close()
 
     def cpu(self) -> float:
         """Return the total user and system CPU seconds of all processes."""
@@ -39,7 +53,7 @@ def start(kind: str, folder: Path) -> Server:
         nodes = RegistryNodes(folder)
         nodes.__enter__()
         pids = {"registry": nodes.nodes[0].process.pid, "ensemble": nodes.ensemble.members[0].process.pid}
-        return Server(nodes.http[0], pids, nodes.close)
+        return Server(nodes.http[0], pids, nodes.close, nodes.ensemble.addresses)
     if kind == CONSUL:
         clients = resource.getrlimit(resource.RLIMIT_NOFILE)[0] - _RESERVED_FDS
         consul = Consul(folder / "consul", settings={"limits": {"http_max_conns_per_client": clients}})
