@@ -14,12 +14,15 @@ service is published in the format of the znodes that others keep under its name
 format, it publishes nothing there and withdraws its own znodes.
 
 Curator deletes and recreates each znode when its client reconnects, so removals are delayed briefly.
+
+New znodes that follow each other closely are created in one multi. Updates and deletions are sent at once.
 """
 
 import json
 import logging
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from functools import partial
 from ipaddress import ip_address
 from typing import Any, Final, NamedTuple
 
@@ -42,6 +45,10 @@ _MARKER: Final = ("registry", "quorate")
 _REMOVAL_DELAY: Final = 1000 * MILLISECOND
 _FOREIGN_HOLD: Final = 600_000 * MILLISECOND
 """The time for which a service stays withheld after its last foreign znode. Providers may be restarting."""
+_BATCH_INTERVAL: Final = 50 * MILLISECOND
+"""The minimum time between two batches of new znodes."""
+_BATCH_BYTES: Final = 64 << 10
+"""The maximum size of the paths and data in a multi that creates several znodes."""
 _PORT_MAX: Final = 0xFFFF
 _SPRING: Final = "org.springframework.cloud.zookeeper.discovery.ZookeeperInstance"
 """The payload class in which Spring Cloud clients keep an instance's metadata."""
@@ -57,8 +64,9 @@ _URI: Final = {
         {"value": "port", "variable": True},
     ]
 }
-_CONSTANT_FIELDS: Final = compact_json({"serviceType": "DYNAMIC", "uriSpec": _URI, _MARKER[0]: _MARKER[1]})
-"""The end of each published znode. It would take most of the time to encode one."""
+_START: Final = b'{"name":'
+_END: Final = b"," + compact_json({"serviceType": "DYNAMIC", "uriSpec": _URI, _MARKER[0]: _MARKER[1]})[1:].encode()
+"""The constant end of each published znode. It saves most of the encoding, and identifies one without decoding."""
 
 
 def is_imported(instance: Instance) -> bool:
@@ -102,6 +110,12 @@ class CuratorBridge:
         """The paths of each imported instance. DYNAMIC_SEQUENTIAL clients leave several znodes with one ID."""
         self._wanted: dict[str, Key] = {}
         """The instances that should be published, by path."""
+        self._queued: dict[str, None] = {}
+        """The paths that wait for the next batch of new znodes."""
+        self._next_batch = 0
+        """The earliest time of that batch, in nanoseconds."""
+        self._creating: dict[str, bytes] = {}
+        """The data of the new znodes that were sent, until they are seen or anything that affects them changes."""
         self._formats: dict[str, str] = {}
         """The format of each znode of another program, by path. See ``_format``."""
         self._counts: dict[str, Counter[str]] = {}
@@ -163,8 +177,9 @@ class CuratorBridge:
         for key, zxid in touched.items():
             self._import(key, zxid)
         # Writes come last, because any znode of the batch may forbid them.
-        for path in nodes:
-            if _service(path) not in changed:
+        for path, node in nodes.items():
+            as_sent = self._creating.pop(path, None) == node.data and path in self._published
+            if not as_sent and _service(path) not in changed:
                 self._reconcile(path)
         if changed:
             self._settle(changed)
@@ -182,10 +197,11 @@ class CuratorBridge:
                 del self._counts[service]
         if node.stat is None:
             return
-        fields = _fields(node.data) if path.count("/") == 1 else None
-        if fields is not None and fields.get(_MARKER[0]) == _MARKER[1] and not node.stat.ephemeral_owner:
+        is_instance = path.count("/") == 1
+        if is_instance and not node.stat.ephemeral_owner and _is_marked(node.data):
             self._published[path] = _Published(node.data, node.stat.version)
             return
+        fields = _fields(node.data) if is_instance else None
         if found := _format(node, fields):
             self._formats[path] = found
             self._counts.setdefault(service, Counter())[found] += 1
@@ -319,8 +335,12 @@ class CuratorBridge:
             )
         return True
 
-    def _reconcile(self, path: str) -> None:
-        """Create, update or delete the znode as needed, if this member is responsible for it."""
+    def _reconcile(self, path: str, new: dict[str, bytes] | None = None) -> None:
+        """Create, update or delete the znode as needed, if this member is responsible for it.
+
+        A missing znode is added to ``new``, or else queued. The queue holds only paths, so the decision is made again.
+        """
+        self._creating.pop(path, None)
         if path in self._imported or not self._ensemble.loaded or self._ensemble.rereading:
             return
         key, published = self._wanted.get(path), self._published.get(path)
@@ -329,18 +349,65 @@ class CuratorBridge:
         if (key is None and published is None) or not self._members.chosen(path):
             return
         instance = self._catalog.instance(key) if key is not None else None
-        whole = f"{self._base}/{path}"
         if instance is None:
             if published is not None:
-                self._send(requests.delete(whole, published.version), path)
-            return
-        data = self._data(instance)
-        if published is None:
-            # A published znode never has version 0, which is that of a replacement by a Curator client.
-            operations = [self._ensemble.create(whole, data), requests.set_data(whole, data, 0)]
-            self._send(requests.multi(operations), path, data)
-        elif published.data != data:
-            self._send(requests.set_data(whole, data, published.version), path)
+                self._send(requests.delete(f"{self._base}/{path}", published.version), path)
+        elif published is not None:
+            if published.data != (data := self._data(instance)):
+                self._send(requests.set_data(f"{self._base}/{path}", data, published.version), path)
+        elif new is not None:
+            new[path] = self._data(instance)
+        else:
+            if not self._queued:
+                self._env.call_at(max(self._env.now(), self._next_batch), self._create_queued)
+            self._queued[path] = None
+
+    def _create_queued(self) -> None:
+        self._next_batch = self._env.now() + _BATCH_INTERVAL
+        queued, self._queued = self._queued, {}
+        batch: dict[str, bytes] = {}
+        size = 0
+        for path, data in self._missing(queued).items():
+            if batch and size + len(path) + len(data) > _BATCH_BYTES:
+                self._create(batch)
+                batch, size = {}, 0
+            batch[path] = data
+            size += len(path) + len(data)
+        if batch:
+            self._create(batch)
+
+    def _missing(self, paths: Iterable[str]) -> dict[str, bytes]:
+        """Reconcile the paths, and return the data of the znodes that must be created."""
+        new: dict[str, bytes] = {}
+        for path in paths:
+            self._reconcile(path, new)
+        return new
+
+    def _create(self, batch: dict[str, bytes]) -> None:
+        """Create the znodes in one multi. If that is refused, create each alone, so that none holds up the others."""
+
+        def done(reply: Reply) -> None:
+            if reply.code == 0:
+                return
+            for path in batch:
+                self._creating.pop(path, None)
+            if len(batch) == 1:
+                self._on_reply(next(iter(batch)), reply)
+            elif not reply.unknown:
+                for path, data in self._missing(batch).items():
+                    self._create({path: data})
+
+        written = {f"{self._base}/{path}": data for path, data in batch.items()}
+        # A published znode never has version 0, which is that of a replacement by a Curator client.
+        operations = [self._ensemble.create(whole) for whole in written]
+        operations += [requests.set_data(whole, data, 0) for whole, data in written.items()]
+        try:
+            for whole in written:
+                self._ensemble.prepare_parent(whole)
+            self._ensemble.write(requests.multi(operations), written, done, events=2)
+        except UnsentError:
+            return  # The next connection reconciles everything.
+        self._creating.update(batch)
 
     def _data(self, instance: Instance) -> bytes:
         payload = None
@@ -356,26 +423,20 @@ class CuratorBridge:
             "payload": payload,
             "registrationTimeUTC": instance.created_ms,
         }
-        return f"{compact_json(fields)[:-1]},{_CONSTANT_FIELDS[1:]}".encode()
+        return compact_json(fields)[:-1].encode() + _END
 
-    def _send(self, request: Request, path: str, created: bytes | None = None) -> None:
-        """Send a write. ``created`` is the data of a new znode."""
-        whole = f"{self._base}/{path}"
-
-        def done(reply: Reply) -> None:
-            if reply.code == Code.NO_NODE and path in self._wanted:
-                self._create_parents(whole.rpartition("/")[0], path)
-            elif reply.code not in (0, Code.NO_NODE, Code.NODE_EXISTS, Code.BAD_VERSION, Code.CONNECTION_LOSS):
-                log.warning("%s/%s cannot be written: error %d", self._base, path, reply.code)
-
+    def _send(self, request: Request, path: str) -> None:
         try:
-            if created is None:
-                self._ensemble.submit(request, done)
-            else:
-                self._ensemble.prepare_parent(whole)
-                self._ensemble.write(request, whole, created, done, events=2)
+            self._ensemble.submit(request, partial(self._on_reply, path))
         except UnsentError:
             return  # The next connection reconciles everything.
+
+    def _on_reply(self, path: str, reply: Reply) -> None:
+        """Handle the result of a write to one znode. After a conflict, a watch event leads to the next attempt."""
+        if reply.code == Code.NO_NODE and path in self._wanted:
+            self._create_parents(f"{self._base}/{_service(path)}", path)
+        elif reply.code not in (0, Code.NO_NODE, Code.NODE_EXISTS, Code.BAD_VERSION, Code.CONNECTION_LOSS):
+            log.warning("%s/%s cannot be written: error %d", self._base, path, reply.code)
 
     def _create_parents(self, parent: str, path: str) -> None:
         """Create the parents as container znodes, as Curator does."""
@@ -424,6 +485,11 @@ def _format(node: ChildData, fields: dict[str, Any] | None) -> str:
         return _PLAIN
     name = payload.get("@class") if isinstance(payload, dict) else None
     return _SPRING if name == _SPRING else f"instances with a payload of the class {name or 'unknown'!r:.200}"
+
+
+def _is_marked(data: bytes) -> bool:
+    """Return whether a znode's data has the registry's marker."""
+    return (data.endswith(_END) and data.startswith(_START)) or (_fields(data) or {}).get(_MARKER[0]) == _MARKER[1]
 
 
 def _is_blank(data: bytes) -> bool:

@@ -24,6 +24,7 @@ from quorate.eureka.settings import EurekaSettings
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response
 from quorate.net.http.server import HttpServer
+from quorate.registry import curator
 from quorate.registry.catalog.hosts import host_of_node, node_name
 from quorate.registry.catalog.records import LEGACY_NODE, PASSING, SERF_HEALTH, TCP, TTL, Check, Instance, Node
 from quorate.registry.health.checks import needs_host
@@ -32,6 +33,9 @@ from quorate.simulation.engine.scheduler import SECOND
 from quorate.simulation.registry.nodes import PORT, RegistryNode
 from quorate.simulation.registry.options import complete
 from quorate.simulation.zookeeper.world import World
+from quorate.zookeeper.client import requests
+from quorate.zookeeper.protocol.acl import AclEntry, intern_acl
+from quorate.zookeeper.protocol.constants import ALL, READ
 
 A, B, PROXY = "10.1.0.5", "10.1.0.6", "10.1.0.9"
 NODE_A, NODE_B = "addr-10-1-0-5", "addr-10-1-0-6"
@@ -378,6 +382,43 @@ def test_consul_instance_that_a_peer_sends_back_is_not_listed_twice(cluster: Clu
     headers = {"x-netflix-discovery-replication": "true"}
     assert cluster.send(PROXY, "POST", "/eureka/apps/WEB", copy, member=1, **headers).status == 204
     assert cluster.healthy() == [A]
+
+
+@pytest.mark.parametrize("meanwhile", ["nothing", "refusal", "foreign data", "maintenance"])
+def test_new_curator_znodes_are_batched(cluster: Cluster, meanwhile: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A batch reflects what happened while it waited, and a refused znode does not hold up the others."""
+    monkeypatch.setattr(curator, "_BATCH_INTERVAL", 20 * SECOND)
+    registry, member = cluster.registries[0], cluster.world.member(1)
+    assert member is not None
+    znodes = member.server.tree.nodes
+
+    def register(service: str) -> list[str]:
+        for number in range(10):
+            cluster.write(registry.register, Instance(service, f"i{number}", address=A, port=80))
+        return [f"/services/{service}/i{number}" for number in range(10)]
+
+    def create(path: str, *arguments: Any) -> None:
+        cluster.run(0, registry._ensemble.submit, requests.create(path, *arguments), lambda reply: None)
+        cluster.until(lambda: path in znodes)
+
+    # This starts the interval on both members.
+    register("first")
+    cluster.advance(1)
+    create("/services/db", b"", intern_acl((AclEntry(READ if meanwhile == "refusal" else ALL, "world", "anyone"),)))
+    db, web = register("db"), register("web")
+    assert not any(path in znodes for path in db + web)
+    if meanwhile == "foreign data":
+        create("/services/db/member_0", b"text")
+    elif meanwhile == "maintenance":
+        for instance in registry.catalog.instances("db"):
+            cluster.write(registry.maintenance, instance.key, True, "")
+    changes = znodes["/services/db"].pzxid
+    cluster.advance(25)
+    assert all(znodes[path].version == 1 and json.loads(znodes[path].data or b"")["port"] == 80 for path in web)
+    if meanwhile == "nothing":
+        assert len({znodes[path].czxid for path in db + web}) == len(cluster.registries)
+    else:
+        assert znodes["/services/db"].pzxid == changes
 
 
 def test_curator_and_consul_clients_on_different_hosts_may_use_one_id(cluster: Cluster) -> None:

@@ -44,7 +44,7 @@ def test_a_write_replaces_the_read_unless_another_event_arrives(messages: str, e
     cache = TreeCache("/root", submit, scheduled.append, lambda found, whole: delivered.extend(found))
     cache.open()
     settle()
-    on_reply = cache.track(requests.create2(PATH, b"written"), PATH, b"written", 1, lambda reply: None)
+    on_reply = cache.track(requests.create2(PATH, b"written"), {PATH: b"written"}, 1, lambda reply: None)
     for message in messages.split():
         if message == "event":
             cache.event(WatchedEvent(Event.CREATED, KeeperState.SYNC_CONNECTED, PATH))
@@ -54,3 +54,30 @@ def test_a_write_replaces_the_read_unless_another_event_arrives(messages: str, e
             on_reply(Reply(0, 1, STAT) if message == "reply" else Reply(Code.NODE_EXISTS))
     settle()
     assert {node.data for node in delivered if node.path == "a"} == {expected}
+
+
+def test_each_znode_of_a_multi_gets_its_own_stat() -> None:
+    reads: list[tuple[str, Done]] = []
+    scheduled: list[Callable[[], None]] = []
+    delivered: list[ChildData] = []
+    cache = TreeCache(
+        "/root",
+        lambda request, done: reads.append((request.path, done)),
+        scheduled.append,
+        lambda found, whole: delivered.extend(found),
+    )
+    cache.open()
+    scheduled.pop()()
+    reads.pop()[1](Reply(Code.NO_NODE))
+    reads.clear()
+    delivered.clear()
+    written = {f"/root/{name}": name.encode() for name in "abc"}
+    on_reply = cache.track(requests.multi([]), written, 1, lambda reply: None)
+    for path in (*written, "/root/b"):
+        cache.event(WatchedEvent(Event.DATA_CHANGED, KeeperState.SYNC_CONNECTED, path))
+    on_reply(Reply(0, 1, [None, *(STAT._replace(version=version) for version in (1, 2, 3))]))
+    scheduled.pop()()
+    ((path, done),) = reads
+    assert path == "/root/b"
+    done(Reply(0, 1, (b"read", STAT)))
+    assert {node.data: node.stat and node.stat.version for node in delivered} == {b"a": 1, b"read": 0, b"c": 3}

@@ -1,7 +1,7 @@
 """The registry's ZooKeeper session: its tree caches, its requests, and syncs for consistent reads."""
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from quorate.common.environment import MILLISECOND, Environment
@@ -133,10 +133,11 @@ class Ensemble:
             self.client.send(self.create(parent, container=True), lambda reply: None)
             self._parents.add(parent)
 
-    def write(self, request: Request, path: str, data: bytes, done: Done, events: int = 1) -> None:
+    def write(self, request: Request, written: Mapping[str, bytes], done: Done, events: int = 1) -> None:
         """Send a write below one of the caches' roots, which need not be read back. See ``TreeCache.track``."""
+        path = next(iter(written))
         cache = next(cache for cache in self._caches if cache.covers(path))
-        self.submit(request, cache.track(request, path, data, events, done))
+        self.submit(request, cache.track(request, written, events, done))
 
     def submit(self, request: Request, done: Done) -> None:
         """Send a request. Raises UnsentError."""

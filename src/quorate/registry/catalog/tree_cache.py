@@ -11,7 +11,7 @@ writes and syncs have been delivered. For the same reason, the result of this cl
 
 import logging
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
 from quorate.zookeeper.client import Reply, UnsentError, requests
@@ -147,19 +147,22 @@ class TreeCache:
         """Return whether the absolute path is in the subtree."""
         return path.startswith(self._prefix) or path == self.root
 
-    def track(self, request: Request, path: str, data: bytes, events: int, done: Done) -> Done:
+    def track(self, request: Request, written: Mapping[str, bytes], events: int, done: Done) -> Done:
         """Wrap the callback of a write, whose result then replaces the read unless another change may have followed.
 
-        ``request`` must leave ``data`` at ``path``, cause ``events`` events there, and return the Stat, in a multi as
-        the last value.
+        ``request`` must leave the data of ``written`` at its paths, cause ``events`` events at each, and return their
+        Stats. In a multi, these are the last values, in the same order.
         """
-        write = self._writes[path] = _Write()
+        writes = {path: _Write() for path in written}
+        self._writes.update(writes)
 
         def on_reply(reply: Reply) -> None:
-            if self._writes.get(path) is write:
-                del self._writes[path]
-                if reply.code == 0 and write.events == events and path in self._changed:
-                    self._changed[path] = data, reply.value[-1] if request.op == Op.MULTI else reply.value
+            for index, (path, write) in enumerate(writes.items(), -len(writes)):
+                if self._writes.get(path) is write:
+                    del self._writes[path]
+                    if reply.code == 0 and write.events == events and path in self._changed:
+                        stat = reply.value[index] if request.op == Op.MULTI else reply.value
+                        self._changed[path] = written[path], stat
             done(reply)
 
         return on_reply

@@ -239,7 +239,7 @@ class _Change(Operation, Generic[Record]):
 
         try:
             ensemble.prepare_parent(path)
-            ensemble.write(requests.create2(path, data, ensemble.acl(path)), path, data, on_reply)
+            ensemble.write(requests.create2(path, data, ensemble.acl(path)), {path: data}, on_reply)
         except UnsentError:
             self._hold()
         else:
@@ -248,7 +248,7 @@ class _Change(Operation, Generic[Record]):
     def _set_data(self, data: bytes, version: int) -> None:
         request = self._writer.guards.set_data(self._path, data, version)
         try:
-            self._writer.ensemble.write(request, self._path, data, self._on_reply)
+            self._writer.ensemble.write(request, {self._path: data}, self._on_reply)
         except UnsentError:
             self._hold()
 
