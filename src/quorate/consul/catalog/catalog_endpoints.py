@@ -168,7 +168,7 @@ class CatalogEndpoints:
         renamed = None
         if new.id and (holder is None or (not given.skip_node and (holder.name, holder.id) != (new.name, new.id))):
             renamed = next((node for node in backend.nodes().values() if node.id == new.id), None)
-        if holder is not None and renamed != holder:
+        if holder is not None and holder.name != new.name and renamed != holder:
             given = given.on_node(holder.name)
         self._check_acls(request.authorizer, given)
         if renamed is not None:

@@ -207,7 +207,7 @@ def passthrough_fields(given: Fields) -> dict[str, Any]:
     for name, value in found.items():
         if not isinstance(value, PASSTHROUGH_FIELDS[name]):
             raise given.type_error(name, PASSTHROUGH_FIELDS[name].__name__)
-    if has_sidecar(found):
+    if found and has_sidecar(found):
         warn_ignored("Connect.SidecarService", "Quorate has no service mesh, and registers no sidecar proxy")
     return found
 

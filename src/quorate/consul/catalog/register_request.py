@@ -4,6 +4,7 @@ A request names a node, a service on it, and checks whose status is reported fro
 """
 
 from collections.abc import Mapping
+from operator import attrgetter
 from typing import Any, NamedTuple
 from uuid import UUID
 
@@ -93,8 +94,8 @@ class RegisterRequest(NamedTuple):
     def node_edit(self, before: Node | None) -> Node:
         """Return the node after this request, or the same object if nothing changes."""
         after = self.node if before is None else before
-        if before is not None and not self.skip_node:
-            new = self.node
+        new = self.node
+        if before is not None and not self.skip_node and _identity(before) != _identity(new):
             after = before._replace(
                 id=new.id, address=new.address, tagged_addresses=new.tagged_addresses, meta=new.meta
             )
@@ -118,6 +119,10 @@ class RegisterRequest(NamedTuple):
         for check in self.service_checks.get(key.id, ()):
             after = after.with_check(check)
         return after if before is None or after != before else before
+
+
+_identity = attrgetter("id", "address", "tagged_addresses", "meta")
+"""Returns the fields of a node that a registration sets."""
 
 
 def name_conflict(new: Node, holder: Node | None, renaming: bool) -> str:

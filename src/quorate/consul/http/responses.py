@@ -45,7 +45,8 @@ def respond_later(
     """Call ``start``, and build the response from its result with ``respond``. Either may give an HttpError."""
     pending = Pending()
 
-    def callback(value: Value | HttpError) -> None:
+    # The annotation is quoted, because evaluating it on each request is slow.
+    def callback(value: "Value | HttpError") -> None:
         try:
             response = value.response() if isinstance(value, HttpError) else respond(value)
         except HttpError as error:

@@ -5,6 +5,7 @@ only one API uses is in ``extra`` under that API's name, so each API returns wha
 """
 
 import json
+import re
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple, TypeVar
 from urllib.parse import quote, unquote
@@ -228,10 +229,13 @@ def _with(checks: tuple[Check, ...], new: Check) -> tuple[Check, ...]:
 
 # ---- znode names
 
+_UNRESERVED: Final = re.compile(r"[A-Za-z0-9_.~-]*")
+"""The names that ``quote`` would leave unchanged."""
+
 
 def encode_name(name: str) -> str:
     """Escape ``name`` for use as one path segment."""
-    encoded = quote(name, safe="")
+    encoded = name if _UNRESERVED.fullmatch(name) else quote(name, safe="")
     return encoded.replace(".", "%2E") if encoded in (".", "..") else encoded
 
 

@@ -81,7 +81,8 @@ def stamped(edit: Callable[[_Record | None], _Record | None]) -> Callable[[_Reco
         # The stamp exceeds the version, so a check that was removed and added again gets a new stamp.
         return check._replace(stamp=max(before.version, was.stamp) + 1 if renews(before, check) else was.stamp)
 
-    def stamping(before: _Record | None) -> _Record | None:
+    # The annotations are quoted, because evaluating them on each write is slow.
+    def stamping(before: "_Record | None") -> "_Record | None":
         after = edit(before)
         if before is None or after is None or after is before:
             return after

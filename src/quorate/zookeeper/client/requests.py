@@ -39,6 +39,11 @@ _STAT = Struct(">qqqqiiiqiiq")
 _PART = Struct(">i?i")
 """The MultiHeader before each operation and each result of a multi: type, done, error."""
 _END_OF_PARTS = _PART.pack(-1, True, -1)
+_EVENT = Struct(">ii")
+"""The start of a WatcherEvent: type, state."""
+# Calling an enum costs several times as much as these tables.
+_EVENTS = {int(kind): kind for kind in Event if Event.CREATED <= kind <= Event.CHILDREN_CHANGED}
+_STATES = {int(state): state for state in KeeperState}
 
 
 class Stat(NamedTuple):
@@ -207,17 +212,17 @@ CLOSE: Final = Request(Op.CLOSE_SESSION, "", b"")
 
 
 def read_event(frame: bytes) -> WatchedEvent:
-    """Decode a watch event. Raises RemoteProtocolError."""
-    reader = Reader(frame, HEADER.size)
-    kind, state, path = reader.int32(), reader.int32(), reader.text()
-    if not Event.CREATED <= kind <= Event.CHILDREN_CHANGED:
+    """Decode a watch event. Raises RemoteProtocolError or struct.error."""
+    kind, state = _EVENT.unpack_from(frame, HEADER.size)
+    if kind not in _EVENTS:
         raise RemoteProtocolError(f"event of type {kind}, expected 1 to 4")
-    return WatchedEvent(Event(kind), KeeperState(state), path)
+    path = Reader(frame, HEADER.size + _EVENT.size).text()
+    return WatchedEvent(_EVENTS[kind], _STATES.get(state) or KeeperState(state), path)
 
 
 def unpack_stat(data: bytes, offset: int = 0) -> Stat:
     """Decode the Stat at ``offset``."""
-    return Stat(*_STAT.unpack_from(data, offset))
+    return Stat._make(_STAT.unpack_from(data, offset))
 
 
 def _stat(reader: Reader) -> Stat:
