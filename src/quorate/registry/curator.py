@@ -442,10 +442,16 @@ class CuratorBridge:
         """Create the parents as container znodes, as Curator does."""
 
         def on_created(reply: Reply) -> None:
-            if reply.code in (0, Code.NODE_EXISTS):
-                self._reconcile(path)
-            elif reply.code == Code.NO_NODE:
+            nearest = f"{self._base}/{_service(path)}"
+            if reply.code == Code.NO_NODE:
                 self._create_parents(parent.rpartition("/")[0], path)
+            elif reply.code not in (0, Code.NODE_EXISTS):
+                return
+            elif parent != nearest and path in self._wanted:
+                # Otherwise the next batch would fail as a whole.
+                self._create_parents(nearest, path)
+            else:
+                self._reconcile(path)
 
         try:
             self._ensemble.submit(self._ensemble.create(parent, container=True), on_created)
