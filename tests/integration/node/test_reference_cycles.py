@@ -9,13 +9,16 @@ import contextlib
 import gc
 from collections.abc import Iterator
 from pathlib import Path
-from types import FunctionType
+from types import FunctionType, MethodType
 
+import dns.message
 from tests.support.consul_api import WEB, ConsulApi
 from tests.support.ensembles import OURS, Ensemble
 from tests.support.registry import run
 from tests.support.virtual_consul import MEMBERS, VirtualConsul
 
+from quorate.consul.dns.frontend import DnsFrontend
+from quorate.consul.dns.settings import DnsSettings
 from quorate.net.backlog import Backlog
 from quorate.registry.registry import Registry
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
@@ -23,14 +26,14 @@ from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 
 @contextlib.contextmanager
 def no_cycles() -> Iterator[None]:
-    """Fail if the block leaves a Quorate function that only the garbage collector can free."""
+    """Fail if the block leaves a Quorate function or method that only the garbage collector can free."""
     while gc.collect():
         pass
     gc.set_debug(gc.DEBUG_SAVEALL)
     try:
         yield
         gc.collect()
-        functions = [found for found in gc.garbage if isinstance(found, FunctionType)]
+        functions = [found for found in gc.garbage if isinstance(found, FunctionType | MethodType)]
     finally:
         gc.set_debug(0)
         gc.garbage.clear()
@@ -50,6 +53,7 @@ def test_registrations(tmp_path: Path) -> None:
         entry = {"Node": "outside", "Address": "10.0.0.9", "Service": {"Service": "db"}}
         with no_cycles():
             await member.request("10.0.0.5", "PUT", "agent/service/register", WEB)
+            await member.request("10.0.0.5", "GET", "agent/service/web")
             await member.request("10.0.0.5", "PUT", "catalog/register", entry)
             await member.request("10.0.0.5", "PUT", "catalog/deregister", {"Node": "outside"})
 
@@ -63,5 +67,18 @@ def test_incremental_response() -> None:
         with no_cycles():
             backlog.run_parts(iter([None] * 3), done.set)
             await done.wait()
+
+    asyncio.run(main())
+
+
+def test_dns_query() -> None:
+    async def main() -> None:
+        env = AsyncioEnvironment(asyncio.get_running_loop())
+        frontend = DnsFrontend(env, DnsSettings, lambda settings, lookup, done: done(None), lambda *query: None)
+        query = dns.message.make_query("web.service.consul", "SRV").to_wire()
+        responses: list[bytes | None] = []
+        with no_cycles():
+            frontend.handle(query, responses.append)
+        assert len(responses) == 1
 
     asyncio.run(main())

@@ -3,9 +3,9 @@
 import json
 from collections.abc import Callable
 from functools import partial
-from hashlib import blake2b
 from typing import Any
 
+from quorate.common.blake2 import blake2b
 from quorate.common.environment import Environment
 from quorate.consul.acl.resolver import Authorizer, denied, token_of
 from quorate.consul.agent.state import AgentState, StateOf, require_check_ids, respond_when_done
@@ -208,11 +208,8 @@ class _ServiceQuery(BlockingQuery):
         if known:
             # Only a query with an index blocks.
             query.append(("index", "1"))
-        super().__init__(env, request.with_query(query), self._find)
-        self._authorizer: Authorizer = request.authorizer
-        self._id = id_
+        super().__init__(env, request.with_query(query), partial(_find_service, state, request.authorizer, id_, known))
         self._state = state
-        self._known = known
         self._cancel: Callable[[], None] | None = None
 
     def sync_read(self, callback: Callable[[bool], None], staleness: int = 0) -> None:
@@ -226,18 +223,17 @@ class _ServiceQuery(BlockingQuery):
             self._cancel()
             self._cancel = None
 
-    def _find(self) -> QueryResult:
-        """Return the service, with an index that keeps the query blocked while the hash is unchanged."""
-        found = self._state.service(self._id)
-        if found is None:
-            return 2, lambda: HttpError(404, f"unknown service ID: {self._id}").response()
-        if not self._authorizer.allows("service", found.service):
-            return 2, lambda: denied().response()
-        entry = agent_service_json(found)
-        digest = blake2b(json.dumps(entry, sort_keys=True).encode(), digest_size=8).hexdigest()
-        # Consul puts the hash before the proxy fields.
-        tail = {name: entry.pop(name) for name in ("Proxy", "Connect") if name in entry}
-        body = json.dumps({**entry, "ContentHash": digest, **tail}, separators=(",", ":")).encode()
-        return (1 if digest == self._known else 2), lambda: Response(
-            200, body, JSON, (("X-Consul-ContentHash", digest),)
-        )
+
+def _find_service(state: AgentState, authorizer: Authorizer, id_: str, known: str) -> QueryResult:
+    """Return the service, with an index that keeps the query blocked while the hash is unchanged."""
+    found = state.service(id_)
+    if found is None:
+        return 2, lambda: HttpError(404, f"unknown service ID: {id_}").response()
+    if not authorizer.allows("service", found.service):
+        return 2, lambda: denied().response()
+    entry = agent_service_json(found)
+    digest = blake2b(json.dumps(entry, sort_keys=True).encode(), digest_size=8).hexdigest()
+    # Consul puts the hash before the proxy fields.
+    tail = {name: entry.pop(name) for name in ("Proxy", "Connect") if name in entry}
+    body = json.dumps({**entry, "ContentHash": digest, **tail}, separators=(",", ":")).encode()
+    return (1 if digest == known else 2), lambda: Response(200, body, JSON, (("X-Consul-ContentHash", digest),))

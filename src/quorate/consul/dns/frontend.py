@@ -67,20 +67,21 @@ class DnsFrontend:
         def relay(response: bytes | None) -> None:
             (finish if response is None else respond)(response)
 
-        def on_result(first: bool, result: LookupResult | None) -> None:
+        def on_result(resolved: Callable[[list[bytes]], None] | None, result: LookupResult | None) -> None:
             if not ours and (result is None or code_of(result.response) == REFUSED):
                 self._recurse(settings, settings.recursors, query, tcp, relay)
-            elif result is not None and first and result.wanted and settings.recursors:
-                self._resolve(settings, result.wanted, look_up_again)
+            elif result is not None and resolved is not None and result.wanted and settings.recursors:
+                self._resolve(settings, result.wanted, resolved)
             else:
                 finish(None if result is None else result.response)
 
+        # If ``on_result`` named this function, each query would leave a reference cycle.
         def look_up_again(resolved: list[bytes]) -> None:
-            self._look_up(settings, Lookup(query, tcp, resolved), partial(on_result, False))
+            self._look_up(settings, Lookup(query, tcp, resolved), partial(on_result, None))
 
         ours = settings.inside(labels) is not None
         if ours or labels[-1:] == [b"arpa"]:
-            self._look_up(settings, Lookup(query, tcp), partial(on_result, True))
+            self._look_up(settings, Lookup(query, tcp), partial(on_result, look_up_again))
         elif settings.recursors:
             self._recurse(settings, settings.recursors, query, tcp, relay)
         else:
