@@ -51,6 +51,7 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def _agent(argv: Sequence[str]) -> int:
+    from quorate.runtime import lean_loop
     from quorate.runtime.disk.secret_files import hide_arguments, restrict_umask
 
     config = load(argv)
@@ -58,6 +59,8 @@ def _agent(argv: Sequence[str]) -> int:
         hide_arguments(secrets)
     logs.configure(config.log_level, None)
     restrict_umask()
+    if not config.server:
+        lean_loop.import_without_tls()
     # Imported late, so that configuration errors are reported without loading the agent.
     from quorate.node.consul_agent import log_output, process
 

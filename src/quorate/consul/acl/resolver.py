@@ -19,9 +19,9 @@ the ``[acl]`` table of node.toml, which must be the same on all nodes::
 import binascii
 from base64 import b64decode
 from collections.abc import Callable, Mapping
-from hashlib import blake2b
 from typing import TYPE_CHECKING, Final
 
+from quorate.common.blake2 import blake2b
 from quorate.common.uuid_text import format_uuid
 from quorate.consul.acl.rules import WRITE, Rules, parse
 from quorate.consul.errors import HttpError

@@ -6,11 +6,11 @@ it has an instance or a check, and it has a znode only for its checks.
 
 import re
 from functools import lru_cache
-from hashlib import blake2b
 from ipaddress import IPv6Address, ip_address
 from typing import Final
 
 from quorate.common.address import names_this_machine
+from quorate.common.blake2 import blake2b
 from quorate.registry.catalog.records import Node
 
 LOCALHOST: Final = "127.0.0.1"

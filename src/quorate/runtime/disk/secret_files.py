@@ -4,7 +4,6 @@ import errno
 import logging
 import os
 import re
-import secrets
 import stat
 from collections.abc import Iterable, Sequence
 
@@ -133,7 +132,7 @@ def read_keys(path: str) -> Sequence[bytes]:
 
 def make_key(path: str, keys: Sequence[bytes] = ()) -> None:
     """Create a key file with ``keys``, or with one new random key. Raises UsageError if the file exists."""
-    lines = [key.decode() for key in keys] or [secrets.token_hex(32)]
+    lines = [key.decode() for key in keys] or [os.urandom(32).hex()]
     try:
         descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
         with open(descriptor, "w") as file:

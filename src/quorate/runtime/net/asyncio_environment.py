@@ -10,19 +10,22 @@ import gc
 import logging
 import os
 import socket
-import ssl
 import time
 from collections.abc import Callable
 from random import Random
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from quorate.common.environment import MILLISECOND, Handler, next_multiple
 from quorate.errors import UnavailableError, UsageError
 from quorate.runtime.net import admission, resolver, unix_socket
 from quorate.runtime.net.stream import Stream, address_of, describe_error
-from quorate.runtime.net.tls_stream import TlsStream
 from quorate.runtime.process import syscalls
 from quorate.runtime.process.sd_notify import ServiceManager
+
+if TYPE_CHECKING:
+    import ssl
+
+    from quorate.runtime.net.tls_stream import TlsStream
 
 _log = logging.getLogger(__name__)
 
@@ -129,11 +132,13 @@ class AsyncioEnvironment:
         self._accepting: ssl.SSLContext | None = None
         self._connecting: ssl.SSLContext | None = None
         self._plain_too = False
+        self._tls_stream: type[TlsStream]
+        """Set together with a context, so that a process without TLS does not load OpenSSL."""
         self.socket_options = SocketOptions()
         """The options of the sockets that are opened from now on. ``secured`` copies them."""
 
     def secured(
-        self, accepting: ssl.SSLContext | None, connecting: ssl.SSLContext | None, allow_plaintext: bool = False
+        self, accepting: "ssl.SSLContext | None", connecting: "ssl.SSLContext | None", allow_plaintext: bool = False
     ) -> "AsyncioEnvironment":
         """Return a copy of this environment whose connections use TLS.
 
@@ -144,6 +149,10 @@ class AsyncioEnvironment:
         """
         other = copy.copy(self)
         other._accepting, other._connecting, other._plain_too = accepting, connecting, allow_plaintext
+        if accepting is not None or connecting is not None:
+            from quorate.runtime.net.tls_stream import TlsStream
+
+            other._tls_stream = TlsStream
         return other
 
     now = staticmethod(time.monotonic_ns)
@@ -203,7 +212,7 @@ class AsyncioEnvironment:
         def make() -> Stream:
             if self._accepting is None:
                 return Stream(accept, admission)
-            return TlsStream(accept, self._accepting, admission=admission, allow_plaintext=self._plain_too)
+            return self._tls_stream(accept, self._accepting, admission=admission, allow_plaintext=self._plain_too)
 
         self._start(listener.serve(self.loop, make, backlog))
         return listener
@@ -219,7 +228,7 @@ class AsyncioEnvironment:
 
     async def _connect(self, host: str, port: int, handler: Handler, timeout_ms: int) -> None:
         tls = self._connecting
-        stream = Stream(lambda: handler) if tls is None else TlsStream(lambda: handler, tls, server=host)
+        stream = Stream(lambda: handler) if tls is None else self._tls_stream(lambda: handler, tls, server=host)
         try:
             async with asyncio.timeout(timeout_ms / 1000):
                 transport, _ = await resolver.connect(
