@@ -8,11 +8,15 @@ import subprocess
 import tempfile
 import tomllib
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.support.processes import ROOT
+from dns.exception import Timeout
+from dns.message import make_query
+from dns.query import udp
+from tests.support.processes import ROOT, free_ports, wait_until
 
 from quorate.common.extras import REQUIREMENTS
 
@@ -69,6 +73,16 @@ class Installation:
         assert done.returncode == 0, done.stdout + done.stderr
         return str(done.stdout)
 
+    @contextmanager
+    def running(self, *command: str) -> Iterator[None]:
+        """Run a server until the end of the block. Any use of a deprecated feature is an error."""
+        environment = self._environment | {"PYTHONWARNINGS": "error::DeprecationWarning"}
+        with subprocess.Popen(command, cwd=self.home, env=environment, **UNPRIVILEGED) as process:
+            try:
+                yield
+            finally:
+                process.kill()
+
 
 @pytest.fixture(scope="module")
 def installed() -> Iterator[Installation]:
@@ -85,6 +99,27 @@ def test_every_service_works(installed: Installation) -> None:
     )
     worked = installed.run("python", "smoke.py", PYTHONPATH=str(installed.home / "clients"))
     assert sorted(worked.split()) == ["consul", "eureka", "kafka", "kv", "sentinel", "zookeeper"]
+
+
+def test_a_consul_client_agent_joins_a_server(installed: Installation) -> None:
+    """A client imports the event loop without OpenSSL, which depends on the versions of Python and uvloop."""
+    http, dns, lan, server, *others = free_ports(7)
+
+    def agent(name: str, *ports: int) -> list[str]:
+        flags = [f"-{flag}-port={port}" for flag, port in zip(("http", "dns", "serf-lan"), ports, strict=True)]
+        return ["quorate", "consul", "agent", "-bind=127.0.0.1", f"-node={name}", f"-data-dir={name}", *flags]
+
+    def client_resolves_itself() -> bool:
+        try:
+            return bool(udp(make_query("client.node.consul", "A"), "127.0.0.1", timeout=1, port=dns).answer)
+        except (OSError, Timeout):
+            return False
+
+    with (
+        installed.running(*agent("server", *others), "-server", "-bootstrap", f"-server-port={server}"),
+        installed.running(*agent("client", http, dns, lan), f"-retry-join=127.0.0.1:{others[2]}"),
+    ):
+        wait_until(client_resolves_itself, 120, "the client's node in DNS")
 
 
 def test_the_wheel_has_every_file_of_the_package(installed: Installation) -> None:
