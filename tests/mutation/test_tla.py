@@ -1,7 +1,7 @@
-"""The TLA+ specification of Zab in spec/.
+"""The TLA+ specifications in spec/: Zab, and changes of the list of Consul servers.
 
-TLC finds no violation in it and detects planted bugs. It accepts the traces of simulated members as behaviours of the
-specification, and rejects tampered traces.
+TLC finds no violation in them and detects planted bugs. It accepts the traces of simulated members as behaviours of
+Zab, and rejects tampered traces.
 """
 
 import shutil
@@ -113,6 +113,34 @@ def test_bounds_reach_commit_after_leader_change(tmp_path: Path) -> None:
 def test_syntax_error_in_specification_raises(tmp_path: Path) -> None:
     with pytest.raises(tlc.TlcError, match=r"line \d+"):
         explore(tmp_path, ("Safety ==", "Safety == /\\"))
+
+
+# ---- The list of Consul servers
+
+
+@pytest.mark.soak
+def test_changes_of_the_server_list_are_safe() -> None:
+    outcome = tlc.run(SPEC / "ServerList.tla", SPEC / "ServerList.cfg")
+    assert (outcome.violated, outcome.distinct) == ("", 47_078)
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        pytest.param("/\\ Adopted(leader)", "/\\ serving[leader]", id="a quorum in Zab suffices"),
+        pytest.param(">= Len(lists)", ">= stored[leader]", id="the leader uses its stored index"),
+        pytest.param(
+            "IF serving'[s] THEN i ELSE @", "i", id="storing a list counts as serving with it", marks=pytest.mark.soak
+        ),
+        pytest.param("List(s) = List(t) /\\ ", "", id="members with different lists connect", marks=pytest.mark.soak),
+    ],
+)
+def test_planted_server_list_bug_loses_a_write(tmp_path: Path, old: str, new: str) -> None:
+    text, config = ((SPEC / f"ServerList.{extension}").read_text() for extension in ("tla", "cfg"))
+    assert text.count(old) == 1
+    (tmp_path / "ServerList.tla").write_text(text.replace(old, new))
+    (tmp_path / "ServerList.cfg").write_text(config[: config.index("INVARIANTS")] + "INVARIANT Durability\n")
+    assert tlc.run(tmp_path / "ServerList.tla", tmp_path / "ServerList.cfg").violated == "Durability"
 
 
 # ---- Traces
