@@ -180,7 +180,7 @@ class Server:
 class VirtualCluster:
     """Servers that all name one another in ``retry_join``. The first ``founders`` are started and form a cluster."""
 
-    def __init__(self, seed: int, founders: int, spares: int) -> None:
+    def __init__(self, seed: int, founders: int, spares: int, *, wait: bool = True) -> None:
         self.seed, self.random = seed, Random(seed)
         self.scheduler = Scheduler()
         conditions = NetworkConditions(2 * MILLISECOND, 0.0, 0.0)
@@ -195,7 +195,8 @@ class VirtualCluster:
             plain, server.config = server.config, server.config._replace(bootstrap_expect=founders)
             server.start()
             server.config = plain
-        self.await_voters(self.servers[:founders])
+        if wait:
+            self.await_voters(self.servers[:founders])
 
     def run(self, seconds: float, until: Callable[[], bool] = bool) -> bool:
         """Let time pass, and return whether ``until`` has ended that early."""

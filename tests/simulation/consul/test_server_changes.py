@@ -178,6 +178,21 @@ def test_a_joiner_that_dies_does_not_delay_the_next_one() -> None:
     assert cluster.run(15, lambda: joiner.healthy)
 
 
+def test_a_server_expects_files_of_the_store_only_after_it_has_written_one() -> None:
+    """Otherwise a crash during its first write would make it refuse to start."""
+    cluster = VirtualCluster(1, 3, 0, wait=False)
+    server = cluster.servers[-1]
+    assert cluster.run(20, lambda: server.part is not None and server.part._store is not None)
+    part: Any = server.part
+    journal = part._store._disks[0]
+    assert cluster.run(20, lambda: part._store.host.linked(1) or part._store.host.linked(2))
+    journal.slowdown = 10**6
+    assert cluster.run(20, lambda: server.healthy)
+    assert not cluster.run(2, lambda: server.state.served)
+    journal.restore_speed()
+    assert cluster.run(20, lambda: server.state.served)
+
+
 def test_a_change_frees_the_previous_zab_member(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = VirtualCluster(1, 1, 1)
     founder, joiner = cluster.servers

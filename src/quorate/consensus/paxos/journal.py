@@ -247,6 +247,11 @@ class Journal:
 
         self._disk.submit(operations, written)
 
+    @property
+    def is_on_disk(self) -> bool:
+        """Whether the current segment's file survives a crash. This is valid after ``settle``."""
+        return self._durable > 0
+
     def watermark(self) -> bytes:
         """Return the position up to which this process has made the journal durable, for the next ``recover``."""
         return _WATERMARK.pack(*self._watermark)

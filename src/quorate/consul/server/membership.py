@@ -138,9 +138,9 @@ class ServerMembership:
                 )
         newest = max([status.state for status in self.statuses().values()], key=lambda state: state.log_index)
         newest = newest if newest.log_index > self.state.log_index else self.state
-        return self._with_voters(newest.voters, newest.log_index)._replace(
-            served=self.state.served or self.status().healthy
-        )
+        own = self.status()
+        served = self.state.served or (own.healthy and own.journaled)
+        return self._with_voters(newest.voters, newest.log_index)._replace(served=served)
 
     def _with_voters(self, voters: Voters, index: int) -> State:
         before = self.state

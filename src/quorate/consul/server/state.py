@@ -108,6 +108,8 @@ class Status(NamedTuple):
     """True if it serves reads and writes."""
     zab_serving: bool = False
     """True if its Zab member serves with the list in ``state``, or if the ensemble is external."""
+    journaled: bool = False
+    """True if its store member's journal is on disk. A new member may serve before that."""
     applied: int = 0
     """The last applied index of the store's log."""
     term: int = 0

@@ -264,6 +264,7 @@ class ServerPart:
         return status._replace(
             healthy=self.leader() is not None,
             zab_serving=self._ensemble_serves(state.voters),
+            journaled=self._store.host.journal.is_on_disk,
             applied=group.applied,
             term=group.peer.acceptor.promised,
         )

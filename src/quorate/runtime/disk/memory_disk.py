@@ -51,7 +51,8 @@ class MemoryDisk:
         """Do nothing: no other process can reach the files."""
 
     def close(self) -> None:
-        """Do nothing: no operation is queued."""
+        """Fail all later submissions, because another disk may use the files by then."""
+        self._error = self._error or StorageError("the disk in memory is closed")
 
     def list(self, folder: str) -> list[str]:
         return sorted([path.rpartition("/")[2] for path in self._tree if path and path.rpartition("/")[0] == folder])
