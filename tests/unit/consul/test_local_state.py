@@ -382,6 +382,17 @@ def test_tls_that_stays_on_until_a_restart_keeps_its_files(server: bool) -> None
     assert merge_reloaded(secured, moved) == (moved, [])
 
 
+def test_an_https_port_that_stays_open_until_a_restart_keeps_its_settings() -> None:
+    files = TlsConfig(ca_file="ca", cert_file="cert", key_file="key")
+    running = CONFIG._replace(https_addresses=(("127.0.0.1", 8501),), https_tls=files._replace(verify_incoming=True))
+    for remaining in (files, TlsConfig()):
+        merged, fixed = merge_reloaded(running, CONFIG._replace(https_tls=remaining))
+        assert merged == running
+        assert "https_tls.verify_incoming" in fixed
+    relaxed = running._replace(https_tls=files)
+    assert merge_reloaded(running, relaxed) == (relaxed, [])
+
+
 def test_a_reload_applies_the_files_token_unless_another_persists(caplog: pytest.LogCaptureFixture) -> None:
     config = CONFIG._replace(acl=AclConfig(enabled=True, enable_token_persistence=True, default_token="file"))
     tokens = AgentTokens(config, Host().journal, lambda: None)

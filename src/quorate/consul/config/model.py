@@ -230,3 +230,8 @@ class AgentConfig(NamedTuple):
     """A sentence for each setting that has no effect."""
     argv: tuple[str, ...] = ()
     """The flags that this was loaded from. ``load(config.argv)`` reads the files again, for a reload."""
+
+    @property
+    def has_https(self) -> bool:
+        """Whether the agent serves HTTPS, on a port or on a unix socket."""
+        return bool(self.https_addresses or self.unix_sockets.https)

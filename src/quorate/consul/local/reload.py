@@ -38,6 +38,9 @@ def merge_reloaded(running: AgentConfig, loaded: AgentConfig) -> tuple[AgentConf
         reloadable -= {"internal_tls.ca_file", "internal_tls.ca_path", "internal_tls.verify_server_hostname"}
     if (running.server and bool(before.cert_file) != bool(after.cert_file)) or (loses_ca and not after.cert_file):
         reloadable -= {"internal_tls.cert_file", "internal_tls.key_file"}
+    if running.has_https and not loaded.has_https:
+        # The port stays open, so it must keep its certificate and go on verifying its clients.
+        reloadable -= {f"https_tls.{name}" for name in running.https_tls._fields}
 
     def merge(old: Any, new: Any, path: str) -> Any:
         if old == new or path in reloadable:

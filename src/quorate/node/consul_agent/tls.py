@@ -30,13 +30,12 @@ class AgentTls:
         self._contexts: list[tuple[ReloadableContext, Callable[[AgentConfig], ssl.SSLContext]]] = []
         self._checks: dict[tuple[bool, str, str], ssl.SSLContext] = {}
         internal = config.internal_tls
-        has_https = config.https_addresses or config.unix_sockets.https
         serves = config.server and internal.cert_file
         https = incoming = outgoing = from_servers = None
-        if has_https or serves or internal.verify_outgoing:
+        if config.has_https or serves or internal.verify_outgoing:
             from quorate.node.consul_agent import tls_contexts
 
-            https = self._reloadable(tls_contexts.for_https_port) if has_https else None
+            https = self._reloadable(tls_contexts.for_https_port) if config.has_https else None
             incoming = self._reloadable(tls_contexts.for_agent_port) if serves else None
             outgoing = self._reloadable(tls_contexts.to_servers) if internal.verify_outgoing else None
             from_servers = self._reloadable(tls_contexts.for_server_port) if serves else None
