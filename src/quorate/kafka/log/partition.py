@@ -364,6 +364,7 @@ class PartitionLog(LogFiles):
         """Truncate a damaged log to ``repair_offset`` or earlier, as ``truncate`` does, and set the rest aside."""
         if self.volume.error is not None:
             raise self.volume.failure()
+        self._refilled_at = -1
         truncation.repair(self)
 
     def check_epochs(self, current: int, *, replicated: bool) -> None:
@@ -401,7 +402,7 @@ class PartitionLog(LogFiles):
             self.truncation = self.run(self._refill(leader_epoch))
 
     def _refill(self, leader_epoch: int) -> Steps:
-        yield self.volume.pause
+        yield self.volume.submit()  # wait for the renames that set the files aside
         offset, data = self.end_offset, b""
         try:
             for each in self.set_aside:

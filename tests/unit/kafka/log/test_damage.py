@@ -10,7 +10,7 @@ from tests.support.kafka_logs import START_MS, LogBench, all_records, batch, who
 
 from quorate.common.disk import Rename, Truncate, Write
 from quorate.kafka.log import PartitionLog, file_names
-from quorate.kafka.log.damage import DamageError
+from quorate.kafka.log.damage import Damage, DamageError
 from quorate.kafka.log.integrity.salvage import salvage
 from quorate.kafka.log.retention import delete_old_segments
 from quorate.kafka.log.volume import Steps
@@ -436,6 +436,25 @@ def test_only_verified_records_are_restored_from_files_set_aside(policy: str, by
         log.refill(99)
         bench.settle()
         assert log.end_offset == (last.base_offset if policy == "delete" else 0)
+
+
+@pytest.mark.parametrize("repairs", [1, 2])
+def test_records_are_restored_right_after_each_repair(repairs: int) -> None:
+    """The leader can report its own damage before the disk has renamed the segments."""
+    bench = filled()
+    log = bench.log()
+    for _ in range(repairs):
+        path = log.segments[0].path
+        at, last = list(batches(bytes(content(bench, path))))[-1]
+        log.report(Damage(path, at, last.base_offset, last.next_offset, "the batch fails its checksum"))
+        content(bench, path)[-1] ^= 1
+        log.repair()
+        while log.truncating:
+            assert bench.scheduler.step()
+        assert log.end_offset == 0
+        log.refill(99)
+        bench.settle()
+        assert log.end_offset >= last.base_offset > 0
 
 
 def test_last_batch_with_a_lowered_epoch_is_damage() -> None:

@@ -4,10 +4,12 @@ import pytest
 from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.client_requests import fetch, produce, values
 from tests.unit.kafka.cluster_operations import (
+    RECORDS,
     create_filled_topic,
     folders,
     log_of,
     partition_state,
+    read_records,
     restart,
     start_cluster,
 )
@@ -101,3 +103,22 @@ def test_broker_that_closes_its_logs_no_longer_acts_on_the_metadata() -> None:
     reassign(nodes, 1)
     nodes.advance(1)
     assert (partition_state(nodes).replicas, folders(nodes, 2)) == ((1,), ["t-0"])
+
+
+def test_follower_with_a_slow_disk_supplies_the_first_batch_of_a_damaged_leader() -> None:
+    """Regression test: it read the segment that it set aside before the rename, and never tried again."""
+    nodes = start_cluster(1, brokers=2)
+    create_filled_topic(nodes, [2, 3], configs={"segment.ms": "3600000"})
+    for node in (3, 2):
+        nodes.stop(node)
+    data = nodes.files(2).file(segment(0)).data
+    size = len(data) // len(RECORDS)
+    data[size - 1] ^= 1
+    nodes.files(3).file(segment(0)).data[2 * size - 1] ^= 1
+    for node in (2, 3):
+        nodes.start(node)
+    nodes.until(lambda: 3 in nodes._disks)
+    for disk in nodes._disks[3]:
+        disk.slowdown = 100
+    nodes.until(lambda: len(partition_state(nodes).isr) == 2 and not log_of(nodes, 2).damaged)
+    assert read_records(nodes) == RECORDS
