@@ -74,6 +74,15 @@ class RecordingService:
         self.values = list(restorer.values)
 
 
+def _disable_timeouts(host: Host) -> None:
+    """Let the member take no silence for a failure. Peers and links have their own copies of the election timeout."""
+    hour = 3_600_000 * MILLISECOND
+    host.links._idle = hour
+    host.links._idle_timeouts.clear()
+    for group in host.groups.values():
+        group.peer._election_timeout = group.peer.settings.election_timeout = hour
+
+
 class Hosts:
     def __init__(
         self,
@@ -93,6 +102,7 @@ class Hosts:
         self.hosts: dict[int, Host] = {}
         self.disks: dict[int, tuple[FileDisk, FileDisk]] = {}
         self.failures: list[str] = []
+        self._keeps_leader = False
         self.env = AsyncioEnvironment(asyncio.get_running_loop())
 
     def member(self, sid: int) -> PaxosMember:
@@ -115,14 +125,26 @@ class Hosts:
         )
         host = Host(self.env, *disks, settings, RecordingService, self.failures.append)
         self.hosts[sid], self.disks[sid] = host, disks
+        if self._keeps_leader:
+            _disable_timeouts(host)
         host.start()
         return host
 
-    def keep_leader(self) -> None:
-        """Disable elections on the running members, so that a busy machine cannot cause a leader change."""
+    async def keep_leader(self) -> Host:
+        """Return the leader, and make sure that a busy machine cannot depose it, even after more members start."""
+
+        def is_undisputed() -> bool:
+            peers = [host.groups[1].peer for host in self.hosts.values()]
+            ballot = max(peer.acceptor.promised for peer in peers)
+            return self.leading() != 0 and all(
+                peer.following == ballot if peer.leader is None else peer.leader.ballot == ballot for peer in peers
+            )
+
+        await self.until(is_undisputed)
+        self._keeps_leader = True
         for host in self.hosts.values():
-            for group in host.groups.values():
-                group.peer.settings.election_timeout = 3600 * 1000 * MILLISECOND
+            _disable_timeouts(host)
+        return self.hosts[self.leading()]
 
     def stop(self, sid: int) -> None:
         self.hosts.pop(sid).stop()

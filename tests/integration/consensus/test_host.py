@@ -131,24 +131,23 @@ def test_snapshot_is_retained_during_transfer(
             hosts.stop(away)
             for at in range(0, 300, 20):
                 await hosts.propose(*[f"{number:04d}" + "x" * 50 for number in range(at, at + 20)])
-            leader = await hosts.leader()
-            hosts.keep_leader()
+            leader = await hosts.keep_leader()
             group = leader.groups[1]
             serve = snapshot_transfer.serve
-            requests = 0
             requested_indices: set[int] = set()
             withheld: list[list[bytes] | StorageError] = []
 
             def serving(disk: Disk, number: int, body: bytes, size: int, base: int, done: Chunk) -> tuple[int, int]:
                 """Withhold the third chunk until newer snapshots exist."""
-                nonlocal requests
-                requests += 1
-                if requests >= 3:
-                    requested_indices.add(snapshot_transfer.REQUEST.unpack(body)[0])
-                return serve(disk, number, body, size, base, done if requests < 3 or len(made) > 3 else withheld.append)
+                index, offset = snapshot_transfer.REQUEST.unpack(body)
+                if requested_indices or offset >= 2 * size:  # A slow member repeats its earlier requests.
+                    requested_indices.add(index)
+                withhold = requested_indices and len(made) <= 3
+                return serve(disk, number, body, size, base, withheld.append if withhold else done)
 
             made: set[int] = set()
             monkeypatch.setattr(snapshot_transfer, "serve", serving)
+            monkeypatch.setattr(snapshot_transfer, "_HOLD_TIMEOUTS", 1000)  # A stall must not end the hold.
             # A snapshot that is being written could still remove the one that is requested first.
             await hosts.until(lambda: group._writer is None)
             hosts.start(away)
@@ -166,6 +165,7 @@ def test_snapshot_is_retained_during_transfer(
             assert hosts.service(away).values == hosts.service(leader.settings.sid).values
             assert len(requested_indices) == 1, "the transfer restarted with a newer snapshot"
             # The hold expires after the last request.
+            monkeypatch.undo()
             await hosts.until(lambda: group.peer.acceptor.log.base >= max(made) - 10)
             for number in range(60):
                 await hosts.propose(f"later {number}")
