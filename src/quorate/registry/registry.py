@@ -34,6 +34,7 @@ from quorate.registry.catalog.records import (
     Instance,
     Key,
     Node,
+    decode_name,
     encode_name,
     instance_name,
     pack,
@@ -69,8 +70,12 @@ class Changes(NamedTuple):
     instances: Mapping[Key, Instance | None]
 
 
+def _service_path(name: str) -> str:
+    return f"{ROOT}/services/{encode_name(name)}"
+
+
 def _instance_path(key: Key) -> str:
-    return f"{ROOT}/services/{encode_name(key.service)}/{instance_name(key.id, key.node)}"
+    return f"{_service_path(key.service)}/{instance_name(key.id, key.node)}"
 
 
 def _node_path(name: str) -> str:
@@ -130,7 +135,7 @@ class Registry:
         self.read_listeners: list[Callable[[], None]] = []
         """Called when a connection has loaded the catalog, and when the list of members has changed after that."""
         self._ensemble = Ensemble(ensemble_env or env, servers, self._opened, self._read, ROOT, credentials)
-        self._writer = Writer(env, self._ensemble, Guards(self._ensemble, ROOT))
+        self._writer = Writer(env, self._ensemble, Guards(self._ensemble, ROOT, self._touched))
         self.members = Members(env, self._ensemble, f"{ROOT}/members", member, address, self._members_changed)
         self._offset = IndexOffset(self._ensemble, self.catalog, ROOT)
         self._updater = CatalogUpdater(self.catalog, self.members, self._offset)
@@ -436,6 +441,13 @@ class Registry:
             self.transact(plan, lambda zxid: None, done)
         else:
             done("")
+
+    def _touched(self, path: str) -> list[str]:
+        """Return the znodes of the services that the removal of a node's record changes. Their instances may stay."""
+        parent, _, last = path.rpartition("/")
+        node = self.catalog.nodes().get(decode_name(last)) if parent == _NODES else None
+        instances = () if node is None else self.catalog.affected(node.name, node, None)
+        return [_service_path(one.service) for one in instances if not is_imported(one)]
 
     def _check(self, heartbeat: CheckMessage) -> Check | None:
         key = heartbeat.key

@@ -236,9 +236,13 @@ class Catalog:
         """Advance the indexes to the zxid of a change that left no record, such as a removal from ``service``."""
         index += self.offset
         known = self._services.get(service)
-        if known is not None:
-            known.index = max(known.index, index)
-        self.index = max(self.index, index)
+        if index > (self.index if known is None else known.index):
+            self.changes += 1
+            self.index = max(self.index, index)
+            if known is not None:
+                known.index = index
+                self._wake(service)
+            self._wake(None)
 
     def _replace(self, key: Key, before: Instance | None, after: Instance | None, index: int) -> None:
         if after is not None and key.node not in self._nodes:

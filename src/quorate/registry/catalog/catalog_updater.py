@@ -54,18 +54,24 @@ class CatalogUpdater:
             elif section == "members" and name:
                 members.add(name)
                 self._member(name, None if node.stat is None else node.data.decode(errors="replace"), node.zxid)
-            elif section in ("services", "nodes", "members"):
+            elif whole and section in ("services", "nodes", "members"):
                 parents.append((name, node.zxid))
-        if not whole:
-            return
+            elif section == "services" and node.stat is not None and node.stat.version:
+                # The removal of a node's record has touched it.
+                parents.append((name, node.stat.mzxid))
+        if whole:
+            self._remove_others(instances, nodes, members)
+        for service, zxid in parents:
+            catalog.reached(zxid, service)
+
+    def _remove_others(self, instances: set[Key], nodes: set[str], members: set[str]) -> None:
+        catalog = self._catalog
         for key in [key for key, known in catalog.all().items() if known.version >= 0 and key not in instances]:
             catalog.remove(key, 0)
         for gone in [name for name, known in catalog.nodes().items() if known.version >= 0 and name not in nodes]:
             catalog.remove_node(gone, 0)
         for gone in [name for name in self._members.alive if name not in members]:
             self._member(gone, None, 0)
-        for service, zxid in parents:
-            catalog.reached(zxid, service)
 
     def _member(self, name: str, address: str | None, zxid: int) -> None:
         if address != self._members.alive.get(name):
@@ -79,6 +85,8 @@ class CatalogUpdater:
         stat = node.stat
         if stat is None:
             self._catalog.remove(key, node.zxid)
+            # Clients of other members may have seen a record that was gone before this member could read it.
+            self._catalog.reached(node.zxid, key.service)
             return
         try:
             record = unpack_instance(node.data, **_stat_fields(stat))
@@ -94,6 +102,7 @@ class CatalogUpdater:
         stat = node.stat
         if stat is None:
             self._catalog.remove_node(name, node.zxid)
+            self._catalog.reached(node.zxid, "")
             return
         try:
             record = unpack_node(node.data, **_stat_fields(stat))

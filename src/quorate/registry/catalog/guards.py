@@ -3,9 +3,11 @@
 ZooKeeper compares only a znode's version, and a recreated znode starts at version 0 again. So each path is assigned to
 a guard, an empty znode that is never deleted. A removal increments the guard's version. A write to an existing record
 fails if the guard has changed since the member read the record.
+
+A removal also touches the znodes that must keep its zxid, because a member that starts later derives indexes from them.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 from zlib import crc32
 
@@ -17,6 +19,8 @@ from quorate.zookeeper.client.requests import Request
 _FOLDER: Final = "guards"
 _COUNT: Final = 1024
 """The number of guards, which is part of the format. Fewer cause more retries; more slow down each connection."""
+_TOUCHED_MAX: Final = 128 << 10
+"""The limit of the requests that touch znodes in one multi, in bytes. It keeps the multi below ZooKeeper's limit."""
 
 
 class Guards:
@@ -24,9 +28,15 @@ class Guards:
 
     So ``found`` must be called after the catalog has applied the same batch, and no write may be sent while
     ``Ensemble.behind`` is true for its path.
+
+    Args:
+        ensemble: The connection.
+        root: The parent of the guards' folder.
+        touched: Returns the paths that the removal of a record's path touches. Their data must be empty.
     """
 
-    def __init__(self, ensemble: Ensemble, root: str) -> None:
+    def __init__(self, ensemble: Ensemble, root: str, touched: Callable[[str], Iterable[str]]) -> None:
+        self._touched = touched
         self._ensemble = ensemble
         self._root = root
         self._versions: dict[str, int] = {}
@@ -69,4 +79,10 @@ class Guards:
                 first.append(self._ensemble.create(guard))
             else:
                 first.append(requests.set_data(guard, b"", version) if removes else requests.check(guard, version))
+        size = 0
+        for znode in dict.fromkeys(one for path, removes in paths.items() if removes for one in self._touched(path)):
+            touch = requests.set_data(znode, b"")
+            size += len(touch.body)
+            if size <= _TOUCHED_MAX:
+                first.append(touch)
         return first

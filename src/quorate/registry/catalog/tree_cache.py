@@ -274,9 +274,12 @@ class TreeCache:
         """Return whether the results may show only a part of a multi.
 
         The first pass may have begun between two events of a multi. Later ones begin at a reply, which follows them
-        all. A read in any pass may have seen a newer multi, whose event for that path has then arrived.
+        all. A read in any pass may have seen a newer multi, whose event for that path has then arrived. A parent's
+        pzxid may be that of a newer change too, and a removal would then get an index that belongs to another state.
         """
-        return bool(self._changed) and (round.passes == 1 or not round.requested.isdisjoint(self._changed))
+        if round.passes == 1:
+            return bool(self._changed)
+        return any(path in round.requested or path.rpartition("/")[0] in round.requested for path in self._changed)
 
     def _end(self, round: _Round) -> None:
         self._round = None
