@@ -8,6 +8,7 @@ import pytest
 from tests.support.ensembles import OURS, THEIRS, Ensemble
 from tests.support.registry import call, fresh, hold_write, run
 
+from quorate.registry.catalog import tree_cache
 from quorate.registry.catalog.records import Instance, Node
 from quorate.registry.registry import ROOT, Registry
 from quorate.zookeeper.client import requests
@@ -91,6 +92,8 @@ def test_guard_read_before_its_record_blocks_a_stale_write(ensemble: Ensemble, w
         reads: asyncio.Queue[tuple[Any, ...]] = asyncio.Queue()
         rounds: list[Callable[[], None]] = []
         with pytest.MonkeyPatch.context() as patch:
+            # Only a round that has used all its passes delivers the guard without the record.
+            patch.setattr(tree_cache, "_PASSES_MAX", 1)
             # A refresh starts for the guard alone, as it does after the removal of another record.
             patch.setattr(cache, "_submit", lambda *arguments: reads.put_nowait(arguments))
             await call(two._ensemble.submit, requests.set_data(guard, b""))
