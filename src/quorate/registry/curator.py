@@ -15,7 +15,8 @@ format, it publishes nothing there and withdraws its own znodes.
 
 Curator deletes and recreates each znode when its client reconnects, so removals are delayed briefly.
 
-New znodes that follow each other closely are created in one multi. Updates and deletions are sent at once.
+New znodes that follow each other closely are created in one multi. Updates and deletions are sent at once, a
+deletion together with the new znodes of its service.
 """
 
 import json
@@ -346,6 +347,9 @@ class CuratorBridge:
         key, published = self._wanted.get(path), self._published.get(path)
         if key is not None and self._withheld(_service(path)):
             key = None
+        if key is None and published is not None and _service(path) in map(_service, self._queued):
+            # A new instance may replace this one, and clients must not be left without either.
+            self._create_queued()
         if (key is None and published is None) or not self._members.chosen(path):
             return
         instance = self._catalog.instance(key) if key is not None else None

@@ -421,6 +421,26 @@ def test_new_curator_znodes_are_batched(cluster: Cluster, meanwhile: str, monkey
         assert znodes["/services/db"].pzxid == changes
 
 
+def test_new_curator_znode_is_not_held_back_when_another_goes(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise Curator's clients would find no instance while one replaces another."""
+    monkeypatch.setattr(curator, "_BATCH_INTERVAL", 20 * SECOND)
+    registry, member = cluster.registries[0], cluster.world.member(1)
+    assert member is not None
+    # This starts the interval on both members.
+    for number in range(10):
+        cluster.write(registry.register, Instance("web", f"i{number}", address=A, port=80))
+    znodes = member.server.tree.nodes
+    cluster.until(lambda: all(f"/services/web/i{number}" in znodes for number in range(10)))
+    # ZooKeeper refuses the second name, so the batch fails.
+    for id_ in ("new", "\ufffd"):
+        cluster.write(registry.register, Instance("web", id_, address=A, port=80))
+    cluster.write(registry.deregister, registry.catalog.instances("web")[0].key)
+    cluster.advance(1)
+    assert ("/services/web/new" in znodes, "/services/web/i0" in znodes) == (True, False)
+
+
 def test_curator_and_consul_clients_on_different_hosts_may_use_one_id(cluster: Cluster) -> None:
     ensemble = cluster.registries[0]._ensemble
     cluster.put(A, "agent/service/register", WEB)
