@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from contextlib import closing
 
 import pytest
-from confluent_kafka import Consumer, Producer, TopicPartition
+from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 from tests.support.kafka import APACHE, OURS, TIMEOUT_S, Cluster, Tools, why_no_apache
 from tests.support.kafka_wire import Wire
@@ -81,7 +81,8 @@ class Topic:
 def reader(cluster: Cluster, topic: str) -> Consumer:
     settings = {"group.id": topic, "auto.offset.reset": "earliest", "topic.metadata.refresh.interval.ms": "1000"}
     consumer = Consumer({"bootstrap.servers": cluster.bootstrap, **settings})
-    consumer.assign([TopicPartition(topic, 0)])
+    # Without an offset, the consumer would first need the group coordinator, which a new broker is still starting.
+    consumer.assign([TopicPartition(topic, 0, OFFSET_BEGINNING)])
     return consumer
 
 
