@@ -43,6 +43,8 @@ class Transactions(Workload):
         self._start_application()
         self.stack.callback(self._kill_application)
         self.committed: set[int] = set()
+        self.history: dict[int, str] = {}
+        """Each transaction's log, action and outcome, for failure messages."""
         self.last_in_store = -1
         self.undecided: dict[int, str] = {}
         """The transactions whose coordinator crashed, with the job that must finish them."""
@@ -95,6 +97,7 @@ class Transactions(Workload):
     def _transact(self, space: str, action: str) -> None:
         self.count += 1
         outcome = self._execute(space, action, self.count)
+        self.history[self.count] = f"transaction {self.count} ({space}, {action}) {outcome}"
         if outcome == "committed" or (outcome, action) == ("crashed", "crash-after"):
             self.committed.add(self.count)
             if (space, action) == ("kv", "commit"):
@@ -124,8 +127,13 @@ class Transactions(Workload):
 
     def verify(self) -> None:
         until(lambda: not self.bank.prepared(), "recovery has ended all branches", TIMEOUT, 0.2)
-        for run in (self.bank.pg_run, self.bank.my_run):
-            assert {number for (number,) in run("select id from ledger")} == self.committed
+        postgres, mariadb = (
+            {number for (number,) in run("select id from ledger")} for run in (self.bank.pg_run, self.bank.my_run)
+        )
+        assert postgres == mariadb == self.committed, "; ".join(
+            f"{self.history.get(number, number)}, in PostgreSQL: {number in postgres}, in MariaDB: {number in mariadb}"
+            for number in sorted((postgres ^ self.committed) | (mariadb ^ self.committed))
+        )
         with self.store.client(TIMEOUT) as client:
             assert [item.value for key in ("first", "second") for item in client.list(key)] == [
                 b"%d" % self.last_in_store
