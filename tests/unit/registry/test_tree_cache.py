@@ -10,7 +10,7 @@ from quorate.zookeeper.client.requests import Request, Stat, WatchedEvent
 from quorate.zookeeper.client.session import Done
 from quorate.zookeeper.protocol.constants import Code, Event, KeeperState, Op
 
-PATH = "/root/a"
+PATH = "/tree/a"
 STAT = Stat(*[0] * len(Stat._fields))
 
 
@@ -41,7 +41,7 @@ def test_a_write_replaces_the_read_unless_another_event_arrives(messages: str, e
             else:
                 scheduled.pop()()
 
-    cache = TreeCache("/root", submit, scheduled.append, lambda found, whole: delivered.extend(found))
+    cache = TreeCache("/tree", submit, scheduled.append, lambda found, whole: delivered.extend(found))
     cache.open()
     settle()
     on_reply = cache.track(requests.create2(PATH, b"written"), {PATH: b"written"}, 1, lambda reply: None)
@@ -61,7 +61,7 @@ def test_each_znode_of_a_multi_gets_its_own_stat() -> None:
     scheduled: list[Callable[[], None]] = []
     delivered: list[ChildData] = []
     cache = TreeCache(
-        "/root",
+        "/tree",
         lambda request, done: reads.append((request.path, done)),
         scheduled.append,
         lambda found, whole: delivered.extend(found),
@@ -71,14 +71,14 @@ def test_each_znode_of_a_multi_gets_its_own_stat() -> None:
     reads.pop()[1](Reply(Code.NO_NODE))
     reads.clear()
     delivered.clear()
-    written = {f"/root/{name}": name.encode() for name in "abc"}
+    written = {f"/tree/{name}": name.encode() for name in "abc"}
     on_reply = cache.track(requests.multi([]), written, 1, lambda reply: None)
-    for path in (*written, "/root/b"):
+    for path in (*written, "/tree/b"):
         cache.event(WatchedEvent(Event.DATA_CHANGED, KeeperState.SYNC_CONNECTED, path))
     on_reply(Reply(0, 1, [None, *(STAT._replace(version=version) for version in (1, 2, 3))]))
     scheduled.pop()()
     ((path, done),) = reads
-    assert path == "/root/b"
+    assert path == "/tree/b"
     done(Reply(0, 1, (b"read", STAT)))
     assert {node.data: node.stat and node.stat.version for node in delivered} == {b"a": 1, b"read": 0, b"c": 3}
 
@@ -93,13 +93,13 @@ def test_a_removal_is_delivered_with_the_sibling_whose_zxid_the_parent_shows() -
             reads.append((request.path, done))
 
     def change(name: str) -> None:
-        cache.event(WatchedEvent(Event.DATA_CHANGED, KeeperState.SYNC_CONNECTED, f"/root/{name}"))
+        cache.event(WatchedEvent(Event.DATA_CHANGED, KeeperState.SYNC_CONNECTED, f"/tree/{name}"))
 
     def reply() -> None:
         path, done = reads.pop(0)
-        done(Reply(Code.NO_NODE) if path == "/root/removed" else Reply(0, 1, (b"", STAT)))
+        done(Reply(Code.NO_NODE) if path == "/tree/removed" else Reply(0, 1, (b"", STAT)))
 
-    cache = TreeCache("/root", submit, scheduled.append, lambda found, _: batches.append({one.path for one in found}))
+    cache = TreeCache("/tree", submit, scheduled.append, lambda found, _: batches.append({one.path for one in found}))
     cache.open()
     scheduled.pop()()
     change("removed")
