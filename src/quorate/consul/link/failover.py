@@ -115,7 +115,7 @@ class Failover:
             self._dispatch(call)
 
     def _review(self) -> None:
-        """Send the waiting calls, and take the others away from a server that is no longer current."""
+        """Send the waiting calls, and withdraw the calls in flight from a server that is no longer current."""
         pool, now = self._pool, self._env.now()
         for call in list(self._calls):
             if call not in self._calls:
