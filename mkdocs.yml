@@ -105,6 +105,7 @@ nav:
       - benchmarks/registry.md
       - benchmarks/kv.md
       - benchmarks/transactions.md
+      - benchmarks/growth.md
       - benchmarks/tls.md
       - benchmarks/up.md
       - benchmarks/simulation.md
