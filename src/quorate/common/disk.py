@@ -156,6 +156,9 @@ class LogDisk(Disk, Protocol):
     def modified_ms(self, path: str) -> int:
         """Return the file's modification time in milliseconds since the Unix epoch. Raises StorageError."""
 
+    def execute(self, operations: Sequence[Operation], done: Done) -> None:
+        """Like ``submit``, but ``done`` may be called before this returns, which saves an iteration of the loop."""
+
     def flush(self, path: str, done: Done) -> None:
         """Sync the executed writes of a file or directory, and call ``done`` on the event loop, in no particular order.
 

@@ -42,7 +42,7 @@ class CheckpointFile:
         if self._writing:
             self._waiting.append(resume)
         else:
-            self._volume.disk.submit((), resume)  # a write barrier that superseded it may still be queued
+            self._volume.enqueue((), resume)  # a write barrier that superseded it may still be queued
 
     def _save(self) -> Steps:
         failed: StorageError | None = None

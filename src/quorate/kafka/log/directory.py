@@ -340,7 +340,7 @@ class LogDirectory:
             operations.append(Rename(partition.folder, name))
             if name.endswith(DELETE):
                 volume.run(discard_later(volume, [name], partition.settings.file_delete_delay_ms))
-        volume.disk.submit(operations, volume.check)
+        volume.enqueue(operations, volume.check)
 
     # ---- checkpoints
 

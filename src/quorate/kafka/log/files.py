@@ -34,6 +34,7 @@ from quorate.kafka.log.manifest import Manifest, pack_evidence, pack_manifest, s
 from quorate.kafka.log.producer_state import ProducerStateManager
 from quorate.kafka.log.segment import FULL, INDEX_ENTRY, RELATIVE_OFFSET_MAX, UNKNOWN, UNSAVED, LogSegment
 from quorate.kafka.log.settings import FOREVER, LogConfig
+from quorate.kafka.log.tail_cache import CHUNK_BYTES_MAX, Tail
 from quorate.kafka.log.volume import Result, Step, Steps, Task, Volume
 
 logger = getLogger(__name__)
@@ -57,8 +58,13 @@ class LogFiles:
         "_reported",
         "_settings",
         "_syncing",
+        "_tail",
         "_tasks",
         "_timed_flush",
+        "_unsubmitted",
+        "_unsubmitted_end",
+        "_unsubmitted_from",
+        "_unsubmitted_size",
         "_unsynced_paths",
         "_wait_for_flush",
         "active_segment",
@@ -192,7 +198,14 @@ class LogFiles:
         self._tasks: list[Task] = []
         """The background tasks that write to the directory."""
         self._pending_ends: deque[int] = deque()
-        """The log end offset after each append that the disk has not confirmed yet."""
+        """The log end offset after each submission that the disk has not confirmed yet."""
+        self._unsubmitted: list[Piece] = []
+        """The appended bytes that the volume has not taken yet. They all belong to the active segment."""
+        self._unsubmitted_from = self._unsubmitted_size = 0
+        """Their position in the file, and their length."""
+        self._unsubmitted_end = end_offset
+        """The offset after them."""
+        self._tail = Tail()
         self._empty = not any(segment.size for segment in segments)
         """Whether the log has no records yet.
 
@@ -394,6 +407,7 @@ class LogFiles:
     def retire(self) -> None:
         """Mark the log as deleted, and stop all tasks that write to its directory."""
         self.deleted = True
+        self._end_tail()
         self.on_change = self.on_damage = lambda: None
         for task in self._tasks:
             task.stop()
@@ -402,7 +416,7 @@ class LogFiles:
 
     def create(self, metadata: bytes) -> None:
         """Create the directory and its first files."""
-        self.volume.disk.submit(
+        self.volume.enqueue(
             [
                 MakeFolder(self.folder),
                 Write(f"{self.folder}/{METADATA}", 0, [metadata]),
@@ -411,24 +425,50 @@ class LogFiles:
             self.volume.check,
         )
 
-    def write(self, path: str, position: int, *content: Piece) -> None:
-        """Submit the write of the batches up to the current ``end_offset``."""
-        self.modified = True
-        self._pending_ends.append(self.end_offset)
+    def write(self, size: int, *content: Piece) -> None:
+        """Queue the last ``size`` bytes of the active segment, which hold the batches up to ``end_offset``."""
         if self.epochs.latest != self.written_epoch:
             self.record_evidence()
-        self.volume.disk.submit([Write(path, position, content)], self._written)
+        if self._unsubmitted:
+            self._unsubmitted_size += size
+        else:
+            self.modified = True
+            self._unsubmitted_from, self._unsubmitted_size = self.active_segment.size - size, size
+            self.volume.append_soon(self)
+        self._unsubmitted += content
+        self._unsubmitted_end = self.end_offset
         if self._empty:
             self._empty = False
             # An empty manifest shows that Quorate wrote this log.
-            self.volume.disk.submit([Allocate(f"{self.folder}/{MANIFEST}", 0)], self.volume.check)
+            self.volume.enqueue([Allocate(f"{self.folder}/{MANIFEST}", 0)], self.volume.check)
             self.run(self._sync_new_paths())
+
+    def take_writes(self, operations: list[Operation]) -> None:
+        """Add the write of all queued batches to ``operations``, and cache it if it is small."""
+        pieces, position, path = self._unsubmitted, self._unsubmitted_from, self.active_segment.path
+        self._pending_ends.append(self._unsubmitted_end)
+        if self._unsubmitted_size <= CHUNK_BYTES_MAX:
+            chunk = b"".join(pieces)
+            operations.append(Write(path, position, (chunk,)))
+            self.volume.tails.add(self._tail, position, chunk)
+        else:
+            # The disk would copy the pieces of one write together, but it passes adjacent writes to one system call.
+            for piece in pieces:
+                operations.append(Write(path, position, (piece,)))
+                position += len(piece)
+            self._tail.clear()
+        pieces.clear()
+
+    def _end_tail(self) -> None:
+        """Submit the queued batches and drop the cached ones, before ``active_segment`` is replaced or truncated."""
+        self.volume.submit_appends()
+        self._tail.clear()
 
     def record_evidence(self) -> None:
         """Write a new epoch or gap before its batch, so that recovery can distinguish it from a flipped bit."""
         self.written_epoch, self.written_epoch_start = self.epochs.latest, self.epochs.latest_start
         path = f"{self.folder}/{WRITTEN_EPOCH}"
-        self.volume.disk.submit([Write(path, 0, [self._pack_evidence()])], self.volume.check)
+        self.volume.enqueue([Write(path, 0, [self._pack_evidence()])], self.volume.check)
         self._unsynced_paths.append((self.written_offset, path))
         if not (self.syncs_each_append or self._empty):
             self.run(self._sync_new_paths())
@@ -451,10 +491,8 @@ class LogFiles:
         # A log without its topic id would be removed, with all records that it has received since.
         yield from self._sync_paths(self.end_offset + 1)
 
-    def _written(self, error: StorageError | None) -> None:
-        if error is not None:
-            self.volume.fail(error)
-            return
+    def written(self) -> None:
+        """Handle the completion of the oldest writes from ``take_writes``."""
         self.written_offset = self._pending_ends.popleft()
         if not self.syncs_each_append:
             self.durable_offset = self.written_offset
@@ -555,11 +593,12 @@ class LogFiles:
     def roll(self, base: int) -> LogSegment:
         """Start a new segment, and sync the previous ones in the background."""
         self.modified = True
+        self._end_tail()
         operations = self.active_segment.finish()
         segment = LogSegment(self.folder, base, self._settings.index_interval_bytes)
         operations += self.snapshot(base)
         operations.append(Allocate(segment.path, 0))
-        self.volume.disk.submit(operations, self.volume.check)
+        self.volume.enqueue(operations, self.volume.check)
         self.segments.append(segment)
         self.active_segment = segment
         self._unsynced_paths.append((base, self.folder))
@@ -590,7 +629,7 @@ class LogFiles:
         if entries * INDEX_ENTRY.size >= self._settings.segment_index_bytes:
             segment.roll_time = FULL
         if len(segment.index_offsets) >= UNSAVED:
-            self.volume.disk.submit(segment.save(), self.volume.check)
+            self.volume.enqueue(segment.save(), self.volume.check)
 
     def age(self) -> None:
         """Move the batches from before the previous call to the indexes, so that reads verify them.
@@ -601,6 +640,8 @@ class LogFiles:
         last_offsets = self.active_segment.last_offsets
         if last_offsets:
             self._index_oldest(bisect_left(last_offsets, min(self._aged_to, self.written_offset)))
+            if not last_offsets:
+                self._tail.clear()
         self._aged_to = self.written_offset
 
     # ---- truncation
@@ -608,6 +649,7 @@ class LogFiles:
     def end_truncated(self, end: int) -> list[Operation]:
         """Update the state after a truncation to ``end``. Return the operations that must precede it on disk."""
         self.modified = True
+        self._end_tail()
         self.active_segment = self.segments[-1]
         self.end_offset = end
         self.written_offset = min(self.written_offset, end)
@@ -642,6 +684,7 @@ class LogFiles:
     def fully_truncated(self, start: int) -> list[Operation]:
         """Reset the state for a log with one empty segment. Return the operations that must precede that on disk."""
         self.modified = True
+        self._end_tail()
         self.active_segment = self.segments[-1]
         self.end_offset = self.written_offset = self.durable_offset = start
         self._pending_ends = deque([start] * len(self._pending_ends))

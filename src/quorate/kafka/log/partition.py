@@ -1,10 +1,9 @@
 """One partition's log: appends by the leader and by followers, reads and truncation (Kafka's ``UnifiedLog``).
 
-An append updates all in-memory state at once, and submits one write to the disk. This module treats batches as opaque:
+An append updates all in-memory state at once, and queues its bytes for the disk. This module treats batches as opaque:
 it reads the header, checks the CRC, and sets the base offset and leader epoch.
 """
 
-from bisect import bisect_left, bisect_right
 from collections.abc import Callable
 from logging import getLogger
 from typing import Final
@@ -174,10 +173,9 @@ class PartitionLog(LogFiles):
             segment = self.maybe_roll(first, last, size, time)
         if leader_epoch != self.epochs.latest:
             self.epochs.assign(leader_epoch, first)
-        position = segment.size
         segment.add(last, size, time)
         self.end_offset = last + 1
-        self.write(segment.path, position, _pack_log_fields(first, length, leader_epoch), view[_LOG_FIELDS_SIZE:])
+        self.write(size, _pack_log_fields(first, length, leader_epoch), view[_LOG_FIELDS_SIZE:])
         if producer >= 0:
             transactional = attributes & TRANSACTIONAL != 0
             self.producers.add(producer, producer_epoch, sequence, first, last, time, transactional)
@@ -242,8 +240,6 @@ class PartitionLog(LogFiles):
         """Append batches that already have offsets. Batches for the same segment are written together."""
         view = memoryview(data)
         begin = end = found[0][0]
-        writing: LogSegment | None = None
-        position = 0
         for at, batch in found:
             segment = self.active_segment
             size, last, time = batch.size, batch.last_offset, batch.max_timestamp
@@ -252,18 +248,16 @@ class PartitionLog(LogFiles):
                 or segment.size + size > self.segment_bytes
                 or last - segment.base_offset > RELATIVE_OFFSET_MAX
             ):
-                if writing is not None:
+                if begin < end:
                     # A roll syncs the segment, so all of its writes must be submitted first.
-                    self.write(writing.path, position, view[begin:end])
-                    writing = None
+                    self.write(end - begin, view[begin:end])
+                    begin = end
                 segment = self.maybe_roll(batch.base_offset, last, size, time)
             if batch.base_offset > self.end_offset:
                 self.producers.forgotten = True  # the gap may have held the last batch of an expired producer
             if batch.base_offset > max(self.end_offset, self.gaps_end):
                 self.gaps_end = found[-1][1].base_offset  # once for all of these batches
                 self.record_evidence()
-            if writing is None:
-                writing, begin, position = segment, at, segment.size
             if batch.leader_epoch != self.epochs.latest and batch.leader_epoch >= 0:
                 # The leader's log, and with it its first epoch, may start in a gap.
                 start = batch.base_offset if self.epochs.latest >= 0 else self.end_offset
@@ -273,11 +267,10 @@ class PartitionLog(LogFiles):
             self.end_offset = last + 1
             end = at + size
             if aborted is not None:
-                self.volume.disk.submit([segment.add_aborted(pack_aborted([aborted]))], self.volume.check)
+                self.volume.enqueue([segment.add_aborted(pack_aborted([aborted]))], self.volume.check)
             if len(segment.last_offsets) > RECENT:
                 self.index_recent()
-        if writing is not None:
-            self.write(writing.path, position, view[begin:end])
+        self.write(end - begin, view[begin:end])
 
     # ---- reading
 
@@ -317,13 +310,7 @@ class PartitionLog(LogFiles):
         if offset < segment.recent_from:
             self.volume.run(find(self, offset, max_bytes, below, done, at_least_one))
             return
-        positions = segment.positions
-        position = positions[bisect_left(segment.last_offsets, offset)]
-        stop = segment.size if below == self.end_offset else segment.find(below)
-        if stop > position + max_bytes:
-            stop = positions[bisect_right(positions, position + max_bytes) - 1]
-            if stop == position and at_least_one:
-                stop = segment.find_end(position)
+        position, stop, end = segment.find_range(offset, below, max_bytes, at_least_one)
         if stop <= position:
             done(EMPTY_SLICE)
             return
@@ -333,7 +320,22 @@ class PartitionLog(LogFiles):
             self.volume.fail(error)
             done(self.volume.failure())
         else:
-            done(FileSlice(file, position, stop - position, segment.end_before(stop)))
+            done(FileSlice(file, position, stop - position, end))
+
+    def read_tail(self, offset: int, below: int, max_bytes: int) -> tuple[bytes, int] | None:
+        """Return the batches that ``read`` would locate and the offset after them, if they are in memory.
+
+        The result has at least one batch and at most ``max_bytes``. In every other case, including all errors, it is
+        None, and the caller uses ``read``. Readers of exactly one write all get the same bytes object.
+        """
+        segment = self.active_segment
+        if below > self.written_offset:
+            below = self.written_offset
+        if not segment.recent_from <= offset < below or offset < self.start_offset or self.volume.error is not None:
+            return None
+        position, stop, end = segment.find_range(offset, below, max_bytes, False)
+        data = self._tail.read(position, stop) if position < stop else None
+        return None if data is None else (data, end)
 
     def offset_for_time(self, timestamp: int, done: Callable[[TimestampAndOffset | KafkaError], None]) -> None:
         """Find the first record whose timestamp is at least ``timestamp``."""

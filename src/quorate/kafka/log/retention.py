@@ -67,5 +67,5 @@ def _delete(partition: PartitionLog, predicate: Callable[[LogSegment, int], bool
         "%s: deleting %d segments, starting at offset %d", partition.folder, len(deletable), deletable[0].base_offset
     )
     start = partition.segments[len(deletable)].base_offset
-    partition.volume.disk.submit(remove(partition, deletable, DELETED), partition.volume.check)
+    partition.volume.enqueue(remove(partition, deletable, DELETED), partition.volume.check)
     partition.increment_start_offset(start)

@@ -136,10 +136,24 @@ class LogSegment:
         at = bisect_left(self.last_offsets, offset)
         return self.positions[at] if at < len(self.positions) else self.size
 
-    def find_end(self, position: int) -> int:
-        """Return the position at which the recent batch at ``position`` ends."""
-        at = bisect_right(self.positions, position)
-        return self.positions[at] if at < len(self.positions) else self.size
+    def find_range(self, offset: int, below: int, max_bytes: int, at_least_one: bool) -> tuple[int, int, int]:
+        """Locate whole batches, from the recent one that contains ``offset`` to the last one before ``below``.
+
+        Return the positions at which they start and stop, and the offset after them. They take at most ``max_bytes``,
+        unless that would leave none and ``at_least_one`` is set. Without any, both positions are equal.
+        """
+        lasts, positions = self.last_offsets, self.positions
+        first = bisect_left(lasts, offset)
+        start = positions[first]
+        if below > lasts[-1]:
+            after, stop = len(lasts), self.size
+        else:
+            after = bisect_left(lasts, below, first)
+            stop = positions[after]
+        if after > first and stop - start > max_bytes:
+            after = max(bisect_right(positions, start + max_bytes) - 1, first + at_least_one)
+            stop = positions[after] if after < len(positions) else self.size
+        return start, stop, lasts[after - 1] + 1
 
     def highest_time(self) -> tuple[int, int]:
         """Return the maximum timestamp (ms) and the last offset of the first batch with it, or (-1, base offset)."""

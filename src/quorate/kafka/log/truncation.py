@@ -160,7 +160,7 @@ def _submit(log: LogFiles, operations: list[Operation]) -> None:
         last.pending_rewrites -= 1
         log.volume.check(error)
 
-    log.volume.disk.submit(operations, settled)
+    log.volume.enqueue(operations, settled)
 
 
 def truncate_fully(log: LogFiles, start: int) -> None:

@@ -3,17 +3,21 @@
 A task is a generator that yields a step, and resumes with the step's result. Retention, compaction and checkpoints
 therefore read like blocking code, while the event loop serves requests between their steps. A failed step raises
 StorageError in the generator. If the generator does not catch it, the whole directory goes offline.
+
+The appends of one iteration of the event loop are submitted together, as one write per log. All other operations must
+go through the volume too, so that they stay in order with the appends.
 """
 
 from collections import OrderedDict
-from collections.abc import Callable, Generator, Iterable
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final, Protocol, TypeVar
 
-from quorate.common.disk import LogDisk, Operation
+from quorate.common.disk import Done, LogDisk, Operation
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.errors import StorageError
 from quorate.kafka.log.schedule import DEFAULT_SCHEDULE
+from quorate.kafka.log.tail_cache import TailCache
 from quorate.kafka.protocol import ErrorCode, KafkaError
 
 Step = Callable[[Callable[[Any], None]], None]
@@ -25,13 +29,24 @@ _CACHED_ENTRIES_MAX: Final = 1 << 20
 """The maximum number of cached index entries over all logs of the directory, which take 8 MB."""
 
 
+class Appender(Protocol):
+    """A log whose appends the volume submits."""
+
+    def take_writes(self, operations: list[Operation]) -> None:
+        """Add the writes for the appends since the previous call to ``operations``."""
+
+    def written(self) -> None:
+        """Handle the completion of the oldest writes that were taken."""
+
+
 class Volume:
-    """The disk of a log directory, with its failure state and index cache.
+    """The disk of a log directory, with its failure state and caches.
 
     ``failed(reason)`` is called once when the disk fails. ``error`` is what every log returns from then on.
     """
 
     __slots__ = (
+        "_appenders",
         "_cached",
         "_failed",
         "checkpoint_barrier",
@@ -41,6 +56,7 @@ class Volume:
         "indexes",
         "on_start_offset_change",
         "producer_expiration_ms",
+        "tails",
     )
 
     def __init__(self, env: Environment, disk: LogDisk, failed: Callable[[str], None]) -> None:
@@ -51,6 +67,9 @@ class Volume:
         self.indexes: OrderedDict[object, tuple[Any, Any]] = OrderedDict()
         """The cached index entries of recently read segments, least recently used first."""
         self._cached = 0
+        self.tails = TailCache()
+        self._appenders: list[Appender] = []
+        """The logs with appends that are not submitted yet."""
         self.producer_expiration_ms = DEFAULT_SCHEDULE.producer_expiration
         """The value of ``producer.id.expiration.ms``, which the directory sets."""
         self.on_start_offset_change: Callable[[], None] = lambda: None
@@ -81,6 +100,47 @@ class Volume:
         assert self.error is not None
         return KafkaError(self.error.code, self.error.message)
 
+    # ---- the write queue
+
+    def enqueue(self, operations: Sequence[Operation], done: Done) -> None:
+        """Submit operations to the disk, after all appends so far."""
+        self.submit_appends()
+        self.disk.submit(operations, done)
+
+    def append_soon(self, log: Appender) -> None:
+        """Take the writes of ``log`` after the pending events, or before the next other operation."""
+        if not self._appenders:
+            self.env.call_soon(self._execute_appends)
+        self._appenders.append(log)
+
+    def submit_appends(self) -> None:
+        """Submit the appends so far without waiting for more."""
+        if self._appenders:
+            self.disk.submit(*self._take_appends())
+
+    def _execute_appends(self) -> None:
+        if self._appenders:
+            self.disk.execute(*self._take_appends())
+
+    def _take_appends(self) -> tuple[list[Operation], Done]:
+        logs, self._appenders = self._appenders, []
+        operations: list[Operation] = []
+        for log in logs:
+            log.take_writes(operations)
+        return operations, partial(self._appended, iter(logs))
+
+    def _appended(self, logs: Iterator[Appender], error: StorageError | None) -> None:
+        if error is not None:
+            self.fail(error)
+            return
+        try:
+            for log in logs:
+                log.written()
+        except Exception:
+            # A bug in one partition's callback must not stall the others.
+            self.env.call_soon(partial(self._appended, logs, None))
+            raise
+
     # ---- steps
 
     def run(self, steps: Steps) -> "Task":
@@ -91,7 +151,7 @@ class Volume:
 
     def submit(self, *operations: Operation) -> Step:
         """Return a step that executes the operations, in order with all other submitted ones."""
-        return lambda resume: self.disk.submit(operations, resume)
+        return lambda resume: self.enqueue(operations, resume)
 
     def flush(self, path: str) -> Step:
         """Return a step that syncs a file or directory."""

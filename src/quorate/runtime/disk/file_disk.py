@@ -307,17 +307,26 @@ class FileDisk:
         if not self._batch:
             self._next_batch()
 
-    def _next_batch(self) -> None:
+    def execute(self, operations: Sequence[Operation], done: Done) -> None:
+        if self._closed or self._batch:
+            self.submit(operations, done)
+        else:
+            self._waiting.append(_Submission(operations, done))
+            self._next_batch(True)
+
+    def _next_batch(self, may_complete: bool = False) -> None:
         batch = self._batch = self._waiting
         self._waiting = []
         if self._error is not None:
             self._loop.call_soon(self._finished, self._error)
         elif self._asynchronous and sum([submission.size for submission in batch]) <= _INLINE_BYTES and self._ready():
             error = self._execute(batch, self._begin_sync)
-            if not self._started:
-                self._loop.call_soon(self._finished, error)
-            elif error is not None:
+            if self._started:
                 self._fail(error)  # reported when the syncs that did start have completed
+            elif may_complete:
+                self._finished(error)
+            else:
+                self._loop.call_soon(self._finished, error)
         else:
             self._hand_over(batch)
 

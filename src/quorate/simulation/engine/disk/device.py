@@ -250,6 +250,9 @@ class VirtualDisk:
         if not self._batch:
             self._next_batch()
 
+    def execute(self, operations: Sequence[Operation], done: Done) -> None:
+        self.submit(operations, done)
+
     # ---- the stages of a batch: start, execute, sync, complete
 
     def _next_batch(self) -> None:
