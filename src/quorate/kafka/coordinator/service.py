@@ -38,8 +38,23 @@ class CoordinatorService:
     ) -> None:
         image = metadata.image
         settings = TransactionSettings(config.get)
-        self._peers = BrokerClient(env, config, image, "coordinator")
-        self.verifier = AddPartitionsToTxnManager(env, image, self._peers, settings.verify)
+        self._to_coordinators = BrokerClient(
+            env,
+            config,
+            image,
+            replicas.deadlines,
+            "txn-verification",
+            lambda message, respond: self.transactions.add_for_leader(message, respond),
+        )
+        self._to_leaders = BrokerClient(
+            env,
+            config,
+            image,
+            replicas.deadlines,
+            "txn-markers",
+            lambda message, respond: self._write_txn_markers.write(message, respond),
+        )
+        self.verifier = AddPartitionsToTxnManager(env, image, self._to_coordinators, settings.verify)
         self._finder = finder = FindCoordinatorApi(image, creator)
         self.groups = GroupCoordinator(env, GroupSettings(config.get), image, replicas, self.verifier, finder)
         self.transactions = TransactionCoordinator(
@@ -49,7 +64,7 @@ class CoordinatorService:
             replicas,
             finder,
             ProducerIdManager(config.node_id, broker_epoch, metadata.controllers),
-            TransactionMarkerChannel(env, image, self._peers),
+            TransactionMarkerChannel(env, image, self._to_leaders),
         )
         self._write_txn_markers = WriteTxnMarkersApi(env, replicas, self.groups.shards, settings.commit_timeout)
         replicas.recovered = self._recovered
@@ -74,4 +89,5 @@ class CoordinatorService:
         """Stop both coordinators. Pending requests get NOT_COORDINATOR."""
         self.groups.stop()
         self.transactions.stop()
-        self._peers.stop()
+        self._to_coordinators.stop()
+        self._to_leaders.stop()

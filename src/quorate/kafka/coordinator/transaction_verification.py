@@ -20,7 +20,7 @@ VERSION = 5
 """The version of AddPartitionsToTxn to send."""
 RETRY_BACKOFF = 20 * MILLISECOND
 RETRY_TIMEOUT = 2_000 * MILLISECOND
-"""The time for which the leader retries, for example while the producer's last transaction is still completing."""
+"""The time for which the leader retries, for example while the coordinator moves or a marker cannot be written."""
 
 _RETRIABLE = (
     ErrorCode.CONCURRENT_TRANSACTIONS,
@@ -69,7 +69,7 @@ class AddPartitionsToTxnManager:
             tuple[replication.Partition, int], list[tuple[str | None, int, bool, VerificationCallback]]
         ] = {}
         """The waiting batches, by partition and producer id. They keep their order while the first is verified."""
-        self._batcher: RequestBatcher[_Verification] = RequestBatcher(self._send_request)
+        self._batcher: RequestBatcher[_Verification] = RequestBatcher(env, self._send_request)
 
     def verify_partition(
         self,
@@ -121,7 +121,7 @@ class AddPartitionsToTxnManager:
         if leader < 0:
             self._decide(verification, ErrorCode.COORDINATOR_NOT_AVAILABLE)
         else:
-            self._batcher.add(leader, [verification])
+            self._batcher.add(leader, verification)
 
     def _send_request(self, broker: int, verifications: list[_Verification], done: Callable[[], None]) -> None:
         """Send one request. A transactional id can occur only once in it, so duplicates are sent later."""

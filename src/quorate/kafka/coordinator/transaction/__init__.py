@@ -1,6 +1,7 @@
 """The transaction coordinator, which serves the partitions of ``__transaction_state`` that this broker leads.
 
 * ``coordinator``: the request handlers.
+* ``operation``: holds a request while its transactional id is in a transition.
 * ``shard``: one partition of ``__transaction_state``, with its transactional ids, timers and writes.
 * ``metadata``: the state of a transactional id, and its record format.
 * ``transitions``: the state transitions, without I/O.

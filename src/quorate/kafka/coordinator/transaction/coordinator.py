@@ -5,6 +5,7 @@ DescribeTransactions (0) and ListTransactions (0 to 2).
 """
 
 from collections.abc import Callable
+from functools import partial
 
 from quorate.common.environment import Environment
 from quorate.kafka.coordinator.find_coordinator import TRANSACTION, FindCoordinatorApi
@@ -20,6 +21,7 @@ from quorate.kafka.coordinator.transaction.metadata import (
     TopicPartition,
     TransactionMetadata,
 )
+from quorate.kafka.coordinator.transaction.operation import OperationContext, TransactionOperation
 from quorate.kafka.coordinator.transaction.producer_ids import ProducerIdManager
 from quorate.kafka.coordinator.transaction.settings import TransactionSettings
 from quorate.kafka.coordinator.transaction.shard import TransactionEntry, TransactionShard
@@ -69,6 +71,7 @@ class TransactionCoordinator:
         )
         finder.add(TRANSACTION, topic)
         self.shards: CoordinatorShards[TransactionShard] = CoordinatorShards(topic, image, replicas, self._begin)
+        self._context = OperationContext(env, self.shards, ids, replicas.deadlines)
 
     def handlers(self) -> dict[Api, Handler]:
         return {
@@ -119,9 +122,14 @@ class TransactionCoordinator:
             respond(ErrorCode.INVALID_TRANSACTION_TIMEOUT)
         else:
 
-            def action(fresh_id: int) -> None:
+            def start(code: ErrorCode = ErrorCode.NONE) -> None:
+                if code:
+                    respond(code)
+                else:
+                    TransactionOperation(self._context, transactional_id, action, respond, needs_id=True).run()
+
+            def action(shard: TransactionShard, fresh_id: int) -> None:
                 """Store the new producer epoch, or abort the ongoing transaction first. Raises KafkaError."""
-                shard = self.shards.for_key(transactional_id)
                 transaction = shard.transactions.get(transactional_id)
                 if transaction is None:
                     transaction = TransactionEntry(transactional_id, TransactionMetadata(fresh_id, NONE, timeout))
@@ -130,39 +138,13 @@ class TransactionCoordinator:
                     raise KafkaError(ErrorCode.CONCURRENT_TRANSACTIONS)
                 now, state = self._env.wall_ms(), transaction.state
                 if state.status == ONGOING:
-                    # The producer has to retry when the old transaction has ended.
                     transitions.check_owner(state, producer_id, epoch)
-                    shard.change(
-                        transaction,
-                        transitions.fence(state, now),
-                        lambda code: respond(code or ErrorCode.CONCURRENT_TRANSACTIONS),
-                    )
+                    shard.change(transaction, transitions.fence(state, now), start)
                 else:
                     next_state = transitions.initialize(state, now, timeout, producer_id, epoch, fresh_id)
                     shard.change(transaction, next_state, lambda code: respond(code, next_state))
 
-            self._with_producer_id(transactional_id, action, respond)
-
-    def _with_producer_id(self, transactional_id: str, action: Callable[[int], None], failed: ResultCallback) -> None:
-        """Call ``action`` with a new producer id if this transactional id may need one, and otherwise with -1."""
-
-        def run(result: int | KafkaError) -> None:
-            try:
-                if isinstance(result, KafkaError):
-                    raise result
-                action(result)
-            except KafkaError as error:
-                failed(error.code)
-
-        try:
-            transaction = self.shards.for_key(transactional_id).transactions.get(transactional_id)
-        except KafkaError as error:
-            failed(error.code)
-            return
-        if transaction is None or transaction.state.exhausted:
-            self._ids.generate(run)
-        else:
-            run(NONE)
+            start()
 
     # ---- AddPartitionsToTxn, AddOffsetsToTxn
 
@@ -178,20 +160,23 @@ class TransactionCoordinator:
                 "verify_only": False,
             }
             self._add(row, version, lambda topics: request.respond({"results_by_topic_v3_and_below": topics}))
-            return
+        else:
+            self.add_for_leader(message, request.respond)
+
+    def add_for_leader(self, message: Message, respond: Callable[[Message], None]) -> None:
+        """Execute a partition leader's AddPartitionsToTxn, which may come from this process."""
         results: list[Message] = []
         rows = message["transactions"]
 
         def added(transactional_id: str, topics: list[Message]) -> None:
             results.append({"transactional_id": transactional_id, "topic_results": topics})
             if len(results) == len(rows):
-                request.respond({"results_by_transaction": results})
+                respond({"results_by_transaction": results})
 
         for row in rows:
-            name = row["transactional_id"]
-            self._add(row, version, lambda topics, name=name: added(name, topics))  # type: ignore[misc]
+            self._add(row, _BATCHED_FROM, partial(added, row["transactional_id"]))
         if not rows:
-            request.respond({"results_by_transaction": results})
+            respond({"results_by_transaction": results})
 
     def _add(self, row: Message, version: int, callback: Callable[[list[Message]], None]) -> None:
         partitions = [(topic["name"], number) for topic in row["topics"] for number in topic["partitions"]]
@@ -252,11 +237,10 @@ class TransactionCoordinator:
         self, message: Message, partitions: frozenset[TopicPartition], version: int, on_result: ResultCallback
     ) -> None:
         """Add partitions to the transaction that ``message`` names. The first partitions begin the transaction."""
-        try:
-            if not message["transactional_id"]:
-                raise KafkaError(ErrorCode.INVALID_REQUEST)
-            shard = self.shards.for_key(message["transactional_id"])
-            transaction = shard.get(message["transactional_id"])
+        transactional_id = message["transactional_id"]
+
+        def action(shard: TransactionShard, fresh_id: int) -> None:
+            transaction = shard.get(transactional_id)
             next_state = transitions.add_partitions(
                 transaction.state,
                 self._env.wall_ms(),
@@ -265,13 +249,15 @@ class TransactionCoordinator:
                 partitions,
                 version,
             )
-        except KafkaError as error:
-            on_result(error.code)
-            return
-        if next_state is None:
-            on_result(ErrorCode.NONE)
+            if next_state is None:
+                on_result(ErrorCode.NONE)
+            else:
+                shard.change(transaction, next_state, on_result)
+
+        if not transactional_id:
+            on_result(ErrorCode.INVALID_REQUEST)
         else:
-            shard.change(transaction, next_state, on_result)
+            TransactionOperation(self._context, transactional_id, action, on_result).run()
 
     # ---- EndTxn
 
@@ -289,9 +275,8 @@ class TransactionCoordinator:
             else:
                 request.respond({"producer_id": state.producer_id, "producer_epoch": state.epoch})
 
-        def action(fresh_id: int) -> None:
+        def action(shard: TransactionShard, fresh_id: int) -> None:
             """Store the decision. Raises KafkaError."""
-            shard = self.shards.for_key(transactional_id)
             transaction = shard.get(transactional_id)
             now = self._env.wall_ms()
             next_state = transitions.end(
@@ -313,7 +298,7 @@ class TransactionCoordinator:
         if not transactional_id:
             respond(ErrorCode.INVALID_REQUEST)
         else:
-            self._with_producer_id(transactional_id, action, respond)
+            TransactionOperation(self._context, transactional_id, action, respond, needs_id=True, ends=True).run()
 
     # ---- DescribeTransactions, ListTransactions
 

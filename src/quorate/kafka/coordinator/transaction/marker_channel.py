@@ -58,7 +58,7 @@ class TransactionMarkerChannel:
         self._env = env
         self._image = image
         self._peers = peers
-        self._batcher: RequestBatcher[Task] = RequestBatcher(self._send_request)
+        self._batcher: RequestBatcher[Task] = RequestBatcher(env, self._send_request)
 
     def send(self, pending: PendingCompleteTxn) -> None:
         """Send the markers. ``pending.done`` may be called within this call."""
@@ -70,7 +70,6 @@ class TransactionMarkerChannel:
 
     def _route(self, tasks: list[Task]) -> None:
         """Queue each marker for the leader of its partition."""
-        routed: dict[int, list[Task]] = {}
         retries: list[Task] = []
         for pending, partition in tasks:
             if pending.finished:
@@ -81,9 +80,7 @@ class TransactionMarkerChannel:
             elif state.leader < 0:
                 retries.append((pending, partition))
             else:
-                routed.setdefault(state.leader, []).append((pending, partition))
-        for broker, batch in routed.items():
-            self._batcher.add(broker, batch)
+                self._batcher.add(state.leader, (pending, partition))
         self._retry(retries)
 
     def _retry(self, tasks: list[Task]) -> None:

@@ -1,7 +1,20 @@
-"""One partition of ``__transaction_state`` that this broker leads. Mirrors Kafka's ``TransactionStateManager``."""
+"""One partition of ``__transaction_state`` that this broker leads. Mirrors Kafka's ``TransactionStateManager``.
+
+A state takes effect when its record is committed, with one exception. CompleteCommit and CompleteAbort take effect as
+soon as all markers are committed. Their record is written a little later, or never if the next state replaces it first,
+as compaction would. This is safe for three reasons:
+
+- The Complete state follows from the committed Prepare state, so it tells a client nothing that could be lost.
+- A coordinator that loads the Prepare state sends the markers again, as it does after any crash before the Complete
+  record. A repeated marker has no effect unless the producer has opened its next transaction in the partition.
+- The producer cannot do that before the next Ongoing state is committed, and from then on no coordinator loads the
+  Prepare state.
+"""
 
 from collections.abc import Callable
+from functools import partial
 from logging import DEBUG, INFO, getLogger
+from typing import Protocol
 
 from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.kafka.coordinator.loader import CoordinatorLoader
@@ -22,22 +35,47 @@ from quorate.kafka.replication.replica import PartitionReplica
 log = getLogger(__name__)
 
 
-_RETRY_BACKOFF = 100 * MILLISECOND
-"""The delay before a failed write of CompleteCommit or CompleteAbort is retried."""
+HOLD_MAX = 200 * MILLISECOND
+"""The longest time for which a request waits for a transition, and the age from which a transition is not waited for.
+
+A waiting request delays the others on its connection, so a transition that is stuck must do that only once.
+"""
+_COMPLETE_DELAY = 20 * MILLISECOND
+"""The time for which the record of a Complete state waits for a next state that makes it unnecessary."""
+
+
+class HeldRequest(Protocol):
+    """A request that waits until a transactional id has finished its transition."""
+
+    def resume(self) -> None:
+        """Run the request again, unless it has completed."""
+
+    def fail(self, code: ErrorCode) -> None:
+        """Respond with an error, unless the request has completed."""
 
 
 class TransactionEntry:
-    """One transactional id, with its committed state and its work in flight."""
+    """One transactional id, with its state and its work in flight."""
 
-    __slots__ = ("busy", "id", "pending_markers", "state")
+    __slots__ = ("busy", "changed_at", "ending", "held", "id", "pending_markers", "state")
 
     def __init__(self, id: str, state: TransactionMetadata) -> None:
         self.id = id
         self.state = state
-        """The state that was last committed."""
         self.busy = False
         """True while a new state is being written to the log."""
+        self.ending = False
+        """True from the write of a Prepare state until the transaction is complete."""
+        self.changed_at = -HOLD_MAX
+        """The time at which the latest transition began, in nanoseconds."""
+        self.held: list[HeldRequest] = []
+        """The requests that wait for the transition, in the order of their arrival."""
         self.pending_markers: PendingCompleteTxn | None = None
+
+    def resume_held(self) -> None:
+        held, self.held = self.held, []
+        for request in held:
+            request.resume()
 
 
 class TransactionShard:
@@ -59,6 +97,8 @@ class TransactionShard:
         self._markers = markers
         self._writer = CoordinatorWriter(env, replica, settings.commit_timeout)
         self._timers: list[Timer] = []
+        self._unwritten: dict[TransactionEntry, TransactionMetadata] = {}
+        """The Complete states that are not in the log. A timer is set while there are any."""
         self._loader = CoordinatorLoader(env, replica, settings.load_buffer, self._begin, self._replay, self._load)
 
     def close(self) -> None:
@@ -70,6 +110,8 @@ class TransactionShard:
         for transaction in self.transactions.values():
             if transaction.pending_markers is not None:
                 transaction.pending_markers.finished = True
+            for request in transaction.held:
+                request.fail(ErrorCode.NOT_COORDINATOR)
         self._writer.close()
 
     # ---- loading
@@ -91,6 +133,7 @@ class TransactionShard:
         self.loaded = True
         for transaction in list(self.transactions.values()):
             if transaction.state.status in transitions.ENDING:
+                transaction.ending, transaction.changed_at = True, self._env.now()
                 self._send_markers(transaction)
         self._every(self._settings.timeout_interval, self._abort_timed_out)
         self._every(self._settings.expiration_interval, self._expire)
@@ -133,15 +176,20 @@ class TransactionShard:
         """
         assert not transaction.busy
         transaction.busy = True
+        transaction.ending = state.status in transitions.ENDING
+        transaction.changed_at = self._env.now()
 
         def committed(first: int) -> None:
             transaction.busy = False
             transaction.state = state
-            if state.status in transitions.ENDING:
+            if transaction.ending:
                 self._send_markers(transaction)
+            elif transaction.held:
+                transaction.resume_held()
 
         def dropped() -> None:
-            transaction.busy = False
+            transaction.busy = transaction.ending = False
+            transaction.resume_held()
 
         self._writer.write([(transaction_key(transaction.id), state.pack())], committed, callback, dropped)
 
@@ -165,12 +213,33 @@ class TransactionShard:
         self._markers.send(transaction.pending_markers)
 
     def _complete(self, transaction: TransactionEntry) -> None:
-        def callback(code: ErrorCode) -> None:
-            if not transaction.busy and transaction.state.status in transitions.ENDING:
-                self._env.call_at(self._env.now() + _RETRY_BACKOFF, lambda: self._complete(transaction))
-
         if self.loaded:
-            self.change(transaction, transitions.complete(transaction.state, self._env.wall_ms()), callback)
+            transaction.state = state = transitions.complete(transaction.state, self._env.wall_ms())
+            transaction.ending = False
+            self._write_later(transaction, state)
+            transaction.resume_held()
+
+    def _write_later(self, transaction: TransactionEntry, state: TransactionMetadata) -> None:
+        if transaction.state is state:
+            if not self._unwritten:
+                self._env.call_at(self._env.now() + _COMPLETE_DELAY, self._write_completed)
+            self._unwritten[transaction] = state
+
+    def _write_completed(self) -> None:
+        """Write the Complete states that are still current. Requests do not wait for these writes."""
+        unwritten, self._unwritten = self._unwritten, {}
+        for transaction, state in unwritten.items():
+            if (
+                not self.loaded
+                or transaction.state is not state
+                or self.transactions.get(transaction.id) is not transaction
+            ):
+                continue
+            retry = partial(self._write_later, transaction, state)
+            if transaction.busy:
+                retry()  # The record must not follow that of a later state, whose write may still fail.
+            else:
+                self._writer.write([(transaction_key(transaction.id), state.pack())], _ignore, _ignore, retry)
 
     # ---- timeouts
 
@@ -180,7 +249,7 @@ class TransactionShard:
             state = transaction.state
             if not transaction.busy and timeouts.has_timed_out(state, now):
                 log.info("aborting the transaction of %s: it timed out after %d ms", transaction.id, state.timeout)
-                self.change(transaction, transitions.fence(state, now), lambda code: None)
+                self.change(transaction, transitions.fence(state, now), _ignore)
 
     def _expire(self) -> None:
         now = self._env.wall_ms()
@@ -190,11 +259,17 @@ class TransactionShard:
 
     def _delete(self, transaction: TransactionEntry) -> None:
         transaction.busy = True
+        transaction.changed_at = self._env.now()
 
         def committed(first: int) -> None:
             del self.transactions[transaction.id]
+            transaction.resume_held()
 
         def dropped() -> None:
             transaction.busy = False
+            transaction.resume_held()
 
-        self._writer.write([(transaction_key(transaction.id), None)], committed, lambda code: None, dropped)
+        self._writer.write([(transaction_key(transaction.id), None)], committed, _ignore, dropped)
+
+
+def _ignore(result: int) -> None: ...

@@ -13,7 +13,7 @@ from quorate.kafka.coordinator.group.shard import GroupShard
 from quorate.kafka.coordinator.internal_topics import OFFSETS_TOPIC
 from quorate.kafka.coordinator.shards import CoordinatorShards
 from quorate.kafka.log import LogAppendInfo
-from quorate.kafka.network.request import Handler, Request
+from quorate.kafka.network.request import Handler
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 from quorate.kafka.protocol.batches import CONTROL, TRANSACTIONAL, Record, build
 from quorate.kafka.replication.replica import PartitionReplica
@@ -36,9 +36,10 @@ class WriteTxnMarkersApi:
         self._timeout = timeout * MILLISECOND
 
     def handlers(self) -> dict[Api, Handler]:
-        return {Api.WRITE_TXN_MARKERS: self.write}
+        return {Api.WRITE_TXN_MARKERS: lambda request: self.write(request.message, request.respond)}
 
-    def write(self, request: Request) -> None:
+    def write(self, message: Message, respond: Callable[[Message], None]) -> None:
+        """Execute a coordinator's request, which may come from this process."""
         response: list[Message] = []
         waiting = 1
         """The number of markers in flight, plus one until the loop below has ended."""
@@ -48,9 +49,9 @@ class WriteTxnMarkersApi:
             row["error_code"] = code
             waiting -= 1
             if not waiting:
-                request.respond({"markers": response})
+                respond({"markers": response})
 
-        for marker in request.message["markers"]:
+        for marker in message["markers"]:
             topics: list[Message] = []
             response.append({"producer_id": marker["producer_id"], "topics": topics})
             for topic in marker["topics"]:

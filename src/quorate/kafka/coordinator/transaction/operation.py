@@ -1,0 +1,111 @@
+"""A request that changes a transactional id, and waits if another transition of that id is in progress.
+
+Kafka responds with CONCURRENT_TRANSACTIONS, and the client retries after a backoff. This happens in almost every
+transaction of a busy producer, because EndTxn returns before the markers are written. Here the request runs again as
+soon as the transition has finished, which is the same as a retry at the best moment. The client gets the error only if
+the transition takes longer than ``HOLD_MAX``.
+"""
+
+from collections.abc import Callable
+from logging import getLogger
+from typing import NamedTuple
+
+from quorate.common.environment import Environment
+from quorate.kafka.coordinator.shards import CoordinatorShards
+from quorate.kafka.coordinator.transaction.metadata import NONE
+from quorate.kafka.coordinator.transaction.producer_ids import ProducerIdManager
+from quorate.kafka.coordinator.transaction.shard import HOLD_MAX, TransactionShard
+from quorate.kafka.coordinator.writer import ResultCallback
+from quorate.kafka.network.purgatory import Purgatory
+from quorate.kafka.protocol import ErrorCode, KafkaError
+
+log = getLogger(__name__)
+
+Action = Callable[[TransactionShard, int], None]
+"""Executes a request, given the shard and an unused producer id or -1. If it raises KafkaError, it had no effect."""
+
+
+class OperationContext(NamedTuple):
+    """The parts of the coordinator that its operations use."""
+
+    env: Environment
+    shards: CoordinatorShards[TransactionShard]
+    ids: ProducerIdManager
+    deadlines: Purgatory
+
+
+class TransactionOperation:
+    """Runs ``action``, or passes its error to ``failed``.
+
+    Args:
+        needs_id: Whether the action needs a producer id if the transactional id is new or its epochs are exhausted.
+        ends: True for EndTxn, which waits only for the end of a transaction. With ``transaction.version`` 1, a late
+            duplicate that waited for the start of the next transaction would end that one.
+    """
+
+    __slots__ = ("_action", "_context", "_ends", "_failed", "_held", "_id", "_needs_id", "completed")
+
+    def __init__(
+        self,
+        context: OperationContext,
+        transactional_id: str,
+        action: Action,
+        failed: ResultCallback,
+        *,
+        needs_id: bool = False,
+        ends: bool = False,
+    ) -> None:
+        self._context = context
+        self._id = transactional_id
+        self._action = action
+        self._failed = failed
+        self._needs_id = needs_id
+        self._ends = ends
+        self._held = False
+        self.completed = False
+
+    def run(self, fresh_id: int | KafkaError = NONE) -> None:
+        """Make one attempt. ``fresh_id`` is the result of the request for a producer id, if there was one."""
+        if self.completed:
+            return
+        context = self._context
+        transaction = None
+        try:
+            if isinstance(fresh_id, KafkaError):
+                raise fresh_id
+            shard = context.shards.for_key(self._id)
+            transaction = shard.transactions.get(self._id)
+            if self._needs_id and fresh_id == NONE and (transaction is None or transaction.state.exhausted):
+                context.ids.generate(self.run)
+                return
+            self._action(shard, fresh_id)
+            self.completed = True
+        except KafkaError as error:
+            if (
+                error.code != ErrorCode.CONCURRENT_TRANSACTIONS
+                or transaction is None
+                or (self._ends and not transaction.ending)
+                or context.env.now() - transaction.changed_at >= HOLD_MAX
+            ):
+                self.fail(error.code)
+                return
+            transaction.held.append(self)
+            if not self._held:
+                self._held = True
+                context.deadlines.add(HOLD_MAX, self)
+
+    def resume(self) -> None:
+        try:
+            self.run()
+        except Exception:
+            # The caller is completing another request, and more may wait behind this one.
+            log.exception("a request for the transactional id %s failed", self._id)
+            self.fail(ErrorCode.UNKNOWN_SERVER_ERROR)
+
+    def fail(self, code: ErrorCode) -> None:
+        if not self.completed:
+            self.completed = True
+            self._failed(code)
+
+    def on_expiration(self) -> None:
+        self.fail(ErrorCode.CONCURRENT_TRANSACTIONS)
