@@ -10,6 +10,7 @@ from typing import Final
 
 from quorate.common.environment import MILLISECOND
 from quorate.kafka.apis.metadata import INTERNAL, add_current_leaders
+from quorate.kafka.apis.produce_batching import SMALL, AppendBatcher
 from quorate.kafka.coordinator.transaction_verification import AddPartitionsToTxnManager
 from quorate.kafka.log import ClientBatch, LogAppendInfo
 from quorate.kafka.metadata.acls import TOPIC, TRANSACTIONAL_ID, WRITE
@@ -61,6 +62,7 @@ class ProduceApi:
     ) -> None:
         self.replicas = replicas
         self.quotas = quotas
+        self.batcher = AppendBatcher(replicas.env)
         self._verifier = verifier
         self._trust_headers = trust_headers
         self._large: deque[_DelayedProduce] = deque()
@@ -172,6 +174,10 @@ class ProduceApi:
         def append() -> None:
             replica.current().append(batch, requested.acks, requested.timeout_ms * MILLISECOND, finish)
 
+        if not transactional and requested.acks and len(request.frame) <= SMALL:
+            self.batcher.submit(request, append)
+            return True
+        self.batcher.flush()
         if not transactional:
             append()
             return True
@@ -234,6 +240,7 @@ class _DelayedProduce:
 
     def respond(self) -> None:
         request = self.request
+        self._api.batcher.completed(request)
         wait = self._api.quotas.record(PRODUCER, request, len(request.frame))
         if wait:
             request.connection.mute(wait)

@@ -175,6 +175,8 @@ class PartitionReplica:
         try:
             if self.gone:
                 raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
+            if self._manager.stopped:  # A delayed append must not reach a closed log.
+                raise KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER)
             partition.check_append(acks)
             appended = self.log.append_as_leader(
                 data, partition.leader_epoch, self._manager.env.wall_ms(), client=client
