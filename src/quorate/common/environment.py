@@ -25,7 +25,8 @@ def next_multiple(now: int, period: int) -> int:
 class Timer(Protocol):
     """A scheduled call."""
 
-    def cancel(self) -> None: ...
+    def cancel(self) -> None:
+        """Prevent the call, even if it is already due. This has no effect once the call has begun."""
 
 
 class Connection(Protocol):

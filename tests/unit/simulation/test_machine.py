@@ -51,6 +51,19 @@ def test_pause_defers_events_until_resume() -> None:
     assert world.server.data == b"xxx"
 
 
+def test_timer_that_expired_during_a_pause_can_still_be_cancelled() -> None:
+    world = TwoMachines()
+    env = world.one.start(Random(1))
+    fired: list[str] = []
+    cancelled = env.call_at(env.now() + 2 * MILLISECOND, lambda: fired.append("cancelled"))
+    env.call_at(env.now() + MILLISECOND, cancelled.cancel)
+    env.call_at(env.now() + 3 * MILLISECOND, lambda: fired.append("kept"))
+    world.one.change_clock(0, 0)  # This schedules every timer a second time.
+    world.one.pause(world.scheduler.now + SECOND)
+    world.run(2000)
+    assert fired == ["kept"]
+
+
 def test_call_soon_runs_after_the_event_and_not_during_pause() -> None:
     world = TwoMachines()
     env = world.one.start(Random(1))

@@ -240,18 +240,22 @@ class _Timer:
         self._environment.machine._timers.pop(self, None)
 
     def fire(self) -> None:
-        callback = self._callback
         environment = self._environment
-        if callback is None or not environment.alive:
-            return
         machine = environment.machine
+        if self not in machine._timers or not environment.alive:
+            return
         now = machine.scheduler.now
         if machine.clock.local(now) < self.when:
             machine.scheduler.at(machine.clock.when(self.when), self.fire)
             return
-        self._callback = None
-        machine._timers.pop(self, None)
-        machine.enter(environment, callback)
+        del machine._timers[self]
+        machine.enter(environment, self._run)
+
+    def _run(self) -> None:
+        # After a pause, an event that was held back before this one may have cancelled the timer.
+        callback, self._callback = self._callback, None
+        if callback is not None:
+            callback()
 
 
 class SimulatedEnvironment:
