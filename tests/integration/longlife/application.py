@@ -9,6 +9,7 @@ import json
 import os
 import signal
 import sys
+import threading
 from pathlib import Path
 
 from quorate.cli import logs
@@ -25,7 +26,8 @@ _crash_at = ("", "")
 
 
 def _watch(when: str, point: str) -> None:
-    if (when, point) == _crash_at:
+    # Recovery runs in a background thread of the child too, and decides to abort other transactions at the same point.
+    if (when, point) == _crash_at and threading.current_thread() is threading.main_thread():
         os.kill(os.getpid(), signal.SIGKILL)
 
 

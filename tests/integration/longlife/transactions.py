@@ -77,9 +77,9 @@ class Transactions(Workload):
 
     def round(self, number: int) -> None:
         for space in _SPACES:
-            self._transact(space, ("commit", "early", "commit", "rollback")[number % 4])
+            self.transact(space, ("commit", "early", "commit", "rollback")[number % 4])
         if number % 4 == 0:
-            self._transact(_SPACES[number % 3], "crash-after" if number % 8 else "crash-before")
+            self.transact(_SPACES[number % 3], "crash-after" if number % 8 else "crash-before")
         for space in _SPACES:
             job, records = f"decision expiry ({space})", self._execute(space, "records").split()
             self.observe_expiry(job, records)
@@ -94,7 +94,7 @@ class Transactions(Workload):
         elif number % 4 == 3:
             self._observe_recovery()
 
-    def _transact(self, space: str, action: str) -> None:
+    def transact(self, space: str, action: str) -> None:
         self.count += 1
         outcome = self._execute(space, action, self.count)
         self.history[self.count] = f"transaction {self.count} ({space}, {action}) {outcome}"
@@ -142,7 +142,7 @@ class Transactions(Workload):
     def restart(self) -> None:
         """The new process must finish transactions that the old one left behind."""
         for space in _SPACES:
-            self._transact(space, "crash-after")
+            self.transact(space, "crash-after")
         self._kill_application()
         kv.restart_all(self.store)
         zookeeper.restart_all(self.ensemble)
