@@ -81,7 +81,7 @@ def run(main: Callable[[AsyncioEnvironment], Stopper], stop_timeout_s: float = S
         loop.stop()
 
     def signalled(number: signal.Signals) -> None:
-        if stopping:
+        if environment.stop_signal:
             give_up(f"second signal ({number.name})")
         else:
             _log.info("%s: stopping", number.name)

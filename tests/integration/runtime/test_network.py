@@ -384,6 +384,27 @@ class TestRun:
 
         assert run(main) == 1
 
+    @pytest.mark.parametrize(("signals", "status"), [(1, 0), (2, 1)])
+    def test_first_signal_after_end_lets_the_shutdown_finish(self, signals: int, status: int) -> None:
+        """A service manager may send SIGTERM just after ``consul leave`` or Sentinel's SHUTDOWN."""
+        stops: list[int] = []
+
+        def main(env: AsyncioEnvironment) -> Stopper:
+            env.call_soon(lambda: env.end(0))
+
+            def once_signalled(then: Callable[[], None]) -> None:
+                env.call_soon(then if env.stop_signal else lambda: once_signalled(then))
+
+            def stop(stopped: Callable[[], None]) -> None:
+                stops.append(1)
+                os.kill(os.getpid(), signal.SIGTERM)
+                once_signalled(stopped if signals == 1 else lambda: os.kill(os.getpid(), signal.SIGTERM))
+
+            return stop
+
+        assert run(main) == status
+        assert stops == [1]
+
     def test_a_stop_that_fails(self, caplog: pytest.LogCaptureFixture) -> None:
         def main(env: AsyncioEnvironment) -> Stopper:
             env.call_soon(lambda: env.end(0))

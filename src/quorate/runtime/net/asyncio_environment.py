@@ -115,7 +115,7 @@ class AsyncioEnvironment:
         self.ended: Callable[[int], None] | None = None
         """The function that ``end`` calls. ``runtime.loop`` sets it."""
         self.stop_signal = 0
-        """The signal that is stopping the process, or 0. ``runtime.loop`` sets it."""
+        """The first stop signal that the process has received, or 0. ``runtime.loop`` sets it."""
         self._clients = admission.for_clients(self.now)
         self._members = admission.for_members(self.now)
         self.manager: ServiceManager | None = None
