@@ -18,6 +18,7 @@ from quorate.kafka.config.server import ServerConfig
 from quorate.kafka.network.transports import Transports
 from quorate.kafka.node import KafkaNode
 from quorate.kafka.security.oauthbearer import KeySource
+from quorate.kafka.security.principals import ANONYMOUS
 from quorate.node import kafka_export_offers
 from quorate.node import open_ports as exposure
 from quorate.node.open_ports import OpenPort
@@ -206,7 +207,12 @@ class KafkaProcess:
 
 
 def open_ports(config: ServerConfig) -> Iterator[OpenPort]:
-    """Yield the ports that do not require authentication."""
+    """Yield the ports that do not require authentication.
+
+    An authorizer that denies anonymous clients by default closes a port. ACLs that grant them access are deliberate.
+    """
+    super_users, everyone = config.security.authorizer_settings()
+    unrestricted = not config.get("authorizer.class.name") or ANONYMOUS in super_users
     brokers, controllers = config.listeners, config.controller_listeners
     for listener, may in (
         *((listener, "read and write all topics") for listener in brokers),
@@ -215,7 +221,10 @@ def open_ports(config: ServerConfig) -> Iterator[OpenPort]:
         certified = config.security.get(listener.name, "ssl.client.auth").lower() == "required"
         if listener.protocol == "PLAINTEXT" or (listener.protocol == "SSL" and not certified):
             closed_by = f"{listener.name}:SASL_SSL in listener.security.protocol.map"
-            yield OpenPort(listener.host, listener.port, may, closed_by)
+            if unrestricted:
+                yield OpenPort(listener.host, listener.port, may, closed_by)
+            elif everyone:
+                yield OpenPort(listener.host, listener.port, f"{may} that no ACL protects", closed_by)
         elif listener.protocol.startswith("SASL") and config.security.unsecured(listener.name):
             yield OpenPort(listener.host, listener.port, may, "signed tokens: sasl.oauthbearer.jwks.endpoint.url")
     if config.metrics is not None:
