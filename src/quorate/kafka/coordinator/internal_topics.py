@@ -1,5 +1,7 @@
 """The internal topics that hold the coordinators' state, and the mapping of a key to one of their partitions."""
 
+from functools import lru_cache
+
 from quorate.kafka.protocol import Message
 
 OFFSETS_TOPIC = "__consumer_offsets"
@@ -19,9 +21,15 @@ def java_hash(text: str) -> int:
     return value - (value >> 31 << 32)
 
 
+_cached_hash = lru_cache(maxsize=4096)(java_hash)
+"""Every request of a group or a transaction needs the hash of its id."""
+_CACHED_MAX = 256
+"""The length of the longest key to cache, which bounds the cache's memory."""
+
+
 def partition_of(key: str, partitions: int) -> int:
     """Return the partition of an internal topic that ``key`` belongs to."""
-    value = java_hash(key)
+    value = _cached_hash(key) if len(key) <= _CACHED_MAX else java_hash(key)
     # Integer.MIN_VALUE has no positive counterpart, so Kafka uses 0 for it.
     return (0 if value == -(1 << 31) else abs(value)) % partitions
 

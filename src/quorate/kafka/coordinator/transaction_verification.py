@@ -161,7 +161,7 @@ class AddPartitionsToTxnManager:
             for transactional_id, group in sent.items():
                 for verification in group:
                     code = codes.get((transactional_id, verification.partition), ErrorCode.NETWORK_EXCEPTION)
-                    self._decide(verification, ErrorCode(code))
+                    self._decide(verification, ErrorCode(code) if code else ErrorCode.NONE)
             done()
             for verification in deferred:
                 self._route(verification)

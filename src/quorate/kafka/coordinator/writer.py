@@ -87,7 +87,10 @@ class _Write:
         self.committed = committed
         self.dropped = dropped
         self.callback: ResultCallback | None = callback
-        self.size = sum(len(key) + len(value or b"") + _RECORD_OVERHEAD for key, value in records)
+        size = 0
+        for key, value in records:
+            size += len(key) + len(value or b"") + _RECORD_OVERHEAD
+        self.size = size
 
     def fail(self, code: ErrorCode) -> None:
         self.dropped()
@@ -193,7 +196,7 @@ class CoordinatorWriter:
         attributes = header.get("attributes", 0)
         if codec and not attributes & CONTROL and sum(write.size for write in writes) <= _COMPRESSED_MAX:
             header["attributes"] = attributes | codec
-        data = build((Record(key, value, now) for write in writes for key, value in write.records), **header)
+        data = build([Record(key, value, now) for write in writes for key, value in write.records], **header)
         if len(data) > settings.max_message_bytes:
             for write in writes:
                 write.fail(ErrorCode.UNKNOWN_SERVER_ERROR)

@@ -277,10 +277,17 @@ def _read_headers(data: bytes, at: int, stop: int, count: int) -> tuple[list[tup
 
 
 def pack_record(record: Record, offset_delta: int, timestamp_delta: int) -> bytes:
-    parts = [b"\0", pack_varint(timestamp_delta), pack_varint(offset_delta)]
-    for field in (record.key, record.value):
-        parts += (_NULL,) if field is None else (pack_varint(len(field)), field)
-    parts.append(pack_varint(len(record.headers)))
+    key, value = record.key, record.value
+    parts = [
+        b"\0",
+        pack_varint(timestamp_delta),
+        pack_varint(offset_delta),
+        _NULL if key is None else pack_varint(len(key)),
+        key or b"",
+        _NULL if value is None else pack_varint(len(value)),
+        value or b"",
+        pack_varint(len(record.headers)),
+    ]
     for name, value in record.headers:
         raw = name.encode(errors="surrogateescape")
         parts += pack_varint(len(raw)), raw
@@ -323,7 +330,8 @@ def build(
         if base_timestamp is None:
             base_timestamp = timestamp
         following = offset + 1
-        newest = max(newest, timestamp)
+        if timestamp > newest:
+            newest = timestamp
         parts.append(pack_record(record, offset - base_offset, timestamp - base_timestamp))
     start = base_offset or 0
     if last_offset is None:

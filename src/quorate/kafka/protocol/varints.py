@@ -57,9 +57,14 @@ def _read_long(data: Data, at: int, longest: int) -> tuple[int, int]:
     raise RemoteProtocolError(f"variable-length integer that ends at byte {at} is truncated or too long")
 
 
+_ONE_BYTE = tuple(bytes((value,)) for value in range(128))
+
+
 def pack_uvarint(value: int) -> bytes:
-    if value < 128:
-        return bytes((value,))
+    if 0 <= value < 128:
+        return _ONE_BYTE[value]
+    if value < 1 << 14:
+        return bytes((value & 127 | 128, value >> 7))
     out = bytearray()
     while value > 127:
         out.append(value & 127 | 128)
@@ -69,6 +74,8 @@ def pack_uvarint(value: int) -> bytes:
 
 
 def pack_varint(value: int) -> bytes:
+    if 0 <= value < 64:
+        return _ONE_BYTE[value << 1]
     return pack_uvarint(value << 1 if value >= 0 else (-value << 1) - 1)
 
 

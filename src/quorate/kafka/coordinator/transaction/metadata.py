@@ -1,8 +1,11 @@
 """The state of one transactional id, and its record in ``__transaction_state``."""
 
-from typing import Any
+from struct import Struct
+from struct import pack as pack_struct
+from typing import NamedTuple
 
-from quorate.kafka.protocol import Message, pack, unpack
+from quorate.kafka.protocol import unpack
+from quorate.kafka.protocol.varints import pack_compact, pack_string, pack_uvarint
 
 EMPTY = 0
 ONGOING = 1
@@ -20,59 +23,35 @@ EPOCH_MAX = 32_767
 
 TopicPartition = tuple[str, int]
 
+_HEAD = Struct(">hqhib")
+"""The record's version, the producer id and epoch, the timeout and the status."""
+_TAIL = Struct(">qqB")
+"""The times of the last update and of the start, and the number of tagged fields."""
+_TAGGED_ID = Struct(">BBq")
+_TAGGED_VERSION = Struct(">BBh")
+"""A tagged field: its tag, its size and its value."""
 
-class TransactionMetadata:
-    """The immutable state of a transactional id. Times are milliseconds of the wall clock."""
 
-    __slots__ = (
-        "epoch",
-        "last_epoch",
-        "next_producer_id",
-        "partitions",
-        "previous_producer_id",
-        "producer_id",
-        "started",
-        "status",
-        "timeout",
-        "updated",
-        "version",
-    )
+class TransactionMetadata(NamedTuple):
+    """The state of a transactional id. Times are milliseconds of the wall clock."""
 
-    def __init__(
-        self,
-        producer_id: int,
-        epoch: int,
-        timeout: int,
-        status: int = EMPTY,
-        partitions: frozenset[TopicPartition] = frozenset(),
-        started: int = NONE,
-        updated: int = NONE,
-        version: int = 0,
-        last_epoch: int = NONE,
-        previous_producer_id: int = NONE,
-        next_producer_id: int = NONE,
-    ) -> None:
-        self.producer_id = producer_id
-        self.epoch = epoch
-        """The producer epoch, -1 before the first producer."""
-        self.timeout = timeout
-        """The transaction timeout in milliseconds."""
-        self.status = status
-        self.partitions = partitions
-        """The partitions that were added to the transaction."""
-        self.started = started
-        self.updated = updated
-        self.version = version
-        """The ``transaction.version`` of the last transaction. With 2, its end has bumped the epoch, or will."""
-        self.last_epoch = last_epoch
-        """The previous epoch, with which the same producer may retry. -1 if another one has taken over. Not stored."""
-        self.previous_producer_id = previous_producer_id
-        self.next_producer_id = next_producer_id
-        """The producer id to use after this transaction, because the epochs of the current one are exhausted."""
-
-    def replace(self, **changes: Any) -> "TransactionMetadata":
-        values = {name: getattr(self, name) for name in self.__slots__}
-        return TransactionMetadata(**{**values, **changes})
+    producer_id: int
+    epoch: int
+    """The producer epoch, -1 before the first producer."""
+    timeout: int
+    """The transaction timeout in milliseconds."""
+    status: int = EMPTY
+    partitions: frozenset[TopicPartition] = frozenset()
+    """The partitions that were added to the transaction."""
+    started: int = NONE
+    updated: int = NONE
+    version: int = 0
+    """The ``transaction.version`` of the last transaction. With 2, its end has bumped the epoch, or will."""
+    last_epoch: int = NONE
+    """The previous epoch, with which the same producer may retry. -1 if another one has taken over. Not stored."""
+    previous_producer_id: int = NONE
+    next_producer_id: int = NONE
+    """The producer id to use after this transaction, because the epochs of the current one are exhausted."""
 
     @property
     def exhausted(self) -> bool:
@@ -80,29 +59,27 @@ class TransactionMetadata:
         return self.epoch >= EPOCH_MAX - 1
 
     def pack(self) -> bytes:
-        """Encode the state as a ``TransactionLogValue``."""
-        partitions: dict[str, list[int]] = {}
-        for topic, number in sorted(self.partitions):
-            partitions.setdefault(topic, []).append(number)
-        rows: list[Message] | None = [
-            {"topic": topic, "partition_ids": numbers} for topic, numbers in partitions.items()
-        ]
-        return pack(
-            "TransactionLogValue",
-            1,
-            {
-                "producer_id": self.producer_id,
-                "previous_producer_id": self.previous_producer_id,
-                "next_producer_id": self.next_producer_id,
-                "producer_epoch": self.epoch,
-                "transaction_timeout_ms": self.timeout,
-                "transaction_status": self.status,
-                "transaction_partitions": None if self.status == EMPTY else rows,
-                "transaction_last_update_timestamp_ms": self.updated,
-                "transaction_start_timestamp_ms": self.started,
-                "client_transaction_version": self.version,
-            },
-        )
+        """Encode the state as a ``TransactionLogValue`` of version 1."""
+        parts = [_HEAD.pack(1, self.producer_id, self.epoch, self.timeout, self.status)]
+        if self.status == EMPTY:
+            parts.append(b"\0")
+        else:
+            topics: dict[str, list[int]] = {}
+            for topic, number in sorted(self.partitions):
+                topics.setdefault(topic, []).append(number)
+            parts.append(pack_uvarint(len(topics) + 1))
+            for topic, numbers in topics.items():
+                count = len(numbers)
+                parts += pack_compact(topic), pack_uvarint(count + 1), pack_struct(f">{count}ix", *numbers)
+        tagged = []
+        if self.previous_producer_id != NONE:
+            tagged.append(_TAGGED_ID.pack(0, 8, self.previous_producer_id))
+        if self.next_producer_id != NONE:
+            tagged.append(_TAGGED_ID.pack(1, 8, self.next_producer_id))
+        if self.version:
+            tagged.append(_TAGGED_VERSION.pack(2, 2, self.version))
+        parts.append(_TAIL.pack(self.updated, self.started, len(tagged)))
+        return b"".join(parts + tagged)
 
 
 def unpack_state(value: bytes) -> TransactionMetadata:
@@ -126,4 +103,5 @@ def unpack_state(value: bytes) -> TransactionMetadata:
 
 
 def transaction_key(transactional_id: str) -> bytes:
-    return pack("TransactionLogKey", 0, {"transactional_id": transactional_id})
+    """Encode a ``TransactionLogKey`` of version 0."""
+    return b"\0\0" + pack_string(transactional_id)

@@ -90,8 +90,8 @@ def add_partitions(
     if state.status == ONGOING:
         if partitions <= state.partitions:
             return None
-        return state.replace(partitions=state.partitions | partitions, updated=now)
-    return state.replace(status=ONGOING, partitions=partitions, started=now, updated=now, version=version)
+        return state._replace(partitions=state.partitions | partitions, updated=now)
+    return state._replace(status=ONGOING, partitions=partitions, started=now, updated=now, version=version)
 
 
 def check_producer(state: TransactionMetadata, producer_id: int, epoch: int) -> None:
@@ -139,15 +139,20 @@ def end(
     if commit:
         raise KafkaError(ErrorCode.INVALID_TXN_STATE)
     # With version 2, the coordinator may not know yet what the producer has sent, so an abort is always valid.
-    return _prepare(state.replace(started=now), now, commit, version, fresh_id)
+    return _prepare(state._replace(started=now), now, commit, version, fresh_id)
 
 
 def _prepare(state: TransactionMetadata, now: int, commit: bool, version: int, fresh_id: int) -> TransactionMetadata:
-    ended = state.replace(status=PREPARE_COMMIT if commit else PREPARE_ABORT, updated=now, version=version)
+    status = PREPARE_COMMIT if commit else PREPARE_ABORT
     if version < 2:
-        return ended
-    return ended.replace(
-        epoch=state.epoch + 1, last_epoch=state.epoch, next_producer_id=fresh_id if state.exhausted else NONE
+        return state._replace(status=status, updated=now, version=version)
+    return state._replace(
+        status=status,
+        updated=now,
+        version=version,
+        epoch=state.epoch + 1,
+        last_epoch=state.epoch,
+        next_producer_id=fresh_id if state.exhausted else NONE,
     )
 
 
@@ -158,20 +163,20 @@ def fence(state: TransactionMetadata, now: int) -> TransactionMetadata:
     producer can get the new epoch with InitProducerId, or with an abort of version 2.
     """
     assert state.status == ONGOING
-    return state.replace(status=PREPARE_ABORT, updated=now, epoch=state.epoch + 1, last_epoch=state.epoch, version=2)
+    return state._replace(status=PREPARE_ABORT, updated=now, epoch=state.epoch + 1, last_epoch=state.epoch, version=2)
 
 
 def complete(state: TransactionMetadata, now: int) -> TransactionMetadata:
     """Return the Complete state, once every partition has its marker."""
     assert state.status in ENDING
-    done = state.replace(
+    done = state._replace(
         status=COMPLETE_COMMIT if state.status == PREPARE_COMMIT else COMPLETE_ABORT,
         partitions=frozenset(),
         updated=now,
     )
     if state.next_producer_id == NONE:
         return done
-    return done.replace(
+    return done._replace(
         producer_id=state.next_producer_id,
         epoch=0,
         last_epoch=state.epoch,

@@ -19,17 +19,31 @@ from quorate.kafka.coordinator.transaction.metadata import (
     transaction_key,
     unpack_state,
 )
-from quorate.kafka.protocol import ErrorCode
+from quorate.kafka.protocol import ErrorCode, pack, unpack
 
 
 def test_transaction_metadata_round_trip() -> None:
     before = state(ONGOING, version=2, next_producer_id=9, previous_producer_id=5)
     after = unpack_state(before.pack())
-    assert [getattr(after, name) for name in TransactionMetadata.__slots__] == [
-        getattr(before, name) for name in TransactionMetadata.__slots__
-    ]
+    assert after == before
     assert unpack_state(state().pack()).partitions == frozenset()
     assert transaction_key("x") == b"\0\0\0\1x"
+
+
+@pytest.mark.parametrize(
+    "before",
+    [
+        state(),
+        state(COMPLETE_COMMIT, version=2),
+        state(ONGOING, previous_producer_id=0),
+        state(PREPARE_ABORT, next_producer_id=9)._replace(partitions=frozenset(("t" * 200, n) for n in range(300))),
+    ],
+)
+def test_record_has_the_bytes_that_its_schema_gives(before: TransactionMetadata) -> None:
+    name, version, fields = unpack(("TransactionLogValue",), before.pack())
+    assert pack(name, version, fields) == before.pack()
+    assert (fields["transaction_partitions"] is None) == (before.status == EMPTY)
+    assert unpack_state(before.pack()) == before
 
 
 def test_each_producer_has_its_own_epoch() -> None:
@@ -142,5 +156,5 @@ def test_replaced_producer_cannot_claim_the_outcome_of_its_successor(status: int
 
 def test_largest_timeout_means_never() -> None:
     largest, ongoing, much_later = (1 << 31) - 1, state(ONGOING), 1 << 40
-    assert timeouts.has_timed_out(ongoing.replace(timeout=largest - 1), much_later)
-    assert not timeouts.has_timed_out(ongoing.replace(timeout=largest), much_later)
+    assert timeouts.has_timed_out(ongoing._replace(timeout=largest - 1), much_later)
+    assert not timeouts.has_timed_out(ongoing._replace(timeout=largest), much_later)
