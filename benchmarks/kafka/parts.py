@@ -1,7 +1,7 @@
-"""The parts of the Kafka benchmark. Each part yields samples of Quorate and of Apache Kafka.
+"""The parts of the Kafka benchmark. Each part yields samples of Quorate, of Apache Kafka and of a baseline.
 
-Both clusters start once and run throughout. The order of measurement is Quorate, Apache, Apache, Quorate, and so on, so
-that a drift in the machine's load affects both equally.
+The clusters start once and run throughout. The order of measurement is Quorate, Apache, Apache, Quorate, and so on, so
+that a drift in the machine's load affects them equally.
 """
 
 import json
@@ -10,8 +10,9 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, suppress
+from functools import cached_property
 from pathlib import Path
 from types import TracebackType
 from typing import Any, NamedTuple
@@ -23,6 +24,8 @@ from tests.support.kafka import APACHE, OURS, Cluster, Tools
 from tests.support.processes import ROOT, wait_until
 
 KINDS = (OURS, APACHE)
+BASELINE = "baseline"
+"""The kind of a cluster that runs another checkout of Quorate."""
 TIMEOUT = 300
 REPLICATION_TIMEOUT = 60
 SETTINGS = {"min.insync.replicas": "2", "offsets.topic.num.partitions": "50"}
@@ -63,6 +66,8 @@ class Options(NamedTuple):
     """The monotonic time after which no further round starts."""
     sizes: Sequence[int]
     partitions: Sequence[int]
+    baseline: Path | None
+    """The checkout that the kind ``BASELINE`` runs."""
 
 
 def schedule(targets: "Clusters", options: Options) -> Iterator[tuple[int, str]]:
@@ -92,9 +97,9 @@ def _jit_cpu(process: int) -> float:
     return used / 1e9
 
 
-def _try_create_topic(admin: AdminClient, topic: str, partitions: int) -> bool:
+def _try_create_topic(admin: AdminClient, topic: str, partitions: int, replicas: int) -> bool:
     try:
-        admin.create_topics([NewTopic(topic, partitions, 3)], operation_timeout=10)[topic].result(TIMEOUT)
+        admin.create_topics([NewTopic(topic, partitions, replicas)], operation_timeout=10)[topic].result(TIMEOUT)
     except KafkaException as error:
         # An earlier attempt may have succeeded after its timeout.
         return bool(error.args[0].name() == "TOPIC_ALREADY_EXISTS")
@@ -113,8 +118,11 @@ def _replicated_records(admin: AdminClient, topic: str, partitions: int) -> int:
 class ClusterUnderTest:
     """A running cluster and its warmed-up clients."""
 
-    def __init__(self, kind: str, folder: Path) -> None:
-        self.cluster = Cluster(kind, folder / kind, 3, SETTINGS, options=BROKER_JVM_OPTIONS)
+    def __init__(self, kind: str, folder: Path, baseline: Path | None = None, size: int = 3) -> None:
+        prefix = ["env", f"PYTHONPATH={baseline}/src"] if kind == BASELINE else []
+        hosts = [("127.0.0.1", prefix)] * size
+        program = APACHE if kind == APACHE else OURS
+        self.cluster = Cluster(program, folder / kind, size, SETTINGS, hosts, BROKER_JVM_OPTIONS)
         # The benchmark stops nodes on purpose, so the client should not log connection errors.
         self.settings: dict[str, Any] = {"bootstrap.servers": self.cluster.bootstrap, "log_level": 2}
         self._stack = ExitStack()
@@ -124,7 +132,6 @@ class ClusterUnderTest:
     def __enter__(self) -> "ClusterUnderTest":
         with ExitStack() as stack:
             stack.enter_context(self.cluster)
-            self.tools = stack.enter_context(Tools(self.cluster, CLIENT_JVM_OPTIONS))
             self.admin = AdminClient(self.settings)
             self._stack = stack.pop_all()
         return self
@@ -133,6 +140,10 @@ class ClusterUnderTest:
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         self._stack.close()
+
+    @cached_property
+    def tools(self) -> Tools:
+        return self._stack.enter_context(Tools(self.cluster, CLIENT_JVM_OPTIONS))
 
     def cpu(self) -> float:
         """Return the total CPU seconds of all nodes, excluding JIT compilation, which stops in a long-running
@@ -149,7 +160,8 @@ class ClusterUnderTest:
         """Create a topic as soon as the cluster can, and wait until its leaders respond."""
         # Use a new client: self.admin backs off between reconnects after the cluster was stopped.
         admin = AdminClient(self.settings)
-        wait_until(lambda: _try_create_topic(admin, name, partitions), TIMEOUT, f"the topic {name}")
+        replicas = len(self.cluster.nodes)
+        wait_until(lambda: _try_create_topic(admin, name, partitions, replicas), TIMEOUT, f"the topic {name}")
         wait_until(lambda: _replicated_records(admin, name, partitions) == 0, TIMEOUT, f"the leaders of {name}")
         return name
 
@@ -332,7 +344,7 @@ def start(targets: Clusters, options: Options) -> Iterator[Sample]:
     """
     for _, kind in schedule(targets, options):
         with tempfile.TemporaryDirectory(prefix="quorate-kafka-") as folder:
-            target = ClusterUnderTest(kind, Path(folder))
+            target = ClusterUnderTest(kind, Path(folder), options.baseline)
             started = time.perf_counter()
             with target.cluster:
                 served = time.perf_counter() - started
@@ -349,11 +361,3 @@ def _write(producer: Producer, topic: str) -> None:
     producer.produce(topic, b"x", partition=0, on_delivery=lambda error, _: errors.append(error))
     if producer.flush(TIMEOUT) or errors != [None]:
         raise RuntimeError(f"the record was not acknowledged: {errors}")
-
-
-PARTS: dict[str, Callable[[Clusters, Options], Iterator[Sample]]] = {
-    "load": load,
-    "latency": latency,
-    "failover": failover,
-    "start": start,
-}

@@ -1,8 +1,9 @@
 """Compare Quorate with Apache Kafka 4.4.0 on this machine, with three brokers and three replicas per topic.
 
-    python -m benchmarks.kafka                                  # all parts: at most 30 minutes on an idle machine
+    python -m benchmarks.kafka                                  # all parts: about 45 minutes on an idle machine
     python -m benchmarks.kafka --quick                          # a short run of a few minutes
     python -m benchmarks.kafka --parts start,failover --write   # update these tables in docs/benchmarks/kafka.md
+    python -m benchmarks.kafka --kinds quorate --baseline DIR   # compare with another checkout, without Apache Kafka
 
 The samples are saved in build/kafka-benchmarks.json. All child processes are stopped on exit or interrupt.
 """
@@ -11,20 +12,44 @@ import argparse
 import json
 import signal
 import statistics
+import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 
 from tests.support.kafka import APACHE, OURS, why_no_apache
 
 from benchmarks import report
-from benchmarks.kafka.parts import KINDS, PARTS, ClusterUnderTest, Options, Sample
+from benchmarks.kafka import parts, small
+from benchmarks.kafka.parts import BASELINE, KINDS, Clusters, ClusterUnderTest, Options, Sample
 
 ROOT = Path(__file__).resolve().parents[2]
 RESULTS = ROOT / "build" / "kafka-benchmarks.json"
+
+PARTS: dict[str, Callable[[Clusters, Options], Iterator[Sample]]] = {
+    "load": parts.load,
+    "latency": parts.latency,
+    "small": small.small,
+    "producers": small.producers,
+    "failover": parts.failover,
+    "start": parts.start,
+}
+WARM_UP = {"load": 240.0, "small": 200.0}
+"""The parts that warm up Apache Kafka, and the default seconds."""
+NAMES = {APACHE: "Apache Kafka", BASELINE: "baseline"}
+COLUMNS = {
+    "per_second": "records/s",
+    "cpu_us": "CPU µs per record",
+    "per_cpu": "records per CPU second",
+    "ratio": "ratio",
+    "cpu_per_gb": "CPU s per GB",
+    "p50_ms": "median ms",
+    "p99_ms": "p99 ms",
+}
+"""The headings of a load's figures. The ratio is that of the records per CPU second."""
 
 Rows = dict[str, dict[str, list[dict[str, float]]]]
 """The figures, by case and implementation."""
@@ -35,37 +60,45 @@ def main() -> int:
     parser.add_argument("--parts", default=",".join(PARTS), help="any of %(default)s")
     parser.add_argument("--rounds", type=int, default=3, help="rounds per implementation and case")
     parser.add_argument("--seconds", type=float, default=2.0, help="duration of each produce load")
-    parser.add_argument("--warm-up", type=float, default=240, help="seconds of load for the JIT compiler")
-    parser.add_argument("--minutes", type=float, default=20, help="time after which no further round starts")
+    parser.add_argument("--warm-up", type=float, help=f"seconds of load for the JIT compiler (default: {WARM_UP})")
+    parser.add_argument("--minutes", type=float, default=20, help="time after which a part starts no further round")
     parser.add_argument("--sizes", default="100,1024,10240", help="record sizes in bytes")
     parser.add_argument("--partitions", default="1,12", help="partition counts of the topics")
     parser.add_argument("--kinds", default=",".join(KINDS), help="implementations to measure: any of %(default)s")
+    parser.add_argument("--baseline", type=Path, metavar="DIR", help="another checkout of Quorate to compare with")
     parser.add_argument("--quick", action="store_true", help="one round, half a second, three partitions")
     arguments = report.parse(parser)
     selected = arguments.parts.split(",")
     if unknown := [name for name in selected if name not in PARTS]:
         parser.error(f"unknown part {unknown[0]}: expected any of {', '.join(PARTS)}")
-    if reason := why_no_apache():
+    kinds = arguments.kinds.split(",")
+    baseline = arguments.baseline and arguments.baseline.resolve()
+    if baseline:
+        # Without this check, the baseline would silently run the installed package.
+        if not (baseline / "src" / "quorate").is_dir():
+            parser.error(f"--baseline {baseline}: expected a checkout that contains src/quorate")
+        kinds.insert(1, BASELINE)
+    if (APACHE in kinds or "load" in selected) and (reason := why_no_apache()):
         raise SystemExit(reason)
     if arguments.quick:
         arguments.rounds, arguments.seconds, arguments.partitions, arguments.warm_up = 1, 0.5, "3", 0
     for number in (signal.SIGINT, signal.SIGTERM):  # A shell starts background jobs with SIGINT ignored.
         signal.signal(number, signal.default_int_handler)
     sizes, partitions = (_numbers(text) for text in (arguments.sizes, arguments.partitions))
-    deadline = time.monotonic() + 60 * arguments.minutes
-    options = Options(arguments.rounds, arguments.seconds, arguments.warm_up, deadline, sizes, partitions)
-    machine = report.machine("Apache Kafka 4.4.0 with the Java options of its start script")
-    machine += f"; medians of up to {options.rounds} rounds, {options.seconds:g} s per load"
-    # Only the load part warms up Apache Kafka.
-    machine += f", after {options.warm_up:g} s of warm-up." if selected[0] == "load" else ", without a warm-up."
-    samples: dict[str, list[Sample]] = {}
+    machine = report.machine(*["Apache Kafka 4.4.0 with the Java options of its start script"] * (APACHE in kinds))
+    machine += f"; medians of up to {arguments.rounds} rounds, {arguments.seconds:g} s per load"
+    warmed_up = 0.0
+    samples = json.loads(RESULTS.read_text()) if RESULTS.exists() else {}
     with tempfile.TemporaryDirectory(prefix="quorate-kafka-") as folder, ExitStack() as stack:
-        targets = {
-            kind: stack.enter_context(ClusterUnderTest(kind, Path(folder))) for kind in arguments.kinds.split(",")
-        }
+        targets = {kind: stack.enter_context(ClusterUnderTest(kind, Path(folder), baseline)) for kind in kinds}
         for part in selected:
             started = time.monotonic()
-            part_samples = samples[part] = []
+            warm_up = WARM_UP.get(part, 0) if arguments.warm_up is None else arguments.warm_up * (part in WARM_UP)
+            warmed_up += warm_up
+            deadline = started + 60 * arguments.minutes
+            options = Options(arguments.rounds, arguments.seconds, warm_up, deadline, sizes, partitions, baseline)
+            part_samples: list[Sample] = []
+            samples[part] = part_samples
             for sample in PARTS[part](targets, options):
                 rounded = {name: round(value, 3) for name, value in sample.figures.items()}
                 print(f"# {sample.part} {sample.case} {sample.kind} {rounded}", file=sys.stderr, flush=True)
@@ -73,11 +106,34 @@ def main() -> int:
             print(f"# {part}: {time.monotonic() - started:.0f} s", file=sys.stderr, flush=True)
             RESULTS.parent.mkdir(exist_ok=True)
             RESULTS.write_text(json.dumps(samples, indent=1))
-            text = f"{_tables(part_samples)}\n\n{machine}"
-            print(f"{text}\n", flush=True)
-            if arguments.write:
-                report.write(f"kafka {part}", text, _plot(part_samples, options))
+            note = f", after {warmed_up:g} s of warm-up." if warmed_up else ", without a warm-up."
+            _report(part, part_samples, options, machine + (note if APACHE in kinds else "."), arguments.write)
     return 0
+
+
+def _report(part: str, samples: list[Sample], options: Options, machine: str, write: bool) -> None:
+    """Print one comparison for each other implementation. With ``write``, replace only their sections of the page."""
+    for other in [kind for kind in NAMES if any(sample.kind == kind for sample in samples)] or [APACHE]:
+        text = f"{_tables(samples, other)}\n\n{machine}"
+        section, plot = f"kafka {part}", None
+        if other == BASELINE:
+            assert options.baseline is not None
+            section += " baseline"
+            text = f"Quorate / baseline ({_revision(options.baseline)}):\n\n{text}"
+        else:
+            plot = _plot([sample for sample in samples if sample.kind != BASELINE], options)
+        print(f"{text}\n", flush=True)
+        if write:
+            report.write(section, text, plot)
+
+
+def _revision(checkout: Path) -> str:
+    """Return the checkout's commit, or the directory's name if it is not a Git checkout."""
+    if not (checkout / ".git").exists():
+        return checkout.name
+    return (
+        "commit " + subprocess.check_output(["git", "rev-parse", "--short=7", "HEAD"], cwd=checkout, text=True).strip()
+    )
 
 
 def _numbers(text: str) -> Sequence[int]:
@@ -93,8 +149,8 @@ def _plot(samples: list[Sample], options: Options) -> report.Plot:
     return report.Plot(f"bytes of a record ({max(options.partitions)} partitions, acks=all)", "MB per second", points)
 
 
-def _tables(samples: list[Sample]) -> str:
-    """Return the Markdown tables. A cell with two figures shows Quorate / Apache Kafka."""
+def _tables(samples: list[Sample], other: str) -> str:
+    """Return the Markdown tables. A cell with two figures shows Quorate / ``other``."""
     loads: Rows = {}
     others: Rows = {}
     for sample in samples:
@@ -105,21 +161,20 @@ def _tables(samples: list[Sample]) -> str:
                 others.setdefault(name, {}).setdefault(sample.kind, []).append({"value": value})
     lines = []
     if others:
-        lines += ["| | Quorate | Apache Kafka | ratio |", "| --- | ---: | ---: | ---: |"]
+        lines += [f"| | Quorate | {NAMES[other]} | ratio |", "| --- | ---: | ---: | ---: |"]
         for case, kinds in others.items():
-            ours, theirs = (_median(kinds.get(kind, []), "value") for kind in (OURS, APACHE))
+            ours, theirs = (_median(kinds.get(kind, []), "value") for kind in (OURS, other))
             lines.append(f"| {case} | {_format(ours)} | {_format(theirs)} | {_ratio(ours, theirs)} |")
         lines.append("")
     if loads:
-        lines += [
-            "| load | records/s | records per CPU second | ratio | CPU s per GB | median ms | p99 ms |",
-            "| --- | ---: | ---: | ---: | ---: | ---: | ---: |",
-        ]
+        measured = {name for sample in samples for name in sample.figures}
+        columns = [name for name in COLUMNS if name.replace("ratio", "per_cpu") in measured]
+        lines += [f"| load | {' | '.join(COLUMNS[name] for name in columns)} |", "| --- |" + " ---: |" * len(columns)]
         for case, kinds in loads.items():
             cells = [case]
-            for name in ("per_second", "per_cpu", "ratio", "cpu_per_gb", "p50_ms", "p99_ms"):
+            for name in columns:
                 ours, theirs = (
-                    _median(kinds.get(kind, []), name.replace("ratio", "per_cpu")) for kind in (OURS, APACHE)
+                    _median(kinds.get(kind, []), name.replace("ratio", "per_cpu")) for kind in (OURS, other)
                 )
                 cells.append(_ratio(ours, theirs) if name == "ratio" else f"{_format(ours)} / {_format(theirs)}")
             lines.append(f"| {' | '.join('' if cell in ('- / -', '-') else cell for cell in cells)} |")
