@@ -155,13 +155,10 @@ class RequestHandler(ClientConnection):
         self._turns.clear()
 
     def _catch_up(self) -> None:
-        for id_, (service, watch) in list(self._watches.items()):
+        for service, watch in list(self._watches.values()):
             if self._paused:
                 break
-            if watch.behind:
-                # Rotate the watches, so that another one goes first next time.
-                self._watches[id_] = self._watches.pop(id_)
-                service.resume_watch(watch)
+            service.resume_watch(watch)
 
     def _handle(self, requests: deque[tuple[int, int, bytes]]) -> None:
         while requests:
@@ -563,9 +560,15 @@ class RequestHandler(ClientConnection):
             self.respond(id_, wire.UNAVAILABLE)
             return
 
+        def ready() -> bool:
+            return self._connection is not None and not self._paused
+
         def deliver(revision: int, changes: Sequence[StoredItem]) -> bool:
-            if self._connection is None or self._paused:
+            if not ready():
                 return False
+            if id_ in self._watches:
+                # Rotate the watches, so that another one goes first after a pause.
+                self._watches[id_] = self._watches.pop(id_)
             pieces: list[bytes] = [wire.EVENTS_HEAD.pack(revision, len(changes))]
             for item in changes:
                 pieces += items.pieces_of(item)
@@ -580,7 +583,7 @@ class RequestHandler(ClientConnection):
         if after < store.compacted:
             self.respond(id_, wire.COMPACTED, wire.U64.pack(store.compacted))
             return
-        watch = Watch(start, end, after, deliver, ended)
+        watch = Watch(start, end, after, deliver, ended, ready)
         self._watches[id_] = (service, watch)
         self.respond(id_, wire.DONE, wire.U64.pack(store.revision))
         service.watch(watch)

@@ -111,6 +111,7 @@ class KvService:
         self._timer_at = -1
         self._compacting = 0
         """The revision of the last proposed compaction."""
+        self._background_scheduled = False
 
     # ---- Writes
 
@@ -315,6 +316,7 @@ class KvService:
         if self.replica.leading:
             self._run_leader_tasks()
         self.watches.progress(self.machine.store.revision)
+        self._schedule_background()
         self._flushed()
 
     def snapshot(self) -> Iterator[bytes]:
@@ -333,7 +335,8 @@ class KvService:
         self.machine = restorer.machine
         self.expiry = ExpiryTracker(self.machine)
         for watch in watches:
-            self.watches.add(self.machine.store, watch)
+            watch.behind = True
+            self.watch(watch)
         self._notify_lease_waiters()
         self._flushed()
 
@@ -341,11 +344,29 @@ class KvService:
 
     def watch(self, watch: Watch) -> None:
         self.watches.add(self.machine.store, watch)
+        self._schedule_background()
 
     def resume_watch(self, watch: Watch) -> None:
         """Let a watch catch up, because its client is reading again."""
         if watch.behind:
             self.watches.catch_up(self.machine.store, watch)
+            self._schedule_background()
+
+    # ---- Background work
+
+    def _schedule_background(self) -> None:
+        if not self._background_scheduled and (self.watches.pending or self.machine.store.reclaimable):
+            self._background_scheduled = True
+            self.env.call_soon(self._run_background)
+
+    def _run_background(self) -> None:
+        """Take one bounded step of reclaiming compacted items, and one of catching up watches."""
+        self._background_scheduled = False
+        try:
+            self.machine.store.reclaim()
+            self.watches.next_turn(self.machine.store)
+        finally:
+            self._schedule_background()
 
     # ---- Leader tasks
 

@@ -3,8 +3,13 @@
 A watch gets every change of its range after a revision, once and in order: first the changes in the store's history,
 and then each new one as it is applied. If the client reads too slowly, its watch falls behind and later catches up from
 the history. If changes that it has missed are compacted in the meantime, the client is notified and the watch ends.
+
+Watches catch up in chunks and take turns. Together they read a bounded number of changes before the owner must call
+``Watches.next_turn``, so that the event loop runs in between.
 """
 
+from bisect import bisect_left
+from collections import OrderedDict
 from collections.abc import Callable, Iterable, Sequence
 
 from quorate.kv.protocol.commands import RESERVED
@@ -13,9 +18,13 @@ from quorate.kv.store.mvcc import MvccStore
 
 PROGRESS = 1000
 """An idle watch gets a progress notification after this many revisions, to resume from after a reconnect."""
+_PROGRESS_CHECK = 100
+"""The number of revisions between two searches for idle watches."""
 CATCH_UP_ITEMS = 1000
 CATCH_UP_BYTES = 1 << 20
-"""A watch catches up in chunks of about this many items or bytes."""
+"""A watch catches up in chunks of about this many changes, matching or not, or bytes. A revision is never split."""
+TURN_ITEMS = 10_000
+"""The number of changes that all watches together read from the history in one turn. A kilobyte counts as one more."""
 
 Deliver = Callable[[int, Sequence[StoredItem]], bool]
 """Called with a revision and its changes. Returns False if the client is not reading; the watch then falls behind."""
@@ -24,18 +33,28 @@ Deliver = Callable[[int, Sequence[StoredItem]], bool]
 class Watch:
     """A watch on the half-open range from ``start`` to ``end``."""
 
-    __slots__ = ("after", "behind", "deliver", "end", "ended", "start")
+    __slots__ = ("after", "behind", "deliver", "end", "ended", "ready", "start")
 
-    def __init__(self, start: bytes, end: bytes, after: int, deliver: Deliver, ended: Callable[[int], None]) -> None:
+    def __init__(
+        self,
+        start: bytes,
+        end: bytes,
+        after: int,
+        deliver: Deliver,
+        ended: Callable[[int], None],
+        ready: Callable[[], bool] = lambda: True,
+    ) -> None:
         """Create a watch that has received all changes up to the revision ``after``.
 
-        ``ended`` is called with the compacted revision if the next changes are no longer available.
+        ``ended`` is called with the compacted revision if the next changes are no longer available. ``ready``
+        returns False while ``deliver`` would, which saves reading the history for a client that is not reading.
         """
         self.start = start
         self.end = end
         self.after = after
         self.deliver = deliver
         self.ended = ended
+        self.ready = ready
         self.behind = True
         """True while the watch has not caught up. New changes are then not delivered to it directly."""
 
@@ -47,11 +66,22 @@ class Watches:
         self._keys: dict[bytes, dict[Watch, None]] = {}
         """The watches on single keys, by key."""
         self._ranges: dict[Watch, None] = {}
+        self._all: dict[Watch, None] = {}
+        self._queue: OrderedDict[Watch, None] = OrderedDict()
+        """The watches that wait for their next chunk."""
+        self._budget = TURN_ITEMS
+        self._progress_checked = 0
 
     def __len__(self) -> int:
-        return len(self._ranges) + sum(len(found) for found in self._keys.values())
+        return len(self._all)
+
+    @property
+    def pending(self) -> bool:
+        """True if watches wait for ``next_turn``."""
+        return bool(self._queue)
 
     def add(self, store: MvccStore, watch: Watch) -> None:
+        self._all[watch] = None
         if watch.end == watch.start + b"\0":
             self._keys.setdefault(watch.start, {})[watch] = None
         else:
@@ -59,6 +89,8 @@ class Watches:
         self.catch_up(store, watch)
 
     def remove(self, watch: Watch) -> None:
+        self._all.pop(watch, None)
+        self._queue.pop(watch, None)
         self._ranges.pop(watch, None)
         found = self._keys.get(watch.start)
         if found is not None:
@@ -67,49 +99,82 @@ class Watches:
                 del self._keys[watch.start]
 
     def catch_up(self, store: MvccStore, watch: Watch) -> None:
-        """Deliver changes from the history until the watch has caught up or the client stops reading."""
-        while True:
+        """Start to deliver changes from the history, until the watch has caught up or the client stops reading."""
+        if watch.after == store.revision:
+            watch.behind = False
+        elif watch in self._all:
+            self._queue[watch] = None
+            self._run_queue(store)
+
+    def next_turn(self, store: MvccStore) -> None:
+        """Let the watches that are ``pending`` continue to catch up."""
+        self._budget = TURN_ITEMS
+        self._run_queue(store)
+
+    def _run_queue(self, store: MvccStore) -> None:
+        while self._queue and self._budget > 0:
+            watch, _ = self._queue.popitem(last=False)
+            self._budget -= 1
+            if not watch.behind:
+                continue
             if watch.after < store.compacted:
                 self.remove(watch)
                 watch.ended(store.compacted)
-                return
-            changes: list[StoredItem] = []
-            size = 0
-            upto = store.revision
-            for item in store.changes_after(watch.after):
-                if (len(changes) >= CATCH_UP_ITEMS or size >= CATCH_UP_BYTES) and item.modified != changes[-1].modified:
-                    upto = changes[-1].modified
-                    break
-                if watch.start <= item.key and (not watch.end or item.key < watch.end) and not _hidden(item):
-                    changes.append(item)
-                    size += len(item.value)
-            watch.behind = bool(changes) and not watch.deliver(upto, changes)
-            if watch.behind:
-                return
-            watch.after = upto
-            if upto == store.revision:
-                return
+            elif watch.ready() and self._deliver_chunk(store, watch) and watch.behind and watch in self._all:
+                self._queue[watch] = None
+
+    def _deliver_chunk(self, store: MvccStore, watch: Watch) -> bool:
+        """Deliver the next changes from the history. Return False if the client did not take them."""
+        changes: list[StoredItem] = []
+        count = size = last = 0
+        upto = store.revision
+        for item in store.changes_after(watch.after):
+            if (count >= CATCH_UP_ITEMS or size >= CATCH_UP_BYTES) and item.modified != last:
+                upto = last
+                break
+            count += 1
+            last = item.modified
+            if watch.start <= item.key and (not watch.end or item.key < watch.end) and not _hidden(item):
+                changes.append(item)
+                size += len(item.value)
+        self._budget -= count + (size >> 10)
+        if changes and not watch.deliver(upto, changes):
+            return False
+        watch.after = upto
+        watch.behind = upto != store.revision
+        return True
 
     def publish(self, revision: int, changes: Iterable[StoredItem]) -> None:
         """Deliver newly applied changes, which reach up to ``revision``."""
+        visible = [item for item in changes if not _hidden(item)]
         matched: dict[Watch, list[StoredItem]] = {}
-        ranges = self._ranges
-        for item in changes:
-            if _hidden(item):
-                continue
-            key = item.key
-            for watch in self._keys.get(key, ()):
+        for item in visible:
+            for watch in self._keys.get(item.key, ()):
                 if not watch.behind:
                     matched.setdefault(watch, []).append(item)
-            for watch in ranges:
-                if not watch.behind and watch.start <= key and (not watch.end or key < watch.end):
-                    matched.setdefault(watch, []).append(item)
+        if self._ranges and visible:
+            self._match_ranges(visible, matched)
         for watch, found in matched.items():
             self._deliver(watch, revision, found)
 
+    def _match_ranges(self, changes: list[StoredItem], matched: dict[Watch, list[StoredItem]]) -> None:
+        """Add the changes of each range to ``matched``, without comparing every watch with every change."""
+        keys = [item.key for item in changes]
+        order = sorted(range(len(keys)), key=keys.__getitem__)
+        keys.sort()
+        lowest, highest = keys[0], keys[-1]
+        for watch in self._ranges:
+            if not watch.behind and watch.start <= highest and (not watch.end or lowest < watch.end):
+                stop = bisect_left(keys, watch.end) if watch.end else len(keys)
+                if positions := order[bisect_left(keys, watch.start) : stop]:
+                    matched[watch] = [changes[at] for at in sorted(positions)]
+
     def progress(self, revision: int) -> None:
         """Send a progress notification to the watches that have been idle for ``PROGRESS`` revisions."""
-        for watch in [*_flatten(self._keys.values()), *self._ranges]:
+        if revision - self._progress_checked < _PROGRESS_CHECK:
+            return
+        self._progress_checked = revision
+        for watch in list(self._all):
             if not watch.behind and revision - watch.after >= PROGRESS:
                 self._deliver(watch, revision, ())
 
@@ -121,7 +186,9 @@ class Watches:
 
     def clear(self) -> list[Watch]:
         """Remove all watches and return them."""
-        found = [*_flatten(self._keys.values()), *self._ranges]
+        found = list(self._all)
+        self._all.clear()
+        self._queue.clear()
         self._keys.clear()
         self._ranges.clear()
         return found
@@ -130,7 +197,3 @@ class Watches:
 def _hidden(item: StoredItem) -> bool:
     """Return True for a decision record, which clients must not see."""
     return item.key.startswith(RESERVED)
-
-
-def _flatten(groups: Iterable[Iterable[Watch]]) -> list[Watch]:
-    return [watch for group in groups for watch in group]

@@ -14,7 +14,6 @@ Outcomes are kept until a TIDY, for two reasons: participants can query them, an
 is rejected (fencing).
 """
 
-from bisect import bisect_left
 from collections.abc import Iterable
 
 from quorate.kv.protocol import commands
@@ -116,7 +115,7 @@ class Locks:
         if end is None:
             found = self._exclusive.get(start)
             return [] if found is None else [found]
-        held = _between(self._ordered_exclusive.ordered(), start, end)
+        held = self._ordered_exclusive.between(start, end)
         return list(dict.fromkeys(self._exclusive[key] for key in held))
 
     def depending(self, start: bytes, end: bytes | None) -> list[Intent]:
@@ -125,7 +124,7 @@ class Locks:
             found = list(self._shared.get(start, ()))
             end = start + b"\0"
         else:
-            held = _between(self._ordered_shared.ordered(), start, end)
+            held = self._ordered_shared.between(start, end)
             found = [intent for key in held for intent in self._shared[key]]
         for intent in self._ranges:
             if any((not end or first < end) and (not last or start < last) for first, last in intent.ranges):
@@ -146,10 +145,6 @@ class Locks:
             for start, end in reads:
                 found.update(dict.fromkeys(self.changing(start, end)))
         return list(found)
-
-
-def _between(keys: list[bytes], start: bytes, end: bytes) -> list[bytes]:
-    return keys[bisect_left(keys, start) : bisect_left(keys, end) if end else len(keys)]
 
 
 class OutcomeRecord:

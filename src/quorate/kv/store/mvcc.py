@@ -3,51 +3,59 @@
 An item is never modified, only replaced. The replaced item stays in the key's history until a compaction at or after
 the revision of its successor. Tombstones are kept in the same way. So a reader of an old revision needs no copy and
 blocks no writer: it skips newer items.
+
+A compaction takes effect at once, but its memory is reclaimed in steps. No result depends on how far that has got.
 """
 
-from bisect import bisect_left, insort
-from collections import deque
+from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterator
+from operator import attrgetter
+from typing import Final
 
 from quorate.kv.protocol.items import StoredItem
 
-_INSERT_KEYS_MAX = 64
-"""Up to this many new keys are inserted one by one. More are appended and sorted."""
+_BLOCK_KEYS_MAX = 1024
+_RECLAIM_CHANGES: Final = 2000
+"""The number of compacted changes that one step reclaims."""
+_MODIFIED: Final = attrgetter("modified")
 
 
 class KeyIndex:
-    """A sorted set of keys. New keys are sorted in lazily, when the order is needed."""
+    """A sorted set of keys. It is split into blocks, so that a change moves only the keys of one block."""
 
-    __slots__ = ("_keys", "_new")
+    __slots__ = ("_blocks", "_bounds")
 
     def __init__(self) -> None:
-        self._keys: list[bytes] = []
-        self._new: dict[bytes, None] = {}
+        self._blocks: list[list[bytes]] = [[]]
+        self._bounds: list[bytes] = []
+        """The inclusive lower bound of each block but the first."""
 
     def add(self, key: bytes) -> None:
         """Add a key that is not in the index."""
-        self._new[key] = None
+        number = bisect_right(self._bounds, key)
+        block = self._blocks[number]
+        insort(block, key)
+        if len(block) > _BLOCK_KEYS_MAX:
+            half = len(block) // 2
+            self._blocks[number : number + 1] = [block[:half], block[half:]]
+            self._bounds.insert(number, block[half])
 
     def discard(self, key: bytes) -> None:
-        if key in self._new:
-            del self._new[key]
-            return
-        keys = self._keys
-        at = bisect_left(keys, key)
-        if at < len(keys) and keys[at] == key:
-            del keys[at]
+        number = bisect_right(self._bounds, key)
+        block = self._blocks[number]
+        at = bisect_left(block, key)
+        if at < len(block) and block[at] == key:
+            del block[at]
+            if not block and self._bounds:
+                del self._blocks[number]
+                del self._bounds[max(number - 1, 0)]
 
-    def ordered(self) -> list[bytes]:
-        """Return all keys in order. Callers must not change the list, and must copy it to keep it."""
-        if self._new:
-            if len(self._new) <= _INSERT_KEYS_MAX:
-                for key in self._new:
-                    insort(self._keys, key)
-            else:
-                self._keys += self._new
-                self._keys.sort()
-            self._new.clear()
-        return self._keys
+    def between(self, start: bytes, end: bytes) -> Iterator[bytes]:
+        """Yield the keys of a half-open range in order. An empty end is unbounded. The index must not change."""
+        last = bisect_left(self._bounds, end) if end else len(self._bounds)
+        for number in range(bisect_right(self._bounds, start), last + 1):
+            block = self._blocks[number]
+            yield from block[bisect_left(block, start) : bisect_left(block, end) if end else len(block)]
 
 
 class MvccStore:
@@ -59,7 +67,7 @@ class MvccStore:
         current: The current item of each existing key.
     """
 
-    __slots__ = ("_changes", "_history", "_index", "_pending", "_pinned", "compacted", "current", "revision")
+    __slots__ = ("_changes", "_history", "_index", "_pinned", "_restored", "compacted", "current", "revision")
 
     def __init__(self) -> None:
         self.revision = 0
@@ -69,11 +77,12 @@ class MvccStore:
         """Each key's replaced items and tombstones, oldest first."""
         self._index = KeyIndex()
         """Every key that is in ``current`` or ``_history``."""
-        self._changes: deque[StoredItem] = deque()
-        """The changes since the last compaction, in order."""
+        self._changes: list[StoredItem] = []
+        """The changes that have not been reclaimed, in order."""
+        self._restored: dict[int, list[StoredItem]] = {}
+        """The changes of a snapshot that is being restored, by revision."""
         self._pinned = False
-        self._pending = 0
-        """The revision of a compaction that is deferred while a snapshot is being read."""
+        """True while a snapshot is being read."""
 
     # ---- Changes
 
@@ -97,7 +106,9 @@ class MvccStore:
         self._changes.append(item)
 
     def restore(self, item: StoredItem) -> None:
-        """Add an item from a snapshot. A key's items must arrive oldest first."""
+        """Add an item from a snapshot, after ``compacted`` is set. Items must arrive by key, and then oldest first."""
+        if item.modified > self.compacted:
+            self._restored.setdefault(item.modified, []).append(item)
         key = item.key
         before = self.current.pop(key, None)
         if before is not None:
@@ -111,11 +122,9 @@ class MvccStore:
 
     def restored(self) -> None:
         """Rebuild the list of changes after the last call of ``restore``."""
-        changes = [item for item in self.current.values() if item.modified > self.compacted]
-        for history in self._history.values():
-            changes += [item for item in history if item.modified > self.compacted]
-        changes.sort(key=lambda item: (item.modified, item.key))
-        self._changes = deque(changes)
+        for revision in sorted(self._restored):
+            self._changes += self._restored[revision]
+        self._restored = {}
 
     # ---- Reads
 
@@ -124,19 +133,13 @@ class MvccStore:
         item = self.current.get(key)
         if item is not None and item.modified <= revision:
             return item
-        for before in reversed(self._history.get(key, ())):
-            if before.modified <= revision:
-                return before if before.version else None
-        return None
+        history = self._history.get(key, [])
+        at = bisect_right(history, revision, key=_MODIFIED)
+        return history[at - 1] if at and history[at - 1].version else None
 
     def keys(self, start: bytes, end: bytes) -> Iterator[bytes]:
-        """Yield the keys in the range that exist or have a history."""
-        keys = self._index.ordered()
-        at = bisect_left(keys, start)
-        stop = bisect_left(keys, end) if end else len(keys)
-        while at < stop:
-            yield keys[at]
-            at += 1
+        """Return an iterator over the keys in the range that exist or have a history."""
+        return self._index.between(start, end)
 
     def range(self, start: bytes, end: bytes, revision: int, limit: int) -> tuple[list[StoredItem], bytes]:
         """Return up to ``limit`` items (0: all) at ``revision``, and the next key, which is empty at the end."""
@@ -157,7 +160,7 @@ class MvccStore:
 
         Compacted changes are ignored.
         """
-        # A snapshot in progress keeps compacted changes on this member only. All members must get the same result.
+        # Members reclaim compacted changes at different times, but all must get the same result.
         revision = max(revision, self.compacted)
         for item in reversed(self._changes):
             if item.modified <= revision:
@@ -169,28 +172,29 @@ class MvccStore:
     def changes_after(self, revision: int) -> Iterator[StoredItem]:
         """Yield the changes after ``revision``, which must not be compacted, ordered by revision and then by key."""
         changes = self._changes
-        count = 0
-        for item in reversed(changes):
-            if item.modified <= revision:
-                break
-            count += 1
-        for at in range(len(changes) - count, len(changes)):
+        for at in range(bisect_right(changes, revision, key=_MODIFIED), len(changes)):
             yield changes[at]
 
     # ---- Compaction
 
     def compact(self, revision: int) -> None:
-        """Discard the items that are needed only to read revisions before ``revision``."""
+        """Make the revisions before ``revision`` unreadable, and take the first step of ``reclaim``."""
         self.compacted = max(self.compacted, revision)
-        if self._pinned:
-            self._pending = self.compacted
-            return
-        changes = self._changes
-        touched: dict[bytes, None] = {}
-        while changes and changes[0].modified <= self.compacted:
-            touched[changes.popleft().key] = None
-        for key in touched:
-            self._forget(key)
+        self.reclaim()
+
+    @property
+    def reclaimable(self) -> bool:
+        """True if ``reclaim`` has work to do."""
+        return not self._pinned and bool(self._changes) and self._changes[0].modified <= self.compacted
+
+    def reclaim(self) -> None:
+        """Free a bounded number of the items that are needed only to read compacted revisions."""
+        if self.reclaimable:
+            changes = self._changes
+            count = min(bisect_right(changes, self.compacted, key=_MODIFIED), _RECLAIM_CHANGES)
+            for key in dict.fromkeys([item.key for item in changes[:count]]):
+                self._forget(key)
+            del changes[:count]
 
     def _forget(self, key: bytes) -> None:
         history = self._history.get(key)
@@ -200,13 +204,7 @@ class MvccStore:
         if item is not None and item.modified <= self.compacted:
             del self._history[key]
             return
-        keep = 0
-        for at, before in enumerate(history):
-            if before.modified <= self.compacted:
-                keep = at
-        if history[keep].modified <= self.compacted and not history[keep].version:
-            keep += 1  # A leading tombstone is redundant.
-        del history[:keep]
+        del history[: _first_readable(history, self.compacted)]
         if not history:
             del self._history[key]
             if item is None:
@@ -221,10 +219,10 @@ class MvccStore:
     def pinned(self) -> Iterator[StoredItem]:
         """Return an iterator over all items that are readable now, with each key's items oldest first.
 
-        The store may change in the meantime. Compaction is deferred until the iterator ends.
+        The store may change in the meantime. Nothing is reclaimed until the iterator ends.
         """
         self._pinned = True
-        return self._pinned_items(list(self._index.ordered()), self.revision, self.compacted)
+        return self._pinned_items(list(self.keys(b"", b"")), self.revision, self.compacted)
 
     def _pinned_items(self, keys: list[bytes], revision: int, compacted: int) -> Iterator[StoredItem]:
         try:
@@ -232,20 +230,17 @@ class MvccStore:
                 yield from self._versions(key, revision, compacted)
         finally:
             self._pinned = False
-            if self._pending:
-                pending, self._pending = self._pending, 0
-                self.compact(pending)
+            self.reclaim()
 
     def _versions(self, key: bytes, revision: int, compacted: int) -> list[StoredItem]:
         items = [item for item in self._history.get(key, ()) if item.modified <= revision]
         item = self.current.get(key)
         if item is not None and item.modified <= revision:
             items.append(item)
-        # Skip the items that remain only because a compaction was deferred.
-        start = 0
-        for at, found in enumerate(items):
-            if found.modified <= compacted:
-                start = at
-        if items and items[start].modified <= compacted and not items[start].version:
-            start += 1
-        return items[start:]
+        return items[_first_readable(items, compacted) :]
+
+
+def _first_readable(items: list[StoredItem], compacted: int) -> int:
+    """Return the position of the first of a key's items that is needed to read ``compacted`` or a later revision."""
+    at = bisect_right(items, compacted, key=_MODIFIED)
+    return at - 1 if at and items[at - 1].version else at  # A leading tombstone is redundant.

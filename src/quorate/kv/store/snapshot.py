@@ -7,7 +7,7 @@ A snapshot is a sequence of records, split into pieces of whole records. Each re
     3  session     u64 id, ttl_ms, acked
     4  reply       u64 seq, u32 length, reply; belongs to the preceding session
     5  lock delay  u16 length, key, u32 ms
-    6  item        an item; each key's items are oldest first
+    6  item        an item; items are ordered by key, and then oldest first
     7  end         u64 number of preceding records; the last record
     8  intent      u16 length, u16 length, u64 deadline, u32 length, id, decision key, commit
     9  outcome     u16 length, u8 kind, u64 revision, u64 until, id
@@ -20,7 +20,7 @@ from struct import error as malformed
 
 from quorate.errors import CorruptionError, RemoteProtocolError
 from quorate.kv.protocol.commands import ABORTED, COMMITTED
-from quorate.kv.protocol.items import pack_item, unpack_item
+from quorate.kv.protocol.items import StoredItem, pack_item, unpack_item
 from quorate.kv.store.intents import Intent
 from quorate.kv.store.state_machine import KvStateMachine, StoredLease, StoredSession
 
@@ -85,6 +85,8 @@ class Restorer:
         self._fed = 0
         self._ended = False
         self._session: StoredSession | None = None
+        self._leased: dict[bytes, StoredItem] = {}
+        """The current items that have a lease or a holder."""
 
     def feed(self, piece: bytes) -> None:
         at = 0
@@ -102,7 +104,7 @@ class Restorer:
             raise self._corruption_error(0, "it ends early")
         machine = self.machine
         machine.store.restored()
-        for item in machine.store.current.values():
+        for item in self._leased.values():
             for id_ in (item.lease, item.holder):
                 if id_ and id_ not in machine.leases:
                     raise self._corruption_error(0, f"the key {item.key!r} belongs to lease {id_}, which is missing")
@@ -125,6 +127,10 @@ class Restorer:
                     at, f"the key {item.key!r} is at version {item.version}, which is out of range"
                 )
             machine.store.restore(item)
+            if item.version and (item.lease or item.holder):
+                self._leased[item.key] = item
+            else:
+                self._leased.pop(item.key, None)
         elif kind == END:
             _, count = _END.unpack_from(piece, at)
             if count != self._count:

@@ -1,0 +1,150 @@
+"""The work for watches and compactions is linear in the history, and is split into bounded turns."""
+
+from collections.abc import Iterator
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from tests.support.virtual_consul import VirtualConsul
+from tests.unit.kv.machines import commit
+from tests.unit.kv.test_watches import Reader, put
+
+from quorate.kv.protocol import commands
+from quorate.kv.protocol.items import StoredItem
+from quorate.kv.server.watches import Watches
+from quorate.kv.store import mvcc
+from quorate.kv.store.mvcc import KeyIndex, MvccStore
+
+REVISIONS = 30_000
+TURN_MAX = 12_000
+
+
+class CountingStore(MvccStore):
+    """A store with a history of ``REVISIONS`` changes. ``scanned`` counts the changes that are read from it."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.scanned = 0
+        for number in range(REVISIONS):
+            put(self, b"k%d" % (number % 10))
+
+    def changes_after(self, revision: int) -> Iterator[StoredItem]:
+        for item in super().changes_after(revision):
+            self.scanned += 1
+            yield item
+
+
+def finish(store: CountingStore, watches: Watches) -> None:
+    while watches.pending:
+        before = store.scanned
+        watches.next_turn(store)
+        assert store.scanned - before <= TURN_MAX
+
+
+def test_many_watches_catch_up_in_bounded_turns_whatever_they_match() -> None:
+    store, watches = CountingStore(), Watches()
+    everything, one, nothing = readers = [Reader(b"", b"", 0), Reader(b"k1", b"k1\0", 0), Reader(b"x", b"y", 0)]
+    for reader in readers:
+        watches.add(store, reader.watch)
+    assert store.scanned <= TURN_MAX
+    watches.publish(store.revision + 1, [put(store, b"k1")])
+    finish(store, watches)
+    assert store.scanned < 1.01 * len(readers) * REVISIONS
+    assert [item.modified for item in everything.seen] == list(range(1, REVISIONS + 2))
+    assert (len(one.seen), nothing.seen) == (REVISIONS // 10 + 1, [])
+    assert not any(reader.watch.behind for reader in readers)
+
+
+def test_catch_up_ends_with_compaction_cancellation_or_a_slow_reader() -> None:
+    store, watches = CountingStore(), Watches()
+    compacted, cancelled, slow = Reader(b"", b"", 0), Reader(b"", b"", 20_000), Reader(b"", b"", 20_000)
+    for reader in (compacted, cancelled, slow):
+        watches.add(store, reader.watch)
+    store.compact(20_000)
+    watches.remove(cancelled.watch)
+    slow.watch.ready = lambda: False
+    before = store.scanned
+    finish(store, watches)
+    assert (compacted.compacted, cancelled.seen, slow.seen, store.scanned) == (20_000, [], [], before)
+    slow.watch.ready = lambda: True
+    watches.catch_up(store, slow.watch)
+    finish(store, watches)
+    assert [item.modified for item in slow.seen] == list(range(20_001, REVISIONS + 1))
+
+
+def test_history_is_not_searched_from_one_end() -> None:
+    reads = 0
+
+    class Revision(int):
+        def _compared(self) -> int:
+            nonlocal reads
+            reads += 1
+            return int(self)
+
+        def __lt__(self, other: int) -> bool:
+            return self._compared() < other
+
+        def __ge__(self, other: int) -> bool:
+            return self._compared() >= other
+
+    store = CountingStore()
+    assert next(store.changes_after(Revision(15_000))).modified == 15_001
+    assert store.at(b"k0", Revision(1)) is not None
+    assert reads < 50
+
+
+def test_service_finishes_catch_up_and_compaction_in_the_background() -> None:
+    with VirtualConsul() as cluster:
+        leader = cluster.world.leader()
+        service = cluster.world.service(leader, 1)
+        assert service is not None
+        store = service.machine.store
+        readers = [Reader(b"k", b"l", store.revision) for _ in range(3)]
+        responses: list[bytes | None] = []
+
+        def run(command: bytes) -> None:
+            responses.clear()
+            cluster.world.enter(leader, lambda: service.submit(command, responses.append))
+            cluster.until(lambda: bool(responses), "the command is applied")
+
+        run(commit([], [commands.Write(commands.PUT, b"k%d" % number, b"") for number in range(3000)]))
+        run(commit([], [commands.Write(commands.DELETE_RANGE, b"k", b"l")]))
+        for reader in readers:
+            cluster.world.enter(leader, lambda watch=reader.watch: service.watch(watch))  # type: ignore[misc]
+        cluster.until(lambda: all(len(reader.seen) == 6000 for reader in readers), "the watches have caught up")
+        run(commands.pack_command(commands.COMPACT, commands.numbers_body([store.revision])))
+        cluster.until(lambda: not store.reclaimable, "the memory is reclaimed")
+        assert list(store.keys(b"k", b"l")) == []
+
+
+def test_compaction_frees_a_bounded_number_of_keys_at_once() -> None:
+    store = MvccStore()
+    keys = [b"%d" % number for number in range(10_000)]
+    for key in keys:
+        put(store, key)
+        store.revision += 1
+        store.set(StoredItem(key, b"", 0, 0, store.revision))
+    store.compact(store.revision)
+    assert len(list(store.keys(b"", b""))) > len(keys) // 2
+    assert list(store.pinned()) == []
+    while store.reclaimable:
+        store.reclaim()
+    assert list(store.keys(b"", b"")) == []
+
+
+_KEYS = st.integers(0, 40).map(lambda number: b"%d" % number)
+
+
+@settings(max_examples=50)
+@given(st.lists(_KEYS, min_size=20, max_size=120), _KEYS, _KEYS | st.just(b""))
+def test_key_index_is_a_sorted_set(toggled: list[bytes], start: bytes, end: bytes) -> None:
+    index, model = KeyIndex(), set[bytes]()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(mvcc, "_BLOCK_KEYS_MAX", 3)
+        for key in toggled:
+            index.discard(key)
+            if key not in model:
+                index.add(key)
+            model ^= {key}
+            assert list(index.between(b"", b"")) == sorted(model)
+    assert list(index.between(start, end)) == sorted(key for key in model if start <= key and (not end or key < end))
