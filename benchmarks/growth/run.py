@@ -17,6 +17,8 @@ from benchmarks.growth.measurement import Measurement, table
 
 TABLES = (
     "zookeeper",
+    "kafka_partitions",
+    "kafka_groups",
     "kv",
     "registry",
     "sentinel",
