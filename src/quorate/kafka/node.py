@@ -199,7 +199,8 @@ class Broker:
             self.dispatcher.add(handlers)
         sasl = SaslServerAuthenticator(env, config, config.listeners, metadata.image)
         self.dispatcher.add(sasl.handlers())
-        self.dispatcher.check = sasl.check
+        if sasl.max_bytes:  # It has an entry for each SASL listener.
+            self.dispatcher.check = sasl.check
         self.connections = SocketServer(env, config, self.dispatcher.run)
         self.connections.serving = False
         self.connections.login_max_bytes = sasl.max_bytes

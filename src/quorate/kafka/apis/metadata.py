@@ -18,7 +18,7 @@ from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 from quorate.kafka.protocol.current_leader import NodeEndpoint
 from quorate.kafka.protocol.fetch import FetchedPartition
-from quorate.kafka.protocol.produce import ProduceResult
+from quorate.kafka.protocol.produce import ProducePartition
 
 if TYPE_CHECKING:
     from quorate.kafka.config.server import ServerConfig
@@ -254,7 +254,7 @@ def brokers(image: MetadataImage, listener: str, fenced: bool = False) -> list[M
 
 
 def add_current_leaders(
-    image: MetadataImage, listener: str, results: Iterable[ProduceResult | FetchedPartition]
+    image: MetadataImage, listener: str, results: Iterable[ProducePartition | FetchedPartition]
 ) -> list[NodeEndpoint]:
     """Name the leader in each result that the client must retry elsewhere (KIP-951). Return the leaders' endpoints."""
     nodes: dict[int, NodeEndpoint] = {}

@@ -22,11 +22,10 @@ from quorate.kafka.protocol.compression import ZSTD
 from quorate.kafka.protocol.produce import (
     ProducePartition,
     ProduceRequest,
-    ProduceResult,
     read_produce_request,
     write_produce_response,
 )
-from quorate.kafka.replication.replica import ReplicationTimeoutError
+from quorate.kafka.replication.replica import PartitionReplica, ReplicationTimeoutError
 from quorate.kafka.replication.replica_manager import ReplicaManager
 
 SLICE: Final = 10 * MILLISECOND
@@ -73,143 +72,128 @@ class ProduceApi:
 
     def produce(self, request: Request) -> None:
         requested = read_produce_request(request.header, request.frame, request.body_offset)
-        operation = _DelayedProduce(self, request, requested.acks, len(requested.partitions))
-        if not requested.partitions:
+        operation = _DelayedProduce(self, request, requested)
+        if requested.partitions:
+            self._continue(operation)
+        else:
             operation.respond()
-        self._continue(operation, requested, set())
 
-    def _continue(
-        self, operation: "_DelayedProduce", requested: ProduceRequest, seen: set[tuple[str | bytes, int]]
-    ) -> None:
+    def _continue(self, operation: "_DelayedProduce") -> None:
         """Validate and append the request's batches in order, for one slice of time."""
-        now, large = self.replicas.env.now, self._large
-        until = now() + SLICE
+        env, large = self.replicas.env, self._large
+        until = env.now() + SLICE
         while large and (large[0].request.responded or not large[0].request.connection.open):
             large.popleft()
-        blocked = operation.queued and large[0] is not operation
-        first = operation.appended
-        for number in range(first, len(requested.partitions)):
-            operation.appended = number
-            if blocked or (number > first and now() >= until):
-                break
-            produced = requested.partitions[number]
+        partitions = operation.requested.partitions
+        while not operation.queued or large[0] is operation:
+            produced = partitions[operation.appended]
             try:
-                if number == len(operation.results):
-                    operation.results.append(ProduceResult(produced.topic, produced.partition))
-                    if requested.acks not in _ACKS:
-                        raise KafkaError(ErrorCode.INVALID_REQUIRED_ACKS)
-                    topic_partition = (produced.topic, produced.partition)
-                    if topic_partition in seen:
-                        raise KafkaError(ErrorCode.INVALID_REQUEST, "Duplicate partition.")
-                    seen.add(topic_partition)
-                if not self._append(operation, produced, operation.results[number], requested, until):
+                if not self._append(operation, produced, until):
                     break
             except KafkaError as error:
-                operation.stored(operation.results[number], error)
+                operation.stored(produced, None, error)
             operation.validating = None
             if operation.queued:
                 operation.queued = False
                 large.popleft()
-        else:
-            return
-        operation.request.connection.defer(partial(self._continue, operation, requested, seen))
+            operation.appended += 1
+            if operation.appended == len(partitions):
+                return
+            if env.now() >= until:
+                break
+        operation.request.connection.defer(partial(self._continue, operation))
 
     def _validate(self, operation: "_DelayedProduce", batch: ClientBatch, until: int) -> bool:
-        """Return whether the validation has finished by the time ``until``."""
-        while batch.step():
-            if self.replicas.env.now() >= until:
-                operation.validating = batch
-                operation.request.on_cancel = batch.cancel
-                if batch.decompressed > HELD_MAX and not operation.queued:
-                    operation.queued = True
-                    self._large.append(operation)
-                    if self._large[0] is not operation:
-                        batch.cancel()
-                        operation.validating = None
-                return False
-        return True
+        """Continue an unfinished validation. Return whether it has finished by the time ``until``."""
+        while self.replicas.env.now() < until:
+            if not batch.step():
+                return True
+        operation.validating = batch
+        operation.request.on_cancel = batch.cancel
+        if batch.decompressed > HELD_MAX and not operation.queued:
+            operation.queued = True
+            self._large.append(operation)
+            if self._large[0] is not operation:
+                batch.cancel()
+                operation.validating = None
+        return False
 
-    def _append(
-        self,
-        operation: "_DelayedProduce",
-        produced: ProducePartition,
-        result: ProduceResult,
-        requested: ProduceRequest,
-        until: int,
-    ) -> bool:
+    def _append(self, operation: "_DelayedProduce", produced: ProducePartition, until: int) -> bool:
         """Validate and append one batch. Return False if validation needs another turn. Raises KafkaError."""
+        replicas, request, requested, seen = self.replicas, operation.request, operation.requested, operation.seen
+        if requested.acks not in _ACKS:
+            raise KafkaError(ErrorCode.INVALID_REQUIRED_ACKS)
+        if seen is not None and seen.setdefault((produced.topic, produced.partition), produced) is not produced:
+            raise KafkaError(ErrorCode.INVALID_REQUEST, "Duplicate partition.")
         topic = produced.topic
         if isinstance(topic, bytes):
-            known = self.replicas.image.topic_ids.get(topic)
+            known = replicas.image.topic_ids.get(topic)
             if known is None:
                 raise KafkaError(ErrorCode.UNKNOWN_TOPIC_ID)
             topic = known.name
         records = produced.records or b""
         attributes = records[_ATTRIBUTES_AT] if len(records) >= HEADER_SIZE else 0
         transactional = attributes & TRANSACTIONAL
-        request = operation.request
-        version = request.header.version
         if transactional and not request.authorize(WRITE, TRANSACTIONAL_ID, requested.transactional_id or ""):
             raise KafkaError(ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
         if not request.authorize(WRITE, TOPIC, topic):
             raise KafkaError(ErrorCode.TOPIC_AUTHORIZATION_FAILED)
         if topic in INTERNAL:
             raise KafkaError(ErrorCode.INVALID_TOPIC_EXCEPTION)
-        if version < _ZSTD_FROM and attributes & CODECS == ZSTD:
+        if attributes & CODECS == ZSTD and request.header.version < _ZSTD_FROM:
             raise KafkaError(ErrorCode.UNSUPPORTED_COMPRESSION_TYPE)
-        replica = self.replicas.get(topic, produced.partition, suspended=True)
+        replica = replicas.get(topic, produced.partition, suspended=True)
         batch = operation.validating
         if batch is None:
             log = replica.log
-            batch = ClientBatch(records, log.settings, log.folder, self.replicas.env.wall_ms(), self._trust_headers)
-        if not self._validate(operation, batch, until):
+            batch = ClientBatch(records, log.settings, log.folder, replicas.env.wall_ms(), self._trust_headers)
+        if batch.step() and not self._validate(operation, batch, until):
             return False
+        if transactional:
+            self.batcher.flush()
+            self._verify(operation, produced, replica, batch)
+        elif requested.acks and len(request.frame) <= SMALL:
+            self.batcher.submit(request, partial(_DelayedProduce.append, operation, produced, replica, batch))
+        else:
+            self.batcher.flush()
+            operation.append(produced, replica, batch)
+        return True
 
-        def finish(outcome: LogAppendInfo | KafkaError) -> None:
-            retried = isinstance(outcome, KafkaError) and outcome.code == ErrorCode.NOT_ENOUGH_REPLICAS
-            if retried and len(records) >= HEADER_SIZE:
-                replica.current().log.producers.reject(*_PRODUCER.unpack_from(records, _PRODUCER_AT))
-            operation.stored(result, outcome)
-
-        def append() -> None:
-            replica.current().append(batch, requested.acks, requested.timeout_ms * MILLISECOND, finish)
-
-        if not transactional and requested.acks and len(request.frame) <= SMALL:
-            self.batcher.submit(request, append)
-            return True
-        self.batcher.flush()
-        if not transactional:
-            append()
-            return True
+    def _verify(
+        self, operation: "_DelayedProduce", produced: ProducePartition, replica: PartitionReplica, batch: ClientBatch
+    ) -> None:
+        """Append a transactional batch once the partition is known to be part of the transaction."""
+        version = operation.request.header.version
+        producer_id, epoch, sequence = _PRODUCER.unpack_from(produced.records or b"", _PRODUCER_AT)
 
         def verified(code: ErrorCode) -> None:
             known = replica.current().log.producers.states.get(producer_id)
             if code != ErrorCode.NONE:
-                finish(self._verifier.produce_error(code, version))
+                operation.stored(produced, replica, self._verifier.produce_error(code, version))
             elif version >= _TV2_FROM and sequence and not (known is not None and known.batches):
                 # Each such transaction begins at 0, so the log lacks a part of this one. It must not commit.
-                finish(KafkaError(ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER))
+                operation.stored(produced, replica, KafkaError(ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER))
             else:
-                append()
+                operation.append(produced, replica, batch)
 
-        producer_id, epoch, sequence = _PRODUCER.unpack_from(records, _PRODUCER_AT)
         self._verifier.verify_partition(
-            replica, requested.transactional_id, producer_id, epoch, version >= _TV2_FROM, verified
+            replica, operation.requested.transactional_id, producer_id, epoch, version >= _TV2_FROM, verified
         )
-        return True
 
 
 class _DelayedProduce:
     """A Produce request in progress. Mirrors Kafka's ``DelayedProduce``."""
 
-    __slots__ = ("_acks", "_api", "_missing", "appended", "queued", "request", "results", "validating")
+    __slots__ = ("_api", "_failed", "_missing", "appended", "queued", "request", "requested", "seen", "validating")
 
-    def __init__(self, api: ProduceApi, request: Request, acks: int, partitions: int) -> None:
+    def __init__(self, api: ProduceApi, request: Request, requested: ProduceRequest) -> None:
         self._api = api
         self.request = request
-        self._acks = acks
-        self._missing = partitions
-        self.results: list[ProduceResult] = []
+        self.requested = requested
+        self._missing = len(requested.partitions)
+        self._failed = False
+        self.seen: dict[tuple[str | bytes, int], ProducePartition] | None = {} if self._missing > 1 else None
+        """The first entry for each partition so far, if the request has several."""
         self.appended = 0
         """The index of the partition at which the next slice continues."""
         self.validating: ClientBatch | None = None
@@ -217,20 +201,31 @@ class _DelayedProduce:
         self.queued = False
         """True while the request is in the queue for large batches."""
 
-    def stored(self, result: ProduceResult, outcome: LogAppendInfo | KafkaError) -> None:
+    def append(self, produced: ProducePartition, replica: PartitionReplica, batch: ClientBatch) -> None:
+        requested = self.requested
+        stored = partial(_DelayedProduce.stored, self, produced, replica)
+        replica.current().append(batch, requested.acks, requested.timeout_ms * MILLISECOND, stored)
+
+    def stored(
+        self, produced: ProducePartition, replica: PartitionReplica | None, outcome: LogAppendInfo | KafkaError
+    ) -> None:
         """Record the result of one partition's batch, and respond if it was the last."""
         appended: LogAppendInfo | None
-        if isinstance(outcome, KafkaError):
-            appended = outcome.appended if isinstance(outcome, ReplicationTimeoutError) else None
-            result.error_code = outcome.code
-            result.error_message = outcome.message
-            result.record_errors = outcome.record_errors
-        else:
+        if isinstance(outcome, LogAppendInfo):
             appended = outcome
+        else:
+            appended = outcome.appended if isinstance(outcome, ReplicationTimeoutError) else None
+            self._failed = True
+            produced.error_code = outcome.code
+            produced.error_message = outcome.message
+            produced.record_errors = outcome.record_errors
+            records = produced.records or b""
+            if outcome.code == ErrorCode.NOT_ENOUGH_REPLICAS and replica is not None and len(records) >= HEADER_SIZE:
+                replica.current().log.producers.reject(*_PRODUCER.unpack_from(records, _PRODUCER_AT))
         if appended is not None:
-            result.base_offset = appended.first_offset
-            result.log_append_time = appended.log_append_time
-            result.log_start_offset = appended.log_start_offset
+            produced.base_offset = appended.first_offset
+            produced.log_append_time = appended.log_append_time
+            produced.log_start_offset = appended.log_start_offset
         self._missing -= 1
         if not self._missing:
             try:
@@ -239,18 +234,18 @@ class _DelayedProduce:
                 self.request.fail_internally()
 
     def respond(self) -> None:
-        request = self.request
-        self._api.batcher.completed(request)
-        wait = self._api.quotas.record(PRODUCER, request, len(request.frame))
+        api, request, partitions = self._api, self.request, self.requested.partitions
+        api.batcher.completed(request)
+        wait = api.quotas.record(PRODUCER, request, len(request.frame))
         if wait:
             request.connection.mute(wait)
-        if self._acks == 0:
-            if any(result.error_code for result in self.results):
+        if self.requested.acks == 0:
+            if self._failed:
                 # With acks=0 there is no response that could report the error.
                 request.connection.close()
             request.send(())
             return
         nodes = None
-        if request.header.version >= _CURRENT_LEADER_FROM:
-            nodes = add_current_leaders(self._api.replicas.image, request.listener, self.results) or None
-        request.send((write_produce_response(request.header, self.results, wait // MILLISECOND, nodes),))
+        if self._failed and request.header.version >= _CURRENT_LEADER_FROM:
+            nodes = add_current_leaders(api.replicas.image, request.listener, partitions) or None
+        request.send((write_produce_response(request.header, partitions, wait // MILLISECOND, nodes),))

@@ -34,6 +34,8 @@ STEP: Final = 2048
 """The number of records, or headers of one record, that one validation step reads. It takes about a millisecond."""
 _COPIED_BELOW: Final = 512
 """Records with a smaller average size in bytes are read from a copy, because bytes are faster to index than a view."""
+_SLICED_MAX: Final = 4096
+"""A batch up to this size is sliced directly, because copying it is cheaper than creating views."""
 _ERRORS_MAX: Final = 1000
 """The response names at most this many invalid records."""
 _MIN_BATCH_LENGTH: Final = 14
@@ -69,7 +71,7 @@ class ClientBatch:
     __slots__ = ("_attributes", "_error", "_max_timestamp", "_settings", "_steps", "_view", "decompressed")
 
     def __init__(self, data: Data, settings: LogConfig, where: str, now_ms: int, trust_header: bool = False) -> None:
-        self._view = data if type(data) is memoryview else memoryview(data)
+        self._view = data if len(data) <= _SLICED_MAX else memoryview(data)
         self._settings = settings
         self._attributes = 0
         self._max_timestamp: int | None = None
@@ -104,7 +106,7 @@ class ClientBatch:
         self._steps = None
         self._error = KafkaError(ErrorCode.REQUEST_TIMED_OUT)
 
-    def result(self, now_ms: int) -> memoryview:
+    def result(self, now_ms: int) -> Data:
         """Finish the validation, and return the batch to store. It is a copy if the header had to change.
 
         ``now_ms`` is the log append time.
@@ -128,12 +130,14 @@ class ClientBatch:
     def _check_header(self, where: str, now_ms: int, trust_header: bool) -> None:
         view, settings = self._view, self._settings
         size = len(view)
-        if size < HEADER_SIZE or view[MAGIC_AT] != 2 or LOG_FIELDS.unpack_from(view)[1] != size - LENGTH_END:
-            view = self._view = _only_batch(view)
-        offset, _, _, _, crc, attributes, delta, first, newest, producer, _, sequence, count = HEADER.unpack_from(view)
+        header = HEADER.unpack_from(view) if size >= HEADER_SIZE else None
+        if header is None or header[1] != size - LENGTH_END or view[MAGIC_AT] != 2:
+            view = self._view = _only_batch(memoryview(view))
+            header, size = HEADER.unpack_from(view), len(view)
+        offset, _, _, _, crc, attributes, delta, first, newest, producer, _, sequence, count = header
         if offset != 0:
             raise KafkaError(ErrorCode.INVALID_RECORD)
-        if len(view) > settings.max_message_bytes:
+        if size > settings.max_message_bytes:
             raise KafkaError(ErrorCode.MESSAGE_TOO_LARGE)
         if crc32c(view[CRC_FROM:]) != crc:
             raise KafkaError(ErrorCode.CORRUPT_MESSAGE)
@@ -163,7 +167,7 @@ class ClientBatch:
         """
         settings, codec = self._settings, self._attributes & CODECS
         data: Data = self._view[HEADER_SIZE:]
-        if codec or len(data) < count * _COPIED_BELOW:
+        if codec or (type(data) is not bytes and len(data) < count * _COPIED_BELOW):
             data = decompress(codec, data, DECOMPRESSED_MAX)
         largest = room = len(data)
         target = codec if settings.codec is None else settings.codec
@@ -392,7 +396,7 @@ def _size_of_batch(data: memoryview) -> int:
     return length + LENGTH_END if length + LENGTH_END <= len(data) else -1
 
 
-def _stamped(view: memoryview, attributes: int, max_timestamp: int) -> memoryview:
+def _stamped(view: Data, attributes: int, max_timestamp: int) -> memoryview:
     copy = bytearray(view)
     copy[_ATTRIBUTES_AT : _ATTRIBUTES_AT + 2] = attributes.to_bytes(2, "big", signed=True)
     copy[_MAX_TIMESTAMP_AT : _MAX_TIMESTAMP_AT + 8] = max_timestamp.to_bytes(8, "big", signed=True)

@@ -74,29 +74,27 @@ class Dispatcher:
         self._node = node
         self._image = image
         self._features = features
-        self.check: Handler = lambda request: None
+        self.check: Handler | None = None
         """A hook that raises RemoteProtocolError for a request that the client may not send yet."""
         self.guard: Callable[[Request, Handler], None] | None = None
         """A hook that runs the handler if the client is authorized."""
-        self._handlers: dict[Api, Handler] = {}
-        self._versions: dict[Api, tuple[int, int]] = {}
-        """The oldest and newest supported version of each API."""
+        self._handlers: dict[Api, tuple[Handler, int, int]] = {}
+        """The handler of each API, with its oldest and newest supported version."""
         self.add({Api.API_VERSIONS: self._api_versions})
 
     def add(self, handlers: dict[Api, Handler]) -> None:
         for api, handler in handlers.items():
             assert api not in self._handlers, f"{api.name} has two handlers"
             oldest, newest, _ = VERSIONS[api]
-            self._handlers[api] = handler
-            self._versions[api] = (oldest, min(newest, _VERSION_CAPS.get(api, newest)))
+            self._handlers[api] = (handler, oldest, min(newest, _VERSION_CAPS.get(api, newest)))
 
     def run(self, request: Request) -> None:
         """Decode the request and call its handler. Raises RemoteProtocolError if the connection must be closed."""
-        self.check(request)
+        if self.check is not None:
+            self.check(request)
         header = request.header
         api = header.api
-        handler = self._handlers.get(api)
-        oldest, newest = self._versions.get(api, (0, -1))
+        handler, oldest, newest = self._handlers.get(api, (None, 0, -1))
         if handler is None or not oldest <= header.version <= newest:
             if api != Api.API_VERSIONS:
                 raise RemoteProtocolError(f"{api.name} version {header.version} is not served")
@@ -123,7 +121,7 @@ class Dispatcher:
         request.respond({"error_code": ErrorCode.UNSUPPORTED_VERSION, "api_keys": [row]})
 
     def _version_range(self, api: Api) -> Message:
-        oldest, newest = self._versions[api]
+        _, oldest, newest = self._handlers[api]
         return {"api_key": int(api), "min_version": _ADVERTISED_FROM.get(api, oldest), "max_version": newest}
 
     def _api_versions(self, request: Request) -> None:
@@ -142,7 +140,7 @@ class Dispatcher:
         image = self._image
         request.respond(
             {
-                "api_keys": [self._version_range(api) for api in sorted(self._versions)],
+                "api_keys": [self._version_range(api) for api in sorted(self._handlers)],
                 "supported_features": [
                     {"name": name, "min_version": oldest, "max_version": newest}
                     for name, (oldest, newest) in self._features.items()

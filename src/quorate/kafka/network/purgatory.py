@@ -50,7 +50,8 @@ class Purgatory:
             while queue and queue[0][1].completed:
                 queue.popleft()
         queue.append((at, operation))
-        self._arm(at)
+        if self._timer is None or at < self._armed_at:
+            self._arm(at)
         self._until_sweep -= 1
         if not self._until_sweep:
             self._sweep()

@@ -59,6 +59,7 @@ class ClientConnection:
         "_reading",
         "_scheduled",
         "_server",
+        "_tracked",
         "_write_paused",
         "client_software",
         "close_callbacks",
@@ -93,6 +94,8 @@ class ClientConnection:
         self._connection: Connection | None = None
         self._frames = FrameReader(server.login_max_bytes.get(listener, server.request_max_bytes))
         """The requests that have not been run yet."""
+        self._tracked = 0
+        """The size that was last passed to ``SocketServer.track_buffered``."""
         self._in_flight: deque[Request] = deque()
         """The running requests, oldest first."""
         self._producing = False
@@ -125,11 +128,14 @@ class ClientConnection:
 
     def received(self, data: bytes) -> None:
         """Buffer the bytes and run the complete requests. Raises RemoteProtocolError."""
-        self.last_active_at = self._server.env.now()
-        self._frames.add(data)
-        self._server.track_buffered(self, self._frames.buffered_bytes)
-        if self._frames.complete and not self._scheduled:
-            if self._server.arrivals.full():
+        server, frames = self._server, self._frames
+        self.last_active_at = server.env.now()
+        frames.add(data)
+        if frames.buffered_bytes != self._tracked:
+            self._tracked = frames.buffered_bytes
+            server.track_buffered(self, self._tracked)
+        if frames.complete and not self._scheduled:
+            if server.arrivals.full():
                 self._yield_to_loop()
             else:
                 self._process_requests()
@@ -288,7 +294,9 @@ class ClientConnection:
                     request.fail_internally()
         finally:
             self._busy = False
-        self._set_reading(not (frames or self._write_paused or self._muted_until or self._deferred))
+        reading = not (frames or self._write_paused or self._muted_until or self._deferred)
+        if reading != self._reading:
+            self._set_reading(reading)
 
     def end_blocking_fetch(self) -> None:
         """Complete a Fetch that only waits for more data, if another request is queued behind it."""

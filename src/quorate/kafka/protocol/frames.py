@@ -15,7 +15,7 @@ class FrameReader:
     as bytes arrive, never for an announced length. Each byte is copied once.
     """
 
-    __slots__ = ("_missing", "_pieces", "_size", "complete", "max_bytes")
+    __slots__ = ("_missing", "_pieces", "_size", "buffered_bytes", "complete", "max_bytes")
 
     def __init__(self, max_bytes: int) -> None:
         self.max_bytes = max_bytes
@@ -24,17 +24,14 @@ class FrameReader:
         self._missing = 0
         """The bytes of that frame that are still missing, or 0 while its length is unknown."""
         self._size = 0
+        self.buffered_bytes = 0
+        """The bytes of the incomplete frame that have been received."""
         self.complete: deque[bytes] = deque()
 
     @property
     def incomplete(self) -> bool:
         """Whether a frame has been partly received."""
         return bool(self._missing or self._pieces)
-
-    @property
-    def buffered_bytes(self) -> int:
-        """The bytes of the incomplete frame that have been received."""
-        return self._size - self._missing if self._missing else 0
 
     def add(self, data: bytes) -> None:
         """Add received bytes. Raises RemoteProtocolError for an invalid frame length."""
@@ -44,11 +41,12 @@ class FrameReader:
             if end < missing:
                 self._pieces.append(data)
                 self._missing -= end
+                self.buffered_bytes += end
                 return
             self._pieces.append(memoryview(data)[:missing])
             self.complete.append(b"".join(self._pieces))
             self._pieces = []
-            self._missing = 0
+            self._missing = self.buffered_bytes = 0
             at = missing
         elif self._pieces:
             data = bytes(self._pieces.pop()) + data
@@ -63,6 +61,7 @@ class FrameReader:
                     self._pieces.append(memoryview(data)[at:])
                 self._size = size
                 self._missing = size - (end - at)
+                self.buffered_bytes = end - at
                 return
             self.complete.append(data[at : at + size])
             at += size
@@ -78,5 +77,5 @@ class FrameReader:
 
     def clear(self) -> None:
         self._pieces = []
-        self._missing = 0
+        self._missing = self.buffered_bytes = 0
         self.complete.clear()

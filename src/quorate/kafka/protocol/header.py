@@ -43,7 +43,7 @@ class RequestHeader:
         self.flexible = version >= VERSIONS[api][2]
 
 
-_BY_KEY = {int(api): api for api in VERSIONS}
+_BY_KEY = {int(api): (api, oldest, newest) for api, (oldest, newest, _) in VERSIONS.items()}
 _API_VERSIONS = Api.API_VERSIONS
 
 
@@ -58,9 +58,10 @@ def read_header(frame: bytes) -> tuple[RequestHeader, int]:
     if size < 10:
         raise RemoteProtocolError(f"request too short: {size} bytes, need 10")
     key, version, correlation_id, length = _START.unpack_from(frame)
-    api = _BY_KEY.get(key)
-    if api is None:
-        raise RemoteProtocolError(f"unknown api key {key}")
+    try:
+        api, oldest, newest = _BY_KEY[key]
+    except KeyError:
+        raise RemoteProtocolError(f"unknown api key {key}") from None
     at = 10
     client_id = None
     if length >= 0:
@@ -73,8 +74,7 @@ def read_header(frame: bytes) -> tuple[RequestHeader, int]:
             raise RemoteProtocolError("client id is not UTF-8") from None
     header = RequestHeader(api, version, correlation_id, client_id)
     if header.flexible:
-        at = skip_tags(frame, at)
-    oldest, newest, _ = VERSIONS[api]
+        at = at + 1 if at < size and not frame[at] else skip_tags(frame, at)
     if not oldest <= version <= newest:
         raise UnsupportedVersionError(header)
     return header, at

@@ -5,14 +5,17 @@ It covers versions 3 to 13. Versions from 9 are flexible, and version 13 identif
 
 import struct
 from collections.abc import Sequence
+from functools import lru_cache
 from struct import Struct
 from typing import Final
 
 from quorate.errors import RemoteProtocolError
+from quorate.kafka.protocol.apis import Api
 from quorate.kafka.protocol.current_leader import NodeEndpoint, pack_leader, pack_nodes
 from quorate.kafka.protocol.header import RequestHeader, response_start, skip_tags
 from quorate.kafka.protocol.varints import (
     STRING_MAX,
+    Data,
     check_limit,
     pack_compact,
     pack_string,
@@ -22,18 +25,35 @@ from quorate.kafka.protocol.varints import (
 
 
 class ProducePartition:
-    """One partition of a Produce request.
+    """One partition of a Produce request, and its result for the response.
 
-    ``topic`` is the name, or from version 13 the id (16 bytes). ``records`` is a view of the batches in the request
-    frame, or None if the client sent null.
+    ``topic`` is the name, or from version 13 the id (16 bytes). ``records`` has the batches, or is None if the client
+    sent null. ``record_errors`` has pairs of a record's index in its batch and a text. ``leader`` is the id and epoch
+    of the current leader (from version 10).
     """
 
-    __slots__ = ("partition", "records", "topic")
+    __slots__ = (
+        "base_offset",
+        "error_code",
+        "error_message",
+        "leader",
+        "log_append_time",
+        "log_start_offset",
+        "partition",
+        "record_errors",
+        "records",
+        "topic",
+    )
 
-    def __init__(self, topic: str | bytes, partition: int, records: memoryview | None) -> None:
+    def __init__(self, topic: str | bytes, partition: int, records: Data | None = None) -> None:
         self.topic = topic
         self.partition = partition
         self.records = records
+        self.error_code = 0
+        self.base_offset = self.log_append_time = self.log_start_offset = -1
+        self.error_message: str | None = None
+        self.record_errors: Sequence[tuple[int, str | None]] = ()
+        self.leader: tuple[int, int] | None = None
 
 
 class ProduceRequest:
@@ -54,46 +74,10 @@ class ProduceRequest:
         self.partitions = partitions
 
 
-class ProduceResult:
-    """One partition of a Produce response.
-
-    ``record_errors`` has pairs of a record's index in its batch and a text. ``leader`` is the id and epoch of the
-    current leader (from version 10).
-    """
-
-    __slots__ = (
-        "base_offset",
-        "error_code",
-        "error_message",
-        "leader",
-        "log_append_time",
-        "log_start_offset",
-        "partition",
-        "record_errors",
-        "topic",
-    )
-
-    def __init__(
-        self,
-        topic: str | bytes,
-        partition: int,
-        error_code: int = 0,
-        base_offset: int = -1,
-        log_append_time: int = -1,
-        log_start_offset: int = -1,
-    ) -> None:
-        self.topic = topic
-        self.partition = partition
-        self.error_code = error_code
-        self.base_offset = base_offset
-        self.log_append_time = log_append_time
-        self.log_start_offset = log_start_offset
-        self.error_message: str | None = None
-        self.record_errors: Sequence[tuple[int, str | None]] = ()
-        self.leader: tuple[int, int] | None = None
-
-
-_ACKS: Final = Struct(">hi")
+_FLEXIBLE_START: Final = Struct(">hiB")
+"""Acks, timeout, and the first byte of the number of topics."""
+_FLEXIBLE_PARTITION: Final = Struct(">iBB")
+"""Partition, and the next two bytes, which usually hold the size of its records."""
 _PLAIN_START: Final = Struct(">hii")
 _I16: Final = Struct(">h")
 _I32: Final = Struct(">i")
@@ -104,6 +88,8 @@ _OUTCOME_V3: Final = Struct(">ihqq")
 
 PARTITIONS_MAX: Final = 100_000
 """The maximum number of partitions in a request."""
+_COPIED_MAX: Final = 4096
+"""The records of a request up to this size are copies, which are cheaper than views. Those of others are views."""
 _BY_ID: Final = 13
 _LEADERS_FROM: Final = 10
 _LOG_START_FROM: Final = 5
@@ -121,19 +107,22 @@ def read_produce_request(header: RequestHeader, frame: bytes, at: int) -> Produc
 
 
 def _read_flexible(version: int, frame: bytes, at: int) -> ProduceRequest:
-    view = memoryview(frame)
     end = len(frame)
+    view = frame if end <= _COPIED_MAX else memoryview(frame)
     transactional_id = None
-    size, at = read_uvarint(frame, at)
+    size, at = read_uvarint(frame, at) if frame[at] else (0, at + 1)
     if size:
         check_limit(STRING_MAX, size - 1, "bytes in the transactional id of Produce")
         at += size - 1
         transactional_id = frame[at - size + 1 : at].decode()
-    acks, timeout_ms = _ACKS.unpack_from(frame, at)
-    topics, at = read_uvarint(frame, at + 6)
-    partitions: list[ProducePartition] = []
+    acks, timeout_ms, topics = _FLEXIBLE_START.unpack_from(frame, at)
+    at += 7
+    if topics > 127:
+        topics, at = read_uvarint(frame, at - 1)
     check_limit(PARTITIONS_MAX, topics, "topics in Produce")
-    for _ in range(topics - 1):
+    partitions: list[ProducePartition] = []
+    while topics > 1:
+        topics -= 1
         topic: str | bytes
         if version >= _BY_ID:
             topic = frame[at : at + 16]
@@ -154,9 +143,16 @@ def _read_flexible(version: int, frame: bytes, at: int) -> ProduceRequest:
             count, at = read_uvarint(frame, at - 1)
         if len(partitions) + count > PARTITIONS_MAX:
             raise RemoteProtocolError(f"Produce has more than {PARTITIONS_MAX} partitions")
-        for _ in range(count - 1):
-            (partition,) = _I32.unpack_from(frame, at)
-            size, at = read_uvarint(frame, at + 4)
+        while count > 1:
+            count -= 1
+            partition, size, high = _FLEXIBLE_PARTITION.unpack_from(frame, at)
+            if size < 128:
+                at += 5
+            elif high < 128:
+                size += high * 128 - 128
+                at += 6
+            else:
+                size, at = read_uvarint(frame, at + 4)
             if size:
                 at += size - 1
                 if at > end:
@@ -166,13 +162,14 @@ def _read_flexible(version: int, frame: bytes, at: int) -> ProduceRequest:
                 partitions.append(ProducePartition(topic, partition, None))
             at = at + 1 if frame[at] == 0 else skip_tags(frame, at)
         at = at + 1 if frame[at] == 0 else skip_tags(frame, at)
-    skip_tags(frame, at)
+    if frame[at]:
+        skip_tags(frame, at)
     return ProduceRequest(transactional_id, acks, timeout_ms, partitions)
 
 
 def _read_plain(version: int, frame: bytes, at: int) -> ProduceRequest:
-    view = memoryview(frame)
     end = len(frame)
+    view = frame if end <= _COPIED_MAX else memoryview(frame)
     transactional_id = None
     (size,) = _I16.unpack_from(frame, at)
     at += 2
@@ -208,13 +205,47 @@ def _read_plain(version: int, frame: bytes, at: int) -> ProduceRequest:
 
 def write_produce_response(
     header: RequestHeader,
-    results: Sequence[ProduceResult],
+    results: Sequence[ProducePartition],
     throttle_time_ms: int = 0,
     nodes: Sequence[NodeEndpoint] | None = None,
 ) -> bytes:
     """Encode the complete response frame. The results of a topic must be adjacent."""
+    if len(results) == 1 and not (results[0].error_code or throttle_time_ms) and header.version >= _LOG_START_FROM:
+        only = results[0]
+        layout, size, before, after = _success_template(header.version, only.topic)
+        return layout.pack(
+            size,
+            header.correlation_id,
+            before,
+            only.partition,
+            0,
+            only.base_offset,
+            only.log_append_time,
+            only.log_start_offset,
+            after,
+        )
+    return _write_response(header, results, throttle_time_ms, nodes)
+
+
+@lru_cache(maxsize=4096)
+def _success_template(version: int, topic: str | bytes) -> tuple[Struct, int, bytes, bytes]:
+    """Return the layout, size and constant parts of the usual response, which accepts one partition's batch.
+
+    The parts lie before and after the outcome. They are cut from an encoded example.
+    """
+    example = _write_response(RequestHeader(Api.PRODUCE, version, 0, None), [ProducePartition(topic, -1)], 0, None)
+    before, _, after = example[8:].rpartition(_OUTCOME.pack(-1, 0, -1, -1, -1))
+    return Struct(f">ii{len(before)}s{_OUTCOME.format[1:]}{len(after)}s"), len(example) - 4, before, after
+
+
+def _write_response(
+    header: RequestHeader,
+    results: Sequence[ProducePartition],
+    throttle_time_ms: int,
+    nodes: Sequence[NodeEndpoint] | None,
+) -> bytes:
     version = header.version
-    topics: list[list[ProduceResult]] = []
+    topics: list[list[ProducePartition]] = []
     last: str | bytes | None = None
     for result in results:
         if result.topic != last:
@@ -243,7 +274,7 @@ def write_produce_response(
     return response_start(header, len(body)) + body
 
 
-def _write_plain(parts: list[bytes], version: int, result: ProduceResult) -> None:
+def _write_plain(parts: list[bytes], version: int, result: ProducePartition) -> None:
     outcome = (result.partition, result.error_code, result.base_offset, result.log_append_time)
     parts.append(
         _OUTCOME_V3.pack(*outcome) if version < _LOG_START_FROM else _OUTCOME.pack(*outcome, result.log_start_offset)
@@ -255,7 +286,7 @@ def _write_plain(parts: list[bytes], version: int, result: ProduceResult) -> Non
         parts.append(pack_string(result.error_message))
 
 
-def _write_flexible(parts: list[bytes], version: int, result: ProduceResult) -> None:
+def _write_flexible(parts: list[bytes], version: int, result: ProducePartition) -> None:
     parts.append(
         _OUTCOME.pack(
             result.partition, result.error_code, result.base_offset, result.log_append_time, result.log_start_offset

@@ -20,7 +20,7 @@ from quorate.kafka.protocol.fetch import (
 )
 from quorate.kafka.protocol.header import RequestHeader
 from quorate.kafka.protocol.messages import decode_request
-from quorate.kafka.protocol.produce import ProduceResult, read_produce_request, write_produce_response
+from quorate.kafka.protocol.produce import ProducePartition, read_produce_request, write_produce_response
 
 PRODUCE = range(3, 14)
 FETCH = range(4, 19)
@@ -49,15 +49,43 @@ def test_produce_request_matches_the_schema_codec(version: int) -> None:
         ]
 
 
+def accepted(topic: str | bytes) -> ProducePartition:
+    result = ProducePartition(topic, 5)
+    result.base_offset, result.log_append_time, result.log_start_offset = 100, 200, 50
+    return result
+
+
+@pytest.mark.parametrize("version", PRODUCE)
+@pytest.mark.parametrize("throttle", [0, 3])
+def test_produce_response_for_one_partition_matches_the_schema_codec(version: int, throttle: int) -> None:
+    header = RequestHeader(Api.PRODUCE, version, 7, None)
+    row = {"index": 5, "base_offset": 100, "log_append_time_ms": 200, "log_start_offset": 50}
+    topics: list[str | bytes] = [bytes(16), b"\xff" * 16] if version >= 13 else ["t", "t" * 249]
+    for topic in topics:
+        rows = [{"topic_id" if version >= 13 else "name": topic, "partition_responses": [row]}]
+        expected = encode_response(header, {"responses": rows, "throttle_time_ms": throttle})
+        assert write_produce_response(header, [accepted(topic)], throttle) == expected
+
+
+@pytest.mark.parametrize("version", PRODUCE)
+@pytest.mark.parametrize("size", [0, 126, 127, 128, 4096, 16_382, 16_383, 16_384])
+def test_produce_request_with_records_of_any_size(version: int, size: int) -> None:
+    rows = [{"name": "t", "topic_id": bytes(16), "partition_data": [{"index": 1, "records": b"\xff" * size}] * 2}]
+    read = read_produce_request(*_header(frame(Api.PRODUCE, version, {"topic_data": rows})))
+    assert [(each.partition, each.records) for each in read.partitions] == [(1, b"\xff" * size)] * 2
+
+
 @pytest.mark.parametrize("version", PRODUCE)
 def test_produce_response_matches_the_schema_codec(version: int) -> None:
     topics: list[str | bytes] = [b"1" * 16, b"2" * 16] if version >= 13 else ["one", "two"]
-    rejected = ProduceResult(topics[1], 1, 87)
+    rejected = ProducePartition(topics[1], 1)
+    rejected.error_code = 87
     rejected.record_errors = [(0, "zero"), (2, None)]
     rejected.error_message = "no"
-    moved = ProduceResult(topics[1], 2, 6)
+    moved = ProducePartition(topics[1], 2)
+    moved.error_code = 6
     moved.leader = (2, 9)
-    results = [ProduceResult(topics[0], 5, 0, 100, 200, 50), rejected, moved]
+    results = [accepted(topics[0]), rejected, moved]
     header = RequestHeader(Api.PRODUCE, version, 7, None)
     correlation, read = decode_response(Api.PRODUCE, version, write_produce_response(header, results, 3, NODES)[4:])
     assert (correlation, read["throttle_time_ms"]) == (7, 3)
