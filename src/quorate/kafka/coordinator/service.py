@@ -14,6 +14,7 @@ from quorate.kafka.coordinator.transaction.producer_ids import ProducerIdManager
 from quorate.kafka.coordinator.transaction.settings import TransactionSettings
 from quorate.kafka.coordinator.transaction.write_txn_markers import WriteTxnMarkersApi
 from quorate.kafka.coordinator.transaction_verification import AddPartitionsToTxnManager
+from quorate.kafka.coordinator.write_batcher import WriteBatcher
 from quorate.kafka.metadata.image import MetadataDelta, MetadataImage
 from quorate.kafka.metadata.interfaces import MetadataSource
 from quorate.kafka.network.request import Handler
@@ -38,6 +39,7 @@ class CoordinatorService:
     ) -> None:
         image = metadata.image
         settings = TransactionSettings(config.get)
+        self._batcher = batcher = WriteBatcher(env)
         self._to_coordinators = BrokerClient(
             env,
             config,
@@ -54,9 +56,9 @@ class CoordinatorService:
             "txn-markers",
             lambda message, respond: self._write_txn_markers.write(message, respond),
         )
-        self.verifier = AddPartitionsToTxnManager(env, image, self._to_coordinators, settings.verify)
+        self.verifier = AddPartitionsToTxnManager(env, image, self._to_coordinators, batcher, settings.verify)
         self._finder = finder = FindCoordinatorApi(image, creator)
-        self.groups = GroupCoordinator(env, GroupSettings(config.get), image, replicas, self.verifier, finder)
+        self.groups = GroupCoordinator(env, GroupSettings(config.get), image, replicas, self.verifier, finder, batcher)
         self.transactions = TransactionCoordinator(
             env,
             settings,
@@ -65,8 +67,11 @@ class CoordinatorService:
             finder,
             ProducerIdManager(config.node_id, broker_epoch, metadata.controllers),
             TransactionMarkerChannel(env, image, self._to_leaders),
+            batcher,
         )
-        self._write_txn_markers = WriteTxnMarkersApi(env, replicas, self.groups.shards, settings.commit_timeout)
+        self._write_txn_markers = WriteTxnMarkersApi(
+            env, batcher, replicas, self.groups.shards, settings.commit_timeout
+        )
         replicas.recovered = self._recovered
 
     def handlers(self) -> dict[Api, Handler]:
@@ -91,3 +96,4 @@ class CoordinatorService:
         self.transactions.stop()
         self._to_coordinators.stop()
         self._to_leaders.stop()
+        self._batcher.stop()

@@ -7,11 +7,13 @@ An older producer has already added the partition with AddPartitionsToTxn, so th
 """
 
 from collections.abc import Callable
+from functools import partial
 
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.kafka import replication
 from quorate.kafka.coordinator.broker_client import BrokerClient, RequestBatcher
 from quorate.kafka.coordinator.internal_topics import STATE_TOPIC, partition_of
+from quorate.kafka.coordinator.write_batcher import WriteBatcher
 from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 from quorate.kafka.replication.replica import PartitionReplica
@@ -59,11 +61,14 @@ class _Verification:
 class AddPartitionsToTxnManager:
     """Verifies or adds partitions at the transaction coordinator, like Kafka's class of the same name."""
 
-    def __init__(self, env: Environment, image: MetadataImage, peers: BrokerClient, verify: bool) -> None:
+    def __init__(
+        self, env: Environment, image: MetadataImage, peers: BrokerClient, writes: WriteBatcher, verify: bool
+    ) -> None:
         """Create the manager. ``verify`` is ``transaction.partition.verification.enable``."""
         self._env = env
         self._image = image
         self._peers = peers
+        self._writes = writes
         self.verify = verify
         self._waiting: dict[
             tuple[replication.Partition, int], list[tuple[str | None, int, bool, VerificationCallback]]
@@ -173,7 +178,7 @@ class AddPartitionsToTxnManager:
         if code in _RETRIABLE and now - verification.since < RETRY_TIMEOUT:
             self._env.call_at(now + RETRY_BACKOFF, lambda: self._route(verification))
         else:
-            verification.callback(code)
+            self._writes.submit(verification.producer_id, partial(verification.callback, code), reports=False)
 
     def produce_error(self, code: ErrorCode, version: int) -> KafkaError:
         """Translate an error of the coordinator for this version of Produce."""

@@ -1,6 +1,6 @@
 """Appends a coordinator's records to one partition of its internal topic.
 
-All writes of one turn of the event loop go into one batch, so a busy coordinator puts little load on its replicas. A
+All writes of one round (``write_batcher``) go into one batch, so a busy coordinator puts little load on its replicas. A
 write takes effect when all in-sync replicas have it. Then ``committed`` changes the state, in log order, and
 ``callback`` reports the result to the client.
 
@@ -13,6 +13,7 @@ from collections.abc import Callable
 from functools import partial
 
 from quorate.common.environment import MILLISECOND, Environment
+from quorate.kafka.coordinator.write_batcher import WriteBatcher
 from quorate.kafka.log import LogAppendInfo
 from quorate.kafka.protocol import ErrorCode, KafkaError
 from quorate.kafka.protocol.batches import CONTROL, Record, build
@@ -116,13 +117,16 @@ class _Batch:
 class CoordinatorWriter:
     """Batches writes, appends them with acks=-1, and applies them in log order."""
 
-    def __init__(self, env: Environment, replica: PartitionReplica, timeout: int, codec: int = NONE) -> None:
+    def __init__(
+        self, env: Environment, batcher: WriteBatcher, replica: PartitionReplica, timeout: int, codec: int = NONE
+    ) -> None:
         """Create the writer.
 
         ``timeout`` is the time that a client waits for the replicas, in milliseconds. ``codec`` compresses the batches,
         unless the topic's ``compression.type`` names another one.
         """
         self._codec = codec
+        self._batcher = batcher
         self._env = env
         self._replica = replica
         self._timeout = timeout * MILLISECOND
@@ -148,8 +152,7 @@ class CoordinatorWriter:
             write.fail(ErrorCode.NOT_COORDINATOR)
             return
         self._queue.append(write)
-        if len(self._queue) == 1:
-            self._env.call_soon(self._flush)
+        self._batcher.submit(records[0][0] if records else None, self._flush)
 
     def write_own_batch(
         self, records: Records, committed: CommitCallback, callback: ResultCallback, **header: int
@@ -206,6 +209,7 @@ class CoordinatorWriter:
         self._replica.append(data, -1, self._timeout, partial(self._on_append, batch), client=False)
 
     def _on_append(self, batch: _Batch, result: LogAppendInfo | KafkaError) -> None:
+        self._batcher.replicated()
         if self._closed:
             return
         if isinstance(result, LogAppendInfo):

@@ -17,6 +17,7 @@ from quorate.kafka.coordinator.group.shard import GroupShard
 from quorate.kafka.coordinator.internal_topics import OFFSETS_TOPIC, InternalTopic
 from quorate.kafka.coordinator.shards import CoordinatorShards
 from quorate.kafka.coordinator.transaction_verification import AddPartitionsToTxnManager
+from quorate.kafka.coordinator.write_batcher import WriteBatcher
 from quorate.kafka.metadata.image import MetadataDelta, MetadataImage
 from quorate.kafka.network.request import Handler
 from quorate.kafka.protocol import Api
@@ -38,10 +39,12 @@ class GroupCoordinator:
         replicas: ReplicaManager,
         verifier: AddPartitionsToTxnManager,
         finder: FindCoordinatorApi,
+        batcher: WriteBatcher,
     ) -> None:
         self.env = env
         self.settings = settings
         self.verifier = verifier
+        self._batcher = batcher
         self.image = image
         self.topics = TopicResolver(image)
         topic = InternalTopic(
@@ -76,7 +79,9 @@ class GroupCoordinator:
                     shard.delete_offsets_if(lambda key, offset: key[1] in deleted or key[1] not in image.topics)
 
     def _begin(self, replica: PartitionReplica) -> GroupShard:
-        return GroupShard(self.env, self.settings, self.topics, replica, self._loaded, self._membership.rejoin)
+        return GroupShard(
+            self.env, self.settings, self.topics, replica, self._loaded, self._membership.rejoin, self._batcher
+        )
 
     def _loaded(self, shard: GroupShard) -> None:
         # The topic of every loaded offset was in the metadata before this broker became the leader, so a missing topic

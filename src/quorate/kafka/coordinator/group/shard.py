@@ -23,6 +23,7 @@ from quorate.kafka.coordinator.group.offsets import CommittedOffset, Key, Offset
 from quorate.kafka.coordinator.group.settings import GroupSettings
 from quorate.kafka.coordinator.group.subscription import CONSUMER
 from quorate.kafka.coordinator.loader import CoordinatorLoader
+from quorate.kafka.coordinator.write_batcher import WriteBatcher
 from quorate.kafka.coordinator.writer import CoordinatorWriter, Records, ResultCallback
 from quorate.kafka.network.request import Request
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message, unpack
@@ -48,6 +49,7 @@ class GroupShard:
         replica: PartitionReplica,
         ready: "Callable[[GroupShard], None]",
         rejoin: Callable[[Request, str], None],
+        batcher: WriteBatcher,
     ) -> None:
         """Start to load. When a group is upgraded, ``rejoin`` gets each pending JoinGroup and its member id."""
         self.replica = replica
@@ -55,7 +57,7 @@ class GroupShard:
         self.loaded = False
         self.groups: dict[str, Group] = {}
         self.offsets = OffsetStore()
-        self.writer = CoordinatorWriter(env, replica, settings.commit_timeout, settings.codec)
+        self.writer = CoordinatorWriter(env, batcher, replica, settings.commit_timeout, settings.codec)
         self._env = env
         self._settings = settings
         self._topics = topics

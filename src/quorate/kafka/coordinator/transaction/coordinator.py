@@ -25,6 +25,7 @@ from quorate.kafka.coordinator.transaction.operation import OperationContext, Tr
 from quorate.kafka.coordinator.transaction.producer_ids import ProducerIdManager
 from quorate.kafka.coordinator.transaction.settings import TransactionSettings
 from quorate.kafka.coordinator.transaction.shard import TransactionEntry, TransactionShard
+from quorate.kafka.coordinator.write_batcher import WriteBatcher
 from quorate.kafka.metadata.image import MetadataDelta, MetadataImage
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
@@ -53,6 +54,7 @@ class TransactionCoordinator:
         finder: FindCoordinatorApi,
         ids: ProducerIdManager,
         markers: TransactionMarkerChannel,
+        batcher: WriteBatcher,
     ) -> None:
         self._env = env
         self._settings = settings
@@ -60,6 +62,7 @@ class TransactionCoordinator:
         self._finder = finder
         self._ids = ids
         self._markers = markers
+        self._batcher = batcher
         topic = InternalTopic(
             STATE_TOPIC,
             settings.partitions,
@@ -87,7 +90,7 @@ class TransactionCoordinator:
         self.shards.metadata_changed(delta)
 
     def _begin(self, replica: PartitionReplica) -> TransactionShard:
-        return TransactionShard(self._env, self._settings, replica, self._markers)
+        return TransactionShard(self._env, self._settings, replica, self._markers, self._batcher)
 
     def stop(self) -> None:
         self.shards.close()

@@ -27,6 +27,7 @@ from quorate.kafka.coordinator.transaction.metadata import (
     unpack_state,
 )
 from quorate.kafka.coordinator.transaction.settings import TransactionSettings
+from quorate.kafka.coordinator.write_batcher import WriteBatcher
 from quorate.kafka.coordinator.writer import CoordinatorWriter, ResultCallback
 from quorate.kafka.protocol import ErrorCode, KafkaError, unpack
 from quorate.kafka.protocol.batches import BatchHeader, Record
@@ -87,6 +88,7 @@ class TransactionShard:
         settings: TransactionSettings,
         replica: PartitionReplica,
         markers: TransactionMarkerChannel,
+        batcher: WriteBatcher,
     ) -> None:
         self.replica = replica
         self.leader_epoch = replica.partition.leader_epoch
@@ -95,7 +97,7 @@ class TransactionShard:
         self._env = env
         self._settings = settings
         self._markers = markers
-        self._writer = CoordinatorWriter(env, replica, settings.commit_timeout)
+        self._writer = CoordinatorWriter(env, batcher, replica, settings.commit_timeout)
         self._timers: list[Timer] = []
         self._unwritten: dict[TransactionEntry, TransactionMetadata] = {}
         """The Complete states that are not in the log. A timer is set while there are any."""

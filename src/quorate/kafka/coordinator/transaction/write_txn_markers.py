@@ -12,6 +12,7 @@ from quorate.common.environment import MILLISECOND, Environment
 from quorate.kafka.coordinator.group.shard import GroupShard
 from quorate.kafka.coordinator.internal_topics import OFFSETS_TOPIC
 from quorate.kafka.coordinator.shards import CoordinatorShards
+from quorate.kafka.coordinator.write_batcher import WriteBatcher
 from quorate.kafka.log import LogAppendInfo
 from quorate.kafka.network.request import Handler
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
@@ -27,10 +28,16 @@ class WriteTxnMarkersApi:
     """The WriteTxnMarkers handler. A marker for ``__consumer_offsets`` goes through the partition's group shard."""
 
     def __init__(
-        self, env: Environment, replicas: ReplicaManager, group_shards: CoordinatorShards[GroupShard], timeout: int
+        self,
+        env: Environment,
+        batcher: WriteBatcher,
+        replicas: ReplicaManager,
+        group_shards: CoordinatorShards[GroupShard],
+        timeout: int,
     ) -> None:
         """Create the handler. ``timeout`` is the time to wait for the replicas, in milliseconds."""
         self._env = env
+        self._batcher = batcher
         self._replicas = replicas
         self._group_shards = group_shards
         self._timeout = timeout * MILLISECOND
@@ -40,6 +47,11 @@ class WriteTxnMarkersApi:
 
     def write(self, message: Message, respond: Callable[[Message], None]) -> None:
         """Execute a coordinator's request, which may come from this process."""
+        action = partial(self._write, message, respond)
+        for producer_id in [marker["producer_id"] for marker in message["markers"]] or [None]:
+            self._batcher.submit(producer_id, action)
+
+    def _write(self, message: Message, respond: Callable[[Message], None]) -> None:
         response: list[Message] = []
         waiting = 1
         """The number of markers in flight, plus one until the loop below has ended."""
@@ -49,6 +61,7 @@ class WriteTxnMarkersApi:
             row["error_code"] = code
             waiting -= 1
             if not waiting:
+                self._batcher.replicated()
                 respond({"markers": response})
 
         for marker in message["markers"]:
