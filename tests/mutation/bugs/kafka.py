@@ -12,6 +12,7 @@ from quorate.kafka.controller.result_builder import ResultBuilder
 from quorate.kafka.coordinator.transaction.producer_ids import ProducerIdManager
 from quorate.kafka.log import partition
 from quorate.kafka.log.files import LogFiles
+from quorate.kafka.log.partition import PartitionLog
 from quorate.kafka.log.producer_state import ProducerStateManager
 from quorate.kafka.log.scanner import SegmentScanner
 from quorate.kafka.log.settings import FOREVER, LogConfig
@@ -35,6 +36,7 @@ _shrink = LeaderState.maybe_shrink_isr
 _state_changed = Partition.state_changed
 _append = PartitionReplica.append
 _configure = LogFiles.configure
+_append_as_follower = PartitionLog.append_as_follower
 _check = ProducerStateManager.check
 
 
@@ -79,6 +81,14 @@ def _never_synced(self: LogFiles, settings: LogConfig) -> None:
     _configure(self, settings)
     self.syncs_each_append = False
     self._next_flush = FOREVER
+
+
+def _without_producers(self: PartitionLog, data: bytes, leader_epoch: int) -> None:
+    producers, self.producers = self.producers, ProducerStateManager()
+    try:
+        _append_as_follower(self, data, leader_epoch)
+    finally:
+        self.producers = producers
 
 
 def _itself(self: UncleanRecovery, now: int, state: PartitionState, *arguments: Any) -> int:
@@ -255,6 +265,7 @@ BUGS: Final = Catalog(
         "followers-forget-producers",
         "Only the leader tracks the producers' last batches.",
         Patch(ProducerStateManager, "add_batch", _nothing),
+        Patch(PartitionLog, "append_as_follower", _without_producers),
         faults=_LEADERS,
         options=_SHORT_TIMEOUTS,
     ),

@@ -6,6 +6,7 @@ it reads the header, checks the CRC, and sets the base offset and leader epoch.
 
 from collections.abc import Callable
 from logging import getLogger
+from struct import Struct
 from typing import Final
 
 from quorate.errors import StorageError
@@ -14,7 +15,7 @@ from quorate.kafka.log.damage import Damage
 from quorate.kafka.log.file_names import folder_of
 from quorate.kafka.log.files import LogFiles
 from quorate.kafka.log.leader_epoch_cache import LeaderEpochCache
-from quorate.kafka.log.producer_state import ProducerStateManager, read_marker
+from quorate.kafka.log.producer_state import EndTxnMarker, ProducerStateManager, read_marker
 from quorate.kafka.log.reader import EMPTY_SLICE, FileSlice, find, missing
 from quorate.kafka.log.scanner import read_set_aside
 from quorate.kafka.log.segment import RECENT, RELATIVE_OFFSET_MAX, LogSegment
@@ -25,23 +26,31 @@ from quorate.kafka.log.validation import ClientBatch
 from quorate.kafka.log.volume import Steps, Volume
 from quorate.kafka.protocol import ErrorCode, KafkaError
 from quorate.kafka.protocol.batches import (
-    HEADER,
+    CONTROL,
+    CRC_FROM,
+    HEADER_SIZE,
+    LENGTH_END,
     LOG_FIELDS,
     TRANSACTIONAL,
-    BatchHeader,
     batches,
     check_crc,
     read_batch,
     set_log_fields,
 )
-from quorate.kafka.protocol.bounds import check_offset
+from quorate.kafka.protocol.bounds import BASE_BOUND, check_offset
+from quorate.kafka.protocol.checksum import crc32c
 from quorate.kafka.protocol.varints import Data
 
 logger = getLogger(__name__)
 
 _LOG_FIELDS_SIZE: Final = LOG_FIELDS.size
-_unpack_header: Final = HEADER.unpack_from
+_unpack_header: Final = Struct(">qiibIhi8xqqhi").unpack_from
+"""Return the fields of a batch header, except for the base timestamp and the record count."""
 _pack_log_fields: Final = LOG_FIELDS.pack
+
+_Batch = tuple[int, int, int, int, int, int, int, int, int, EndTxnMarker | None]
+"""A checked batch: first and last offset, size, leader epoch, maximum timestamp, attributes, producer id, producer
+epoch, first sequence number, and the marker in it."""
 
 
 class LogAppendInfo:
@@ -147,8 +156,9 @@ class PartitionLog(LogFiles):
         batch = data if isinstance(data, ClientBatch) else ClientBatch(data, self._settings, self.folder, now_ms)
         view = batch.result(now_ms)
         size = len(view)
-        _, length, _, _, _, attributes, delta, _, time, producer, producer_epoch, sequence, _ = _unpack_header(view)
-        if producer >= 0:
+        _, length, _, _, _, attributes, delta, time, producer, producer_epoch, sequence = _unpack_header(view)
+        transactional = attributes & TRANSACTIONAL != 0
+        if producer >= 0 and not self.producers.expects(producer, producer_epoch, sequence, transactional):
             state = self.producers.states.get(producer)
             if state is None or state.next_sequence != sequence or state.epoch != producer_epoch:
                 last_sequence = (sequence + delta) & 0x7FFFFFFF
@@ -160,7 +170,7 @@ class PartitionLog(LogFiles):
                 )
                 if known is not None:
                     return LogAppendInfo(known[2], known[3], known[4], self.start_offset, True)
-            if state is not None and state.txn_first_offset >= 0 and not attributes & TRANSACTIONAL:
+            if state is not None and state.txn_first_offset >= 0 and not transactional:
                 raise KafkaError(ErrorCode.INVALID_TXN_STATE)
         first = self.end_offset
         last = first + delta
@@ -177,7 +187,6 @@ class PartitionLog(LogFiles):
         self.end_offset = last + 1
         self.write(size, _pack_log_fields(first, length, leader_epoch), view[_LOG_FIELDS_SIZE:])
         if producer >= 0:
-            transactional = attributes & TRANSACTIONAL != 0
             self.producers.add(producer, producer_epoch, sequence, first, last, time, transactional)
         if len(segment.last_offsets) > RECENT:
             self.index_recent()
@@ -186,16 +195,19 @@ class PartitionLog(LogFiles):
     def _append_internal(self, data: Data, leader_epoch: int) -> LogAppendInfo:
         copy = bytearray(data)
         first = following = self.end_offset
-        found = []
+        found: list[_Batch] = []
         for at, batch in batches(copy):
             set_log_fields(copy, at, following, leader_epoch)
-            batch.base_offset = following
-            batch.leader_epoch = leader_epoch
-            following = batch.next_offset
-            found.append((at, batch))
+            last = following + batch.last_offset_delta
+            marker = read_marker(copy, at, batch) if batch.control and batch.producer_id >= 0 else None
+            producer = batch.producer_id, batch.producer_epoch, batch.base_sequence
+            found.append(
+                (following, last, batch.size, leader_epoch, batch.max_timestamp, batch.attributes, *producer, marker)
+            )
+            following = last + 1
         if not found:
             raise KafkaError(ErrorCode.INVALID_RECORD, "there is no batch to append")
-        self._store(copy, found)
+        self._store(memoryview(copy), found)
         return LogAppendInfo(first, following - 1, -1, self.start_offset)
 
     def append_as_follower(self, data: Data, leader_epoch: int) -> None:
@@ -209,40 +221,49 @@ class PartitionLog(LogFiles):
         """
         if self.volume.error is not None:
             raise self.volume.failure()
+        view = memoryview(data)
         following = self.end_offset
-        found: list[tuple[int, BatchHeader]] = []
-        for at, batch in batches(data):
-            if batch.leader_epoch > leader_epoch:
+        found: list[_Batch] = []
+        at, available = 0, len(view)
+        # This loop runs for every replicated batch, so it calls the functions that raise only for suspicious ones.
+        while available - at >= HEADER_SIZE:
+            first, size, epoch, magic, crc, attributes, delta, time, producer, producer_epoch, sequence = (
+                _unpack_header(view, at)
+            )
+            size += LENGTH_END
+            stop, last = at + size, first + delta
+            if stop > available:
                 break
-            check_crc(data, at, batch)
-            check_offset("last offset of a batch", batch.last_offset, batch.base_offset, self.volume.env.wall_ms)
-            if batch.control:
-                read_marker(data, at, batch)  # fail now, not after earlier batches are partly stored
-            if batch.base_offset < following and (
-                found or batch.base_offset < 0 or self.start_offset < following or batch.last_offset < following
-            ):
+            if magic != 2 or size < HEADER_SIZE:
+                read_batch(view, at)
+            if epoch > leader_epoch:
+                break
+            if crc32c(view[at + CRC_FROM : stop]) != crc:
+                check_crc(view, at, read_batch(view, at))
+            if delta < 0 or last > BASE_BOUND:
+                check_offset("last offset of a batch", last, first, self.volume.env.wall_ms)
+            marker = read_marker(view, at, read_batch(view, at)) if attributes & CONTROL else None
+            if first < following and (found or first < 0 or self.start_offset < following or last < following):
                 raise KafkaError(
                     ErrorCode.INVALID_RECORD,
-                    f"{self.folder}: the leader sent offset {batch.base_offset}, expected {following} or later",
+                    f"{self.folder}: the leader sent offset {first}, expected {following} or later",
                 )
-            following = batch.next_offset
-            found.append((at, batch))
+            found.append((first, last, size, epoch, time, attributes, producer, producer_epoch, sequence, marker))
+            at, following = stop, last + 1
         if not found:
             return
-        if found[0][1].base_offset < self.end_offset:
+        if found[0][0] < self.end_offset:
             # DeleteRecords moved the leader's start offset into the middle of a batch, and this empty log starts there.
             start = self.start_offset
-            truncation.truncate_fully(self, found[0][1].base_offset)
+            truncation.truncate_fully(self, found[0][0])
             self.increment_start_offset(start)
-        self._store(data, found)
+        self._store(view, found)
 
-    def _store(self, data: Data, found: list[tuple[int, BatchHeader]]) -> None:
-        """Append batches that already have offsets. Batches for the same segment are written together."""
-        view = memoryview(data)
-        begin = end = found[0][0]
-        for at, batch in found:
-            segment = self.active_segment
-            size, last, time = batch.size, batch.last_offset, batch.max_timestamp
+    def _store(self, view: memoryview, found: list[_Batch]) -> None:
+        """Append the batches at the start of ``view``, which already have offsets."""
+        segment, epochs, producers = self.active_segment, self.epochs, self.producers
+        begin = end = 0
+        for first, last, size, epoch, time, attributes, producer, producer_epoch, sequence, marker in found:
             if (
                 time > segment.roll_time
                 or segment.size + size > self.segment_bytes
@@ -252,25 +273,27 @@ class PartitionLog(LogFiles):
                     # A roll syncs the segment, so all of its writes must be submitted first.
                     self.write(end - begin, view[begin:end])
                     begin = end
-                segment = self.maybe_roll(batch.base_offset, last, size, time)
-            if batch.base_offset > self.end_offset:
-                self.producers.forgotten = True  # the gap may have held the last batch of an expired producer
-            if batch.base_offset > max(self.end_offset, self.gaps_end):
-                self.gaps_end = found[-1][1].base_offset  # once for all of these batches
-                self.record_evidence()
-            if batch.leader_epoch != self.epochs.latest and batch.leader_epoch >= 0:
+                segment = self.maybe_roll(first, last, size, time)
+            if first > self.end_offset:
+                producers.forgotten = True  # the gap may have held the last batch of an expired producer
+                if first > self.gaps_end:
+                    self.gaps_end = found[-1][0]  # once for all of these batches
+                    self.record_evidence()
+            if epoch != epochs.latest and epoch >= 0:
                 # The leader's log, and with it its first epoch, may start in a gap.
-                start = batch.base_offset if self.epochs.latest >= 0 else self.end_offset
-                self.epochs.assign(batch.leader_epoch, start)
-            aborted = self.producers.add_batch(data, at, batch)
+                epochs.assign(epoch, first if epochs.latest >= 0 else self.end_offset)
+            if producer >= 0:
+                if not attributes & CONTROL:
+                    transactional = attributes & TRANSACTIONAL != 0
+                    producers.add(producer, producer_epoch, sequence, first, last, time, transactional)
+                elif marker and (aborted := producers.add_marker(producer, producer_epoch, last, marker)):
+                    self.volume.enqueue([segment.add_aborted(pack_aborted([aborted]))], self.volume.check)
             segment.add(last, size, time)
             self.end_offset = last + 1
-            end = at + size
-            if aborted is not None:
-                self.volume.enqueue([segment.add_aborted(pack_aborted([aborted]))], self.volume.check)
-            if len(segment.last_offsets) > RECENT:
-                self.index_recent()
+            end += size
         self.write(end - begin, view[begin:end])
+        if len(segment.last_offsets) > RECENT:
+            self.index_recent()
 
     # ---- reading
 

@@ -3,9 +3,12 @@
 A producer numbers its records. The log keeps each producer's last five batches, which is as many as it may have in
 flight, and so recognizes a retry. The rules are those of Kafka's ``ProducerStateManager`` and ``ProducerAppendInfo``. A
 ``.snapshot`` file holds the state at the start of each segment.
+
+A broker may know a million pairs of a producer and a partition. Each state is therefore one packed bytes object, which
+takes a fifth of the memory of objects with attributes, and which the garbage collector does not visit.
 """
 
-from collections import deque
+from collections.abc import Iterator, Mapping
 from struct import Struct
 from typing import Final, NamedTuple
 
@@ -33,6 +36,17 @@ _ENTRY: Final = Struct(">qhiqiqiq")
 """Producer id, epoch, last sequence, last offset, offset delta, timestamp, coordinator epoch, transaction start."""
 _MARKER: Final = Struct(">hh")
 _COORDINATOR: Final = Struct(">hi")
+_BATCH: Final = Struct("<iiQq")
+"""A retained batch: first sequence number, offset delta, next offset, timestamp. An unused one is all zeros."""
+_STATE: Final = Struct(f"<{_BATCHES_RETAINED * _BATCH.size}shiqqiiqQ")
+"""The fields of ``ProducerStateEntry``. The structs below are views of the same layout, for the frequent operations."""
+_IDLE_AT: Final = _STATE.size - 8
+_unpack_expected: Final = Struct(f"<{_BATCHES_RETAINED * _BATCH.size}xhiq8x16s8x").unpack
+"""Return the epoch, the next sequence number, the transaction start, and the three fields that few batches change."""
+_pack_added: Final = Struct(f"{_BATCH.format}{(_BATCHES_RETAINED - 1) * _BATCH.size}shiqq16s8x").pack
+"""Pack a new batch, the old state, which is cut off after its four newest batches, and the other fields."""
+_SEQUENCE: Final = Struct("<i")
+_IDLE: Final = Struct("<Q")
 _ABORT: Final = 0
 _COMMIT: Final = 1
 
@@ -72,66 +86,90 @@ def read_marker(data: Data, at: int, batch: BatchHeader) -> EndTxnMarker | None:
     return EndTxnMarker(kind == _ABORT, _COORDINATOR.unpack_from(record.value)[1], record.timestamp)
 
 
-class ProducerStateEntry:
-    """The state of one producer.
+class ProducerStateEntry(NamedTuple):
+    """The state of one producer at one moment. The defaults describe a producer that has written nothing."""
 
-    ``next_sequence`` is the sequence number that its next batch must have. ``txn_first_offset`` is the first offset of
-    its open transaction, or -1.
-    """
+    packed_batches: bytes = b""
+    """The retained batches, newest first."""
+    epoch: int = 0
+    next_sequence: int = 0
+    """The sequence number that the next batch must have."""
+    txn_first_offset: int = -1
+    """The first offset of the open transaction, or -1."""
+    timestamp: int = -1
+    """The timestamp of the last batch or marker, from the client's or the coordinator's clock."""
+    contiguous_from: int = 0
+    """The log has received every batch from this sequence number on. Earlier batches may never have arrived."""
+    coordinator_epoch: int = -1
+    last_marker_offset: int = -1
+    """The offset of the producer's last marker, or -1 if this process has seen none."""
+    idle_since: int = 0
+    """One more than the time of the first expiration check after the last write, or 0 if there was none yet."""
 
-    __slots__ = (
-        "batches",
-        "contiguous_from",
-        "coordinator_epoch",
-        "epoch",
-        "idle_since",
-        "last_marker_offset",
-        "next_sequence",
-        "timestamp",
-        "txn_first_offset",
-    )
+    @property
+    def batches(self) -> list[BatchMetadata]:
+        """The retained batches, oldest first."""
+        return [
+            (first, (first + delta) & 0x7FFFFFFF, end - 1 - delta, end - 1, timestamp)
+            for first, delta, end, timestamp in _BATCH.iter_unpack(self.packed_batches)
+            if end
+        ][::-1]
 
-    def __init__(self, epoch: int) -> None:
-        self.epoch = epoch
-        self.next_sequence = 0
-        self.contiguous_from = 0
-        """The log has received every batch from this sequence number on. Earlier batches may never have arrived."""
-        self.batches: deque[BatchMetadata] = deque(maxlen=_BATCHES_RETAINED)
-        self.timestamp = -1
-        """The timestamp of the last batch or marker, from the client's or the coordinator's clock."""
-        self.idle_since = -1
-        """The time of the first expiration check after the producer's last write, or -1 if there was none yet."""
-        self.coordinator_epoch = -1
-        self.last_marker_offset = -1
-        """The offset of the producer's last marker, or -1 if this process has seen none."""
-        self.txn_first_offset = -1
+    @property
+    def last_offset(self) -> int:
+        """The last offset of the newest batch, or -1 if there is no batch."""
+        return _last_offset(self.packed_batches)
 
     def may_be_outdated(self, gaps_end: int, expired_ms: int) -> bool:
         """Return whether compaction may have removed later batches of the producer, as it does after expiration.
 
         The log has no gaps from the offset ``gaps_end`` on. Timestamps up to ``expired_ms`` count as expired.
         """
-        last_offset = self.batches[-1][3] if self.batches else -1
-        return last_offset < gaps_end and self.timestamp <= expired_ms and self.txn_first_offset < 0
+        return self.last_offset < gaps_end and self.timestamp <= expired_ms and self.txn_first_offset < 0
 
-    def update_epoch(self, epoch: int) -> None:
-        if epoch != self.epoch:
-            self.epoch = epoch
-            self.next_sequence = self.contiguous_from = 0
-            self.batches.clear()
+
+_UNKNOWN: Final = _STATE.pack(*ProducerStateEntry())
+
+
+def _unpack(state: bytes) -> ProducerStateEntry:
+    return ProducerStateEntry._make(_STATE.unpack(state))
+
+
+def _last_offset(state: bytes) -> int:
+    end: int = _BATCH.unpack_from(state)[2]
+    return end - 1
+
+
+class _Entries(Mapping[int, ProducerStateEntry]):
+    """A read-only view that unpacks states on access."""
+
+    __slots__ = ("_packed",)
+
+    def __init__(self, packed: dict[int, bytes]) -> None:
+        self._packed = packed
+
+    def __getitem__(self, producer_id: int) -> ProducerStateEntry:
+        return _unpack(self._packed[producer_id])
+
+    def __iter__(self) -> Iterator[int]:
+        return iter(self._packed)
+
+    def __len__(self) -> int:
+        return len(self._packed)
 
 
 class ProducerStateManager:
     """The states of all producers of a log. ``states`` is keyed by producer id."""
 
-    __slots__ = ("_completed", "_open", "forgotten", "last_marker", "rejected", "states")
+    __slots__ = ("_completed", "_open", "_packed", "forgotten", "last_marker", "rejected", "states")
 
     def __init__(self) -> None:
         self.forgotten = False
         """Whether producers may be missing, because they expired here or the leader compacted their batches away."""
         self.last_marker = -1
         """No transaction marker comes after this offset. It is -1 if no marker is known."""
-        self.states: dict[int, ProducerStateEntry] = {}
+        self._packed: dict[int, bytes] = {}
+        self.states: Mapping[int, ProducerStateEntry] = _Entries(self._packed)
         self.rejected: dict[int, tuple[int, int, int]] = {}
         """For each producer without batches that got a retriable error here: its epoch, and the sequence numbers of
         the first and the last batch in its latest round of attempts."""
@@ -141,6 +179,14 @@ class ProducerStateManager:
         """The marker offset of each transaction whose marker may be above the high watermark, by first offset."""
 
     # ---- appending
+
+    def expects(self, producer_id: int, epoch: int, first: int, transactional: bool) -> bool:
+        """Return whether a batch with the sequence number ``first`` simply continues its producer's batches.
+
+        Such a batch needs no ``check``, and does not conflict with an open transaction.
+        """
+        known_epoch, expected, txn_first, _ = _unpack_expected(self._packed.get(producer_id, _UNKNOWN))
+        return first == expected and epoch == known_epoch and (transactional or txn_first < 0)
 
     def check(
         self, producer_id: int, epoch: int, first: int, last: int, log_start: int, *, outdated: bool = False
@@ -165,7 +211,7 @@ class ProducerStateManager:
         if state is None:
             self._check_first_batch(producer_id, epoch, first, bool(log_start) or self.forgotten)
             return None
-        if epoch == state.epoch and state.batches:
+        if epoch == state.epoch and state.last_offset >= 0:
             for batch in state.batches:
                 if batch[0] == first and batch[1] == last:
                     return batch
@@ -212,7 +258,7 @@ class ProducerStateManager:
         batches before it, so the leader must not wait for them.
         """
         state, known = self.states.get(producer_id), self.rejected.get(producer_id)
-        if producer_id < 0 or (state is not None and state.batches):
+        if producer_id < 0 or (state is not None and state.last_offset >= 0):
             return
         if known is None or epoch > known[0]:
             self.rejected[producer_id] = (epoch, first, first)
@@ -231,30 +277,31 @@ class ProducerStateManager:
         transactional: bool,
     ) -> None:
         """Record that a data batch was appended."""
-        state = self.states.get(producer_id)
-        if state is None:
-            state = self.states[producer_id] = ProducerStateEntry(epoch)
-        elif state.epoch != epoch:
-            state.update_epoch(epoch)
+        packed = self._packed
+        state = packed.get(producer_id, _UNKNOWN)
+        known_epoch, expected, txn_first, rest = _unpack_expected(state)
+        if first_sequence != expected or epoch != known_epoch:
+            rest = _SEQUENCE.pack(first_sequence) + rest[_SEQUENCE.size :]  # the new contiguous_from
+            if epoch != known_epoch:
+                state = b""
         if self.rejected:
             self.rejected.pop(producer_id, None)
-        if first_sequence != state.next_sequence:
-            state.contiguous_from = first_sequence
-        last = (first_sequence + last_offset - first_offset) & 0x7FFFFFFF
-        state.batches.append((first_sequence, last, first_offset, last_offset, timestamp))
-        state.next_sequence = (last + 1) & 0x7FFFFFFF
-        state.timestamp = timestamp
-        state.idle_since = -1
-        if transactional and state.txn_first_offset < 0:
-            state.txn_first_offset = first_offset
+        if transactional and txn_first < 0:
+            txn_first = first_offset
             self._open[first_offset] = producer_id
+        delta = last_offset - first_offset
+        expected = (first_sequence + delta + 1) & 0x7FFFFFFF
+        packed[producer_id] = _pack_added(
+            first_sequence, delta, last_offset + 1, timestamp, state, epoch, expected, txn_first, timestamp, rest
+        )
 
     def add_batch(self, data: Data, at: int, batch: BatchHeader) -> AbortedTxn | None:
-        """Record a batch that a follower or recovery reads. Return the transaction that it aborts, if any."""
+        """Record a batch that is read from the log. Return the transaction that it aborts, if any."""
         if batch.producer_id < 0:
             return None
         if batch.control:
-            return self._end_transaction(data, at, batch)
+            marker = read_marker(data, at, batch)
+            return marker and self.add_marker(batch.producer_id, batch.producer_epoch, batch.last_offset, marker)
         self.add(
             batch.producer_id,
             batch.producer_epoch,
@@ -266,29 +313,22 @@ class ProducerStateManager:
         )
         return None
 
-    def _end_transaction(self, data: Data, at: int, batch: BatchHeader) -> AbortedTxn | None:
-        marker = read_marker(data, at, batch)
-        if marker is None:
-            return None
-        producer_id = batch.producer_id
-        state = self.states.get(producer_id)
-        if state is None:
-            state = self.states[producer_id] = ProducerStateEntry(batch.producer_epoch)
-        state.update_epoch(batch.producer_epoch)
-        state.coordinator_epoch = marker.coordinator_epoch
-        state.last_marker_offset = self.last_marker = batch.last_offset
-        state.timestamp = marker.timestamp
-        state.idle_since = -1
-        first, state.txn_first_offset = state.txn_first_offset, -1
+    def add_marker(self, producer_id: int, epoch: int, offset: int, marker: EndTxnMarker) -> AbortedTxn | None:
+        """Record that a marker was appended. Return the transaction that it aborts, if any."""
+        batches, known_epoch, expected, first, _, contiguous_from, *_ = _STATE.unpack(
+            self._packed.get(producer_id, _UNKNOWN)
+        )
+        if epoch != known_epoch:
+            batches, expected, contiguous_from = b"", 0, 0
+        self._packed[producer_id] = _STATE.pack(
+            batches, epoch, expected, -1, marker.timestamp, contiguous_from, marker.coordinator_epoch, offset, 0
+        )
+        self.last_marker = offset
         if first < 0:
             return None
         self._open.pop(first, None)
-        self._completed[first] = batch.last_offset
-        return (
-            None
-            if not marker.abort
-            else AbortedTxn(producer_id, first, batch.last_offset, self.first_open(batch.next_offset))
-        )
+        self._completed[first] = offset
+        return AbortedTxn(producer_id, first, offset, self.first_open(offset + 1)) if marker.abort else None
 
     # ---- transactions
 
@@ -313,64 +353,70 @@ class ProducerStateManager:
         """Drop the open transactions whose batches are all before ``offset``, because their markers will never come."""
         for first, producer_id in [*self._open.items()]:
             state = self.states[producer_id]
-            if first < offset and not (state.batches and state.batches[-1][3] >= offset):
+            if first < offset and state.last_offset < offset:
                 del self._open[first]
-                state.txn_first_offset = -1
+                self._packed[producer_id] = _STATE.pack(*state._replace(txn_first_offset=-1))
 
     def restored(self, offset: int) -> None:
         """Record that this state comes from the snapshot at ``offset``, which does not say where the markers are."""
-        if any(state.coordinator_epoch >= 0 or not state.batches for state in self.states.values()):
+        if any(state.coordinator_epoch >= 0 or state.last_offset < 0 for state in self.states.values()):
             self.last_marker = offset - 1
 
     def can_truncate(self, end: int) -> bool:
         """Return whether the state at the offset ``end`` can be derived in memory, without reading the files."""
         return self.last_marker < end and all(
-            not state.batches or state.batches[0][3] < end for state in self.states.values()
+            _last_offset(state) < end or _unpack(state).batches[0][3] < end for state in self._packed.values()
         )
 
     def truncate_from_end(self, end: int) -> None:
         """Roll the state back to the offset ``end``. ``can_truncate`` must have returned True."""
-        for state in self.states.values():
-            batches = state.batches
-            if batches and batches[-1][3] >= end:
-                while batches[-1][3] >= end:
-                    batches.pop()
-                _, last, _, _, state.timestamp = batches[-1]
-                state.next_sequence = (last + 1) & 0x7FFFFFFF
+        for producer_id, packed in self._packed.items():
+            if _last_offset(packed) >= end:
+                state = _unpack(packed)
+                batches = state.batches
+                kept = [batch for batch in batches if batch[3] < end]
+                _, last, _, _, timestamp = kept[-1]
+                state = state._replace(
+                    packed_batches=state.packed_batches[(len(batches) - len(kept)) * _BATCH.size :],
+                    next_sequence=(last + 1) & 0x7FFFFFFF,
+                    timestamp=timestamp,
+                )
                 if state.txn_first_offset >= end:
                     del self._open[state.txn_first_offset]
-                    state.txn_first_offset = -1
+                    state = state._replace(txn_first_offset=-1)
+                self._packed[producer_id] = _STATE.pack(*state)
 
     def expire(self, now_ms: int, expiration_ms: int = EXPIRATION_MS) -> None:
         """Remove the producers that have been idle for too long. Call it periodically, with a monotonic ``now_ms``."""
         self.rejected.clear()
         idle = []
-        for producer_id, state in self.states.items():
-            if state.idle_since < 0:
-                state.idle_since = now_ms
-            elif state.idle_since <= now_ms - expiration_ms and state.txn_first_offset < 0:
+        packed, now = self._packed, _IDLE.pack(max(now_ms + 1, 0))
+        for producer_id, state in packed.items():
+            (idle_since,) = _IDLE.unpack_from(state, _IDLE_AT)
+            if not idle_since:
+                packed[producer_id] = state[:_IDLE_AT] + now
+            elif idle_since - 1 <= now_ms - expiration_ms and _unpack(state).txn_first_offset < 0:
                 idle.append(producer_id)
         self._forget(idle)
 
     def expire_restored(self, wall_ms: int, expiration_ms: int) -> None:
         """Remove the producers that expired before a restart, except for the ``PRODUCERS_RETAINED`` most recent."""
-        if len(self.states) <= PRODUCERS_RETAINED:
+        packed = self._packed
+        if len(packed) <= PRODUCERS_RETAINED:
             return
-        newest = sorted(
-            self.states, key=lambda each: self.states[each].batches[-1][3] if self.states[each].batches else -1
-        )
+        older = sorted(packed, key=lambda each: _last_offset(packed[each]))[:-PRODUCERS_RETAINED]
         self._forget(
             [
                 producer_id
-                for producer_id in newest[:-PRODUCERS_RETAINED]
-                if self.states[producer_id].timestamp <= wall_ms - expiration_ms
-                and self.states[producer_id].txn_first_offset < 0
+                for producer_id in older
+                if (state := _unpack(packed[producer_id])).timestamp <= wall_ms - expiration_ms
+                and state.txn_first_offset < 0
             ]
         )
 
     def _forget(self, idle: list[int]) -> None:
         for producer_id in idle:
-            del self.states[producer_id]
+            del self._packed[producer_id]
             self.forgotten = True
 
     # ---- snapshots
@@ -383,19 +429,13 @@ class ProducerStateManager:
         with the producer id -1 represents ``forgotten``.
         """
         entries = [_ENTRY.pack(-1, -1, -1, -1, 0, -1, -1, -1)] if self.forgotten else []
-        for producer_id, state in self.states.items():
-            if state.contiguous_from:
-                entries.append(_ENTRY.pack(producer_id, state.epoch, state.contiguous_from, -1, 0, -1, -1, -1))
-            if state.batches:
-                _, last, first_offset, last_offset, _ = state.batches[-1]
-                known = (last, last_offset, last_offset - first_offset)
-            else:
-                known = (-1, -1, 0)
-            entries.append(
-                _ENTRY.pack(
-                    producer_id, state.epoch, *known, state.timestamp, state.coordinator_epoch, state.txn_first_offset
-                )
-            )
+        for producer_id, state in self._packed.items():
+            _, epoch, _, txn_first, timestamp, contiguous_from, coordinator, _, _ = _STATE.unpack(state)
+            if contiguous_from:
+                entries.append(_ENTRY.pack(producer_id, epoch, contiguous_from, -1, 0, -1, -1, -1))
+            first, delta, end, _ = _BATCH.unpack_from(state)
+            last = (first + delta) & 0x7FFFFFFF if end else -1
+            entries.append(_ENTRY.pack(producer_id, epoch, last, end - 1, delta, timestamp, coordinator, txn_first))
         content = _HEAD.pack(1, 0, len(entries)) + b"".join(entries)
         return _HEAD.pack(1, crc32c(content[_CRC_END:]), len(entries)) + content[_HEAD.size :]
 
@@ -414,15 +454,15 @@ def unpack_producers(content: bytes, now_ms: int, expiration_ms: int = EXPIRATIO
         if producer_id < 0:
             found.forgotten = True
             continue
-        state = found.states.setdefault(producer_id, ProducerStateEntry(epoch))
+        batches, _, expected, _, _, contiguous_from, *_ = _STATE.unpack(found._packed.get(producer_id, _UNKNOWN))
         if offset >= 0:
-            state.batches.append(((sequence - delta) & 0x7FFFFFFF, sequence, offset - delta, offset, timestamp))
-            state.next_sequence = (sequence + 1) & 0x7FFFFFFF
+            batches = _BATCH.pack((sequence - delta) & 0x7FFFFFFF, delta, offset + 1, timestamp) + batches
+            expected = (sequence + 1) & 0x7FFFFFFF
         elif sequence > 0:
-            state.contiguous_from = sequence
-        state.timestamp = timestamp
-        state.coordinator_epoch = coordinator
-        state.txn_first_offset = transaction
+            contiguous_from = sequence
+        found._packed[producer_id] = _STATE.pack(
+            batches, epoch, expected, transaction, timestamp, contiguous_from, coordinator, -1, 0
+        )
         if transaction >= 0:
             found._open[transaction] = producer_id
     found._open = dict(sorted(found._open.items()))

@@ -10,7 +10,8 @@ from typing import Final
 
 from quorate.kafka.protocol.errors import ErrorCode, KafkaError
 
-_BASE_BOUND: Final = 1 << 62
+BASE_BOUND: Final = 1 << 62
+"""Offsets up to this one are within the bound at any time."""
 _GROWTH_PER_MS: Final = 1 << 16
 
 
@@ -19,8 +20,8 @@ def check_offset(what: str, offset: int, lowest: int, wall_ms: Callable[[], int]
 
     ``what`` names the offset in the error message.
     """
-    if lowest <= offset <= _BASE_BOUND:
+    if lowest <= offset <= BASE_BOUND:
         return
-    highest = _BASE_BOUND + max(wall_ms(), 0) * _GROWTH_PER_MS
+    highest = BASE_BOUND + max(wall_ms(), 0) * _GROWTH_PER_MS
     if not lowest <= offset <= highest:
         raise KafkaError(ErrorCode.INVALID_RECORD, f"invalid {what} {offset}, expected {lowest} to {highest}")

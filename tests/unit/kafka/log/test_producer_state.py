@@ -1,5 +1,7 @@
 """Tests for batches of idempotent producers whose earlier or later batches are unknown to the log."""
 
+import tracemalloc
+
 import pytest
 
 from quorate.kafka.log.producer_state import EXPIRATION_MS, PRODUCERS_RETAINED, ProducerStateManager, unpack_producers
@@ -117,3 +119,20 @@ def test_missing_batch_never_becomes_a_duplicate(known_epoch: int | None, restar
         with pytest.raises(KafkaError) as caught:
             states.check(7, 1, sequence, sequence, log_start=3)
         assert caught.value.code == code
+
+
+def test_producer_with_five_batches_takes_less_than_290_bytes() -> None:
+    count = 2000
+    tracemalloc.start()
+    try:
+        before, _ = tracemalloc.get_traced_memory()
+        states = ProducerStateManager()
+        for number in range(6 * count):
+            offset = (1 << 40) + 1000 * number
+            states.add((1 << 40) + number % count, 300, number // count * 1000, offset, offset + 999, offset, False)
+        states.expire(1 << 40)
+        after, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert [len(state.batches) for state in states.states.values()] == [5] * count
+    assert after - before < 290 * count

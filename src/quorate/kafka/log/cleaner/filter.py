@@ -142,8 +142,8 @@ class RecordFilter:
         self._transactions = transactions
         self._now_ms = now_ms
         self._horizon_ms = min(now_ms + delete_retention_ms, FOREVER)
-        self._last_offsets = {state.batches[-1][3] for state in producers.values() if state.batches}
-        self._last_markers = {(producer, state.epoch) for producer, state in producers.items() if not state.batches}
+        self._last_offsets = {state.last_offset for state in producers.values()} - {-1}
+        self._last_markers = {(each, state.epoch) for each, state in producers.items() if state.last_offset < 0}
         self.aborted: list[AbortedTxn] = []
         self.segment_end = -1
         """The first offset after the segment that is being written."""
