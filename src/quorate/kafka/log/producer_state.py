@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 
 from quorate.kafka.log.schedule import DEFAULT_SCHEDULE
 from quorate.kafka.protocol import ErrorCode, KafkaError
-from quorate.kafka.protocol.batches import BatchHeader, records
+from quorate.kafka.protocol.batches import CONTROL, HEADER_SIZE, TRANSACTIONAL, BatchHeader, records
 from quorate.kafka.protocol.checksum import crc32c
 from quorate.kafka.protocol.varints import Data
 
@@ -47,6 +47,12 @@ _pack_added: Final = Struct(f"{_BATCH.format}{(_BATCHES_RETAINED - 1) * _BATCH.s
 """Pack a new batch, the old state, which is cut off after its four newest batches, and the other fields."""
 _SEQUENCE: Final = Struct("<i")
 _IDLE: Final = Struct("<Q")
+_USUAL_MARKER: Final = Struct(">8sB3siB")
+"""The record of a marker as brokers write it: ``_BEFORE_TYPE``, type, ``_BEFORE_EPOCH``, epoch, header count."""
+_BEFORE_TYPE: Final = b"\x20\0\0\0\x08\0\0\0"
+_BEFORE_EPOCH: Final = b"\x0c\0\0"
+_USUAL_BATCH: Final = (HEADER_SIZE + _USUAL_MARKER.size, TRANSACTIONAL | CONTROL, 1, 0)
+"""The size, attributes, record count and last offset delta of such a marker's batch."""
 _ABORT: Final = 0
 _COMMIT: Final = 1
 
@@ -77,6 +83,10 @@ class EndTxnMarker(NamedTuple):
 
 def read_marker(data: Data, at: int, batch: BatchHeader) -> EndTxnMarker | None:
     """Return the marker in the control batch at ``at``, or None if it has another type or compaction emptied it."""
+    if (batch.size, batch.attributes, batch.count, batch.last_offset_delta) == _USUAL_BATCH:
+        start, code, middle, epoch, headers = _USUAL_MARKER.unpack_from(data, at + HEADER_SIZE)
+        if start == _BEFORE_TYPE and code <= _COMMIT and middle == _BEFORE_EPOCH and not headers:
+            return EndTxnMarker(code == _ABORT, epoch, batch.base_timestamp)
     record = next(records(data, at, batch, batch.size), None)
     if record is None or record.key is None or len(record.key) < _MARKER.size:
         return None
