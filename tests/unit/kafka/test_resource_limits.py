@@ -94,12 +94,11 @@ def test_partition_limit_applies_to_the_whole_request(monkeypatch: pytest.Monkey
     assert [row["error_code"] for row in responses] == [0, ErrorCode.POLICY_VIOLATION, ErrorCode.POLICY_VIOLATION]
 
 
-@pytest.mark.parametrize("replica", [-1, 2])
-def test_fetch_sessions_per_connection_are_limited(replica: int) -> None:
+def test_fetch_sessions_per_connection_are_limited() -> None:
     nodes, client = one_node("t")
     other = Client(nodes, 1)
     kept = session_fetch(other, 0, 0, fetch_topic("t", 0))["session_id"]
-    made = [session_fetch(client, 0, 0, fetch_topic("t", 0), replica_id=replica)["session_id"] for _ in range(10)]
+    made = [session_fetch(client, 0, 0, fetch_topic("t", 0))["session_id"] for _ in range(10)]
     assert session_fetch(client, made[0], 1)["error_code"] == ErrorCode.FETCH_SESSION_ID_NOT_FOUND
     assert session_fetch(client, made[-1], 1)["error_code"] == 0
     assert session_fetch(other, kept, 1)["error_code"] == 0

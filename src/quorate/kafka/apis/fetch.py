@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from quorate.common.disk import Piece
 from quorate.common.environment import MILLISECOND, Environment
-from quorate.kafka.apis.fetch_session import FINAL_EPOCH, CachedPartition, FetchSession, FetchSessionCache
+from quorate.kafka.apis.fetch_session import CachedPartition, FetchSession, FetchSessionCache
 from quorate.kafka.apis.metadata import add_current_leaders
 from quorate.kafka.config.definitions import RACK_AWARE_SELECTOR
 from quorate.kafka.log import FileSlice
@@ -33,6 +33,7 @@ from quorate.kafka.protocol.fetch import (
     write_fetch_response,
 )
 from quorate.kafka.replication.contract import DivergingEpoch
+from quorate.kafka.replication.follower_session import FollowerSessions
 from quorate.kafka.replication.replica import PartitionReplica
 from quorate.kafka.replication.replica_manager import ReplicaManager
 
@@ -69,16 +70,20 @@ class FetchApi:
         """The maximum size of a response to a consumer, whatever it requests."""
         self._by_rack = config.get("replica.selector.class") == RACK_AWARE_SELECTOR
         self._refresh_interval: int = config.get("replica.lag.time.max.ms") * MILLISECOND // 6
+        self._followers = FollowerSessions(config, replicas)
         self._sessions = FetchSessionCache(env, config.get("max.incremental.fetch.session.cache.slots"))
 
     def handlers(self) -> dict[Api, Handler]:
         return {Api.FETCH: self.fetch}
 
     def fetch(self, request: Request) -> None:
+        if request.connection in self._followers.by_connection:
+            self._followers.fetch(request)
+            return
         requested = read_fetch_request(request.header, request.frame, request.body_offset)
-        if requested.replica_id >= 0 and not request.authorize(CLUSTER_ACTION, CLUSTER, CLUSTER_NAME):
-            # The number of follower sessions is not limited, so only authorized followers get one.
-            requested.session_id, requested.session_epoch = 0, FINAL_EPOCH
+        if requested.replica_id >= 0:
+            self._followers.fetch(request)
+            return
         try:
             session, incremental = self._sessions.of(request.connection, requested, request.header.version)
         except KafkaError as error:

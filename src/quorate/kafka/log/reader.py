@@ -47,6 +47,9 @@ class FileSlice:
         self.position = position
         self.length = length
 
+    def __len__(self) -> int:
+        return self.length
+
 
 class _NoFile:
     def read(self, offset: int, length: int, done: ReadDone) -> None:

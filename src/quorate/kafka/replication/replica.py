@@ -42,8 +42,18 @@ class LogWaiter(Protocol):
     def wake(self) -> None:
         """Signal new records, or a change of the replica's role. Act in a later turn: the replica is mid-update."""
 
-    def notify(self) -> None:
-        """Signal a change that can wait for the next response: of the high watermark, or of the active brokers."""
+
+class Follower(Protocol):
+    """A follower's place in a fetch session. Each signal only takes note: the replica is mid-update."""
+
+    def wake(self) -> None:
+        """Signal new records, or a new log start offset."""
+
+    def committed(self) -> None:
+        """Signal a new high watermark."""
+
+    def changed(self) -> None:
+        """Signal a change of the replica's role, of its ISR or of the active brokers."""
 
 
 class PendingDeletion(Protocol):
@@ -131,7 +141,7 @@ class PartitionReplica:
         self.partition = partition
         self.traffic = manager.traffic.of(log.topic)
         self.consumers: dict[LogWaiter, None] = {}
-        self.followers: dict[LogWaiter, None] = {}
+        self.followers: dict[Follower, None] = {}
         self.deletions: list[PendingDeletion] = []
         self.gone = False
         """True once this replica is no longer served, because it was removed or replaced."""
@@ -217,9 +227,8 @@ class PartitionReplica:
             write = storing.popleft()
             write.end(write.appended)
         self.drain()
-        if self.followers:
-            for reader in tuple(self.followers):
-                reader.wake()
+        for follower in self.followers:
+            follower.wake()
         if not self.partition.leading:
             self._manager.stored(self)
 
@@ -262,6 +271,13 @@ class PartitionReplica:
             self._polling = True
             self._manager.env.call_at(self._manager.env.now() + _POLL_INTERVAL, poll)
 
+    def await_deletion(self, deletion: PendingDeletion) -> None:
+        """Tell the followers of the new log start offset, and end ``deletion`` when they have adopted it."""
+        self.deletions.append(deletion)
+        for follower in self.followers:
+            follower.wake()
+        self.drain()
+
     def _deleted(self) -> None:
         low = self.partition.low_watermark()
         deletions, self.deletions = self.deletions, []
@@ -285,8 +301,8 @@ class PartitionReplica:
                 committing.popleft()
         for reader in tuple(self.consumers):
             reader.wake()
-        for reader in self.followers:
-            reader.notify()
+        for follower in self.followers:
+            follower.committed()
 
     # ---- metadata changes
 
@@ -304,8 +320,8 @@ class PartitionReplica:
                 log.warning("%s: this leader may have lost records; it compares logs with its followers", own.folder)
         if own.set_aside and partition.broker in state.isr and not own.damaged:
             own.discard_set_aside()
-        for reader in self.followers:
-            reader.notify()
+        for follower in self.followers:
+            follower.changed()
         self.drain()
 
     def suspend(self) -> None:
@@ -349,8 +365,10 @@ class PartitionReplica:
         deletions, self.deletions = self.deletions, []
         for deletion in deletions:
             deletion.end(error)
-        for reader in (*self.consumers, *self.followers):
+        for reader in tuple(self.consumers):
             reader.wake()
+        for follower in self.followers:
+            follower.changed()
 
 
 def _report_duplicate(callback: AppendCallback, result: LogAppendInfo | KafkaError) -> None:

@@ -16,13 +16,14 @@ from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.kafka.network.network_client import NodeConnection
 from quorate.kafka.protocol import ErrorCode, KafkaError
 from quorate.kafka.protocol.bounds import check_offset
-from quorate.kafka.protocol.fetch import (
-    FetchedPartition,
-    FetchPartition,
-    FetchRequest,
-    FetchResponse,
-    read_fetch_response,
-    write_fetch_request,
+from quorate.kafka.protocol.replica_fetch import (
+    Key,
+    ReceivedRow,
+    ReplicaFetch,
+    RequestRow,
+    next_session_epoch,
+    read_response,
+    write_request,
 )
 from quorate.kafka.replication.contract import DivergingEpoch, FetchPosition, FollowerAction
 from quorate.kafka.replication.replica import PartitionReplica
@@ -33,15 +34,12 @@ if TYPE_CHECKING:
 
 log = getLogger(__name__)
 
-_VERSION: Final = 17
 _IN_FLIGHT_MAX: Final = 2
 _BACKOFF_MIN: Final = 20 * MILLISECOND
 _PARTITIONS_PER_REQUEST: Final = 500
 """The maximum number of partitions in one request. The next request has the rest."""
-_EPOCH_MAX: Final = (1 << 31) - 1
-
-Key = tuple[bytes, int]
-"""A topic id and a partition index."""
+_NO_ERROR: Final = ErrorCode.NONE
+_APPEND: Final = FollowerAction.APPEND
 
 
 class _PartitionFetchState:
@@ -238,60 +236,56 @@ class ReplicaFetcher:
                 dict.fromkeys(key for key, fetch_state in self._partitions.items() if not fetch_state.delayed)
             )
             self._forgotten.clear()
-        manager = self._manager
-        wanted: list[FetchPartition] = []
-        keys = [*islice(self._changed, _PARTITIONS_PER_REQUEST)]
+        manager, changed = self._manager, self._changed
+        topics: dict[bytes, list[RequestRow]] = {}
+        keys = [*islice(changed, _PARTITIONS_PER_REQUEST)]
         for key in keys:
             fetch_state = self._partitions[key]
-            position = fetch_state.replica.partition.fetch_position()
             own = fetch_state.replica.log
-            if position is None:
-                if own.durable_offset < own.end_offset:
-                    return  # ``stored`` is called when the records are stored.
-                continue
-            known = fetch_state.position
-            if known is None or known.offset != position.offset or known.leader_epoch != position.leader_epoch:
-                fetch_state.moved_in = self._sent + 1
-            fetch_state.position = position
-            wanted.append(
-                FetchPartition(
-                    key[0],
+            position = fetch_state.replica.partition.fetch_position()
+            if position is not None:
+                known = fetch_state.position
+                if known is None or known.offset != position.offset or known.leader_epoch != position.leader_epoch:
+                    fetch_state.moved_in = self._sent + 1
+                fetch_state.position = position
+                start = -1 if position.repair else own.start_offset
+                row = (
                     key[1],
-                    position.offset,
-                    manager.partition_bytes,
                     position.leader_epoch,
+                    position.offset,
                     position.last_fetched_epoch,
-                    -1 if position.repair else own.start_offset,
+                    start,
+                    manager.partition_bytes,
                 )
-            )
+                topics.setdefault(key[0], []).append(row)
+            elif own.durable_offset < own.end_offset:
+                return  # ``stored`` is called when the records are stored.
         for key in keys:
-            del self._changed[key]
-        if not (wanted or self._session):
-            return
-        if not (wanted or self._forgotten) and all(fetch_state.delayed for fetch_state in self._partitions.values()):
-            return  # The leader would respond to an empty session immediately.
-        # A partition that is both forgotten and wanted restarts in the session. The leader then sends its high
-        # watermark again, which we may have ignored.
-        forgotten = sorted(self._forgotten)
-        self._forgotten.clear()
-        wanted.sort(key=lambda partition: partition.topic)
-        request = FetchRequest(
-            wanted,
-            0 if self._changed else manager.wait_ms,
-            manager.min_bytes,
-            manager.max_bytes,
-            manager.replicas.broker,
-            manager.replicas.broker_epoch(),
-            session_id=self._session,
-            session_epoch=self._session_epoch,
-            forgotten=forgotten,
-        )
-        if self._session:
-            self._session_epoch = 1 if self._session_epoch == _EPOCH_MAX else self._session_epoch + 1
+            del changed[key]
+        if not topics and (
+            not self._session or (not self._forgotten and all(each.delayed for each in self._partitions.values()))
+        ):
+            return  # There is nothing to wait for.
         self._in_flight += 1
         self._sent += 1
+        # A partition that is both forgotten and wanted restarts in the session. The leader then sends its high
+        # watermark again, which we may have ignored.
+        request = ReplicaFetch(
+            manager.replicas.broker,
+            manager.replicas.broker_epoch(),
+            0 if changed else manager.wait_ms,
+            manager.min_bytes,
+            manager.max_bytes,
+            self._session,
+            self._session_epoch,
+            [*topics.items()],
+            [*self._forgotten],
+        )
+        self._forgotten.clear()
+        if self._session:
+            self._session_epoch = next_session_epoch(self._session_epoch)
         correlation = server.next_correlation_id()
-        frame = write_fetch_request(_VERSION, correlation, server.client_id, request)
+        frame = write_request(correlation, server.client_id, request)
         server.send_frame(correlation, frame, partial(self._on_response, server))
 
     def _on_response(self, server: NodeConnection, frame: bytes | None) -> None:
@@ -299,67 +293,52 @@ class ReplicaFetcher:
         if frame is None or server is not self._server:
             return  # The connection has closed.
         self._in_flight -= 1
+        error_code, session, rows = read_response(frame)
+        if error_code:
+            log.warning("broker %d refuses to be followed: %s", self.leader, ErrorCode(error_code).name)
+            server.abort()  # The next connection starts a new session, after the backoff.
+            return
         self._backoff = 0
-        _, response = read_fetch_response(_VERSION, frame)
-        if response.error_code:
-            # The leader has evicted the session to make room for others.
-            self._new_session()
-        else:
-            if not self._session and response.session_id:
-                self._session, self._session_epoch = response.session_id, 1
-            self._handle_response(response)
+        if not self._session and session:
+            self._session, self._session_epoch = session, 1
+        for row in rows:
+            self._on_row(row)
         self._schedule()
 
-    def _handle_response(self, response: FetchResponse) -> None:
-        for row in response.partitions:
-            assert isinstance(row.topic, bytes)
-            key = (row.topic, row.partition)
-            fetch_state = self._partitions.get(key)
-            if fetch_state is None or fetch_state.position is None:
-                continue  # This fetcher no longer follows the partition.
-            if (
-                fetch_state.position.offset != fetch_state.replica.log.end_offset
-                and not fetch_state.replica.log.damaged
-            ):
-                # This is a second response with the same records.
-                self._changed[key] = self._forgotten[key] = None
-                continue
-            if self._sent - self._in_flight < fetch_state.moved_in and (
-                row.records or row.error_code or row.diverging is not None
-            ):
-                # This belongs to an earlier position. The response to the current one follows.
-                if row.high_watermark > fetch_state.replica.log.high_watermark:
-                    self._changed[key] = self._forgotten[key] = None  # The leader has to send it again.
-                continue
-            start = fetch_state.replica.log.start_offset
-            try:
-                _check(row, self._manager.env)
-                applied = _apply(fetch_state.replica, fetch_state.position, row)
-            except KafkaError as error:
+    def _on_row(self, row: ReceivedRow) -> None:
+        key, error_code, _, _, diverging, records = row
+        fetch_state = self._partitions.get(key)
+        if fetch_state is None or fetch_state.position is None:
+            return  # This fetcher no longer follows the partition.
+        replica, position = fetch_state.replica, fetch_state.position
+        own = replica.log
+        if position.offset != own.end_offset and not own.damaged:
+            self._changed[key] = None  # This is a second response with the same records.
+            return
+        if self._sent - self._in_flight < fetch_state.moved_in and (records or error_code or diverging is not None):
+            return  # This belongs to an earlier position. The response to the current one follows.
+        start = own.start_offset
+        try:
+            _check(row, self._manager.env)
+            applied = _apply(replica, position, row)
+        except KafkaError as error:
+            log.warning("%s: cannot apply the fetch response of broker %d: %s", own.folder, self.leader, error)
+            applied = False
+        if applied and diverging is not None:
+            before, fetch_state.diverged = fetch_state.diverged, (position.leader_epoch, diverging)
+            if before == fetch_state.diverged:
                 log.warning(
-                    "%s-%d: cannot apply the fetch response of broker %d: %s",
-                    *_name(fetch_state.replica),
-                    self.leader,
-                    error,
+                    "%s: broker %d reports the same divergence again; a batch there may have a damaged "
+                    "leader epoch, at or after offset %d",
+                    *(own.folder, self.leader, own.end_offset),
                 )
-                applied = False
-            if applied and row.diverging is not None:
-                before, fetch_state.diverged = fetch_state.diverged, (fetch_state.position.leader_epoch, row.diverging)
-                if before == fetch_state.diverged:
-                    log.warning(
-                        "%s-%d: broker %d reports the same divergence again; a batch there may have a damaged "
-                        "leader epoch, at or after offset %d",
-                        *(*_name(fetch_state.replica), self.leader, fetch_state.replica.log.end_offset),
-                    )
-                    fetch_state.backoff, applied = self._manager.backoff, False
-            if not applied:
-                self._delay(key, fetch_state)
-                continue
-            fetch_state.backoff = 0
-            own = fetch_state.replica.log
-            moved = fetch_state.position.offset != own.end_offset or start != own.start_offset
-            if moved or row.diverging is not None or row.error_code:
-                self._changed[key] = None
+                fetch_state.backoff, applied = self._manager.backoff, False
+        if not applied:
+            self._delay(key, fetch_state)
+            return
+        fetch_state.backoff = 0
+        if position.offset != own.end_offset or start != own.start_offset or diverging is not None or error_code:
+            self._changed[key] = None
 
     def _new_session(self) -> None:
         self._session = self._session_epoch = 0
@@ -407,46 +386,44 @@ class ReplicaFetcher:
             self._server.abort()
 
 
-def _check(row: FetchedPartition, env: Environment) -> None:
+def _check(row: ReceivedRow, env: Environment) -> None:
     """Raise KafkaError for an offset that no leader can have."""
-    check_offset("high watermark", row.high_watermark, -1, env.wall_ms)
-    check_offset("log start offset", row.log_start_offset, -1, env.wall_ms)
-    if row.diverging is not None:
-        check_offset("end of the diverging epoch", row.diverging[1], 0, env.wall_ms)
+    _, _, high_watermark, log_start, diverging, _ = row
+    check_offset("high watermark", high_watermark, -1, env.wall_ms)
+    check_offset("log start offset", log_start, -1, env.wall_ms)
+    if diverging is not None:
+        check_offset("end of the diverging epoch", diverging[1], 0, env.wall_ms)
 
 
-def _apply(replica: PartitionReplica, position: FetchPosition, row: FetchedPartition) -> bool:
+def _apply(replica: PartitionReplica, position: FetchPosition, row: ReceivedRow) -> bool:
     """Apply the leader's response to our log. Return whether to fetch again immediately. Raises KafkaError."""
     own = replica.log
-    diverging = None if row.diverging is None else DivergingEpoch(*row.diverging)
+    _, code, high_watermark, log_start, diverging, records = row
+    error = ErrorCode(code) if code else _NO_ERROR
     action, offset = replica.partition.on_fetch_response(
-        position, ErrorCode(row.error_code), row.high_watermark, row.log_start_offset, diverging
+        position, error, high_watermark, log_start, None if diverging is None else DivergingEpoch(*diverging)
     )
-    if action == FollowerAction.WAIT:
-        if row.error_code == ErrorCode.CORRUPT_MESSAGE and position.leader_epoch == replica.partition.leader_epoch:
-            own.refill(position.leader_epoch)
-        replica.drain()
-        return False
-    if action == FollowerAction.REPAIR:
-        own.repair()
-        return False
-    if action == FollowerAction.APPEND:
-        assert not isinstance(row.records, int)
+    if action is _APPEND:
         # Delete first: the leader's first batch may begin before its log start, where our records have diverged.
-        own.delete_before(min(offset, own.high_watermark))
-        if row.records:
+        if offset > own.start_offset:
+            own.delete_before(min(offset, own.high_watermark))
+        if records:
             end = own.end_offset
-            own.append_as_follower(row.records, position.leader_epoch)
-            replica.traffic.replicated_in += len(row.records)
+            own.append_as_follower(records, position.leader_epoch)
+            replica.traffic.replicated_in += len(records)
             if own.end_offset == end:
                 return False  # The batches are from a deposed leader, or too new. New metadata will resolve it.
     elif action == FollowerAction.TRUNCATE:
         own.truncate(offset)
-    else:
+    elif action == FollowerAction.TRUNCATE_FULLY:
         own.truncate_fully(offset)
+    elif action == FollowerAction.REPAIR:
+        own.repair()
+        return False
+    else:
+        if error == ErrorCode.CORRUPT_MESSAGE and position.leader_epoch == replica.partition.leader_epoch:
+            own.refill(position.leader_epoch)
+        replica.drain()
+        return False
     replica.followed()
     return not own.truncating
-
-
-def _name(replica: PartitionReplica) -> tuple[str, int]:
-    return replica.log.topic, replica.log.partition

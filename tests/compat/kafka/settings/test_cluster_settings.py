@@ -27,7 +27,7 @@ from tests.support.sockets import buffer_sizes, listeners
 from quorate.kafka.metadata.image import BROKER, GROUP
 from quorate.kafka.protocol import Api, ErrorCode, read_header
 from quorate.kafka.protocol.batches import Record, build
-from quorate.kafka.protocol.fetch import read_fetch_request
+from quorate.kafka.protocol.replica_fetch import read_request
 
 UNREACHABLE = "localhost:1"
 """The advertised address of the client listeners. Replication works only if it uses another listener."""
@@ -143,10 +143,9 @@ def test_follower_fetches_with_its_settings(pair: Pair) -> None:
             frame = stream.read(int.from_bytes(stream.read(4)))
             if not frame.startswith(Api.FETCH.to_bytes(2)):
                 return False
-            header, body = read_header(frame)
-            request = read_fetch_request(header, frame, body)
+            request = read_request(frame, read_header(frame)[1])
             assert (request.max_wait_ms, request.min_bytes, request.max_bytes) == (321, 2, 3_000_000)
-            assert {partition.max_bytes for partition in request.partitions} == {2_000_000}
+            assert {row[-1] for _, rows in request.topics for row in rows} == {2_000_000}
             return 70_000 in dict(buffer_sizes(f"dport = :{pair.trap.getsockname()[1]}"))
         return False
 

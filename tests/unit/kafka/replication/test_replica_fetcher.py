@@ -8,7 +8,7 @@ from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.client_requests import batch, create, leader_of, produce
 
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError
-from quorate.kafka.protocol.fetch import FetchedPartition, FetchResponse, write_fetch_request
+from quorate.kafka.protocol.replica_fetch import write_request
 from quorate.kafka.replication import replica_fetcher
 from quorate.simulation.engine.scheduler import MILLISECOND
 
@@ -62,7 +62,7 @@ def test_follower_sends_no_fetch_while_all_partitions_back_off() -> None:
     client = Client(nodes, leader_of(nodes, "first"))
     with (
         patch.object(replica_fetcher, "_check", side_effect=KafkaError(ErrorCode.CORRUPT_MESSAGE)),
-        patch.object(replica_fetcher, "write_fetch_request", wraps=write_fetch_request) as sent,
+        patch.object(replica_fetcher, "write_request", wraps=write_request) as sent,
     ):
         produce(client, "first", batch("x"), acks=1)
         nodes.advance(1)
@@ -80,10 +80,9 @@ def test_divergence_in_the_response_to_an_earlier_fetch_is_ignored(caplog: pytes
     assert broker is not None
     fetcher, replica = broker.fetchers._by_leader[leader], broker.replicas.all["first", 0]
     nodes.advance(1)
-    row = FetchedPartition(replica.log.topic_id, 0)
-    row.diverging = (0, 0)
-    with patch.object(fetcher._partitions[replica.log.topic_id, 0], "moved_in", fetcher._sent + 1):
-        fetcher._handle_response(FetchResponse([row]))
+    key = (replica.log.topic_id, 0)
+    with patch.object(fetcher._partitions[key], "moved_in", fetcher._sent + 1):
+        fetcher._on_row((key, 0, 1, 0, (0, 0), b""))
     assert (replica.log.truncating, replica.log.end_offset, caplog.text) == (False, 1, "")
 
 

@@ -272,10 +272,11 @@ def test_cursor_does_not_reveal_an_unauthorized_topic() -> None:
 
 
 def test_unauthorized_client_gets_no_follower_fetch_session() -> None:
-    """Follower sessions do not count against the session limit."""
     root, alice = root_and_alice()
-    assert root.request(Api.FETCH, 11, replica_id=2, session_epoch=0)["session_id"] != 0
-    assert alice.request(Api.FETCH, 11, replica_id=2, session_epoch=0)["session_id"] == 0
+    fetch = {"replica_state": {"replica_id": 2}, "session_epoch": 0}
+    assert root.request(Api.FETCH, 17, **fetch)["session_id"] != 0
+    response = alice.request(Api.FETCH, 17, **fetch)
+    assert (response["error_code"], response["session_id"]) == (ErrorCode.TOPIC_AUTHORIZATION_FAILED, 0)
 
 
 def test_decisions_about_long_names_are_not_cached() -> None:

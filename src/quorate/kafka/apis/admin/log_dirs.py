@@ -137,9 +137,8 @@ class LogDirApis:
             raise KafkaError(ErrorCode.OFFSET_OUT_OF_RANGE)
         log.delete_before(offset)
         deletion = _DelayedDeletion(operation, replica, offset)
-        replica.deletions.append(deletion)
         self._replicas.deadlines.add(operation.request.message["timeout_ms"] * MILLISECOND, deletion)
-        replica.drain()
+        replica.await_deletion(deletion)
 
 
 class _DeleteRecordsRequest:
