@@ -1,38 +1,39 @@
-"""Fetch (versions 4 to 17; KIP-227, KIP-320, KIP-392, KIP-951), by which consumers read and followers replicate.
+"""Fetch (versions 4 to 17; KIP-227, KIP-320, KIP-392, KIP-951), by which consumers read.
 
-A fetch polls the partitions that may have changed, and locates their batches in the files. It sends large results
-directly from the files, and copies small ones into a single write with the rest of the response. If there are fewer
-bytes than the client wants, the fetch waits until a replica wakes it or its timeout expires.
+The requests of followers are passed on to ``replication.follower_session``.
+
+A fetch polls the partitions that may have changed. It takes a small tail of a log from memory, and otherwise locates
+the batches in the files, from which large results are sent directly. If there are fewer bytes than the client wants,
+the fetch waits until a replica wakes it or its timeout expires.
+
+Woken fetches are polled together, in a *round*. Consumers at the same position then share one result and its encoding.
+A broker that sends many small responses also delays the next round, so that responses grow with the load
+(``FetchLinger``).
 """
 
-from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from quorate.common.disk import Piece
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.kafka.apis.fetch_session import CachedPartition, FetchSession, FetchSessionCache
 from quorate.kafka.apis.metadata import add_current_leaders
 from quorate.kafka.config.definitions import RACK_AWARE_SELECTOR
 from quorate.kafka.log import FileSlice
 from quorate.kafka.log.damage import DamageError
-from quorate.kafka.log.read_committed import read_committed
-from quorate.kafka.metadata.acls import CLUSTER, CLUSTER_ACTION, CLUSTER_NAME, READ, TOPIC
-from quorate.kafka.network.counters import EXPECTED_ERRORS, FETCH_CONSUMER, FETCH_FOLLOWER
+from quorate.kafka.log.read_committed import has_aborted, read_committed
+from quorate.kafka.metadata.acls import READ, TOPIC
+from quorate.kafka.network.counters import EXPECTED_ERRORS, FETCH_CONSUMER
 from quorate.kafka.network.purgatory import Purgatory
 from quorate.kafka.network.quotas import CONSUMER, ClientQuotaManager
-from quorate.kafka.network.request import Handler, Part, Request
+from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError
-from quorate.kafka.protocol.bounds import check_offset
 from quorate.kafka.protocol.fetch import (
     FetchedPartition,
     FetchPartition,
     FetchRequest,
-    FetchResponse,
     read_fetch_request,
     write_fetch_response,
 )
-from quorate.kafka.replication.contract import DivergingEpoch
 from quorate.kafka.replication.follower_session import FollowerSessions
 from quorate.kafka.replication.replica import PartitionReplica
 from quorate.kafka.replication.replica_manager import ReplicaManager
@@ -50,10 +51,43 @@ _UNKNOWN_PARTITION_ERRORS: Final = (ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorC
 _PARTITIONS_PER_TURN: Final = 200
 """The number of partitions to poll in one turn of the event loop."""
 _COPY_MAX_BYTES: Final = 1 << 15
-"""The maximum bytes of records to copy into a response.
+"""The maximum bytes to copy into a response from one partition's tail, and from all files together.
 
 Each file slice takes two more sends, and each send wakes the client.
 """
+_TAILS_MAX_BYTES: Final = 1 << 20
+"""The size of a response up to which tails are copied into it."""
+
+LINGER_MAX: Final = 10 * MILLISECOND
+"""The maximum delay of a fetch."""
+_RESPONSE_INTERVAL: Final = 2 * MILLISECOND
+"""The average time between two responses to busy consumers, below which the broker delays them."""
+_BURST: Final = 100 * _RESPONSE_INTERVAL
+"""The credit of a quiet broker, which sends 100 such responses without any delay."""
+_BUSY_COMMITS: Final = 3
+"""The number of commits in one response from which a consumer is busy. One transaction causes two."""
+
+_Results = dict[tuple[PartitionReplica, FetchPartition], FetchedPartition]
+"""The results that the fetches of one round share: those without errors that need no file."""
+
+
+class FetchLinger:
+    """A token bucket that limits the rate of small responses to busy consumers.
+
+    A response costs the broker and the client about the same, whether it has one small batch or fifty. A consumer is
+    busy if its last response came a moment ago, was small, left nothing behind, and covered several commits. Others are
+    never delayed, so neither a consumer that catches up nor an exchange of single messages becomes slower.
+    """
+
+    __slots__ = ("until",)
+
+    def __init__(self) -> None:
+        self.until = -_BURST
+        """The time before which busy consumers are not polled."""
+
+    def responded(self, now: int) -> None:
+        """Count a response to a busy consumer."""
+        self.until = min(max(self.until, now - _BURST) + _RESPONSE_INTERVAL, now + LINGER_MAX)
 
 
 class FetchApi:
@@ -67,11 +101,13 @@ class FetchApi:
         self.quotas = quotas
         self.deadlines: Purgatory = replicas.deadlines
         self.max_bytes: int = config.get("fetch.max.bytes")
-        """The maximum size of a response to a consumer, whatever it requests."""
-        self._by_rack = config.get("replica.selector.class") == RACK_AWARE_SELECTOR
-        self._refresh_interval: int = config.get("replica.lag.time.max.ms") * MILLISECOND // 6
+        """The maximum size of a response, whatever the consumer requests."""
+        self.by_rack = config.get("replica.selector.class") == RACK_AWARE_SELECTOR
+        self.linger = FetchLinger()
         self._followers = FollowerSessions(config, replicas)
         self._sessions = FetchSessionCache(env, config.get("max.incremental.fetch.session.cache.slots"))
+        self._woken: list[DelayedFetch] = []
+        self._lingering: list[DelayedFetch] = []
 
     def handlers(self) -> dict[Api, Handler]:
         return {Api.FETCH: self.fetch}
@@ -80,26 +116,47 @@ class FetchApi:
         if request.connection in self._followers.by_connection:
             self._followers.fetch(request)
             return
-        requested = read_fetch_request(request.header, request.frame, request.body_offset)
+        header = request.header
+        requested = read_fetch_request(header, request.frame, request.body_offset)
         if requested.replica_id >= 0:
             self._followers.fetch(request)
             return
         try:
-            session, incremental = self._sessions.of(request.connection, requested, request.header.version)
+            session = self._sessions.of(request.connection, requested, header.version, self.replicas.image.offset)
         except KafkaError as error:
-            request.send(write_fetch_response(request.header, FetchResponse([], error.code)))
+            request.send(write_fetch_response(header, (), 0, error.code))
             return
-        request.kind = FETCH_FOLLOWER if session.follower else FETCH_CONSUMER
-        if session.follower:
-            session.eager = self._by_rack
-            self._refresh_idle_partitions(session)
-        DelayedFetch(self, request, requested, session, incremental).begin()
+        request.kind = FETCH_CONSUMER
+        fetch = DelayedFetch(self, request, requested, session)
+        now = request.received_at
+        if now < self.linger.until and now < session.busy_until and requested.max_wait_ms > 0:
+            if not self._lingering:
+                self.env.call_at(self.linger.until, partial(self._run_round, self._lingering))
+            self._lingering.append(fetch)
+        else:
+            fetch.poll(None)
+        if not fetch.completed:
+            self.deadlines.add(max(requested.max_wait_ms, 0) * MILLISECOND, fetch)
+
+    def poll_soon(self, fetch: "DelayedFetch") -> None:
+        """Poll a fetch in the next turn of the event loop, together with all others that this turn has woken."""
+        if not self._woken:
+            self.env.call_soon(partial(self._run_round, self._woken))
+        self._woken.append(fetch)
+
+    def _run_round(self, queue: list["DelayedFetch"]) -> None:
+        """Poll the queued fetches, which share their results."""
+        fetches = queue.copy()
+        queue.clear()
+        shared: dict[tuple[int, int], _Results] = {}
+        for fetch in fetches:
+            fetch.poll(shared.setdefault(fetch.variant, {}) if len(fetches) > 1 else None)
 
     def preferred_read_replica(self, request: Request, replica: PartitionReplica, offset: int, rack: str) -> int:
         """Return a replica in the client's rack that it should read from, or -1 to stay here (KIP-392)."""
         brokers = self.replicas.image.brokers
         own = brokers.get(self.replicas.broker)
-        if not (self._by_rack and rack and replica.partition.leading) or own is None or own.rack == rack:
+        if not replica.partition.leading or own is None or own.rack == rack:
             return -1
         in_rack = [
             (end, -broker)
@@ -111,17 +168,6 @@ class FetchApi:
         ]
         return -max(in_rack)[1] if in_rack else -1
 
-    def _refresh_idle_partitions(self, session: FetchSession) -> None:
-        """Periodically mark all of a follower's partitions as ready.
-
-        A follower that sends no new offset for a partition is still caught up. Idle partitions must record that from
-        time to time, or the follower would drop out of their ISR.
-        """
-        now = self.env.now()
-        if now - session.refreshed_at > self._refresh_interval:
-            session.refreshed_at = now
-            session.ready.update(dict.fromkeys(session.cached_partitions.values()))
-
 
 class DelayedFetch:
     """A Fetch request in progress, and an operation in the purgatory. Mirrors Kafka's ``DelayedFetch``."""
@@ -132,34 +178,37 @@ class DelayedFetch:
         "_expired",
         "_fetch_request",
         "_found",
-        "_incremental",
+        "_max_bytes",
         "_max_offset",
         "_must_respond",
         "_omitted",
         "_polling",
+        "_rack",
         "_reading_inline",
         "_request",
-        "_scheduled",
         "_session",
         "_size",
-        "_slices",
+        "_sliced",
         "_to_poll",
         "completed",
+        "variant",
     )
 
-    def __init__(
-        self, api: FetchApi, request: Request, requested: FetchRequest, session: FetchSession, incremental: bool
-    ) -> None:
+    def __init__(self, api: FetchApi, request: Request, requested: FetchRequest, session: FetchSession) -> None:
         self._api = api
         self._request = request
         self._fetch_request = requested
         self._session = session
-        self._incremental = incremental
+        self._max_bytes = min(requested.max_bytes, api.max_bytes)
+        self._rack = requested.rack_id if api.by_rack else ""
+        self.variant = (request.header.version, requested.isolation_level)
+        """Fetches that agree in this get the same result from the same position."""
         self._found: dict[CachedPartition, FetchedPartition] = {}
         """The result of each partition, as of its last poll."""
-        self._slices: dict[CachedPartition, FileSlice] = {}
         self._size = 0
-        """The total bytes of ``_slices``."""
+        """The total bytes of their records."""
+        self._sliced = False
+        """True if any records are in a file."""
         self._must_respond = False
         """True if a result must reach the client immediately."""
         self._to_poll: list[CachedPartition] = []
@@ -173,186 +222,161 @@ class DelayedFetch:
         self._omitted: list[CachedPartition] = []
         """The partitions that did not fit into the response."""
         self._expired = False
-        self._scheduled = False
         self.completed = False
-
-    def begin(self) -> None:
-        """Poll the partitions, and respond or start to wait. An earlier fetch of the same session ends first."""
-        session = self._session
-        if session.pending_fetch is not None:
-            session.pending_fetch.cancel()
         session.pending_fetch = self
-        self._request.on_cancel = self.cancel
-        self._request.force_complete = self.on_expiration
-        self._try_complete()
-        if not self.completed:
-            self._api.deadlines.add(max(self._fetch_request.max_wait_ms, 0) * MILLISECOND, self)
+        request.on_cancel = self.cancel
+        request.force_complete = self.on_expiration
 
     def cancel(self) -> None:
         """Respond now, because the client has disconnected or has sent another request in this session."""
         if not self.completed:
-            self._guarded(self._respond)
+            self._omitted += self._to_poll
+            if self._awaited is not None:
+                self._omitted.append(self._awaited)
+            try:
+                self._respond()
+            except Exception:
+                self._fail()
 
     def on_expiration(self) -> None:
         self._expired = True
-        if not (self._polling or self.completed):
-            self._try_complete()
+        self.poll(None)
 
     def wake(self) -> None:
         """Poll again in a later turn, because a partition has changed."""
-        if not (self._scheduled or self.completed):
-            self._scheduled = True
-            self._api.env.call_soon(self._retry)
-
-    def _retry(self) -> None:
-        self._scheduled = False
-        if not (self.completed or self._polling):
-            self._try_complete()
+        self._api.poll_soon(self)
 
     # ---- polling
 
-    def _try_complete(self) -> None:
+    def poll(self, shared: _Results | None) -> None:
         """Poll all ready partitions, and respond if the fetch is satisfied."""
-        self._polling = True
-        ready = self._session.ready
-        self._to_poll = list(ready)
-        self._to_poll.reverse()
-        ready.clear()
-        self._continue()
+        if not (self._polling or self.completed):
+            self._polling = True
+            ready = self._session.ready
+            self._to_poll = [*reversed(ready)]
+            ready.clear()
+            self._continue(None if self._rack else shared)
 
-    def _continue(self) -> None:
+    def _continue(self, shared: _Results | None = None) -> None:
         if not self.completed:
-            self._guarded(self._poll_partitions)
+            try:
+                self._poll_partitions(shared)
+            except Exception:
+                self._fail()
 
-    def _guarded(self, work: Callable[[], None]) -> None:
-        try:
-            work()
-        except Exception:
-            self._end()
-            self._request.fail_internally()
+    def _fail(self) -> None:
+        self._session.invalidate()
+        self._end()
+        self._request.fail_internally()
 
-    def _poll_partitions(self) -> None:
-        to_poll = self._to_poll
-        left = len(to_poll) - _PARTITIONS_PER_TURN
+    def _poll_partitions(self, shared: _Results | None) -> None:
+        to_poll, results, replicas = self._to_poll, self._found, self._api.replicas
+        budget = _PARTITIONS_PER_TURN
+        topic, name = None, ""
         while to_poll:
-            if len(to_poll) == left:
+            if not budget:
                 self._api.env.call_soon(self._continue)  # Yield to the event loop.
                 return
+            budget -= 1
             cached = to_poll.pop()
-            before = self._slices.pop(cached, None)
-            if before is not None:
-                self._size -= before.length
+            if cached in results:
+                self._size -= results[cached].size
+            replica = None
             try:
-                reads = self._check(cached)
+                if cached.topic != topic:
+                    topic, name = cached.topic, self._readable(cached.topic)
+                replica = replicas.find(name, cached.requested[0]) or replicas.any(name, cached.requested[0])
+                if replica is not cached.replica:
+                    cached.follow(replica)
+                replica.traffic.fetches += 1
+                found = None if shared is None else shared.get((replica, cached.requested))
+                if (
+                    found is not None
+                    and found.high_watermark == replica.log.high_watermark
+                    and self._size + found.size <= min(self._max_bytes, _TAILS_MAX_BYTES)
+                ):
+                    results[cached] = found
+                    self._size += found.size
+                elif self._check(cached, replica, shared):
+                    return  # The log is reading, and will call back.
             except KafkaError as error:
-                requested = cached.requested
-                found = self._found[cached] = FetchedPartition(requested.topic, requested.partition, error.code)
-                if error.code in _UNKNOWN_PARTITION_ERRORS:
-                    found.aborted = []
+                if replica is None:
+                    cached.follow(None)
+                aborted: list[tuple[int, int]] | None = [] if error.code in _UNKNOWN_PARTITION_ERRORS else None
+                results[cached] = FetchedPartition(cached.topic, cached.requested[0], error.code, aborted=aborted)
                 self._must_respond = True
-                continue
-            if reads:
-                return  # The log is reading, and will call back.
         self._polling = False
-        enough = self._size >= self._fetch_request.min_bytes or self._must_respond or self._omitted
-        if enough or self._expired or self._fetch_request.max_wait_ms <= 0 or not self._session.cached_partitions:
+        requested, session = self._fetch_request, self._session
+        enough = self._size >= requested.min_bytes or self._must_respond or self._omitted
+        if enough or self._expired or requested.max_wait_ms <= 0 or not session.cached_partitions:
             self._respond()
+        elif session.ready:
+            self.wake()
+        else:
+            session.waiting_fetch = self
 
-    def _check(self, cached: CachedPartition) -> bool:
-        """Poll one partition. Return True if its log is still reading. Raises KafkaError with the partition's error."""
-        api, session, requested = self._api, self._session, cached.requested
-        replicas = api.replicas
-        topic = requested.topic
+    def _readable(self, topic: str | bytes) -> str:
+        """Return the name of a topic. Raises KafkaError if its id is unknown, or if the client may not read it."""
         if isinstance(topic, bytes):
-            known = replicas.image.topic_ids.get(topic)
+            known = self._api.replicas.image.topic_ids.get(topic)
             if known is None:
-                cached.follow(None)
                 raise KafkaError(ErrorCode.UNKNOWN_TOPIC_ID)
             topic = known.name
-        if not self._may_read(topic):
-            cached.follow(None)
+        if not self._request.authorize(READ, TOPIC, topic):
             raise KafkaError(ErrorCode.TOPIC_AUTHORIZATION_FAILED)
-        replica = replicas.find(topic, requested.partition)
-        cached.follow(replica)
-        if replica is None:
-            replica = replicas.any(topic, requested.partition)
-        replica.traffic.fetches += 1
+        return topic
+
+    def _check(self, cached: CachedPartition, replica: PartitionReplica, shared: _Results | None) -> bool:
+        """Poll one partition. Return True if its log is still reading. Raises KafkaError with the partition's error."""
+        index, leader_epoch, offset, last_fetched_epoch, max_bytes = cached.requested
         partition, log = replica.partition, replica.log
-        found = self._found[cached] = FetchedPartition(requested.topic, requested.partition)
-        diverging = None
-        if session.follower:
-            diverging = self._on_follower_fetch(replica, requested)
-            max_offset = log.written_offset
-            self._must_respond |= session.eager and partition.high_watermark != cached.sent_high_watermark
+        version, isolation_level = self.variant
+        if version < _FOLLOWER_READS_FROM:
+            partition.check_leader(leader_epoch)
         else:
-            check = (
-                partition.check_leader
-                if self._request.header.version < _FOLLOWER_READS_FROM
-                else partition.check_readable
-            )
-            check(requested.current_leader_epoch)
-            diverging = partition.find_divergence(requested.fetch_offset, requested.last_fetched_epoch)
-            max_offset = min(partition.high_watermark, log.written_offset)
-        found.high_watermark = partition.high_watermark
-        found.last_stable_offset = log.last_stable_offset
-        found.log_start_offset = log.start_offset
-        if diverging is not None:
+            partition.check_readable(leader_epoch)
+        found = self._found[cached] = FetchedPartition(
+            cached.topic, index, 0, log.high_watermark, log.last_stable_offset, log.start_offset
+        )
+        if last_fetched_epoch >= 0 and (diverging := partition.find_divergence(offset, last_fetched_epoch)):
             if diverging.out_of_range:
                 found.error_code = ErrorCode.OFFSET_OUT_OF_RANGE
             else:
                 found.diverging = (diverging.epoch, diverging.end_offset)
             self._must_respond = True
             return False
-        if not session.follower:
-            found.preferred_read_replica = api.preferred_read_replica(
-                self._request, replica, requested.fetch_offset, self._fetch_request.rack_id
-            )
+        if self._rack:
+            found.preferred_read_replica = self._api.preferred_read_replica(self._request, replica, offset, self._rack)
             if found.preferred_read_replica >= 0:
                 self._must_respond = True
                 return False
-            if self._fetch_request.isolation_level == _READ_COMMITTED:
-                found.aborted = []
-                max_offset = min(max_offset, found.last_stable_offset)
-        if requested.fetch_offset == max_offset and log.unresolved is None:
+        max_offset = min(log.high_watermark, log.written_offset)
+        if isolation_level == _READ_COMMITTED:
+            found.aborted = []
+            max_offset = min(max_offset, found.last_stable_offset)
+        if offset == max_offset and log.unresolved is None:
             return False
-        self._max_offset = max_offset
-        max_bytes = (
-            self._fetch_request.max_bytes if session.follower else min(self._fetch_request.max_bytes, api.max_bytes)
-        )
-        left = min(requested.max_bytes, max_bytes - self._size)
+        left = min(max_bytes, self._max_bytes - self._size)
         if left <= 0 and self._size:
             self._omitted.append(cached)
             return False
+        if found.aborted is None or (log.unresolved is None and not has_aborted(log, offset)):
+            limit = min(left, _COPY_MAX_BYTES, _TAILS_MAX_BYTES - self._size)
+            tail = log.read_tail(offset, max_offset, limit) if limit > 0 else None
+            if tail is not None and tail[1] == max_offset:
+                found.records, found.end = tail
+                found.size = len(tail[0])
+                self._size += found.size
+                if shared is not None:
+                    shared[replica, cached.requested] = found
+                return False
+        self._max_offset = max_offset
         self._awaited = cached
         self._reading_inline = True
         read = log.read if found.aborted is None else partial(read_committed, log, found.aborted)
-        read(requested.fetch_offset, left, max_offset, self._read, at_least_one=not self._size)
+        read(offset, left, max_offset, self._read, at_least_one=not self._size)
         self._reading_inline = False
         return self._awaited is not None
-
-    def _may_read(self, topic: str) -> bool:
-        if self._session.follower:
-            return self._request.authorize(CLUSTER_ACTION, CLUSTER, CLUSTER_NAME)
-        return self._request.authorize(READ, TOPIC, topic)
-
-    def _on_follower_fetch(self, replica: PartitionReplica, requested: FetchPartition) -> DivergingEpoch | None:
-        """Pass a follower's position to the replication core. Raises KafkaError if the core rejects it."""
-        request = self._fetch_request
-        # The broker epoch is a metadata offset. Check it, because the leader rejects every later fetch with a lower
-        # one.
-        check_offset("broker epoch", request.replica_epoch, -1, self._api.env.wall_ms)
-        try:
-            return replica.partition.on_fetch(
-                self._api.env.now(),
-                request.replica_id,
-                request.replica_epoch,
-                requested.fetch_offset,
-                requested.last_fetched_epoch,
-                requested.current_leader_epoch,
-                requested.log_start_offset,
-            )
-        finally:
-            replica.drain()
 
     def _read(self, result: FileSlice | KafkaError) -> None:
         cached, self._awaited = self._awaited, None
@@ -363,14 +387,16 @@ class DelayedFetch:
             if isinstance(result, DamageError) and cached.replica is not None and cached.replica.partition.replaceable:
                 # Clients then look up the leader again, which will be another replica.
                 code = ErrorCode.KAFKA_STORAGE_ERROR
-            self._found[cached] = FetchedPartition(cached.requested.topic, cached.requested.partition, code)
+            self._found[cached] = FetchedPartition(cached.topic, cached.requested[0], code)
             self._must_respond = True
             if cached.replica is not None and result.code not in EXPECTED_ERRORS:
                 cached.replica.traffic.failed_fetches += 1
         elif result.length:
-            self._slices[cached] = result
+            found = self._found[cached]
+            found.records, found.size, found.end = result, result.length, result.end
             self._size += result.length
-        elif cached.requested.fetch_offset < self._max_offset:
+            self._sliced = True
+        elif cached.requested[2] < self._max_offset:
             self._omitted.append(cached)
         if not self._reading_inline:
             self._continue()
@@ -380,92 +406,108 @@ class DelayedFetch:
     def _throttled(self) -> bool:
         """Return whether the client exceeds its quota. If so, send it an empty response with the throttle time."""
         request, quotas, session = self._request, self._api.quotas, self._session
-        wait = 0 if session.follower else quotas.record(CONSUMER, request, self._size)
+        wait = quotas.record(CONSUMER, request, self._size)
         if not wait:
             return False
         quotas.unrecord(CONSUMER, request, self._size)
-        session.ready.update(dict.fromkeys(session.cached_partitions.values()))
+        session.invalidate()
         self._end()
         request.connection.mute(wait)
-        request.send(write_fetch_response(request.header, FetchResponse([], 0, session.id, wait // MILLISECOND)))
+        request.send(write_fetch_response(request.header, (), session.id, 0, wait // MILLISECOND))
         return True
 
     def _respond(self) -> None:
         if self._size and self._throttled():
             return
-        session, slices = self._session, self._slices
-        included = [
-            cached
-            for cached, found in self._found.items()
-            if not self._incremental or cached in slices or self._has_changed(cached, found)
-        ]
-        if len(included) > 1:
-            # The partitions of one topic must be adjacent.
-            order: dict[str | bytes, int] = {}
-            for cached in included:
-                order.setdefault(cached.requested.topic, len(order))
-            included.sort(key=lambda cached: order[cached.requested.topic])
-        rows: list[FetchedPartition] = []
-        files: list[FileSlice] = []
-        # The omitted partitions come first in the next fetch.
-        session.ready.update(dict.fromkeys(self._omitted))
-        for cached in included:
-            found = self._found[cached]
-            # A client that gets an error or a diverging epoch ignores the other fields.
-            accepted = not found.error_code and found.diverging is None
-            cached.sent_high_watermark = found.high_watermark if accepted else -1
-            cached.sent_log_start = found.log_start_offset if accepted else -1
-            part = slices.get(cached)
-            if part is not None:
-                found.records = part.length
-                files.append(part)
-                if cached.replica is not None:
-                    traffic = cached.replica.traffic
-                    if session.follower:
-                        traffic.replicated_out += part.length
-                    else:
-                        traffic.bytes_out += part.length
-            if part is not None or found.error_code:
-                session.ready[cached] = None
-            rows.append(found)
-        header = self._request.header
-        redirects = self._must_respond and not session.follower and header.version >= _CURRENT_LEADER_FROM
-        nodes = add_current_leaders(self._api.replicas.image, self._request.listener, rows) if redirects else ()
-        frame = write_fetch_response(header, FetchResponse(rows, 0, session.id), nodes)
-        parts: list[Part] = []
-        for index, piece in enumerate(frame):
-            assert isinstance(piece, bytes)
-            parts.append(piece)
-            if index < len(files):
-                parts.append(files[index])
+        api, session, header = self._api, self._session, self._request.header
+        if self._sliced and self._size <= _COPY_MAX_BYTES:
+            self._copy_slices()
+        for cached in self._omitted:
+            session.ready[cached] = None  # They come first in the next fetch.
+        rows, behind = self._record_results()
+        if self._fetch_request.session_epoch <= 0:
+            rows = self._all_rows()
+        redirects = self._must_respond and header.version >= _CURRENT_LEADER_FROM
+        nodes = add_current_leaders(api.replicas.image, self._request.listener, rows) if redirects else ()
+        parts = write_fetch_response(header, rows, session.id, 0, 0, nodes)
+        session.busy_until = 0
+        if session.commits >= _BUSY_COMMITS and 0 < self._size <= _COPY_MAX_BYTES and not (behind or self._omitted):
+            now = api.env.now()
+            session.busy_until = now + LINGER_MAX
+            api.linger.responded(now)
+        session.commits = 0
         self._end()
-        self._request.send(_join_parts(parts) if 0 < self._size <= _COPY_MAX_BYTES else parts)
+        self._request.send(parts)
 
-    def _has_changed(self, cached: CachedPartition, found: FetchedPartition) -> bool:
-        return (
-            found.error_code != 0
-            or found.diverging is not None
-            or found.preferred_read_replica >= 0
-            or found.high_watermark != cached.sent_high_watermark
-            or found.log_start_offset != cached.sent_log_start
-        )
+    def _copy_slices(self) -> None:
+        """Replace the file slices by their bytes, where that needs no disk access."""
+        for found in self._found.values():
+            part = found.records
+            if not isinstance(part, bytes) and (piece := part.file.peek(part.position, part.length)) is not None:
+                found.records = bytes(piece)
+
+    def _record_results(self) -> tuple[list[FetchedPartition], bool]:
+        """Record in the session what the client is about to learn.
+
+        Returns:
+            The results that are new to the client, and whether any partition has more records or an error.
+        """
+        rows, served, behind = [], self._session.served, False
+        for cached, found in self._found.items():
+            cached.caught_up = cached.empty = None
+            replica = cached.replica
+            if found.error_code or found.diverging is not None:
+                # The client ignores the other fields.
+                cached.sent_high_watermark = cached.sent_log_start = -1
+                rows.append(found)
+                served.append(cached)
+                behind = True
+                continue
+            index, leader_epoch, offset, last_fetched_epoch, max_bytes = cached.requested
+            if found.size:
+                offset = found.end
+                rows.append(found)
+                served.append(cached)
+                if replica is not None:
+                    replica.traffic.bytes_out += found.size
+            elif (
+                found.high_watermark != cached.sent_high_watermark
+                or found.log_start_offset != cached.sent_log_start
+                or found.preferred_read_replica >= 0
+            ):
+                rows.append(found)
+            cached.sent_high_watermark = found.high_watermark
+            cached.sent_last_stable = found.last_stable_offset
+            cached.sent_log_start = found.log_start_offset
+            if offset != (found.high_watermark if found.aborted is None else found.last_stable_offset):
+                behind = True
+                if not found.size:
+                    served.append(cached)
+            elif last_fetched_epoch < 0 and not self._rack and replica is not None and replica.log.unresolved is None:
+                cached.caught_up = (index, leader_epoch, offset, last_fetched_epoch, max_bytes)
+        return rows, behind
+
+    def _all_rows(self) -> list[FetchedPartition]:
+        """Return the results for a full response, which also has the partitions that needed no poll."""
+        rows, results = [], self._found
+        committed = self.variant[1] == _READ_COMMITTED
+        for cached in self._session.cached_partitions.values():
+            if cached in results:
+                rows.append(results[cached])
+            elif cached.caught_up is not None:
+                if cached.empty is None:
+                    offsets = (cached.sent_high_watermark, cached.sent_last_stable, cached.sent_log_start)
+                    cached.empty = FetchedPartition(
+                        cached.topic, cached.requested[0], 0, *offsets, [] if committed else None
+                    )
+                rows.append(cached.empty)
+        return rows
 
     def _end(self) -> None:
         self.completed = True
-        self._slices.clear()  # The slices keep files open, and the purgatory may keep this object for a long time.
+        self._found.clear()  # Slices keep files open, and the purgatory may keep this object for a long time.
         session = self._session
         if session.pending_fetch is self:
-            session.pending_fetch = None
-        if not session.id:
+            session.pending_fetch = session.waiting_fetch = None
+        if session.connection is None:
             session.end()
-
-
-def _join_parts(parts: list[Part]) -> list[Part]:
-    """Join the response into one part, if all its records are in memory."""
-    pieces: list[Piece] = []
-    for part in parts:
-        piece = part if isinstance(part, bytes) else part.file.peek(part.position, part.length)
-        if piece is None:
-            return parts
-        pieces.append(piece)
-    return [b"".join(pieces)]

@@ -7,7 +7,8 @@ connection.
 
 A session also tracks which of its partitions are *ready*, which means that they may have changed. A replica marks its
 partition as ready when it changes. So the cost of a fetch depends on the changes, and not on the number of idle
-partitions.
+partitions. A client without a session, such as librdkafka, sends all its partitions every time. Its connection gets a
+session with id 0, which the client does not know of, and each request is compared with the previous one.
 """
 
 from typing import TYPE_CHECKING, Protocol
@@ -15,8 +16,8 @@ from typing import TYPE_CHECKING, Protocol
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.kafka.controller.topics import NAME_MAX
 from quorate.kafka.protocol import ErrorCode, KafkaError
-from quorate.kafka.protocol.fetch import FetchPartition, FetchRequest
-from quorate.kafka.protocol.fetch.request import PARTITIONS_MAX
+from quorate.kafka.protocol.fetch import FetchedPartition, FetchPartition, FetchRequest
+from quorate.kafka.protocol.fetch.request import BY_ID_FROM, PARTITIONS_MAX
 
 if TYPE_CHECKING:
     from quorate.kafka.network.request import RequestChannel
@@ -45,90 +46,135 @@ class PendingFetch(Protocol):
 class CachedPartition:
     """One partition of a fetch session. It is a ``LogWaiter`` of the partition's replica."""
 
-    __slots__ = ("replica", "requested", "sent_end", "sent_high_watermark", "sent_log_start", "session")
+    __slots__ = (
+        "caught_up",
+        "empty",
+        "replica",
+        "requested",
+        "sent_high_watermark",
+        "sent_last_stable",
+        "sent_log_start",
+        "session",
+        "topic",
+    )
 
-    def __init__(self, session: "FetchSession", requested: FetchPartition) -> None:
+    def __init__(self, session: "FetchSession", topic: str | bytes, requested: FetchPartition) -> None:
         self.session = session
+        self.topic = topic
         self.requested = requested
         """The client's latest fetch position and limits."""
+        self.caught_up: FetchPartition | None = None
+        """The value of ``requested`` for which a poll would find nothing new until the replica changes, if known."""
+        self.empty: FetchedPartition | None = None
+        """The result of such a poll, once a full response has needed it."""
         self.replica: PartitionReplica | None = None
         """The replica that wakes this partition, or None if this broker has none."""
         self.sent_high_watermark = -1
+        self.sent_last_stable = -1
         self.sent_log_start = -1
         """The values that the client last received. With -1, the next response includes them."""
 
     def wake(self) -> None:
         session = self.session
         session.ready[self] = None
-        if session.pending_fetch is not None:
-            session.pending_fetch.wake()
-
-    def notify(self) -> None:
-        """Mark the partition as ready. Only an eager session is woken, because there are no new records."""
-        if self.session.eager:
-            self.wake()
-        else:
-            self.session.ready[self] = None
+        session.commits += 1
+        waiting = session.waiting_fetch
+        if waiting is not None:
+            session.waiting_fetch = None
+            waiting.wake()
 
     def follow(self, replica: "PartitionReplica | None") -> None:
         """Register with this replica, and unregister from the previous one."""
-        if replica is self.replica:
-            return
         if self.replica is not None:
-            (self.replica.followers if self.session.follower else self.replica.consumers).pop(self, None)
+            self.replica.consumers.pop(self, None)
         self.replica = replica
         if replica is not None:
-            (replica.followers if self.session.follower else replica.consumers)[self] = None
+            replica.consumers[self] = None
 
 
 class FetchSession:
-    """The partitions that one client fetches. With ``id`` 0, the session lasts for one request.
-
-    ``follower`` is true if the client is a broker that replicates.
-    """
+    """The partitions that one consumer fetches. With ``id`` 0, every request replaces them."""
 
     __slots__ = (
+        "_context",
+        "busy_until",
         "by_id",
         "cached_partitions",
+        "commits",
         "connection",
-        "eager",
         "epoch",
-        "follower",
         "id",
         "pending_fetch",
         "ready",
-        "refreshed_at",
+        "served",
         "used_at",
+        "waiting_fetch",
     )
 
-    def __init__(self, id: int, follower: bool, by_id: bool) -> None:
+    def __init__(self, id: int, by_id: bool) -> None:
         self.id = id
         self.epoch = 1
         """The session epoch of the next request."""
-        self.follower = follower
-        self.eager = False
-        """True for a follower that consumers read from. It gets each new high watermark immediately."""
         self.by_id = by_id
         """True if the client identifies topics by id (Fetch version 13 and later)."""
         self.cached_partitions: dict[Key, CachedPartition] = {}
         self.ready: dict[CachedPartition, None] = {}
+        self.served: list[CachedPartition] = []
+        """The partitions that the next fetch must poll again, unless its request shows that they are caught up."""
         self.pending_fetch: PendingFetch | None = None
         """The request in progress."""
-        self.refreshed_at = 0
-        """The time at which all partitions of a follower were last marked as ready."""
+        self.waiting_fetch: PendingFetch | None = None
+        """That request, while it has to be woken by the next change."""
+        self.commits = 0
+        """The number of changes of the partitions since the last response."""
+        self.busy_until = 0
+        """A request before this time comes from a consumer that follows a steady stream of small commits."""
         self.used_at = 0
         self.connection: RequestChannel | None = None
-        """The connection that last used the session."""
+        """The connection that last used the session, or None if the session ends with its request."""
+        self._context: tuple[object, ...] = ()
 
-    def update(self, requested: FetchPartition) -> None:
-        """Add or update a partition, and mark it as ready."""
-        key = (requested.topic, requested.partition)
-        cached = self.cached_partitions.get(key)
-        if cached is None:
-            cached = self.cached_partitions[key] = CachedPartition(self, requested)
-        else:
-            cached.requested = requested
-        self.ready[cached] = None
+    def update(self, request: FetchRequest, version: int, metadata_offset: int) -> None:
+        """Add or update the partitions of a request. Mark them as ready, unless they are known to be caught up."""
+        # A poll also depends on these. The metadata includes the ACLs.
+        context = (metadata_offset, version, request.isolation_level, request.rack_id, self.connection)
+        changed, self._context = context != self._context, context
+        partitions = previous = self.cached_partitions
+        ready = woken = self.ready
+        if not self.id:
+            # Partitions are polled in the order of the request, which such clients rotate for fairness.
+            partitions, ready = self.cached_partitions, self.ready = {}, {}
+        for topic, rows in request.topics:
+            for requested in rows:
+                key = (topic, requested[0])
+                cached = previous.get(key) or partitions.get(key) or CachedPartition(self, topic, requested)
+                partitions[key] = cached
+                cached.requested = requested
+                if (
+                    changed
+                    or requested != cached.caught_up
+                    or cached in woken
+                    or cached.replica is None
+                    or cached.replica.log.start_offset != cached.sent_log_start
+                ):
+                    cached.caught_up = None
+                    ready[cached] = None
+        if self.id:
+            for cached in self.served:
+                requested = cached.requested
+                if requested != cached.caught_up and partitions.get((cached.topic, requested[0])) is cached:
+                    ready[cached] = None
+        elif previous.keys() != partitions.keys():
+            for key, cached in previous.items():
+                if key not in partitions:
+                    cached.follow(None)
+        self.served.clear()
+
+    def invalidate(self) -> None:
+        """Mark all partitions as ready, because the results of a fetch have not reached the client."""
+        for cached in self.cached_partitions.values():
+            cached.caught_up = None
+            self.ready[cached] = None
 
     def forget(self, key: Key) -> None:
         cached = self.cached_partitions.pop(key, None)
@@ -141,56 +187,75 @@ class FetchSession:
             cached.follow(None)
         self.cached_partitions.clear()
         self.ready.clear()
+        self.served.clear()
 
 
 class FetchSessionCache:
-    """The broker's fetch sessions. ``max_sessions`` is ``max.incremental.fetch.session.cache.slots``."""
+    """The broker's fetch sessions. ``max_sessions`` is ``max.incremental.fetch.session.cache.slots``.
+
+    It limits the sessions that clients have requested, and separately those with id 0.
+    """
 
     def __init__(self, env: Environment, max_sessions: int) -> None:
         self._env = env
         self._max_sessions = max_sessions
         self._sessions: dict[int, FetchSession] = {}
         """The sessions by id, least recently used first."""
+        self._implicit: dict[RequestChannel, FetchSession] = {}
+        """The sessions with id 0."""
         self._owned: dict[RequestChannel, dict[int, None]] = {}
         """The ids of each connection's sessions, oldest first."""
 
     def __len__(self) -> int:
         return len(self._sessions)
 
-    def of(self, connection: "RequestChannel", request: FetchRequest, version: int) -> tuple[FetchSession, bool]:
-        """Return the request's session, updated with its partitions, and whether the fetch is incremental.
+    def of(
+        self, connection: "RequestChannel", request: FetchRequest, version: int, metadata_offset: int
+    ) -> FetchSession:
+        """Return the request's session, updated with its partitions. An earlier fetch of that session ends first.
 
         Raises:
             KafkaError: FETCH_SESSION_ID_NOT_FOUND, INVALID_FETCH_SESSION_EPOCH, FETCH_SESSION_TOPIC_ID_ERROR.
         """
-        epoch, by_id = request.session_epoch, version >= 13
-        cacheable = all(len(requested.topic) <= NAME_MAX for requested in request.partitions)
-        if epoch <= 0:
-            if request.session_id:
-                self._end(request.session_id)
-            follower = request.replica_id >= 0
-            session = FetchSession(
-                0 if epoch == FINAL_EPOCH or not cacheable else self._new_id(follower), follower, by_id
-            )
-            session.used_at = self._env.now()
-            if session.id:
-                self._sessions[session.id] = session
-        else:
+        epoch, by_id = request.session_epoch, version >= BY_ID_FROM
+        cacheable = by_id or all(len(topic) <= NAME_MAX for topic, _ in request.topics)
+        if epoch > 0:
             session = self._next(request, by_id)
+            if session.pending_fetch is not None:
+                session.pending_fetch.cancel()
             for key in request.forgotten:
                 session.forget(key)
+        else:
+            if request.session_id:
+                self._end(request.session_id)
+            session = self._new(connection, epoch, by_id) if cacheable else FetchSession(0, by_id)
         if session.id and session.connection is not connection:
             self._own(session, connection)
-        for requested in request.partitions:
-            session.update(requested)
+        session.update(request, version, metadata_offset)
         if session.id and (len(session.cached_partitions) > PARTITIONS_MAX or not cacheable):
             self._end(session.id)
             raise KafkaError(ErrorCode.FETCH_SESSION_ID_NOT_FOUND)
-        if epoch > 0 and not (session.cached_partitions or session.follower):
+        if epoch > 0 and not session.cached_partitions:
             # The consumer has removed its last partition. The id 0 in the response tells it that the session is over.
             self._end(session.id)
             session.id = 0
-        return session, epoch > 0
+        return session
+
+    def _new(self, connection: "RequestChannel", epoch: int, by_id: bool) -> FetchSession:
+        """Return the session for a full fetch. Its id is 0 if the client wants no session or the cache is full."""
+        id_ = 0 if epoch == FINAL_EPOCH else self._new_id()
+        if id_:
+            session = self._sessions[id_] = FetchSession(id_, by_id)
+            session.used_at = self._env.now()
+            return session
+        if connection in self._implicit:
+            return self._implicit[connection]  # A connection runs one Fetch at a time.
+        session = FetchSession(0, by_id)
+        if len(self._implicit) < self._max_sessions:
+            self._watch(connection)
+            self._implicit[connection] = session
+            session.connection = connection
+        return session
 
     def _next(self, request: FetchRequest, by_id: bool) -> FetchSession:
         """Return the session of an incremental request, and bump its epoch. Raises KafkaError as ``of`` does."""
@@ -206,9 +271,9 @@ class FetchSessionCache:
         session.used_at = self._env.now()
         return session
 
-    def _new_id(self, follower: bool) -> int:
-        """Return an id for a new session, or 0 if the cache is full. A follower always gets one."""
-        if not follower and len(self._sessions) >= self._max_sessions:
+    def _new_id(self) -> int:
+        """Return an id for a new session, or 0 if the cache is full."""
+        if len(self._sessions) >= self._max_sessions:
             oldest = next(iter(self._sessions.values()), None)
             if oldest is None or self._env.now() - oldest.used_at < _EVICTION_TIME:
                 return 0
@@ -222,22 +287,28 @@ class FetchSessionCache:
         if session.connection is not None:
             del self._owned[session.connection][session.id]
         session.connection = connection
-        if connection not in self._owned:
-            self._owned[connection] = {}
-            connection.close_callbacks[lambda: self._connection_closed(connection)] = None
+        self._watch(connection)
         owned = self._owned[connection]
         owned[session.id] = None
         if len(owned) > _PER_CONNECTION:
             self._end(next(iter(owned)))
 
+    def _watch(self, connection: "RequestChannel") -> None:
+        if connection not in self._owned:
+            self._owned[connection] = {}
+            connection.close_callbacks[lambda: self._connection_closed(connection)] = None
+
     def _connection_closed(self, connection: "RequestChannel") -> None:
         for id_ in list(self._owned[connection]):
             self._end(id_)
         del self._owned[connection]
+        if connection in self._implicit:
+            self._implicit.pop(connection).end()
 
     def _end(self, id_: int) -> None:
         session = self._sessions.pop(id_, None)
         if session is not None:
             assert session.connection is not None
             del self._owned[session.connection][id_]
+            session.connection = None
             session.end()

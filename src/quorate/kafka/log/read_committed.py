@@ -18,6 +18,16 @@ AbortedTransactions = list[tuple[int, int]]
 """Pairs of producer id and first offset."""
 
 
+def has_aborted(log: PartitionLog, offset: int) -> bool:
+    """Return whether batches from ``offset`` on may be aborted, because an abort marker is among them."""
+    for segment in reversed(log.segments):
+        if segment.aborted_end > offset:
+            return True
+        if segment.base_offset <= offset:
+            break
+    return False
+
+
 def read_committed(
     log: PartitionLog,
     aborted: AbortedTransactions,
@@ -34,8 +44,7 @@ def read_committed(
     """
 
     def found(part: FileSlice | KafkaError) -> None:
-        segments = log.segments[log.segment_of(offset) :]
-        if isinstance(part, KafkaError) or not part.length or not any(segment.aborted for segment in segments):
+        if isinstance(part, KafkaError) or not part.length or not has_aborted(log, offset):
             done(part)
         else:
             log.volume.run(_add_aborted(log, aborted, offset, part, done))

@@ -21,6 +21,7 @@ from typing import Final
 from quorate.common.disk import Allocate, Operation, Write
 from quorate.kafka.log.file_names import ABORTED, INDEX, LOG, TIME_INDEX, path_of
 from quorate.kafka.log.transaction_index import ENTRY_SIZE as ABORTED_ENTRY_SIZE
+from quorate.kafka.log.transaction_index import markers_end
 from quorate.kafka.protocol.checksum import crc32c
 
 RECENT: Final = 512
@@ -49,6 +50,7 @@ class LogSegment:
         "_last_time",
         "aborted",
         "aborted_crc",
+        "aborted_end",
         "base_offset",
         "first_time",
         "folder",
@@ -99,6 +101,8 @@ class LogSegment:
         """The number of queued submissions that truncate or replace the segment's files."""
         self.reindexed = False
         """Whether this process has found a wrong index entry, and has started to rebuild the indexes."""
+        self.aborted_end = 0
+        """The offset after the last abort marker in the transaction index."""
         self.aborted = 0
         """The number of entries in the transaction index."""
         self.aborted_crc = 0
@@ -216,6 +220,7 @@ class LogSegment:
         """Account for encoded entries of the transaction index, and return the write that appends them."""
         position = self.aborted * ABORTED_ENTRY_SIZE
         self.aborted += len(entries) // ABORTED_ENTRY_SIZE
+        self.aborted_end = max(self.aborted_end, markers_end(entries))
         self.aborted_crc = crc32c(entries, self.aborted_crc)
         return Write(path_of(self.folder, self.base_offset, ABORTED), position, [entries])
 

@@ -19,6 +19,12 @@ def pack_aborted(entries: Iterable[AbortedTxn]) -> bytes:
     return b"".join([_ENTRY.pack(0, *entry) for entry in entries])
 
 
+def markers_end(content: bytes) -> int:
+    """Return the offset after the marker of the last entry, or 0 if there is none."""
+    count = len(content) // ENTRY_SIZE
+    return int(_ENTRY.unpack_from(content, (count - 1) * ENTRY_SIZE)[3]) + 1 if count else 0
+
+
 def count_before(content: bytes, offset: int) -> int:
     """Return the number of entries whose marker is before ``offset``."""
     entries = range(len(content) // ENTRY_SIZE)

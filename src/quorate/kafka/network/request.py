@@ -9,21 +9,12 @@ from collections.abc import Callable, Sequence
 from logging import getLogger
 from typing import Protocol
 
-from quorate.common.disk import File
 from quorate.kafka.network.error_response import error_response
 from quorate.kafka.protocol import ErrorCode, Message, RequestHeader, encode_response
+from quorate.kafka.protocol.fetch import FilePart
 from quorate.kafka.security.authorizer import Authorizer
 
 log = getLogger(__name__)
-
-
-class FilePart(Protocol):
-    """A file range within a response, such as a ``log.FileSlice``."""
-
-    file: File
-    position: int
-    length: int
-
 
 Part = bytes | FilePart
 

@@ -1,23 +1,14 @@
 """Compares the handwritten Produce and Fetch codecs with the schema-driven codec."""
 
 from random import Random
-from typing import Any
 
 import pytest
 from tests.unit.kafka.protocol.random_messages import message
 
 from quorate.errors import RemoteProtocolError
+from quorate.kafka.log.reader import EMPTY_SLICE, FileSlice
 from quorate.kafka.protocol import Api, Message, decode_response, encode_request, encode_response, read_header
-from quorate.kafka.protocol.fetch import (
-    FetchedPartition,
-    FetchPartition,
-    FetchRequest,
-    FetchResponse,
-    read_fetch_request,
-    read_fetch_response,
-    write_fetch_request,
-    write_fetch_response,
-)
+from quorate.kafka.protocol.fetch import FetchedPartition, read_fetch_request, write_fetch_response
 from quorate.kafka.protocol.header import RequestHeader
 from quorate.kafka.protocol.messages import decode_request
 from quorate.kafka.protocol.produce import ProducePartition, read_produce_request, write_produce_response
@@ -127,7 +118,6 @@ def test_fetch_request_matches_the_schema_codec(version: int) -> None:
         complete = decode_request(*_header(data))
         state = complete["replica_state"] if version >= 15 else complete
         assert read.replica_id == state["replica_id"]
-        assert read.replica_epoch == state.get("replica_epoch", -1)
         for name in (
             "max_wait_ms",
             "min_bytes",
@@ -139,77 +129,37 @@ def test_fetch_request_matches_the_schema_codec(version: int) -> None:
         ):
             assert getattr(read, name) == complete[name], name
         key = "topic_id" if version >= 13 else "topic"
-        assert [_fields(partition) for partition in read.partitions] == [
-            (
-                topic[key],
-                p["partition"],
-                p["fetch_offset"],
-                p["partition_max_bytes"],
-                p["current_leader_epoch"],
-                p["last_fetched_epoch"],
-                p["log_start_offset"],
-                p["replica_directory_id"],
-                p["high_watermark"],
-            )
+        fields = ("partition", "current_leader_epoch", "fetch_offset", "last_fetched_epoch", "partition_max_bytes")
+        assert read.topics == [
+            (topic[key], [tuple(partition[name] for name in fields) for partition in topic["partitions"]])
             for topic in complete["topics"]
-            for p in topic["partitions"]
         ]
         assert list(read.forgotten) == [
             (topic[key], partition) for topic in complete["forgotten_topics_data"] for partition in topic["partitions"]
         ]
 
 
-def _fields(partition: FetchPartition) -> tuple[Any, ...]:
-    return (
-        partition.topic,
-        partition.partition,
-        partition.fetch_offset,
-        partition.max_bytes,
-        partition.current_leader_epoch,
-        partition.last_fetched_epoch,
-        partition.log_start_offset,
-        partition.directory_id,
-        partition.high_watermark,
-    )
-
-
-@pytest.mark.parametrize("version", range(12, 19))
-def test_follower_fetch_request_round_trip(version: int) -> None:
-    topics: list[str | bytes] = [b"1" * 16, b"2" * 16] if version >= 13 else ["one", "two"]
-    partitions = [
-        FetchPartition(topics[0], 0, 100, 1 << 20, 3, 2, 50),
-        FetchPartition(topics[0], 1, 0, 1 << 20, 3),
-        FetchPartition(topics[1], 7, 1, 2, 3, 4, 5, b"d" * 16 if version >= 17 else bytes(16)),
-    ]
-    if version >= 18:
-        partitions[0].high_watermark = 99
-    request = FetchRequest(partitions, 500, 1, 10 << 20, 2, 44 if version >= 15 else -1, 0, 8, 9, [(topics[1], 3)])
-    data = write_fetch_request(version, 7, "follower", request)[4:]
-    read = read_fetch_request(*_header(data))
-    assert [_fields(partition) for partition in read.partitions] == [_fields(partition) for partition in partitions]
-    assert (read.replica_id, read.replica_epoch) == (request.replica_id, request.replica_epoch)
-    assert (read.session_id, read.session_epoch, list(read.forgotten)) == (8, 9, [(topics[1], 3)])
-    complete = decode_request(*_header(data))
-    assert complete["max_bytes"] == 10 << 20
-
-
 @pytest.mark.parametrize("version", FETCH)
 def test_fetch_response_matches_the_schema_codec(version: int) -> None:
     topics: list[str | bytes] = [b"1" * 16, b"2" * 16] if version >= 13 else ["one", "two"]
-    sent = FetchedPartition(topics[0], 0, 0, 10, 9, 1, 5)
-    whole = FetchedPartition(topics[0], 1, 0, 10, 9, 1, memoryview(b"records"))
-    whole.aborted = [(77, 3), (78, 4)]
+    sent = FetchedPartition(topics[0], 0, 0, 10, 9, 1)
+    sent.records, sent.size = FileSlice(EMPTY_SLICE.file, 0, 5), 5
+    whole = FetchedPartition(topics[0], 1, 0, 10, 9, 1, [(77, 3), (78, 4)])
+    whole.records, whole.size = b"records", 7
     empty = FetchedPartition(topics[1], 3, 6)
     if version >= 12:
         empty.diverging, empty.leader = (4, 99), (2, 5)
-    response = FetchResponse([sent, whole, empty], 0, 12 if version >= 7 else 0, 3)
     header = RequestHeader(Api.FETCH, version, 7, None)
-    parts = write_fetch_response(header, response, NODES)
-    assert len(parts) == 2
-    data = parts[0] + b"files" + parts[1]
+    parts = write_fetch_response(header, [sent, empty, whole], 12, 0, 3, NODES)
+    assert write_fetch_response(header, [sent, empty, whole], 12, 0, 3, NODES) == parts
+    before, file, after = parts
+    assert isinstance(before, bytes)
+    assert file is sent.records
+    assert isinstance(after, bytes)
+    data = before + b"files" + after
     assert int.from_bytes(data[:4]) == len(data) - 4
     correlation, read = decode_response(Api.FETCH, version, data[4:])
-    assert (correlation, read["throttle_time_ms"], read["session_id"]) == (7, 3, response.session_id)
+    assert (correlation, read["throttle_time_ms"], read["session_id"]) == (7, 3, 12 if version >= 7 else 0)
     one, two = read["responses"]
     key = "topic_id" if version >= 13 else "topic"
     assert (one[key], two[key]) == tuple(topics)
@@ -227,14 +177,6 @@ def test_fetch_response_matches_the_schema_codec(version: int) -> None:
     if version >= 12:
         assert third["diverging_epoch"] == {"epoch": 4, "end_offset": 99}
         assert third["current_leader"] == {"leader_id": 2, "leader_epoch": 5}
-        handwritten = read_fetch_response(version, data[4:])[1]
-        assert [fetched.records for fetched in handwritten.partitions] == [b"files", b"records", b""]
-        assert handwritten.partitions[1].aborted == whole.aborted
-        assert (handwritten.partitions[2].diverging, handwritten.partitions[2].leader) == (
-            empty.diverging,
-            empty.leader,
-        )
-        assert handwritten.partitions[0].high_watermark == 10
     if version >= 16:
         assert [tuple(node.values()) for node in read["node_endpoints"]] == NODES
 
@@ -259,4 +201,4 @@ def test_truncated_request_is_rejected(api: Api) -> None:
 
 def test_empty_fetch_response_matches_the_schema_codec() -> None:
     header = RequestHeader(Api.FETCH, 13, 1, None)
-    assert write_fetch_response(header, FetchResponse([])) == [encode_response(header, {})]
+    assert write_fetch_response(header, []) == [encode_response(header, {})]

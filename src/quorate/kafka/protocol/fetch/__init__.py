@@ -1,25 +1,17 @@
-"""The hand-written codec of Fetch, with which consumers and followers read records.
+"""The hand-written codec of Fetch, with which consumers read records.
 
-It covers versions 4 to 18. Versions from 12 are flexible, and versions from 13 identify topics by id. The records of a
-response are usually sent straight from a file. :func:`write_fetch_response` then returns the parts of the frame around
-them.
+It covers versions 4 to 18. Versions from 12 are flexible, and versions from 13 identify topics by id. Large records are
+sent straight from a file. :func:`write_fetch_response` then returns the parts of the frame around them.
 """
 
-from quorate.kafka.protocol.fetch.request import FetchPartition, FetchRequest, read_fetch_request, write_fetch_request
-from quorate.kafka.protocol.fetch.response import (
-    FetchedPartition,
-    FetchResponse,
-    read_fetch_response,
-    write_fetch_response,
-)
+from quorate.kafka.protocol.fetch.request import FetchPartition, FetchRequest, read_fetch_request
+from quorate.kafka.protocol.fetch.response import FetchedPartition, FilePart, write_fetch_response
 
 __all__ = [
     "FetchPartition",
     "FetchRequest",
-    "FetchResponse",
     "FetchedPartition",
+    "FilePart",
     "read_fetch_request",
-    "read_fetch_response",
-    "write_fetch_request",
     "write_fetch_response",
 ]
