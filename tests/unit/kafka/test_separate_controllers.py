@@ -17,8 +17,8 @@ FEATURES = {"metadata.version": 30, ELR_FEATURE: 1, "transaction.version": 1}
 USER = {"name": "app", "mechanism": 2, "salt": b"s", "stored_key": b"k", "server_key": b"v", "iterations": 4096}
 
 
-def started() -> Nodes:
-    nodes = Nodes(3, brokers=2, separate=True)
+def started(seed: int = 1) -> Nodes:
+    nodes = Nodes(3, seed, brokers=2, separate=True)
     nodes.serve()
     return nodes
 
@@ -55,8 +55,10 @@ def test_broker_knows_a_topic_that_it_has_created() -> None:
         assert f"t{number}" in nodes.nodes[broker].metadata.image.topics
 
 
-def test_brokers_follow_a_controller_failover_at_once() -> None:
-    nodes = started()
+@pytest.mark.parametrize("seed", range(1, 7))
+def test_brokers_follow_a_controller_failover_at_once(seed: int) -> None:
+    """With some seeds, the new controller is elected while a broker has no fetch waiting."""
+    nodes = started(seed)
     for number in range(3):
         leader = nodes.nodes[4].metadata.leader
         nodes.kill(leader)

@@ -9,13 +9,14 @@ and its length (u32). For FetchSnapshot it is a part of a snapshot (``kafka.meta
 
 from collections import deque
 from collections.abc import Callable, Mapping
+from functools import partial
 from struct import Struct
 
 from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.metadata.snapshot import snapshot
-from quorate.kafka.network.request import Handler, Request
+from quorate.kafka.network.request import Handler, Request, RequestChannel
 from quorate.kafka.protocol import Api, ErrorCode, Message, decode_request
 
 TOPIC = "__cluster_metadata"
@@ -28,6 +29,7 @@ PART_BYTES = 1 << 20
 KRAFT_SNAPSHOT = -1
 """The snapshot end offset that requests Apache Kafka's metadata on this controller (``quorum.initial_state``)."""
 _WAIT_MAX_MS = 5_000
+_NOT_REPORTED = -2
 
 
 class _DelayedFetch:
@@ -62,6 +64,8 @@ class MetadataFetchApis:
         self._replaced = False
         """Whether the entries follow a snapshot. An imported one can have content although it ends at offset 0."""
         self._waiting: dict[_DelayedFetch, None] = {}
+        self._reported: dict[RequestChannel, int] = {}
+        """The active controller that the last response on each connection named."""
         self.kraft_snapshot: tuple[int, int, bytes] = (-1, -1, b"")
         """The last epoch, the end offset and a snapshot of Kafka's log. The snapshot is empty without such a log."""
         self._snapshot: tuple[int, bytes] = (-1, b"")
@@ -110,13 +114,20 @@ class MetadataFetchApis:
                 offset = max((row["fetch_offset"] for row in topic["partitions"]), default=-1)
         if offset < 0:
             raise RemoteProtocolError(f"Fetch: a controller serves only partition 0 of {TOPIC}")
-        if offset <= self._image.offset:
+        connection = request.connection
+        if connection not in self._reported:
+            self._reported[connection] = _NOT_REPORTED
+            connection.close_callbacks[partial(self._closed, connection)] = None
+        if offset <= self._image.offset or self._reported[connection] != self._leader():
             self._respond(request, offset)
             return
         waiting = _DelayedFetch(request, offset)
         wait = min(max(message["max_wait_ms"], 0), _WAIT_MAX_MS) * MILLISECOND
         waiting.timer = self._env.call_at(self._env.now() + wait, lambda: self._expire(waiting))
         self._waiting[waiting] = None
+
+    def _closed(self, connection: RequestChannel) -> None:
+        del self._reported[connection]
 
     def _expire(self, waiting: _DelayedFetch) -> None:
         if waiting in self._waiting:
@@ -130,6 +141,8 @@ class MetadataFetchApis:
 
     def _respond(self, request: Request, offset: int) -> None:
         image = self._image
+        if request.connection in self._reported:
+            self._reported[request.connection] = self._leader()
         partition: Message = {
             "partition_index": 0,
             "error_code": ErrorCode.NONE,
