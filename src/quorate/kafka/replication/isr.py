@@ -104,7 +104,8 @@ class LeaderState:
 
     @property
     def has_min_isr(self) -> bool:
-        return len(self.state.isr) >= self.min_isr
+        size = len(self.state.isr)
+        return size >= self.settings.min_insync_replicas or size >= len(self.state.replicas)
 
     # ---- followers
 
@@ -183,20 +184,21 @@ class LeaderState:
 
     def advance_high_watermark(self, now: int) -> None:
         """Advance the high watermark as far as the replicas allow."""
-        if not self.has_min_isr:
-            return
         log = self.log
-        log_end = log.end_offset
         offset = log.durable_offset
-        isr = self.state.isr
         for follower, progress in self.followers.items():
             if progress.end < offset and (
-                follower in isr
+                follower in self.state.isr
                 or (follower == self.expanding and self.pending is not None)
-                or (progress.is_caught_up(now, log_end, self.settings.lag_time) and self.eligible(follower, progress))
+                or (
+                    progress.is_caught_up(now, log.end_offset, self.settings.lag_time)
+                    and self.eligible(follower, progress)
+                )
             ):
                 offset = progress.end
-        if offset > log.high_watermark:
+                if offset <= log.high_watermark:
+                    return
+        if offset > log.high_watermark and self.has_min_isr:
             log.high_watermark = offset
             self.events.append(HighWatermark(offset))
 

@@ -4,7 +4,7 @@ The broker drives it as follows:
 
 1. It calls ``state_changed`` when the metadata changes, but only with metadata in which this process is registered.
    Before that, the controller may still mistake it for the process that ran before a crash, whose records may be lost.
-2. It calls ``stored`` after each append as the leader, on each ``on_change`` of the log, and after each action as a
+2. It calls ``stored`` after each append as the leader, on each ``on_change`` of the log, and after each truncation as a
    follower.
 3. On a leader, it calls ``check_append`` before an append, ``on_fetch`` for each follower's Fetch, and ``outcome`` for
    each waiting write with acks=-1.
@@ -45,7 +45,6 @@ class Partition:
         "_alive",
         "_compared_in",
         "_counted",
-        "_events",
         "_leader_high_watermark",
         "_leader_state",
         "_log",
@@ -53,6 +52,9 @@ class Partition:
         "_released",
         "_report",
         "broker",
+        "events",
+        "leader_epoch",
+        "leading",
         "settings",
         "state",
     )
@@ -63,8 +65,13 @@ class Partition:
         self.settings = settings
         self.state: PartitionState | None = None
         """The latest state from the metadata. None before the first ``state_changed``."""
+        self.leader_epoch = -1
+        """The leader epoch of ``state``."""
+        self.leading = False
+        """Whether this replica serves as the leader."""
         self._log = log
-        self._events: list[Event] = []
+        self.events: list[Event] = []
+        """The events that ``drain`` returns next."""
         self._leader_state: LeaderState | None = None
         self._recovery: UncleanRecovery | None = None
         self._alive: BrokerEpochLookup = lambda broker: None
@@ -93,6 +100,7 @@ class Partition:
         self.state, self._alive = state, alive
         changed = before is None or state.leader_epoch != before.leader_epoch
         if changed:
+            self.leader_epoch, self.leading = state.leader_epoch, False
             self._leader_high_watermark = 0
             self._leader_state = self._recovery = None
             if state.leader == self.broker:
@@ -106,8 +114,8 @@ class Partition:
         return changed
 
     def _begin_to_lead(self, now: int, state: PartitionState) -> None:
-        self._recovery, self._counted = None, True
-        self._leader_state = LeaderState(now, self.broker, state, self.settings, self._alive, self._log, self._events)
+        self._recovery, self._counted, self.leading = None, True, True
+        self._leader_state = LeaderState(now, self.broker, state, self.settings, self._alive, self._log, self.events)
 
     def _advance_recovery(self, now: int) -> None:
         """Take the next step of an unclean recovery, or of a damaged replica's removal from the ISR."""
@@ -137,18 +145,18 @@ class Partition:
     def _recover(self, now: int, state: PartitionState, recovery: UncleanRecovery) -> None:
         best = recovery.choose(now, state, self._log, self._alive, self.settings.unclean)
         if best is None:
-            self._events.append(Poll())
+            self.events.append(Poll())
         elif best != self.broker:
             self._report_damage(state, ((best, self._alive(best) or 0),))
         else:
             if self._log.incomplete:
                 self._log.accept_loss()
             self._begin_to_lead(now, state)
-            self._events.append(Recovered())
+            self.events.append(Recovered())
 
     def _report_damage(self, state: PartitionState, successor: tuple[tuple[int, int], ...]) -> None:
         self._report = ProposeIsr(successor, state.leader_epoch, state.partition_epoch, damaged=True)
-        self._events.append(self._report)
+        self.events.append(self._report)
 
     def moved(self, log: ReplicaLog) -> None:
         """Switch to another log that has the same records, after a move between log directories."""
@@ -174,18 +182,11 @@ class Partition:
 
     def drain(self) -> list[Event]:
         """Return the events since the last call."""
-        events = self._events
-        if events:
-            taken = events.copy()
-            events.clear()
-            return taken
+        events = self.events.copy()
+        self.events.clear()
         return events
 
     # ---- any role
-
-    @property
-    def leading(self) -> bool:
-        return self._leader_state is not None
 
     @property
     def recovering(self) -> bool:
@@ -197,10 +198,6 @@ class Partition:
         """Whether another replica leads, or may lead instead of this one."""
         state = self.state
         return state is not None and any(replica != self.broker for replica in (*state.isr, *state.elr))
-
-    @property
-    def leader_epoch(self) -> int:
-        return -1 if self.state is None else self.state.leader_epoch
 
     @property
     def high_watermark(self) -> int:
@@ -349,14 +346,14 @@ class Partition:
             self._report = None
             if isinstance(response, PartitionState):
                 self._released = (response.leader_epoch, self._log.repair_offset)
-            self._events.append(Poll())
+            self.events.append(Poll())
         elif self._leader_state is not None:
             self._leader_state.on_alter_partition(now, proposal, response)
             self.state = self._leader_state.state
             self._advance_recovery(now)
 
     def _require_leader(self, leader_epoch: int = -1) -> LeaderState:
-        if leader_epoch >= 0:
+        if leader_epoch != self.leader_epoch and leader_epoch >= 0:
             self.check_epoch(leader_epoch)
         if self._leader_state is None:
             raise KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER, "this broker does not lead the partition")
@@ -401,9 +398,9 @@ class Partition:
             return FollowerAction.WAIT, 0
         if log.damaged:
             return self._on_damaged_fetch_response(position, error)
-        if position.offset != log.end_offset or error not in (ErrorCode.NONE, ErrorCode.OFFSET_OUT_OF_RANGE):
+        if position.offset != log.end_offset or (error and error != ErrorCode.OFFSET_OUT_OF_RANGE):
             return FollowerAction.WAIT, 0
-        if error == ErrorCode.OFFSET_OUT_OF_RANGE:
+        if error:
             return self._out_of_range(log_start, diverging)
         if diverging is not None:
             return self._truncate_to(FollowerAction.TRUNCATE, self._common_end(diverging))
@@ -419,7 +416,7 @@ class Partition:
                 return self._truncate_to(FollowerAction.REPAIR, position.offset)
             # The leader serves, and counts on our whole log, so the damage must be reported again.
             self._compared_in = -1
-            self._events.append(Poll())
+            self.events.append(Poll())
         return FollowerAction.WAIT, 0
 
     def _common_end(self, diverging: DivergingEpoch) -> int:
@@ -449,10 +446,9 @@ class Partition:
     def _follow(self) -> None:
         """Raise our high watermark to the leader's, up to our log end. It stays if a new leader's is lower."""
         log = self._log
-        offset = min(self._leader_high_watermark, log.end_offset)
-        if offset > log.high_watermark:
-            log.high_watermark = offset
-            self._events.append(HighWatermark(offset))
+        if self._leader_high_watermark > log.high_watermark < log.end_offset:
+            log.high_watermark = min(self._leader_high_watermark, log.end_offset)
+            self.events.append(HighWatermark(log.high_watermark))
 
     def _truncate_to(self, action: FollowerAction, offset: int) -> tuple[FollowerAction, int]:
         """Lower the high watermark for a truncation, so that it does not cover the records that come instead.
@@ -461,5 +457,5 @@ class Partition:
         """
         if action == FollowerAction.TRUNCATE_FULLY or offset < self._log.high_watermark:
             self._log.high_watermark = offset
-            self._events.append(HighWatermark(offset))
+            self.events.append(HighWatermark(offset))
         return action, offset

@@ -232,15 +232,15 @@ class PartitionReplica:
         if not self.partition.leading:
             self._manager.stored(self)
 
-    def followed(self) -> None:
-        """Update the core after the log has applied a response of the leader."""
+    def truncated(self) -> None:
+        """Update the core after a follower's log has been truncated."""
         self.partition.stored(self._manager.env.now())
         self.drain()
 
     def drain(self) -> None:
         """Process the core's events."""
         moved = False
-        for event in self.partition.drain():
+        for event in self.partition.drain() if self.partition.events else ():
             if isinstance(event, HighWatermark):
                 moved = True
             elif isinstance(event, ProposeIsr):
@@ -299,8 +299,9 @@ class PartitionReplica:
                 write.end(write.appended if outcome == ErrorCode.NONE else KafkaError(outcome))
             else:
                 committing.popleft()
-        for reader in tuple(self.consumers):
-            reader.wake()
+        if self.consumers:
+            for reader in tuple(self.consumers):
+                reader.wake()
         for follower in self.followers:
             follower.committed()
 

@@ -407,13 +407,14 @@ def _apply(replica: PartitionReplica, position: FetchPosition, row: ReceivedRow)
         # Delete first: the leader's first batch may begin before its log start, where our records have diverged.
         if offset > own.start_offset:
             own.delete_before(min(offset, own.high_watermark))
-        if records:
-            end = own.end_offset
-            own.append_as_follower(records, position.leader_epoch)
-            replica.traffic.replicated_in += len(records)
-            if own.end_offset == end:
-                return False  # The batches are from a deposed leader, or too new. New metadata will resolve it.
-    elif action == FollowerAction.TRUNCATE:
+        replica.drain()
+        if not records:
+            return True
+        own.append_as_follower(records, position.leader_epoch)
+        replica.traffic.replicated_in += len(records)
+        # If nothing was appended, the batches are from a deposed leader, or too new. New metadata will resolve it.
+        return own.end_offset != position.offset
+    if action == FollowerAction.TRUNCATE:
         own.truncate(offset)
     elif action == FollowerAction.TRUNCATE_FULLY:
         own.truncate_fully(offset)
@@ -425,5 +426,5 @@ def _apply(replica: PartitionReplica, position: FetchPosition, row: ReceivedRow)
             own.refill(position.leader_epoch)
         replica.drain()
         return False
-    replica.followed()
+    replica.truncated()
     return not own.truncating
