@@ -22,17 +22,19 @@ fsync.
 LINGER_MIN: Final = MILLISECOND
 """After a commit, the leader waits for its clients' next writes as long as the commit took, but at least this long."""
 HELD_MAX: Final = 5 * MILLISECOND
-"""The maximum delay of a write, however long the round trip to the followers is."""
+"""The default maximum delay of a write, however long the round trip to the followers is."""
 
 
 class Batching:
     """The batching policy of one log. Times are in nanoseconds."""
 
-    __slots__ = ("_expected", "_held_since", "_proposed_at", "_return_deadline", "deadline")
+    __slots__ = ("_expected", "_held_since", "_proposed_at", "_return_deadline", "deadline", "held_max")
 
     def __init__(self) -> None:
         self.deadline = NEVER
         """The time at which ``holds`` must be called again, or NEVER while no write is delayed."""
+        self.held_max = HELD_MAX
+        """The maximum delay of a write."""
         self._expected = 0
         self._held_since = NEVER
         self._proposed_at = 0
@@ -53,7 +55,7 @@ class Batching:
         if expected >= SIBLINGS and 0 < waiting < min(expected, FULL):
             if self._held_since == NEVER:
                 self._held_since = now
-            self.deadline = self._held_since + HELD_MAX
+            self.deadline = self._held_since + self.held_max
             if not in_flight:
                 self.deadline = min(self.deadline, self._return_deadline)
             if now < self.deadline:

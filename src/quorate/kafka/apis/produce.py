@@ -149,13 +149,13 @@ class ProduceApi:
             batch = ClientBatch(records, log.settings, log.folder, replicas.env.wall_ms(), self._trust_headers)
         if batch.step() and not self._validate(operation, batch, until):
             return False
-        if transactional:
-            self.batcher.flush()
-            self._verify(operation, produced, replica, batch)
-        elif requested.acks and len(request.frame) <= SMALL:
+        if requested.acks == -1 and not transactional and len(request.frame) <= SMALL:
             self.batcher.submit(request, partial(_DelayedProduce.append, operation, produced, replica, batch))
+            return True
+        self.batcher.flush(request.connection)
+        if transactional:
+            self._verify(operation, produced, replica, batch)
         else:
-            self.batcher.flush()
             operation.append(produced, replica, batch)
         return True
 

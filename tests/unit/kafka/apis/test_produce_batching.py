@@ -1,13 +1,20 @@
 """Tests for ``AppendBatcher``: which appends wait, for how long, and in which order they run."""
 
+from collections.abc import Sequence
+
+import pytest
+from tests.support import kafka_nodes
 from tests.support.clock import Clock
+from tests.unit.kafka.client_requests import batch, begin_produce, one_node, produce, produce_result
 from tests.unit.kafka.network.fake_client import Client, frame
 
-from quorate.kafka.apis.produce_batching import AppendBatcher
+from quorate.consensus.batching import Batching
+from quorate.consensus.contract import NEVER
+from quorate.kafka.apis.produce_batching import DELAY_MAX, SMALL, AppendBatcher
 from quorate.kafka.config.server import ServerConfig
 from quorate.kafka.network.request import Request
 from quorate.kafka.network.socket_server import SocketServer
-from quorate.kafka.protocol import Api
+from quorate.kafka.protocol import Api, ErrorCode
 
 
 class Bench:
@@ -37,6 +44,19 @@ class Bench:
             request.send(())
         self.env.go()
 
+    def load(self, producers: Sequence[int], round_ms: int, rounds: int = 100) -> int:
+        """Send rounds of requests, each of which takes ``round_ms`` to replicate. Return how many requests waited."""
+        waited = 0
+        for _ in range(rounds):
+            for sent, producer in enumerate(producers, 1):
+                self.send(producer)
+                waited += len(self.appended) < sent
+            while len(self.appended) < len(producers):
+                self.env.go(1)
+            self.env.go(round_ms)
+            self.commit()
+        return waited
+
 
 SETTINGS = {
     "socket.request.max.bytes": 1000,
@@ -49,21 +69,29 @@ MANY = range(16)
 
 
 def busy() -> Bench:
-    """Return a broker that has just answered all of many producers."""
+    """Return a broker whose rounds have slowed down under load, and that has just answered all of its producers."""
     bench = Bench(len(MANY))
-    bench.send(*MANY)
-    bench.env.go(20)
-    assert bench.in_flight() == list(MANY)
-    bench.commit()
+    bench.load([0], 1, rounds=1)
+    assert bench.load(MANY, 5, rounds=50)
     return bench
 
 
 def test_few_producers_never_wait_however_many_requests_they_pipeline() -> None:
     bench = Bench(3)
-    for _ in range(3):
-        bench.send(*[0, 1, 2] * 20)
-        assert bench.in_flight() == [0, 1, 2] * 20
-        bench.commit()
+    bench.load([0], 1, rounds=1)
+    assert bench.load([0, 1, 2] * 5, 5) == 0
+
+
+def test_producers_of_a_lightly_loaded_broker_never_wait() -> None:
+    bench = Bench(len(MANY))
+    bench.load([0], 1, rounds=1)
+    assert bench.load(MANY, 20) == 0
+
+
+def test_producers_never_wait_if_rounds_are_as_slow_without_load() -> None:
+    bench = Bench(len(MANY))
+    bench.load([0], 5, rounds=1)
+    assert bench.load(MANY, 5) == 0
 
 
 def test_appends_of_a_busy_broker_run_together_when_the_last_producer_is_back() -> None:
@@ -101,5 +129,50 @@ def test_delayed_append_runs_even_if_its_producer_has_disconnected() -> None:
     bench = busy()
     bench.send(0)
     bench.clients[0].close()
+    assert bench.in_flight() == []
     bench.env.go(20)
     assert bench.in_flight() == [0]
+
+
+@pytest.fixture
+def delaying(monkeypatch: pytest.MonkeyPatch) -> kafka_nodes.Client:
+    """A client of a real node that delays every small append. In virtual time, no load would make it do so."""
+
+    class Always(Batching):
+        def holds(self, waiting: int, in_flight: int, now: int) -> bool:
+            if self.deadline == NEVER:
+                self.deadline = now + DELAY_MAX
+            if not waiting or now >= self.deadline:
+                self.deadline = NEVER
+            return self.deadline != NEVER
+
+    monkeypatch.setattr("quorate.kafka.apis.produce_batching.BUSY", 0)
+    monkeypatch.setattr("quorate.kafka.apis.produce_batching.WINDOW", 0)
+    monkeypatch.setattr("quorate.kafka.apis.produce_batching.Batching", Always)
+    return one_node("t")[1]
+
+
+@pytest.mark.parametrize(("value", "acks"), [("x" * SMALL, -1), ("x", 1)], ids=["large", "acks=1"])
+def test_request_that_never_waits_overtakes_only_other_connections(
+    delaying: kafka_nodes.Client, value: str, acks: int
+) -> None:
+    nodes = delaying.nodes
+    other = kafka_nodes.Client(nodes, 1)
+    delayed = begin_produce(delaying, "t", batch("a"))
+    nodes.advance(0.001)
+    assert produce(other, "t", batch(value), acks=acks)["base_offset"] == 0
+    assert produce(delaying, "t", batch(value), acks=acks)["base_offset"] == 2
+    assert produce_result(delayed())["base_offset"] == 1
+
+
+def test_delayed_append_does_not_reach_the_log_of_a_stopped_broker(delaying: kafka_nodes.Client) -> None:
+    nodes = delaying.nodes
+    broker = nodes.nodes[1].broker
+    assert broker is not None
+    log = broker.replicas.get("t", 0).log
+    delayed = begin_produce(delaying, "t", batch("a"))
+    nodes.advance(0.001)
+    broker.replicas.stop()
+    nodes.until(lambda: delayed() is not None)
+    assert produce_result(delayed())["error_code"] == ErrorCode.NOT_LEADER_OR_FOLLOWER
+    assert log.end_offset == 0
