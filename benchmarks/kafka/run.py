@@ -23,7 +23,7 @@ from pathlib import Path
 from tests.support.kafka import APACHE, OURS, why_no_apache
 
 from benchmarks import report
-from benchmarks.kafka import parts, small
+from benchmarks.kafka import parts, recovery, small
 from benchmarks.kafka.parts import BASELINE, KINDS, Clusters, ClusterUnderTest, Options, Sample
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -36,6 +36,7 @@ PARTS: dict[str, Callable[[Clusters, Options], Iterator[Sample]]] = {
     "producers": small.producers,
     "failover": parts.failover,
     "start": parts.start,
+    "recovery": recovery.recovery,
 }
 WARM_UP = {"load": 240.0, "small": 200.0}
 """The parts that warm up Apache Kafka, and the default seconds."""

@@ -157,7 +157,7 @@ class Broker:
                 topics.log,
                 partial(self._directory_failed, folder),
                 confirm=self._confirm,
-                schedule=schedule_of(config.get),
+                schedule=schedule_of(config.get, len(node.folders.logs)),
                 clean=config.get("log.cleaner.enable"),
                 salvage=config.salvage,
             )
@@ -223,7 +223,7 @@ class Broker:
         self.connections.quotas.configure(get)
         self.coordinators.verifier.verify = get("transaction.partition.verification.enable")
         for directory in self.directories:
-            directory.reconfigure(schedule_of(get))
+            directory.reconfigure(schedule_of(get, len(self.directories)))
 
     def epoch(self) -> int:
         """Return the broker epoch of this process's registration, or -1 before it has registered."""

@@ -10,7 +10,7 @@ from quorate.common.environment import MILLISECOND
 from quorate.kafka.controller import partition_change
 from quorate.kafka.controller.result_builder import ResultBuilder
 from quorate.kafka.coordinator.transaction.producer_ids import ProducerIdManager
-from quorate.kafka.log import partition
+from quorate.kafka.log import loader, partition
 from quorate.kafka.log.files import LogFiles
 from quorate.kafka.log.partition import PartitionLog
 from quorate.kafka.log.producer_state import ProducerStateManager
@@ -115,6 +115,11 @@ def _only_what_is_known(
 def _any_batch(self: SegmentScanner, batch: BatchHeader) -> Generator[Step, Any, bool]:
     yield from ()
     return True
+
+
+def _empty_snapshot(*arguments: Any) -> Generator[Step, Any, ProducerStateManager]:
+    yield from ()
+    return ProducerStateManager()
 
 
 def _without_the_new(self: Any, min_isr: int) -> None:
@@ -253,6 +258,13 @@ BUGS: Final = Catalog(
         Patch(SegmentScanner, "_crc_matches", _any_batch),
         faults=("power", "crash_at_disk"),
         options=_KILLED,
+    ),
+    _bug(
+        "resumes-without-producers",
+        "Recovery resumes inside a segment without the producer state from there.",
+        Patch(loader, "read_snapshot", _empty_snapshot),
+        faults=("crash", "blackout"),
+        options={**_SYNCED, "transactors": 2, "segment": 3600 * SECOND, "recovery_bytes": 0},
     ),
     _bug(
         "damage-ignored",

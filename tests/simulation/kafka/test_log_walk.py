@@ -9,6 +9,7 @@ from tests.support.kafka_logs import START_MS, LogBench, batch
 
 from quorate.kafka.log import LogConfig
 from quorate.kafka.log.retention import delete_old_segments
+from quorate.kafka.log.volume import Task
 from quorate.kafka.protocol.batches import BatchHeader, batches, set_log_fields
 
 BatchKey = tuple[int, int, int, int]
@@ -35,6 +36,8 @@ class Walk:
             file_delete_delay_ms=10,
             cleanup_policy="compact,delete" if self.compacted else "delete",
         )
+        self.checkpoints = seed not in REGRESSION_SEEDS and seed % 4 > 0
+        self._checkpoint: Task | None = None
         self.epoch = 0
         self.model: list[BatchKey] = []
         self.ever: set[BatchKey] = set()
@@ -45,6 +48,7 @@ class Walk:
         actions = [self.append] * 12 + [self.follow] * 3 + [self.read] * 4 + [self.wait] * 4
         actions += [self.truncate, self.truncate, self.lead, self.lead, self.stop, self.kill, self.lose_power]
         actions += [self.truncate_fully, self.delete_before, self.delete_old, self.delete_topic]
+        actions += [self.checkpoint] * 4 if self.checkpoints else []
         for _ in range(count):
             self.random.choice(actions)()
             assert not self.bench.failures
@@ -100,6 +104,15 @@ class Walk:
     def wait(self) -> None:
         for _ in range(self.random.randint(1, 50)):
             self.bench.scheduler.step()
+
+    def checkpoint(self) -> None:
+        """Start to move the recovery point into the active segment. The next actions may overlap with that."""
+        if self._checkpoint is None or self._checkpoint.done:
+            self.log.high_watermark = self.random.choice((self.log.high_watermark, self.log.written_offset))
+            self._checkpoint = self.log.run(self.log.checkpoint())
+        if self.random.random() < 0.6:
+            while not self._checkpoint.done:
+                self.bench.scheduler.step()
 
     def read(self) -> None:
         """Read some batches from a random offset and compare them with the model."""
@@ -157,6 +170,7 @@ class Walk:
     def stop(self) -> None:
         self.bench.stop()
         self.bench.start()
+        self._checkpoint = None
         self.log = self.bench.log()
         self.check_settled()
 
@@ -173,6 +187,7 @@ class Walk:
     def _restart(self, safe: int) -> None:
         """Restart, and check that the log is unchanged below ``safe``. Truncated batches may reappear above it."""
         self.bench.start()
+        self._checkpoint = None
         self.log = self.bench.log()
         found = [key_of(each) for each in self.bench.all_batches(self.log)]
         kept = [each for each in self.model if each[1] < safe]

@@ -11,6 +11,7 @@ from quorate.kafka.security.login import Login
 PLAINTEXT = "PLAINTEXT"
 
 QUORATE_NUMERIC_SETTINGS = {
+    "quorate.log.recovery.max.bytes": (2 << 30, 0),
     "quorate.log.scrub.bytes.per.second": (4 << 20, 0),
     "quorate.log.scrub.interval.ms": (3_600_000, 1),
 }

@@ -25,6 +25,7 @@ from quorate.kafka.log.file_names import (
     parse_folder,
     retired_folder,
 )
+from quorate.kafka.log.integrity.checkpointer import run_checkpointer
 from quorate.kafka.log.integrity.salvage import salvage
 from quorate.kafka.log.integrity.scrubber import Scrubber
 from quorate.kafka.log.leader_epoch_cache import LeaderEpochCache
@@ -166,6 +167,8 @@ class LogDirectory:
         ):
             self._volume.run(self._repeat(work, delay, interval))
         self._volume.run(self._run_retention())
+        interval = min(_RECENT_MS, schedule.recovery_points)
+        self._volume.run(run_checkpointer(self._volume, self.logs, schedule.recovery_bytes, interval))
         if schedule.scrub_rate:
             self._volume.run(self.scrubber.run(schedule.initial_delay, schedule.scrub_interval))
         if self._clean:

@@ -5,7 +5,8 @@
 fetch written records while the leader is still syncing them.
 
 For other topics, a segment is synced when the next one is rolled. Everything before the *recovery point* is synced,
-including the indexes, so crash recovery reads only what follows it.
+including the indexes, so crash recovery reads only what follows it. The checkpointer also moves that point into the
+active segment (``synced_prefix``).
 """
 
 from bisect import bisect_left, bisect_right
@@ -13,7 +14,7 @@ from collections import deque
 from collections.abc import Callable, Generator
 from functools import partial
 from logging import getLogger
-from typing import Any
+from typing import Any, Final
 
 from quorate.common.disk import Allocate, MakeFolder, Operation, Piece, Remove, Sync, Write
 from quorate.errors import StorageError
@@ -30,7 +31,7 @@ from quorate.kafka.log.file_names import (
     path_of,
 )
 from quorate.kafka.log.leader_epoch_cache import LeaderEpochCache
-from quorate.kafka.log.manifest import Manifest, pack_evidence, pack_manifest, summarize
+from quorate.kafka.log.manifest import Manifest, SegmentSummary, pack_evidence, pack_manifest, summarize
 from quorate.kafka.log.producer_state import ProducerStateManager
 from quorate.kafka.log.segment import FULL, INDEX_ENTRY, RELATIVE_OFFSET_MAX, UNKNOWN, UNSAVED, LogSegment
 from quorate.kafka.log.settings import FOREVER, LogConfig
@@ -38,6 +39,9 @@ from quorate.kafka.log.tail_cache import CHUNK_BYTES_MAX, Tail
 from quorate.kafka.log.volume import Result, Step, Steps, Task, Volume
 
 logger = getLogger(__name__)
+
+_BATCH_COST: Final = 2048
+"""Recovery needs about as long for one batch as for this many bytes of content."""
 
 
 class LogFiles:
@@ -57,6 +61,7 @@ class LogFiles:
         "_pending_ends",
         "_reported",
         "_settings",
+        "_synced_cost",
         "_syncing",
         "_tail",
         "_tasks",
@@ -95,6 +100,7 @@ class LogFiles:
         "snapshots",
         "start_offset",
         "swapping",
+        "synced_prefix",
         "syncs_each_append",
         "truncation",
         "unresolved",
@@ -141,6 +147,10 @@ class LogFiles:
         If ``flush.messages`` is 1, they survive a power loss. Otherwise this equals ``written_offset``.
         """
         self.recovery_point = recovery_point
+        """The base offset of the first segment that is not completely synced."""
+        self.synced_prefix: SegmentSummary | None = None
+        """The synced part of that segment, with a producer snapshot at its end. Recovery resumes after it."""
+        self._synced_cost = 0
         self.epochs = epochs
         self.producers = producers
         self.snapshots = snapshots
@@ -326,6 +336,8 @@ class LogFiles:
         if self.damage is None or damage.offset < self.damage.offset:
             self.damage = damage
             self.volume.env.call_soon(lambda: self.on_damage())
+        if self.synced_prefix is not None and damage.end > self.synced_prefix.base:
+            self._remove_inner_snapshots()  # recovery then reads the whole segment, and finds the damage again
 
     def report_unresolved(self, write_barrier: int, end: int) -> None:
         """Record that markers may be lost for the transactions between these offsets. The caller saves the manifest."""
@@ -366,16 +378,20 @@ class LogFiles:
         self.manifest.save(self._pack_manifest())
 
     def _pack_manifest(self) -> bytes:
+        recovery_point, summaries = self.recovery_point, [*map(summarize, self.segments)]
+        if (prefix := self.synced_prefix) is not None and prefix.base >= self.segments[0].base_offset:
+            recovery_point = prefix.end
+            summaries[self.segment_of(prefix.base) :] = [prefix]
         return pack_manifest(
             Manifest(
                 self.start_offset,
-                self.recovery_point,
+                recovery_point,
                 self.cleaned_offset,
                 self.written_from,
                 self.expected_end,
                 (0, 0) if self.unresolved is None else (self.unresolved.offset, self.unresolved.end),
                 tuple(self.epochs.entries()),
-                tuple(map(summarize, self.segments)),
+                tuple(summaries),
                 self.epochs_from,
                 self.rewriting,
             )
@@ -625,6 +641,8 @@ class LogFiles:
         """Index the active segment's oldest ``count`` recent batches. A full index makes the next append roll it."""
         segment = self.active_segment
         segment.index_oldest(count)
+        if not segment.last_offsets:
+            self._tail.clear()
         entries = segment.saved_entries + len(segment.index_offsets)
         if entries * INDEX_ENTRY.size >= self._settings.segment_index_bytes:
             segment.roll_time = FULL
@@ -640,8 +658,6 @@ class LogFiles:
         last_offsets = self.active_segment.last_offsets
         if last_offsets:
             self._index_oldest(bisect_left(last_offsets, min(self._aged_to, self.written_offset)))
-            if not last_offsets:
-                self._tail.clear()
         self._aged_to = self.written_offset
 
     # ---- truncation
@@ -672,6 +688,14 @@ class LogFiles:
         self.cleaned_offset = min(self.cleaned_offset, base)
         self.start_offset, self.written_from = min(self.start_offset, end), min(self.written_from, end)
         self.epochs_from = min(self.epochs_from, end)
+        prefix = self.synced_prefix
+        # A truncation after the prefix may still remove the time index entry that a clean shutdown added.
+        if prefix is not None and (
+            end < prefix.end or (base == prefix.base and self.active_segment.saved_times < prefix.time_entries)
+        ):
+            self.synced_prefix = None
+            if not lowered:
+                return self._manifest_barrier()
         if not lowered:
             return []
         path = f"{self.folder}/{WRITTEN_EPOCH}"
@@ -693,14 +717,15 @@ class LogFiles:
         self.generation += 1
         self.start_offset, self.written_epoch = start, -1
         self.recovery_point = self._flush_to = self.written_from = self.epochs_from = 0
-        self.cleaned_offset, self.damage, self.unresolved = -1, None, None
+        self.cleaned_offset, self.damage, self.unresolved, self.synced_prefix = -1, None, None, None
         return self._checkpoint_barrier()
 
     def _checkpoint_barrier(self) -> list[Operation]:
         """Return operations that update the manifest and checkpoints, which would overstate a truncated log."""
-        return self.volume.checkpoint_barrier() + write_barrier(
-            [self.manifest.supersede(self._pack_manifest())], self.folder
-        )
+        return self.volume.checkpoint_barrier() + self._manifest_barrier()
+
+    def _manifest_barrier(self) -> list[Operation]:
+        return write_barrier([self.manifest.supersede(self._pack_manifest())], self.folder)
 
     # ---- the recovery point
 
@@ -723,9 +748,10 @@ class LogFiles:
                 target, generation = self._flush_to, self.generation
                 yield from self._flush_before(target)
                 if generation == self.generation:
-                    self.recovery_point = target
+                    self.recovery_point, self.synced_prefix = target, None
                     self.save_manifest()
                     yield self.manifest.saved
+                    self._remove_inner_snapshots(below=self.recovery_point)
         except StorageError as error:
             failed = error
             self.volume.fail(error)
@@ -747,6 +773,59 @@ class LogFiles:
         yield from self.save_epochs()
         yield volume.flush(self.folder)
         yield from self._sync_paths(target)
+
+    @property
+    def recovery_cost(self) -> int:
+        """The work that a crash would now cause in the active segment: its unsynced bytes, and 2 KiB for each batch."""
+        segment, prefix = self.active_segment, self.synced_prefix
+        if prefix is None or prefix.base != segment.base_offset:
+            return _cost(segment)
+        return max(_cost(segment) - self._synced_cost, segment.size - prefix.size) if segment.size > prefix.size else 0
+
+    def resume_after(self, prefix: SegmentSummary, batches: int) -> None:
+        """Record that ``prefix`` is synced. ``batches`` is the segment's count of batches up to its end."""
+        self.synced_prefix, self._synced_cost = prefix, prefix.size + batches * _BATCH_COST
+
+    def checkpoint(self) -> Steps:
+        """Sync the active segment with its indexes and a producer snapshot, and move the recovery point to its end.
+
+        Appends may continue meanwhile. A damaged log is left as it is, so that recovery finds the damage again.
+        """
+        if self.recovery_point < self.active_segment.base_offset:
+            yield partial(self.wait_flushed, self.active_segment.base_offset)
+        segment, generation = self.active_segment, self.generation
+
+        def is_current() -> bool:
+            unchanged = generation == self.generation and self.recovery_point == segment.base_offset
+            return unchanged and not (self.closing or self.damaged or self.truncating or self.volume.error)
+
+        if not (segment.size and is_current()):
+            return
+        # Recovery verifies the batches after the last index entry.
+        self._index_oldest(bisect_left(segment.last_offsets, min(self.high_watermark, self.written_offset)))
+        operations = segment.save_all() + self.snapshot(segment.end)
+        prefix, batches = summarize(segment), segment.batch_count
+        yield self.volume.submit(*operations)
+        for suffix in SEGMENT_FILES:
+            yield self.volume.flush(path_of(self.folder, prefix.base, suffix))
+        yield self.volume.flush(path_of(self.folder, prefix.end, SNAPSHOT))
+        yield from self._sync_paths(prefix.end)
+        yield self.volume.flush(self.folder)
+        if is_current():
+            self.resume_after(prefix, batches)
+            self.save_manifest()
+            yield self.manifest.saved
+        self._remove_inner_snapshots(keep=-1 if self.synced_prefix is None else self.synced_prefix.end)
+
+    def _remove_inner_snapshots(self, *, below: int = FOREVER, keep: int = -1) -> None:
+        """Remove the producer snapshots before the offset ``below`` that start no segment, except for ``keep``."""
+        if self.closing or self.deleted or self.volume.error is not None:
+            return
+        inner = set(self.snapshots).difference(map(_base, self.segments), [keep])
+        if unused := sorted([offset for offset in inner if offset < below]):
+            self.snapshots[:] = [offset for offset in self.snapshots if offset not in unused]
+            operations = [Remove(path_of(self.folder, offset, SNAPSHOT)) for offset in unused]
+            self.volume.enqueue(operations, self.volume.check)
 
     def flush_all(self) -> Steps:
         """Sync everything that was appended so far. Appends may continue meanwhile."""
@@ -778,9 +857,14 @@ class LogFiles:
         yield from self._sync_paths(self.end_offset + 1)
         yield self.volume.flush(self.folder)
         self.recovery_point = self.active_segment.base_offset
+        self.synced_prefix = None if self.damaged or not self.active_segment.size else summarize(self.active_segment)
         self.rewriting = self.rewriting and self.compacting
         self.save_manifest()
         yield self.manifest.saved
+
+
+def _cost(segment: LogSegment) -> int:
+    return segment.size + segment.batch_count * _BATCH_COST
 
 
 def _base(segment: LogSegment) -> int:

@@ -2,7 +2,8 @@
 
 1. An interrupted compaction or deletion is completed or undone (``.deleted``, ``.cleaned``, ``.swap``).
 2. Synced segments are compared with the manifest, or trusted if the directory has none.
-3. From the first segment that is not synced or does not match, ``recovery`` reads every batch.
+3. From the first segment that is not synced or does not match, ``recovery`` reads every batch. It skips that segment's
+   synced prefix if the files agree with the manifest.
 4. The log end offset is compared with all evidence of its previous value. A shorter log is *incomplete*.
 
 Leader epochs after the recovery point are taken only from the batches. Kafka keeps those of the checkpoint file, which
@@ -16,7 +17,7 @@ from itertools import pairwise
 from logging import INFO, WARNING, getLogger
 from typing import Any, Final, NamedTuple
 
-from quorate.common.disk import Allocate, Operation, Remove, Rename
+from quorate.common.disk import Allocate, Operation, Remove, Rename, Truncate
 from quorate.kafka.log.checkpoints import unpack_epochs
 from quorate.kafka.log.damage import Damage, DamageError
 from quorate.kafka.log.file_names import (
@@ -45,11 +46,12 @@ from quorate.kafka.log.partition import PartitionLog
 from quorate.kafka.log.producer_state import ProducerStateManager
 from quorate.kafka.log.reader import missing
 from quorate.kafka.log.recovery import LogRecovery
-from quorate.kafka.log.scanner import SegmentScanner, file_size, first_time, reopen, restore_producers
+from quorate.kafka.log.scanner import SegmentScanner, file_size, first_time, read_snapshot, reopen, restore_producers
 from quorate.kafka.log.segment import INDEX_ENTRY, TIME_ENTRY, LogSegment
 from quorate.kafka.log.settings import LogConfig
 from quorate.kafka.log.transaction_index import ENTRY_SIZE as ABORTED_ENTRY_SIZE
 from quorate.kafka.log.volume import Step, Steps, Volume
+from quorate.kafka.protocol.checksum import crc32c
 
 log = getLogger(__name__)
 
@@ -87,9 +89,11 @@ def load(
     segments = [LogSegment(folder, base, settings.index_interval_bytes) for base in bases]
     snapshots, epochs = _bases(names, SNAPSHOT), LeaderEpochCache([*manifest.epochs])
     synced = _UNBOUNDED if known.clean else manifest.recovery_point
-    trusted = 0
+    trusted, prefix = 0, manifest.synced_prefix
     if stored is not None or file_epochs is not None:
-        trusted = yield from _open_synced(volume, segments, stored, synced)
+        trusted = yield from _open_synced(
+            volume, segments, stored, synced if known.clean or not prefix else prefix.base
+        )
     manifest = _with_gaps_checked(volume, manifest, known, segments[trusted:])
     evidence = volume.disk.read(f"{folder}/{WRITTEN_EPOCH}") if WRITTEN_EPOCH in names else b""
     written_epoch, epoch_start, gaps_end = unpack_evidence(evidence) or (-1, 0, _UNBOUNDED)
@@ -97,8 +101,13 @@ def load(
     recovery = LogRecovery(
         volume, segments, snapshots, epochs, synced, manifest.written_from, dense_from, manifest.epochs_from
     )
+    producers = None
+    if prefix is not None and not known.clean and bases[trusted : trusted + 1] == [prefix.base]:
+        producers = yield from _open_prefix(volume, segments, trusted, prefix)
+    resumable = producers is not None or (known.clean and trusted == len(segments))
+    prefix_batches = segments[min(trusted, len(segments) - 1)].batch_count if segments else 0
     if trusted < len(segments):
-        yield from recovery.run(trusted)
+        yield from recovery.run(trusted, producers)
     elif segments and (snapshots or stored):  # Kafka writes no snapshot for a log without producers
         recovery.producers = yield from restore_producers(
             volume, segments, snapshots, segments[-1].end, recovery.damages
@@ -149,6 +158,8 @@ def load(
     loaded.cleaned_offset = min(manifest.cleaned_offset, segments[-1].base_offset)
     loaded.modified = trusted < len(segments) or bool(operations) or stored is None or not epochs.saved
     _report(loaded, manifest, known, recovery)
+    if prefix is not None and resumable and prefix.base == recovery_point and not loaded.damaged:
+        loaded.resume_after(prefix, prefix_batches)
     yield from _finish_load(loaded, manifest, stored is None, names)
     return loaded
 
@@ -256,18 +267,76 @@ def _open_segment(
         if segment.saved_entries != entries:
             return "the index disagrees with the log"
         segment.index_oldest(len(segment.last_offsets))
-        segment.restore_times(times)
+        segment.restore_times(times, segment.max_time)
     elif summary is not None:
         segment.recent_from = summary.end
         segment.restore(entries, 0, times, summary.max_time, summary.max_time_offset)
     else:
-        newest, relative = -1, 0
-        if times:
-            last = yield volume.read(path_of(folder, base, TIME_INDEX), (times - 1) * TIME_ENTRY.size, TIME_ENTRY.size)
-            newest, relative = TIME_ENTRY.unpack(last)
+        newest, relative = yield from _last_time_entry(volume, segment, times)
         segment.recent_from = following
         segment.restore(entries, 0, times, newest, base + relative)
     return ""
+
+
+def _last_time_entry(volume: Volume, segment: LogSegment, times: int) -> Generator[Step, Any, tuple[int, int]]:
+    """Return the timestamp (ms) and relative offset in the last of the time index's ``times`` entries, or (-1, 0)."""
+    if not times:
+        return -1, 0
+    path = path_of(segment.folder, segment.base_offset, TIME_INDEX)
+    return TIME_ENTRY.unpack((yield volume.read(path, (times - 1) * TIME_ENTRY.size, TIME_ENTRY.size)))
+
+
+def _open_prefix(
+    volume: Volume, segments: list[LogSegment], number: int, prefix: SegmentSummary
+) -> Generator[Step, Any, ProducerStateManager | None]:
+    """Open the segment with index ``number`` up to the end of its synced prefix, and return the producer state there.
+
+    Return None if any file disagrees with ``prefix``. The segment must then be read from its start.
+    """
+    segment = LogSegment(segments[number].folder, prefix.base, segments[number].index_interval)
+    folder = segment.folder
+    producers = yield from read_snapshot(volume, folder, prefix.end)
+    if producers is None or volume.disk.size(segment.path) < prefix.size:
+        return None
+    if prefix.aborted_crc and (size := file_size(volume, segment, ABORTED)):
+        entries = yield volume.read(path_of(folder, prefix.base, ABORTED), 0, size)
+        segment.add_aborted(_entries_with_crc(entries, prefix.aborted_crc))
+    if segment.aborted_crc != prefix.aborted_crc:
+        return None
+    for suffix, synced in (
+        (INDEX, prefix.index_entries * INDEX_ENTRY.size),
+        (TIME_INDEX, prefix.time_entries * TIME_ENTRY.size),
+        (ABORTED, segment.aborted * ABORTED_ENTRY_SIZE),
+    ):
+        size = file_size(volume, segment, suffix)
+        if size < synced:
+            return None
+        if size > synced:  # a power loss may have left anything in the later entries
+            yield volume.submit(Truncate(path_of(folder, prefix.base, suffix), synced))
+    try:
+        yield from reopen(volume, segment, prefix.size)
+    except DamageError:
+        return None
+    found = segment.end, segment.highest_time(), segment.saved_entries
+    last_time, _ = yield from _last_time_entry(volume, segment, prefix.time_entries)
+    if (
+        found != (prefix.end, (prefix.max_time, prefix.max_time_offset), prefix.index_entries)
+        or last_time > prefix.max_time
+    ):
+        return None
+    segment.restore_times(prefix.time_entries, last_time)
+    segments[number] = segment
+    log.info("%s: recovery resumes at offset %d", folder, prefix.end)
+    return producers
+
+
+def _entries_with_crc(entries: bytes, expected: int) -> bytes:
+    """Return the first entries of a transaction index that have this CRC-32C together, or no bytes."""
+    crc = 0
+    for end in range(ABORTED_ENTRY_SIZE, len(entries) + 1, ABORTED_ENTRY_SIZE):
+        if (crc := crc32c(entries[end - ABORTED_ENTRY_SIZE : end], crc)) == expected:
+            return entries[:end]
+    return b""
 
 
 def _remove_unused(
@@ -327,7 +396,7 @@ def _finish_load(loaded: PartitionLog, manifest: Manifest, adopted: bool, names:
     elif (
         loaded.damaged
         or (adopted and loaded.end_offset)
-        or loaded.recovery_point < manifest.recovery_point
+        or (loaded.recovery_point < manifest.recovery_point and loaded.synced_prefix is None)
         or loaded.start_offset != manifest.start_offset
     ):
         loaded.save_manifest()

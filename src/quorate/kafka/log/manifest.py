@@ -34,7 +34,7 @@ class Manifest(NamedTuple):
 
     start_offset: int = 0
     recovery_point: int = 0
-    """The segments before this offset are synced."""
+    """The log is synced before this offset, which starts a segment or is the end of ``synced_prefix``."""
     cleaned_offset: int = -1
     """The log is compacted up to this offset, or -1 if it was never compacted."""
     written_from: int = 0
@@ -50,6 +50,12 @@ class Manifest(NamedTuple):
     """The leader epochs of batches before this offset are not verified, and later batches may have lower ones."""
     rewriting: bool = False
     """Whether compaction or salvage may have replaced segments since, so that sizes may differ from ``segments``."""
+
+    @property
+    def synced_prefix(self) -> SegmentSummary | None:
+        """The part of the last listed segment that is before the recovery point, or None if there is none."""
+        last = self.segments[-1] if self.segments else None
+        return last if last is not None and last.base < self.recovery_point == last.end else None
 
 
 def summarize(segment: LogSegment) -> SegmentSummary:

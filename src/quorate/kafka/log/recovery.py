@@ -7,22 +7,33 @@ invalid batch is *damage*: it stays in place and is reported, and recovery conti
 
 from collections.abc import Generator
 from logging import getLogger
+from struct import Struct
 from typing import Any, Final
 
 from quorate.common.disk import Operation, Remove, Rename, Truncate, Write
 from quorate.kafka.log.damage import Damage, DamageError
 from quorate.kafka.log.file_names import ABORTED, INDEX, SNAPSHOT, TIME_INDEX, damaged_path, path_of
 from quorate.kafka.log.leader_epoch_cache import LeaderEpochCache
-from quorate.kafka.log.producer_state import ProducerStateManager
+from quorate.kafka.log.producer_state import AbortedTxn, ProducerStateManager
 from quorate.kafka.log.scanner import CHUNK, SegmentScanner, index_batch, read_snapshot, restore_producers
 from quorate.kafka.log.segment import LogSegment
 from quorate.kafka.log.transaction_index import pack_aborted
 from quorate.kafka.log.volume import Step, Steps, Volume
-from quorate.kafka.protocol.batches import HEADER_SIZE, LENGTH_END, LOG_FIELDS, BatchHeader
+from quorate.kafka.protocol.batches import (
+    CONTROL,
+    HEADER_SIZE,
+    LENGTH_END,
+    LOG_FIELDS,
+    TRANSACTIONAL,
+    BatchHeader,
+    read_batch,
+)
 
 log = getLogger(__name__)
 
 _SECTOR: Final = 512
+_REPLAYED: Final = Struct(">q13xhi8xqqhi")
+"""A batch's base offset, attributes, last offset delta, maximum timestamp, producer id, epoch and base sequence."""
 
 
 class LogRecovery:
@@ -67,17 +78,20 @@ class LogRecovery:
         self.tail_damaged = False
         """Whether recovery cut off an invalid batch that no crash explains."""
 
-    def run(self, first: int) -> Steps:
-        """Read the segments from the index ``first`` on."""
+    def run(self, first: int, producers: ProducerStateManager | None) -> Steps:
+        """Read the segments from the index ``first`` on.
+
+        With ``producers``, that segment is already open up to the recovery point, and this is the state there.
+        """
         segments, snapshots = self._segments, self._snapshots
         base, folder = segments[first].base_offset, segments[first].folder
-        self._epochs.truncate_from_end(base)
+        self._epochs.truncate_from_end(segments[first].end)
         for snapshot in [snapshot for snapshot in snapshots if snapshot > max(base, self._synced)]:
             snapshots.remove(snapshot)
             self.operations.append(Remove(path_of(folder, snapshot, SNAPSHOT)))
-        self.producers = yield from restore_producers(
-            self._volume, segments[: first + 1], snapshots, base, self.damages
-        )
+        if producers is None:
+            producers = yield from restore_producers(self._volume, segments[: first + 1], snapshots, base, self.damages)
+        self.producers = producers
         for number in range(first, len(segments)):
             segment = segments[number]
             if number > first:
@@ -126,7 +140,12 @@ class LogRecovery:
         scan = SegmentScanner(self._volume, segment, size, self._segments[number + 1].base_offset if bounded else None)
         if bounded:
             scan.dense_from = self._dense_from
-        aborted = []
+        scan.position, scan.next_offset = segment.size, segment.end
+        if not segment.size:
+            self.operations += [
+                Remove(path_of(segment.folder, segment.base_offset, suffix)) for suffix in (INDEX, TIME_INDEX, ABORTED)
+            ]
+        aborted: list[AbortedTxn] = []
         intact = True
         while intact and scan.position < size:
             try:
@@ -149,13 +168,38 @@ class LogRecovery:
                 self._note_epoch(scan, batch)
                 if (ended := self.producers.add_batch(scan.data, scan.at, batch)) is not None:
                     aborted.append(ended)
+                if batch.leader_epoch in (self._epochs.latest, -1):
+                    self._replay_similar(segment, scan, aborted)
         segment.index_oldest(len(segment.last_offsets))
         segment.size = size
-        paths = [path_of(segment.folder, segment.base_offset, suffix) for suffix in (INDEX, TIME_INDEX, ABORTED)]
-        self.operations += map(Remove, paths)
         if aborted:
             self.operations.append(segment.add_aborted(pack_aborted(aborted)))
         return intact
+
+    def _replay_similar(self, segment: LogSegment, scan: SegmentScanner, aborted: list[AbortedTxn]) -> None:
+        """Add the batches of ``scan.skip_similar`` to the indexes and the producer state."""
+        starts = scan.skip_similar()
+        if not starts:
+            return
+        self._epoch_is_new = False
+        data, producers, unpack = scan.data, self.producers, _REPLAYED.unpack_from
+        lasts, times, add = [], [], producers.add
+        for at in starts:
+            offset, attributes, delta, time, producer, epoch, sequence = unpack(data, at)
+            lasts.append(offset + delta)
+            times.append(time)
+            if producer < 0:
+                continue
+            if not attributes & CONTROL:
+                add(producer, epoch, sequence, offset, offset + delta, time, attributes & TRANSACTIONAL != 0)
+            elif (ended := producers.add_batch(data, at, read_batch(data, at))) is not None:
+                aborted.append(ended)
+        shift = scan.position - scan.at
+        segment.last_offsets.fromlist(lasts)
+        segment.positions.fromlist([at + shift for at in starts])
+        segment.times.fromlist(times)
+        segment.size = scan.position
+        segment.index_oldest(len(segment.last_offsets))
 
     def _note_unreadable(self, end: int) -> None:
         """Record that the batches before ``end`` were unreadable. They may have included transaction markers."""

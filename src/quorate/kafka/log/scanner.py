@@ -127,6 +127,16 @@ class SegmentScanner:
                 return
             yield from self.next(stop)
 
+    def skip_similar(self) -> list[int]:
+        """Move past ``batch`` and the valid, buffered batches that continue its offsets in the same leader epoch.
+
+        Return the positions of the latter in ``data``. ``batch`` is None afterwards.
+        """
+        assert self.batch is not None
+        epoch = self.batch.leader_epoch
+        self._skip_batch()
+        return self._skip_contiguous(epoch, self.limit, self.end)
+
     def _skip_batch(self) -> None:
         batch = self.batch
         if batch is not None:
@@ -135,24 +145,27 @@ class SegmentScanner:
             self.next_offset = batch.next_offset
             self.batch = None
 
-    def _skip_contiguous(self, epoch: int, below: int, stop: int) -> None:
-        """Verify the buffered batches that continue the offsets and the epoch, without creating an object for each."""
+    def _skip_contiguous(self, epoch: int, below: int, stop: int) -> list[int]:
+        """Verify the buffered batches that continue the offsets and the epoch, and return their places in ``data``."""
         if self.epochs is not None:
             below = min(below, self.epochs.next_start(self.next_offset - 1, below))
         below = min(below, self.limit)
         view, at, following = memoryview(self.data), self.at, self.next_offset
         end = min(len(view), at + stop - self.position)
         last, unpack = end - HEADER_SIZE, PREFIX.unpack_from
+        starts = []
         while at <= last:
             offset, length, found, magic, crc, _, delta = unpack(view, at)
             after = at + length + LENGTH_END
             if offset != following or found != epoch or magic != 2 or not at + HEADER_SIZE <= after <= end:
                 break
-            if offset + delta >= below or crc32c(view[at + CRC_FROM : after]) != crc:
+            if delta < 0 or offset + delta >= below or crc32c(view[at + CRC_FROM : after]) != crc:
                 break
+            starts.append(at)
             at, following = after, offset + delta + 1
         self.position += at - self.at
         self.at, self.next_offset = at, following
+        return starts
 
     def _read(self, position: int, length: int) -> Generator[Step, Any, bytes]:
         """Read from the file. In an open log, an unreadable segment in a directory that still exists is damage."""
@@ -361,6 +374,7 @@ def reopen(volume: Volume, segment: LogSegment, size: int, start: int = 0) -> St
     if saved and not (yield from scan.begin_at(positions[saved - 1], segment.base_offset + offsets[saved - 1])):
         saved = 0
     segment.recent_from = scan.next_offset
+    segment.indexed_batches = min(scan.next_offset - segment.base_offset, scan.position // HEADER_SIZE)
     segment.size = scan.position
     content = (yield from _read_all(volume, segment, TIME_INDEX)) if saved else b""
     times = bisect_left(

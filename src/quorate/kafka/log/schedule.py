@@ -20,10 +20,12 @@ class Schedule(NamedTuple):
     """The pause between two passes of the scrubber."""
     scrub_rate: int = 4 << 20
     """The scrubber's read rate in bytes per second. 0 disables the scrubber."""
+    recovery_bytes: int = 2 << 30
+    """The directory's share of the limit on the work after a crash, in the unit of ``LogFiles.recovery_cost``."""
 
 
-def schedule_of(get: Callable[[str], Any]) -> Schedule:
-    """Return the schedule for a broker's settings. ``get`` is ``ServerConfig.get``."""
+def schedule_of(get: Callable[[str], Any], directories: int) -> Schedule:
+    """Return the schedule for each of a broker's log directories. ``get`` is ``ServerConfig.get``."""
     return Schedule(
         initial_delay=get("log.initial.task.delay.ms"),
         retention=get("log.retention.check.interval.ms"),
@@ -36,6 +38,7 @@ def schedule_of(get: Callable[[str], Any]) -> Schedule:
         producer_expiration=get("producer.id.expiration.ms"),
         scrub_interval=get("quorate.log.scrub.interval.ms"),
         scrub_rate=get("quorate.log.scrub.bytes.per.second"),
+        recovery_bytes=get("quorate.log.recovery.max.bytes") // directories,
     )
 
 

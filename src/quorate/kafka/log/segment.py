@@ -57,6 +57,7 @@ class LogSegment:
         "index_interval",
         "index_offsets",
         "index_positions",
+        "indexed_batches",
         "last_offsets",
         "max_time",
         "max_time_offset",
@@ -92,6 +93,8 @@ class LogSegment:
         self.index_offsets = array("i")
         """The relative offsets of the unsaved index entries. ``index_positions`` has their positions."""
         self.index_positions = array("i")
+        self.indexed_batches = 0
+        """The number of batches that are not recent. It is an upper bound for a segment that was reopened."""
         self.unsaved_times: list[bytes] = []
         """The unsaved time index entries."""
         self.saved_entries = 0
@@ -119,6 +122,11 @@ class LogSegment:
     def end(self) -> int:
         """The offset after the last batch."""
         return self.last_offsets[-1] + 1 if self.last_offsets else self.recent_from
+
+    @property
+    def batch_count(self) -> int:
+        """The number of batches, or an upper bound for a segment that was reopened."""
+        return self.indexed_batches + len(self.last_offsets)
 
     def end_before(self, position: int) -> int:
         """Return the offset after the batches before ``position``, which starts a recent batch or ends the file."""
@@ -191,6 +199,7 @@ class LogSegment:
                 self.index_positions.append(indexed)
                 self._add_time()
         self._indexed = indexed
+        self.indexed_batches += count
         self.recent_from = lasts[count - 1] + 1
         del lasts[:count], positions[:count], times[:count]
 
@@ -231,6 +240,10 @@ class LogSegment:
         """
         self.index_oldest(len(self.last_offsets))
         self._add_time()
+        return self.save_all()
+
+    def save_all(self) -> list[Operation]:
+        """Return the writes of ``save``, after operations that create the index files if they are missing."""
         # A segment without entries needs the files too: Kafka rereads the whole segment if they are missing.
         return [
             Allocate(path_of(self.folder, self.base_offset, INDEX), 0),
@@ -246,11 +259,11 @@ class LogSegment:
         self._last_time = self.max_time = max_time
         self.max_time_offset = max_time_offset
 
-    def restore_times(self, times: int) -> None:
-        """Record that the time index has ``times`` entries, the last with the maximum timestamp of all batches."""
+    def restore_times(self, times: int, last_time: int) -> None:
+        """Record that the time index file has ``times`` entries, the last with the timestamp ``last_time`` (ms)."""
         self.saved_times = times
-        self.unsaved_times = []
-        self._last_time = self.max_time
+        self.unsaved_times = [entry for entry in self.unsaved_times if TIME_ENTRY.unpack(entry)[0] > last_time]
+        self._last_time = max(self._last_time, last_time)
 
 
 def pack_index(offsets: "array[int]", positions: "array[int]") -> bytes:

@@ -25,6 +25,7 @@ def draw(seed: int) -> dict[str, Any]:
         "session": session,
         "lag": session * stream.choice((1, 2, 5)),
         "segment": stream.choice((100, 2000, 3_600_000)) * MILLISECOND,
+        "recovery_bytes": RandomStream(seed, "recovery").choice((0, 20_000, 200_000, 2 << 30)),
         "delay": stream.log_uniform(50 * MICROSECOND, 5 * MILLISECOND),
         "disk_latency": stream.log_uniform(50 * MICROSECOND, 10 * MILLISECOND),
         "split": stream.choice((0.0, 0.0, 0.1, 0.5)),
@@ -66,6 +67,7 @@ def smaller(options: Mapping[str, Any]) -> list[tuple[str, dict[str, Any]]]:
         change("one producer fewer", producers=options["producers"] - 1)
     change("fewer writes", think=200 * MILLISECOND)
     change("one segment", segment=3600 * SECOND)
+    change("no checkpoints within segments", recovery_bytes=2 << 30)
     change("no drift", drift_ppm=0)
     change("no split data", split=0.0)
     change("no batching", batching=0.0)

@@ -169,6 +169,8 @@ class World(Cluster[NodeIncarnation, NodeVolumes]):
                 "transaction.abort.timed.out.transaction.cleanup.interval.ms": 500,
                 "min.insync.replicas": 2,
                 "log.flush.interval.messages": 1 if options["fsync"] else (1 << 63) - 1,
+                "log.flush.offset.checkpoint.interval.ms": 400,
+                "quorate.log.recovery.max.bytes": options["recovery_bytes"],
                 # A fault may move the wall clock by a year. Nothing may expire then, so that every loss is a bug.
                 "log.retention.ms": -1,
                 "offsets.retention.minutes": (1 << 31) - 1,

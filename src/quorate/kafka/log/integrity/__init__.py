@@ -1,1 +1,1 @@
-"""The scrubber, which finds damaged log files, and the salvage of damaged logs."""
+"""The scrubber, which finds damaged log files, the salvage of damaged logs, and the checkpointer."""

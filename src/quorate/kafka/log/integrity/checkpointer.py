@@ -1,0 +1,47 @@
+"""The checkpointer advances the recovery points of a directory's logs, which bounds the work after a crash.
+
+The limit applies to the sum over all logs. Below it, nothing is synced. Above it, the logs with the most unsynced data
+are synced first, so that each sync removes as much work as possible. Kafka moves a recovery point only when it rolls a
+segment or the topic requires a flush, and it always reads the active segments in full.
+"""
+
+from collections.abc import Mapping
+from typing import Final
+
+from quorate.kafka.log.partition import PartitionLog
+from quorate.kafka.log.volume import Steps, Volume
+
+_CONCURRENT_LOGS: Final = 4
+"""The number of logs that are synced at a time. Each has one sync in flight, so other syncs never wait behind many."""
+
+
+def run_checkpointer(
+    volume: Volume, logs: Mapping[tuple[str, int], PartitionLog], limit: int, interval_ms: int
+) -> Steps:
+    """Check every ``interval_ms`` that the sum of ``recovery_cost`` over all logs is at most ``limit``."""
+    yield volume.sleep(interval_ms)
+    while volume.error is None:
+        due = _select([log for log in logs.values() if not log.damaged], limit)
+        yield volume.gather([_checkpoint_each(due) for _ in due[:_CONCURRENT_LOGS]])
+        yield volume.sleep(interval_ms)
+
+
+def _select(logs: list[PartitionLog], limit: int) -> list[PartitionLog]:
+    """Return the fewest logs that must be synced to meet the limit, with the most expensive one last."""
+    excess = sum([log.recovery_cost for log in logs]) - limit
+    if excess <= 0:
+        return []
+    logs.sort(key=lambda log: log.recovery_cost)
+    first = len(logs)
+    while excess > 0:
+        first -= 1
+        excess -= logs[first].recovery_cost
+    return logs[first:]
+
+
+def _checkpoint_each(due: list[PartitionLog]) -> Steps:
+    """Take logs from the end of ``due``, which several of these tasks share, until it is empty."""
+    while due:
+        log = due.pop()
+        if not log.deleted:
+            yield log.run_as_step(log.checkpoint())
