@@ -62,8 +62,12 @@ class WriteBatcher:
     def stop(self) -> None:
         """Drop the delayed actions, and all later ones."""
         self._stopped = True
+        self._cancel_timer()
+
+    def _cancel_timer(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
+            self._timer = None
 
     def _poll(self) -> None:
         self._scheduled = False
@@ -73,8 +77,7 @@ class WriteBatcher:
         if not policy.holds(len(self._waiting), self._in_flight, self._env.now()):
             self._run()
         elif self._timer is None or policy.deadline < self._armed_at:
-            if self._timer is not None:
-                self._timer.cancel()
+            self._cancel_timer()
             self._armed_at = policy.deadline
             self._timer = self._env.call_at(policy.deadline, self._expire)
 
@@ -83,6 +86,7 @@ class WriteBatcher:
         self._poll()
 
     def _run(self) -> None:
+        self._cancel_timer()
         actions, self._actions = self._actions, {}
         reports, self._reports = self._reports, False
         self._in_flight = len(self._waiting)

@@ -14,7 +14,7 @@ from quorate.common.environment import Environment
 from quorate.kafka.coordinator.shards import CoordinatorShards
 from quorate.kafka.coordinator.transaction.metadata import NONE
 from quorate.kafka.coordinator.transaction.producer_ids import ProducerIdManager
-from quorate.kafka.coordinator.transaction.shard import HOLD_MAX, TransactionShard
+from quorate.kafka.coordinator.transaction.shard import HOLD_MAX, TransactionEntry, TransactionShard
 from quorate.kafka.coordinator.writer import ResultCallback
 from quorate.kafka.network.purgatory import Purgatory
 from quorate.kafka.protocol import ErrorCode, KafkaError
@@ -69,30 +69,27 @@ class TransactionOperation:
         if self.completed:
             return
         context = self._context
-        transaction = None
         try:
             if isinstance(fresh_id, KafkaError):
                 raise fresh_id
             shard = context.shards.for_key(self._id)
             transaction = shard.transactions.get(self._id)
-            if self._needs_id and fresh_id == NONE and (transaction is None or transaction.state.exhausted):
+            if transaction is not None and self._must_wait(transaction):
+                transaction.held.append(self)
+                if not self._held:
+                    self._held = True
+                    context.deadlines.add(HOLD_MAX, self)
+            elif self._needs_id and fresh_id == NONE and (transaction is None or transaction.state.exhausted):
                 context.ids.generate(self.run)
-                return
-            self._action(shard, fresh_id)
-            self.completed = True
+            else:
+                self._action(shard, fresh_id)
+                self.completed = True
         except KafkaError as error:
-            if (
-                error.code != ErrorCode.CONCURRENT_TRANSACTIONS
-                or transaction is None
-                or (self._ends and not transaction.ending)
-                or context.env.now() - transaction.changed_at >= HOLD_MAX
-            ):
-                self.fail(error.code)
-                return
-            transaction.held.append(self)
-            if not self._held:
-                self._held = True
-                context.deadlines.add(HOLD_MAX, self)
+            self.fail(error.code)
+
+    def _must_wait(self, transaction: TransactionEntry) -> bool:
+        in_transition = transaction.ending or (transaction.busy and not self._ends)
+        return in_transition and self._context.env.now() - transaction.changed_at < HOLD_MAX
 
     def resume(self) -> None:
         try:

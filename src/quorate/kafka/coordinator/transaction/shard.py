@@ -21,6 +21,8 @@ from quorate.kafka.coordinator.loader import CoordinatorLoader
 from quorate.kafka.coordinator.transaction import timeouts, transitions
 from quorate.kafka.coordinator.transaction.marker_channel import PendingCompleteTxn, TransactionMarkerChannel
 from quorate.kafka.coordinator.transaction.metadata import (
+    COMPLETE_ABORT,
+    COMPLETE_COMMIT,
     PREPARE_COMMIT,
     TransactionMetadata,
     transaction_key,
@@ -189,11 +191,15 @@ class TransactionShard:
             elif transaction.held:
                 transaction.resume_held()
 
-        def dropped() -> None:
-            transaction.busy = transaction.ending = False
-            transaction.resume_held()
+        record = (transaction_key(transaction.id), state.pack())
+        self._writer.write([record], committed, callback, partial(self._dropped, transaction))
 
-        self._writer.write([(transaction_key(transaction.id), state.pack())], committed, callback, dropped)
+    def _dropped(self, transaction: TransactionEntry) -> None:
+        """Continue with the current state, because the next one could not be written."""
+        transaction.busy = transaction.ending = False
+        transaction.resume_held()
+        if transaction.state.status in (COMPLETE_COMMIT, COMPLETE_ABORT):
+            self._write_later(transaction, transaction.state)
 
     def _send_markers(self, transaction: TransactionEntry) -> None:
         """Send the markers of a decided transaction to its partitions, and then complete it."""
@@ -218,11 +224,12 @@ class TransactionShard:
         if self.loaded:
             transaction.state = state = transitions.complete(transaction.state, self._env.wall_ms())
             transaction.ending = False
-            self._write_later(transaction, state)
             transaction.resume_held()
+            self._write_later(transaction, state)
 
     def _write_later(self, transaction: TransactionEntry, state: TransactionMetadata) -> None:
-        if transaction.state is state:
+        """Schedule the record of a Complete state, unless a later state is being written or has replaced it."""
+        if self.loaded and transaction.state is state and not transaction.busy:
             if not self._unwritten:
                 self._env.call_at(self._env.now() + _COMPLETE_DELAY, self._write_completed)
             self._unwritten[transaction] = state
@@ -231,16 +238,9 @@ class TransactionShard:
         """Write the Complete states that are still current. Requests do not wait for these writes."""
         unwritten, self._unwritten = self._unwritten, {}
         for transaction, state in unwritten.items():
-            if (
-                not self.loaded
-                or transaction.state is not state
-                or self.transactions.get(transaction.id) is not transaction
-            ):
-                continue
-            retry = partial(self._write_later, transaction, state)
-            if transaction.busy:
-                retry()  # The record must not follow that of a later state, whose write may still fail.
-            else:
+            # The record must not follow that of a later state, or a tombstone.
+            if self.loaded and transaction.state is state and not transaction.busy:
+                retry = partial(self._write_later, transaction, state)
                 self._writer.write([(transaction_key(transaction.id), state.pack())], _ignore, _ignore, retry)
 
     # ---- timeouts
@@ -264,13 +264,10 @@ class TransactionShard:
         transaction.changed_at = self._env.now()
 
         def committed(first: int) -> None:
-            del self.transactions[transaction.id]
+            del self.transactions[transaction.id]  # The entry stays busy, so nothing more is written for it.
             transaction.resume_held()
 
-        def dropped() -> None:
-            transaction.busy = False
-            transaction.resume_held()
-
+        dropped = partial(self._dropped, transaction)
         self._writer.write([(transaction_key(transaction.id), None)], committed, _ignore, dropped)
 
 

@@ -12,8 +12,9 @@ from quorate.kafka.coordinator.internal_topics import STATE_TOPIC
 from quorate.kafka.coordinator.transaction import shard
 from quorate.kafka.coordinator.transaction.metadata import STATE_NAMES, unpack_state
 from quorate.kafka.coordinator.transaction_verification import RETRY_BACKOFF
-from quorate.kafka.protocol import Api, ErrorCode
+from quorate.kafka.protocol import Api, ErrorCode, KafkaError
 from quorate.kafka.protocol.batches import batches, records
+from quorate.kafka.replication import Partition
 
 
 def start(bumps_epoch: bool = False) -> tuple[Nodes, Producer, Client, int]:
@@ -125,3 +126,20 @@ def test_lost_complete_state_only_repeats_the_markers(bumps_epoch: bool, monkeyp
     nodes.advance(1)
     assert read(client, "t") == ["first"]
     assert stored_states(nodes)[-1] == "CompleteAbort"
+
+
+def test_complete_state_is_written_if_the_next_state_is_not(monkeypatch: pytest.MonkeyPatch) -> None:
+    nodes, producer, _, _ = start()
+    coordinator = coordinator_id(nodes)
+    assert producer.end(True) == 0
+
+    def refuse(self: Partition, acks: int) -> None:
+        if self.broker == coordinator:
+            raise KafkaError(ErrorCode.NOT_ENOUGH_REPLICAS)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Partition, "check_append", refuse)
+        assert add_once(producer) == ErrorCode.COORDINATOR_NOT_AVAILABLE
+        nodes.advance(0.1)
+    nodes.advance(0.1)
+    assert stored_states(nodes)[-2:] == ["PrepareCommit", "CompleteCommit"]
