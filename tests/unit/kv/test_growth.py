@@ -5,10 +5,12 @@ from collections.abc import Iterator
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from tests.support.virtual_consul import VirtualConsul
+from tests.support.virtual_consul import MEMBERS, VirtualConsul
 from tests.unit.kv.machines import commit
 from tests.unit.kv.test_watches import Reader, put
 
+from quorate.consensus.paxos.group import Group
+from quorate.consensus.paxos.messages import Event
 from quorate.kv.protocol import commands
 from quorate.kv.protocol.items import StoredItem
 from quorate.kv.server.watches import Watches
@@ -115,6 +117,32 @@ def test_service_finishes_catch_up_and_compaction_in_the_background() -> None:
         run(commands.pack_command(commands.COMPACT, commands.numbers_body([store.revision])))
         cluster.until(lambda: not store.reclaimable, "the memory is reclaimed")
         assert list(store.keys(b"k", b"l")) == []
+
+
+@pytest.mark.parametrize("restarted", ["follower", "all"])
+def test_restarted_members_apply_their_log_in_slices(restarted: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    handle = Group.handle
+
+    def checked(self: Group, events: list[Event]) -> None:
+        before = self.applied
+        handle(self, events)
+        assert self.applied - before <= 4  # two values, and entries without a command
+        assert not self.leading or self.applied == self.peer.acceptor.log.decided
+
+    with VirtualConsul(snapshot_entries=1000, segment=1 << 24) as cluster:
+        world = cluster.world
+        for number in range(10):
+            cluster.request(world.leader(), "PUT", f"/v1/kv/k{number}", "x" * 100_000)
+        sids = [sid for sid in MEMBERS if sid != world.leader()][:1] if restarted == "follower" else MEMBERS
+        for sid in sids:
+            world.kill(sid, powered=True)
+        monkeypatch.setattr(Group, "handle", checked)
+        for sid in sids:
+            cluster.start(sid)
+        stores = [service.machine.store for sid in sids if (service := world.service(sid, 1)) is not None]
+        assert [len(store.current) for store in stores] == [0] * len(sids)
+        cluster.until(lambda: all(len(store.current) == 10 for store in stores), "all keys are back", 60)
+        cluster.until(lambda: world.leader() != 0, "a leader is elected", 60)
 
 
 def test_compaction_frees_a_bounded_number_of_keys_at_once() -> None:

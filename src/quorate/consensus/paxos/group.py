@@ -1,6 +1,7 @@
 """One Paxos group of a process: its core, its service, snapshots and membership changes. ``host`` drives it."""
 
 import logging
+from collections import deque
 from collections.abc import Callable, Hashable
 from typing import Protocol
 
@@ -16,6 +17,7 @@ from quorate.consensus.paxos.messages import (
     Kind,
     Lagging,
     LeaderChange,
+    PaxosEntry,
     ReadFailed,
     ReadReady,
 )
@@ -33,6 +35,9 @@ from quorate.errors import (
 )
 
 log = logging.getLogger(__name__)
+
+_APPLY_BYTES = 128 << 10
+"""The bytes of entries that a member applies in one drain while it catches up, so that it stays responsive."""
 
 
 class Limits:
@@ -113,6 +118,11 @@ class Group:
         self._limits = limits
         self._folder = folder
         self._leading = False
+        self._unapplied: deque[PaxosEntry] = deque()
+        """The chosen entries after ``applied``. There are none while the service knows that it leads."""
+        self._apply_budget = 0
+        self._elected: LeaderChange | None = None
+        """This member's election, which the service learns of once it has applied all chosen entries."""
         self._queued_reads: list[Hashable] = []
         self._waiting: list[tuple[int, _Reads]] = []
         self._fresh_at = -1
@@ -174,9 +184,15 @@ class Group:
 
     def handle(self, events: list[Event]) -> None:
         """Handle the events of a drain, after its writes are submitted and its messages sent."""
+        self._apply_budget = _APPLY_BYTES
+        behind = bool(self._unapplied)
         for event in events:
             if isinstance(event, Chosen):
-                self._apply(event)
+                assert event.first == self.applied + len(self._unapplied) + 1
+                self._unapplied += event.entries
+                if behind:  # The backlog must shrink, however fast new entries are chosen.
+                    self._apply_budget += sum([len(entry.payload) for entry in event.entries])
+                self._apply(self._leading)
             elif isinstance(event, ReadReady):
                 assert isinstance(event.key, _Reads)
                 self._waiting.append((event.index, event.key))
@@ -186,22 +202,33 @@ class Group:
                 for key in event.key.keys:
                     self.service.read_failed(key)
             elif isinstance(event, LeaderChange):
-                self._change_role(event)
+                self._elected = event if event.ready and self._unapplied else None
+                if self._elected is None:
+                    self._change_role(event)
             else:
                 self._lagging(event)
+        if self._unapplied:
+            self._apply(everything=False)
+        if self._unapplied:
+            self._owner.touch(self)
+        elif self._elected is not None:
+            elected, self._elected = self._elected, None
+            self._change_role(elected)
         if self._reconfiguration is not None:
             self._advance_reconfiguration()
         self.service.flush()
         self._maybe_snapshot()
 
-    def _apply(self, chosen: Chosen) -> None:
-        apply = self.service.apply
+    def _apply(self, everything: bool) -> None:
+        apply, unapplied = self.service.apply, self._unapplied
         size = 0
-        for index, entry in enumerate(chosen.entries, chosen.first):
+        while unapplied and (everything or size < self._apply_budget):
+            entry = unapplied.popleft()
             if entry.kind == Kind.COMMAND:
-                apply(index, entry.payload)
+                apply(self.applied + 1, entry.payload)
             size += len(entry.payload)
-            self.applied = index
+            self.applied += 1
+        self._apply_budget -= size
         self._log_bytes += size
         self._logged += size
         if self._waiting:
@@ -412,10 +439,12 @@ class Group:
         self._snapshot = max(self._snapshot, index)
         if index <= self.peer.acceptor.log.decided:
             # This member caught up in the meantime, but the leader may have more entries by now.
+            self._apply(everything=True)  # The log may now be trimmed up to the snapshot.
             self.peer.resync()
             self._owner.touch(self)
             return
         log.info("group %d: caught up to %d from a snapshot", self.group, index)
+        self._unapplied.clear()
         self.service.adopt(restorer)
         self.applied = index
         self._log_bytes = 0

@@ -63,6 +63,9 @@ from quorate.zookeeper.tree.data_tree import DataTree
 
 log = getLogger(__name__)
 
+_APPLY_BYTES = 256 << 10
+"""The bytes of transactions that a learner applies in one drain before it serves, so that it keeps answering pings."""
+
 PACKET_MAX = 64 << 20
 """The maximum data bytes in a quorum packet. A closeSession that lists many ephemerals can exceed any request."""
 
@@ -170,6 +173,8 @@ class ZooKeeperMember(Driver):
         """The (token, [done]) of each write that was submitted to the store, in order."""
         store.settle(self._done(self.core.recovering()))
         self._batching = Batching()
+        self._deferred: deque[ServiceEvent] = deque()
+        """The events that wait for a later drain, while a learner applies its history before it serves."""
         self._containers_at = NEVER
         self.last_snapshot: tuple[int, int] | None = None
         """The zxid and wall-clock time (in seconds) of the newest snapshot that this process took."""
@@ -241,14 +246,11 @@ class ZooKeeperMember(Driver):
         drained = self.core.drain(self._batching.holds(waiting, in_flight, server.batch_time))
         for write in drained.writes:
             self._write(write)
-        if drained.events:
-            self._handle_events(drained.events)
+        events = drained.events if server.serving and not self._deferred else self._next_slice(drained.events)
+        if events:
+            self._handle_events(events)
         # Skip the check if this drain only has writes, because another drain follows them.
-        if (
-            (drained.events or not drained.writes)
-            and server.serving
-            and self.store.should_snapshot(server.tree.last_zxid)
-        ):
+        if (events or not drained.writes) and server.serving and self.store.should_snapshot(server.tree.last_zxid):
             self._snapshot()
         if drained.messages:
             self._send(drained)
@@ -257,6 +259,29 @@ class ZooKeeperMember(Driver):
         if drained.dial is not None:
             self._dial(drained.dial)
         server.flush()
+
+    def _next_slice(self, new: list[ServiceEvent]) -> list[ServiceEvent]:
+        """Return the events to handle now, and defer the others.
+
+        Only a learner that does not serve yet may defer events: a leader sends its tree to others, so it must be
+        current. Once a slice includes any event but an entry, it includes all, so that no stale role outlasts a drain.
+        """
+        deferred = self._deferred
+        minimum = len(new) if deferred else 0  # The backlog must shrink, however fast new entries are committed.
+        deferred += new
+        following = self.peer is not None and self.peer.learner is not None
+        events: list[ServiceEvent] = []
+        size = 0
+        while deferred and (size < _APPLY_BYTES or not following):
+            event = deferred.popleft()
+            events.append(event)
+            if type(event) is not ZabEntry:
+                following = False
+            elif len(events) > minimum:
+                size += len(event.payload)
+        if deferred:
+            self.schedule()
+        return events
 
     def _handle_events(self, events: list[ServiceEvent]) -> None:
         server = self.server
@@ -312,8 +337,8 @@ class ZooKeeperMember(Driver):
         self.server.expire(now)
         if self._containers_at != NEVER and now >= self._containers_at:
             self._containers_at = now + self.config.container_check_interval * MILLISECOND
-            if self.core.leading:
-                self.server.reap_containers(self.env.wall_ms())
+            if self.core.leading and self.server.reap_containers(self.env.wall_ms()):
+                self._containers_at = now + MILLISECOND
 
     def age(self, duration: int) -> None:
         """Advance the time for sessions, TTL nodes and containers. The wall clock must already have been advanced."""

@@ -48,6 +48,8 @@ _VALIDATED: Final = Struct(">q?")
 
 LOCAL: Final = 0
 """The origin of requests from this member's own clients."""
+_REAP_MAX = 1000
+"""The number of containers and TTL nodes whose deletion is proposed in one turn of the event loop."""
 
 
 class Replication(Protocol):
@@ -133,6 +135,7 @@ class Server(ConnectionServer):
         self._ids = SessionIds(sid & 0xFF, env.wall_ms())
         self._tick_ms = tick_ms
         self._preparer: PrepRequestProcessor | None = None
+        self._reapable: deque[str] = deque()
         self._applied_zxid = 0
         """The last zxid that was reported to the PrepRequestProcessor as applied."""
         self._touched = LearnerSessions()
@@ -551,16 +554,27 @@ class Server(ConnectionServer):
 
     # ---- the leader's ContainerManager
 
-    def reap_containers(self, wall_ms: int) -> None:
-        """Propose the deletion of empty containers that once had a child, and of expired TTL nodes without children."""
+    def reap_containers(self, wall_ms: int) -> bool:
+        """Propose the deletion of empty containers that once had a child, and of expired TTL nodes without children.
+
+        Returns:
+            True if some are left. The next call continues with those.
+        """
         tree = self.tree
-        for path in sorted(tree.containers):
-            node = tree.nodes.get(path)
-            if node is not None and node.cversion > 0 and not node.children:
+        if not self._reapable:
+            for paths in (tree.containers, tree.ttl_nodes):
+                self._reapable += sorted([path for path in paths if self._is_reapable(path, wall_ms)])
+        for _ in range(min(len(self._reapable), _REAP_MAX)):
+            path = self._reapable.popleft()
+            if self._is_reapable(path, wall_ms):
                 self.delete_container(path)
-        for path in sorted(tree.ttl_nodes):
-            node = tree.nodes.get(path)
-            if node is not None and not node.children:
-                ttl = node.owner & ((1 << 40) - 1)
-                if wall_ms - node.mtime > ttl:
-                    self.delete_container(path)
+        return bool(self._reapable)
+
+    def _is_reapable(self, path: str, wall_ms: int) -> bool:
+        tree = self.tree
+        node = tree.nodes.get(path)
+        if node is None or node.children:
+            return False
+        if path in tree.containers:
+            return node.cversion > 0
+        return path in tree.ttl_nodes and wall_ms - node.mtime > node.owner & ((1 << 40) - 1)

@@ -526,6 +526,25 @@ def test_a_restored_container_is_removed_only_if_it_had_a_child() -> None:
     assert [record.path for record in proposed if isinstance(record, Delete)] == ["/used"]
 
 
+def test_many_containers_are_removed_in_steps_unless_they_are_used_meanwhile() -> None:
+    leader = Leader()
+    paths = [f"/c{number:04}" for number in range(1010)]
+    for path in paths:
+        leader.do(Op.CREATE_CONTAINER, create(path, flags=4))
+        leader.tree.nodes[path].cversion = 2
+    server = Server(Mock(now=int, wall_ms=int), 0, RequestSettings(), 2000, (4000, 40_000), 0, 1000, Mock(), Mock())
+    server.adopt(leader.tree)
+    core = Standalone(leader.tree.last_zxid, [], 10)
+    core.start(0)
+    server.lead(core, True)
+    assert server.reap_containers(0)
+    assert len(core.history.tail()) == 1000
+    leader.tree.nodes[paths[-1]].cversion = 0  # as if it had been created again
+    assert not server.reap_containers(0)
+    proposed = [unpack_txn(entry.payload).record for entry in core.history.tail()]
+    assert [record.path for record in proposed if isinstance(record, Delete)] == paths[:-1]
+
+
 def test_transactions_above_the_limit_are_refused_before_they_are_logged() -> None:
     leader = Leader(max_buffer=5000)
     leader.do(Op.CREATE, create("/a"))
