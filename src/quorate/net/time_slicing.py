@@ -9,14 +9,26 @@ the size of one socket read bounds how many are handled at once.
 """
 
 from collections import deque
-from collections.abc import Callable
-from typing import Final
+from collections.abc import Callable, Sequence
+from typing import Final, TypeVar
 
 from quorate.common.environment import MILLISECOND, Environment
 
 _SLICE: Final = 10 * MILLISECOND
 _SLICE_INTERVAL: Final = MILLISECOND
 """The minimum interval between the starts of two slices. Most loop iterations are shorter and need no slice."""
+_STEP_ITEMS: Final = 500
+
+Item = TypeVar("Item")
+
+
+def in_steps(env: Environment, items: Sequence[Item], work: Callable[[Item], None], start: int = 0) -> None:
+    """Call ``work`` for each item: for the first few hundred now, and for the others in later loop iterations."""
+    stop = start + _STEP_ITEMS
+    if stop < len(items):
+        env.call_soon(lambda: in_steps(env, items, work, stop))
+    for item in items[start:stop]:
+        work(item)
 
 
 class TimeSlicer:

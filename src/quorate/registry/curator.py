@@ -28,6 +28,7 @@ from ipaddress import ip_address
 from typing import Any, Final, NamedTuple
 
 from quorate.common.environment import MILLISECOND, Environment
+from quorate.net.time_slicing import in_steps
 from quorate.registry.catalog.catalog import Catalog
 from quorate.registry.catalog.ensemble import Ensemble
 from quorate.registry.catalog.hosts import node_name
@@ -312,8 +313,7 @@ class CuratorBridge:
 
     def settle(self) -> None:
         """Reconcile all published znodes, because another member may have left work undone."""
-        for path in {**self._published, **self._wanted}:
-            self._reconcile(path)
+        in_steps(self._env, list({**self._published, **self._wanted}), self._reconcile)
 
     def _settle(self, services: set[str]) -> None:
         for path in {**self._published, **self._wanted}:

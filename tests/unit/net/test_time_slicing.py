@@ -2,7 +2,7 @@
 
 from tests.support.clock import Clock
 
-from quorate.net.time_slicing import TimeSlicer
+from quorate.net.time_slicing import TimeSlicer, in_steps
 
 
 class Server:
@@ -57,3 +57,13 @@ def test_sequential_requests_are_never_deferred() -> None:
         server.arrive(number)
         assert server.handled == [*range(number + 1)]
         server.clock.go(1)
+
+
+def test_in_steps_handles_every_item_in_order_and_lets_other_work_run() -> None:
+    clock = Clock()
+    done: list[int] = []
+    in_steps(clock, range(1700), done.append)
+    seen = [len(done)]
+    clock.call_soon(lambda: seen.append(len(done)))
+    clock.go()
+    assert (seen, done) == ([500, 1000], list(range(1700)))

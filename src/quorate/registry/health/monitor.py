@@ -17,6 +17,7 @@ from functools import partial
 from typing import Final, NamedTuple, TypeVar
 
 from quorate.common.environment import MILLISECOND, Environment
+from quorate.net.time_slicing import in_steps
 from quorate.registry.catalog.catalog import Catalog
 from quorate.registry.catalog.ensemble import Ensemble
 from quorate.registry.catalog.hosts import host_of_node
@@ -169,10 +170,12 @@ class HealthMonitor:
     def members_changed(self) -> None:
         """Re-evaluate all records, because their owners may have changed."""
         self.witnesses.members_changed()
-        for key, instance in self._catalog.all().items():
-            self._changed(key, instance, instance)
-        for name, node in self._catalog.nodes().items():
-            self._changed(node_key(name), node, node)
+        in_steps(self._env, [*self._catalog.all(), *map(node_key, self._catalog.nodes())], self._reevaluate)
+
+    def _reevaluate(self, key: Key) -> None:
+        record = self._record(key)
+        if record is not None and not self._ensemble.stopped:
+            self._changed(key, record, record)
 
     def unheard(self, duration: int) -> None:
         """Move all heartbeats ``duration`` into the past, which also affects this member's votes."""
@@ -191,9 +194,11 @@ class HealthMonitor:
         self._probes.stop()
         self.witnesses.stop()
 
+    def _record(self, key: Key) -> Record | None:
+        return self._catalog.instance(key) if key.service else self._catalog.nodes().get(key.node)
+
     def _find(self, timeout: _Timeout | CheckMessage) -> tuple[Record | None, Check | None]:
-        key = timeout.key
-        record = self._catalog.instance(key) if key.service else self._catalog.nodes().get(key.node)
+        record = self._record(timeout.key)
         return record, record.check(timeout.check) if record is not None else None
 
     def _renew(self, timeout: _Timeout, record: Record, check: Check) -> None:
