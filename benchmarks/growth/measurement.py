@@ -54,6 +54,9 @@ class Measurement:
         """Record the memory that the servers use now."""
         self.megabytes = max(psutil.Process(one.pid).memory_info().rss for one in self._records if one.alive) / 1e6
 
+    def _cpu(self) -> float:
+        return sum(sum(psutil.Process(one.pid).cpu_times()[:2]) for one in self._records if one.alive)
+
     @contextlib.contextmanager
     def phase(self, name: str) -> Iterator[None]:
         """Record the longest turn during the block, and print where turns above the limit spent their time."""
@@ -61,13 +64,13 @@ class Measurement:
         for record in self._records.values():
             with record.open("r+b") as file:  # Truncation would invalidate the probe's mapping.
                 file.write(probe.RECORD.pack(0, 0))
-        started = time.monotonic()
+        started, used = time.monotonic(), self._cpu()
         yield
         time.sleep(_SETTLE_S)
         cpu, elapsed = zip(*(probe.RECORD.unpack(one.read_bytes()) for one in self._records.values()), strict=True)
         self.turns[name] = Duration(max(cpu), max(elapsed))
-        note = f"{time.monotonic() - started:.1f} s, longest turn {1000 * max(cpu):.0f} ms of CPU"
-        print(f"# {self.size:,} {name}: {note}", file=sys.stderr)
+        total = f"{time.monotonic() - started:.1f} s, {self._cpu() - used:.2f} s of CPU"
+        print(f"# {self.size:,} {name}: {total}, longest turn {1000 * max(cpu):.0f} ms of CPU", file=sys.stderr)
         lines = [line for server, start in logged.items() for line in server.output()[start:].splitlines()]
         for line, count in collections.Counter(one for one in lines if probe.STACK_PREFIX in one).most_common(5):
             print(f"#   {count} x {line}", file=sys.stderr)

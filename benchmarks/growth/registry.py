@@ -5,6 +5,7 @@ then register through Eureka's API with a short lease, and expire.
 """
 
 import http.client
+import time
 from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -19,6 +20,7 @@ UNIT = "instances"
 SIZES = (100, 1_000, 10_000)
 _CLIENTS = 8
 _GROUP = 100
+_POLL_S = 0.05
 _HEADERS = {"Content-Type": "application/json", "Accept": "application/json"}
 
 
@@ -29,6 +31,7 @@ def measure(measurement: Measurement, folder: Path) -> None:
     measurement.attach(node.process, nodes.ensemble.members[0].process)
 
     def services() -> int:
+        time.sleep(_POLL_S)
         try:
             return len(node.request("GET", "/v1/catalog/services").keys() - {"consul"})
         except OSError:

@@ -3,6 +3,7 @@
 Each master is an idle Redis server of its own, without replicas. There are no other sentinels.
 """
 
+import time
 from pathlib import Path
 
 from tests.support.processes import wait_until
@@ -13,6 +14,7 @@ from benchmarks.sentinel.footprint import Masters
 
 UNIT = "masters"
 SIZES = (10, 100, 1_000)
+_POLL_S = 0.1
 
 
 def measure(measurement: Measurement, folder: Path) -> None:
@@ -22,6 +24,7 @@ def measure(measurement: Measurement, folder: Path) -> None:
 
     def wait_for_all(flag: str, present: bool) -> None:
         def reached() -> bool:
+            time.sleep(_POLL_S)
             flags = [pairs(master)["flags"] for master in sentinel.execute("SENTINEL", "MASTERS")]
             return all((flag in one) == present for one in flags)
 
@@ -35,6 +38,7 @@ def measure(measurement: Measurement, folder: Path) -> None:
     try:
         with Masters(folder, measurement.size) as masters:
             sentinel.start()
+            for_each([("DEBUG", "DEFAULT-DOWN-AFTER", 3000)])
             with measurement.phase("filling, with a save each"):
                 for_each(
                     [("MONITOR", name, host, masters.port, 1) for name, host in zip(names, masters.hosts, strict=True)]
@@ -47,7 +51,6 @@ def measure(measurement: Measurement, folder: Path) -> None:
             with measurement.phase("resetting all"):
                 for_each([("RESET", "*")])
                 wait_for_all("disconnected", False)
-            for_each([("SET", name, "down-after-milliseconds", 2000) for name in names])
             with measurement.phase("all masters fail"):
                 masters.__exit__()
                 wait_for_all("o_down", True)
