@@ -204,6 +204,7 @@ def test_without_syncs(tmp_path: Path) -> None:
 def test_open_files_are_limited(tmp_path: Path, asynchronous: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     """The most recently used files stay open, and a file in use may be closed at any time."""
     monkeypatch.setattr(file_limits, "for_files", lambda: 5)
+    monkeypatch.setattr(file_limits, "for_written_files", lambda: 0)
     harness = Harness(tmp_path, asynchronous)
     harness.run([operation for index in range(100) for operation in written(f"f{index}", 0, b"x")])
     for index in range(100):
@@ -212,6 +213,44 @@ def test_open_files_are_limited(tmp_path: Path, asynchronous: bool, monkeypatch:
     here = [target for name in os.listdir("/proc/self/fd") if (target := _target(name)).startswith(f"{tmp_path}/f")]
     assert sorted(here) == sorted(f"{tmp_path}/f{index}" for index in (95, 96, 97, 98, 99, 7, 96, 97, 98, 99))
     harness.close()
+
+
+def test_written_files_stay_open_while_descriptors_are_spare(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    spare = max(map(int, os.listdir("/proc/self/fd"))) + 60
+    monkeypatch.setattr(file_limits, "for_files", lambda: 5)
+    monkeypatch.setattr(file_limits, "for_written_files", lambda: spare)
+    harness = Harness(tmp_path, True)
+    harness.run([Write(f"f{index}", 0, [b"x"]) for index in range(spare + 20)])
+    here = [name for name in os.listdir("/proc/self/fd") if _target(name).startswith(f"{tmp_path}/f")]
+    assert 20 < len(here) <= spare
+    harness.close()
+
+
+@pytest.mark.parametrize("limit", [1, 7, 1 << 20])
+def test_short_writes_are_continued(harness: Harness, limit: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    pwrite = os.pwrite
+    monkeypatch.setattr(os, "pwrite", lambda fd, data, offset: pwrite(fd, data[:limit], offset))
+    monkeypatch.setattr(os, "pwritev", lambda fd, pieces, offset: pwrite(fd, b"".join(pieces)[:limit], offset))
+    content = bytes(range(240)) * 10
+    empty = [Write("f", 0, [b""] * 4)] * 300
+    harness.run([*empty, *[Write("f", at, [content[at : at + 2]]) for at in range(0, len(content), 2)]])
+    assert harness.disk.read("f") == content
+
+
+def test_execute_completes_at_once_but_never_before_earlier_submissions(tmp_path: Path) -> None:
+    loop = asyncio.new_event_loop()
+    disk = FileDisk(str(tmp_path), loop, sync=False)
+    ends: list[tuple[int, StorageError | None]] = []
+    disk.execute([Write("f", 0, [b"aaa"])], lambda error: ends.append((0, error)))
+    assert ends == [(0, None)]
+    disk.submit([Write("f", 1, [b"bb"])], lambda error: ends.append((1, error)))
+    disk.execute([Write("f", 2, [b"c"])], lambda error: ends.append((2, error)))
+    disk.submit([], lambda _: loop.stop())
+    loop.run_forever()
+    assert ends == [(0, None), (1, None), (2, None)]
+    assert disk.read("f") == b"abc"
+    disk.close()
+    loop.close()
 
 
 @pytest.mark.parametrize("in_memory", [True, False])

@@ -559,7 +559,7 @@ class LogFiles:
         unsynced = [name for name in self._unsynced_paths if name[0] < end]
         if unsynced:
             yield self.volume.submit()  # a flush bypasses the queue, which may still have to create these paths
-        for _, path in unsynced:
+        for path in dict.fromkeys([path for _, path in unsynced]):
             yield self.volume.flush(path)
         # Compare by identity: the same path may have been added again for newer changes.
         self._unsynced_paths = [

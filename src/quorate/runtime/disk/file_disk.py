@@ -75,13 +75,7 @@ class SyncStatistics:
             self.max_ms = ms
 
 
-class _Submission:
-    __slots__ = ("done", "operations", "size")
-
-    def __init__(self, operations: Sequence[Operation], done: Done) -> None:
-        self.operations = operations
-        self.done = done
-        self.size = _size_inline(operations)
+_Submission = tuple[Sequence[Operation], Done]
 
 
 def _size_inline(operations: Sequence[Operation]) -> int:
@@ -161,6 +155,8 @@ class FileDisk:
         self._closed = False
         self._lock_fd = -1
         self._waiting: list[_Submission] = []
+        self._waiting_size = 0
+        """The sum of ``_size_inline`` over ``_waiting``."""
         self._batch: list[_Submission] = []
         """The running batch, or [] if the disk is idle."""
         self._error: StorageError | None = None
@@ -303,7 +299,8 @@ class FileDisk:
             error = StorageError(f"{self.root}: the disk is closed")
             self._loop.call_soon(lambda: done(error))
             return
-        self._waiting.append(_Submission(operations, done))
+        self._waiting.append((operations, done))
+        self._waiting_size += _size_inline(operations)
         if not self._batch:
             self._next_batch()
 
@@ -311,15 +308,17 @@ class FileDisk:
         if self._closed or self._batch:
             self.submit(operations, done)
         else:
-            self._waiting.append(_Submission(operations, done))
+            self._waiting.append((operations, done))
+            self._waiting_size += _size_inline(operations)
             self._next_batch(True)
 
     def _next_batch(self, may_complete: bool = False) -> None:
         batch = self._batch = self._waiting
         self._waiting = []
+        size, self._waiting_size = self._waiting_size, 0
         if self._error is not None:
             self._loop.call_soon(self._finished, self._error)
-        elif self._asynchronous and sum([submission.size for submission in batch]) <= _INLINE_BYTES and self._ready():
+        elif self._asynchronous and size <= _INLINE_BYTES and self._ready():
             error = self._execute(batch, self._begin_sync)
             if self._started:
                 self._fail(error)  # reported when the syncs that did start have completed
@@ -496,8 +495,8 @@ class FileDisk:
         """Execute the batch, using ``sync`` for its syncs. Return the first error, if any."""
         try:
             execute = self._files.execute
-            for submission in batch:
-                for operation in submission.operations:
+            for operations, _ in batch:
+                for operation in operations:
                     execute(operation)
             self._files.flush(sync)
         except StorageError as error:
@@ -536,9 +535,9 @@ class FileDisk:
 
 
 def _complete(batch: Sequence[_Submission], error: StorageError | None) -> None:
-    for submission in batch:
+    for _, done in batch:
         try:
-            submission.done(error)
+            done(error)
         except Exception:
             _log.exception("a disk completion callback failed")
 

@@ -12,6 +12,7 @@ from typing import Final
 from quorate.common.disk import Allocate, MakeFolder, Operation, Piece, Remove, Rename, Sync, Truncate, Write
 from quorate.errors import StorageError
 from quorate.runtime.disk.open_files import OpenFile, OpenFiles
+from quorate.runtime.process import file_limits
 
 MAX_UNJOINED_PIECES: Final = 4
 """A write with more pieces is joined first, because copying is faster than passing many pieces to the kernel."""
@@ -25,7 +26,7 @@ class FileOperations:
     def __init__(self, root: str, sync: Callable[[str, OpenFile], None]) -> None:
         self._root = root
         self._sync = sync
-        self._open = OpenFiles(root, os.O_RDWR)
+        self._open = OpenFiles(root, os.O_RDWR, file_limits.for_written_files())
         self._to_sync: dict[str, None] = {}
         self._run_path = ""
         self._run_offset = 0
@@ -47,7 +48,8 @@ class FileOperations:
             if not 0 < len(pieces) <= MAX_UNJOINED_PIECES:
                 pieces = [b"".join(pieces)]  # a write without pieces still creates the file
             if operation.offset != self._run_end or operation.path != self._run_path or not self._run:
-                self.write_run()
+                if self._run:
+                    self.write_run()
                 self._run_path = operation.path
                 self._run_offset = self._run_end = operation.offset
             self._run += pieces
@@ -114,18 +116,17 @@ class FileOperations:
         offset = self._run_offset
         self._run = []
         try:
-            fd = self._open.get_file(path, create=True).fd
-            while pieces:
-                some = pieces[:_MAX_PIECES]
-                size = sum(map(len, some))
-                written = os.pwritev(fd, some, offset)
-                while written < size:
-                    more = os.pwrite(fd, b"".join(some)[written:], offset + written)
-                    if more == 0:
-                        raise OSError(5, "nothing was written")
-                    written += more
-                offset += size
-                pieces = pieces[_MAX_PIECES:]
+            fd = self._open.get_file(path, True).fd
+            while offset < self._run_end:
+                if len(pieces) == 1:
+                    written = os.pwrite(fd, pieces[0], offset)
+                else:
+                    written = os.pwritev(fd, pieces[:_MAX_PIECES], offset)
+                offset += written
+                if offset < self._run_end:
+                    if not written and len(pieces[0]):
+                        raise OSError(errno.EIO, "nothing was written")
+                    pieces = _skip(pieces, written)
         except OSError as error:
             raise failure(self.full(path), error) from None
 
@@ -144,6 +145,15 @@ class FileOperations:
 
     def close(self) -> None:
         self._open.close()
+
+
+def _skip(pieces: list[Piece], count: int) -> list[Piece]:
+    """Return the pieces without their first ``count`` bytes, which must not be all of them."""
+    at = 0
+    while count >= len(pieces[at]):
+        count -= len(pieces[at])
+        at += 1
+    return [memoryview(pieces[at])[count:], *pieces[at + 1 :]]
 
 
 def reason(error: OSError) -> str:

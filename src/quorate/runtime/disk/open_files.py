@@ -51,14 +51,16 @@ class OpenFile:
 class OpenFiles:
     """The cache of the files under ``root``, opened with ``flags``.
 
-    Only one thread may use the cache at a time, but any thread may use a file from it.
+    The cache grows beyond its capacity while new descriptors are below ``spare``. Only one thread may use it at a time,
+    but any thread may use a file from it.
     """
 
-    __slots__ = ("_flags", "_max_open", "_open", "_root")
+    __slots__ = ("_flags", "_max_open", "_open", "_root", "_spare")
 
-    def __init__(self, root: str, flags: int) -> None:
+    def __init__(self, root: str, flags: int, spare: int = 0) -> None:
         self._root = root
         self._flags = flags
+        self._spare = spare
         self._max_open = file_limits.for_files()
         self._open: OrderedDict[str, OpenFile] = OrderedDict()
 
@@ -72,7 +74,7 @@ class OpenFiles:
         folder = os.path.isdir(full)
         flags = os.O_RDONLY if folder else self._flags | os.O_CREAT if create else self._flags
         fd = file_limits.open_with_reserve(lambda: os.open(full, flags | os.O_CLOEXEC, 0o644), self._close_oldest)
-        if len(self._open) >= self._max_open:
+        if len(self._open) >= self._max_open and fd >= self._spare:
             self._close_oldest()
         file = self._open[path] = OpenFile(fd, folder)
         file_limits.reserve()

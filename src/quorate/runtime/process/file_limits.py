@@ -44,6 +44,16 @@ def for_files() -> int:
     return 1 << 16 if limit == resource.RLIM_INFINITY else max(limit // 16, 4)
 
 
+def for_written_files() -> int:
+    """Return the descriptor number below which files stay open for writing, even if their cache is at its capacity.
+
+    A broker writes to all of its partitions in turn, and would otherwise open a file for most writes. All caches
+    together take at most a quarter of the limit in this way.
+    """
+    limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    return 0 if limit == resource.RLIM_INFINITY else limit // 4
+
+
 def reserve() -> None:
     """Fill the reserve of descriptors for files."""
     with contextlib.suppress(OSError):
