@@ -453,6 +453,8 @@ class LogFiles:
             self.volume.append_soon(self)
         self._unsubmitted += content
         self._unsubmitted_end = self.end_offset
+        if size > CHUNK_BYTES_MAX:
+            self.volume.submit_appends()  # waiting saves nothing, and the data is still in the processor's cache
         if self._empty:
             self._empty = False
             # An empty manifest shows that Quorate wrote this log.
