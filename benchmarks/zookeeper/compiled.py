@@ -18,9 +18,6 @@ from tests.support.ensembles import OURS, THEIRS
 from benchmarks import report
 from benchmarks.zookeeper import generator, parts
 
-WARM_UP_SECONDS = 10.0
-"""The JIT warm-up time of each workload."""
-
 Costs = dict[str, list[float]]
 """The server CPU time per operation in microseconds: for each server, one value per round."""
 
@@ -83,8 +80,8 @@ def _compare(
     with ExitStack() as stack:
         servers = {name: stack.enter_context(parts.ensemble(OURS, members, path)) for name, path in packages.items()}
         servers[parts.APACHE] = stack.enter_context(parts.ensemble(THEIRS, members))
-        for each, workload in product(servers.values(), workloads):
-            parts.generator(each).run(workload, 16, 10, 100, 0, WARM_UP_SECONDS)
+        for each in servers.values():
+            parts.warm_up(each, parts.WARM_UP_SECONDS)
         for workload, connections, depth in product(workloads, map(int, arguments.connections.split(",")), (1, 10)):
             costs: Costs = {name: [] for name in servers}
             for number in range(arguments.rounds):

@@ -240,13 +240,17 @@ static void open_sessions(int *fds, int count, int first) {
     }
 }
 
-static void close_session(int fd) {
+static void close_sessions(const int *fds, int count) {
     char frame[32];
     int size = encode(frame, 0x7ffffff0, OP_CLOSE, "", NULL, 0, 0);
-    send_all(fd, frame, (size_t)size);
-    read_reply(fd, 0x7ffffff0);
-    close(fd);
+    for (int i = 0; i < count; i++) send_all(fds[i], frame, (size_t)size);
+    for (int i = 0; i < count; i++) {
+        read_reply(fds[i], 0x7ffffff0);
+        close(fds[i]);
+    }
 }
+
+static void close_session(int fd) { close_sessions(&fd, 1); }
 
 static int call(int fd, int op, const char *path, const char *data, int size) {
     static int32_t xid;
@@ -399,10 +403,16 @@ static void make_keys(const char *data, int payload) {
     char path[64];
     open_sessions(&fd, 1, 0);
     must(call(fd, OP_CREATE, "/bench", "", 0), "create /bench", NODE_EXISTS);
-    for (int i = 0; i < KEYS; i++) {
+    char *frame = allocate((size_t)payload + 512);
+    for (int i = 0; i < KEYS; i++) { /* pipelined, because each round trip waits for a sync */
         snprintf(path, sizeof path, "/bench/key%04d", i);
-        must(call(fd, OP_CREATE, path, "", 0), path, NODE_EXISTS);
-        must(call(fd, OP_SET, path, data, payload), path, 0);
+        send_all(fd, frame, (size_t)encode(frame, 2 * i + 1, OP_CREATE, path, "", 0, 0));
+        send_all(fd, frame, (size_t)encode(frame, 2 * i + 2, OP_SET, path, data, payload, 0));
+    }
+    free(frame);
+    for (int i = 0; i < KEYS; i++) {
+        must(read_reply(fd, 2 * i + 1), "create of a key", NODE_EXISTS);
+        must(read_reply(fd, 2 * i + 2), "set of a key", 0);
     }
     close_session(fd);
 }
@@ -465,8 +475,8 @@ static void mode_run(char **argument) {
         while (all[i].in_flight) turn(0, 100);
         epoll_ctl(poller, EPOLL_CTL_DEL, fds[i], NULL);
         fcntl(fds[i], F_SETFL, 0);
-        close_session(fds[i]);
     }
+    close_sessions(fds, connections);
     double elapsed = (double)(now - began) / 1e9;
     printf("{\"operations\": %lld, \"seconds\": %.4f, \"rate\": %.1f, \"p50\": %.1f, \"p99\": %.1f, \"p999\": %.1f, ",
            (long long)operations, elapsed, (double)operations / elapsed,
@@ -509,6 +519,7 @@ static void mode_idle(char **argument) {
     puts("}");
     fflush(stdout); /* the caller reads the servers' memory while the sessions are still open */
     getchar();
+    close_sessions(fds, count); /* so that none expires during the next measurement */
 }
 
 static int by_size(const void *a, const void *b) {
@@ -544,6 +555,8 @@ static void mode_watch(char **argument) {
         cpu.servers += after.servers - before.servers;
         cpu.machine += after.machine - before.machine;
     }
+    close_sessions(fds, count);
+    close_session(setter);
     qsort(notified, (size_t)rounds, sizeof *notified, by_size);
     qsort(replied, (size_t)rounds, sizeof *replied, by_size);
     printf("{\"watchers\": %d, \"rounds\": %d, \"notified_ms\": %.3f, \"reply_ms\": %.3f, ",

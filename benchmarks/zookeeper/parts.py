@@ -1,8 +1,8 @@
 """The parts of the ZooKeeper benchmark. Each starts both implementations, measures them, and yields samples.
 
 The order of measurement is Quorate, Apache, Apache, Quorate, and so on, so that a drift in the machine's load affects
-both equally. In the load part both run throughout, so that their measurements are seconds apart. In the other parts
-only one runs at a time.
+both equally. The parts that measure a running server share one warmed-up ensemble of each kind and size, so that
+their measurements are seconds apart. The parts that measure a start use new servers.
 """
 
 import argparse
@@ -32,6 +32,16 @@ RECOVERIES = 5
 WORKLOADS = ("get", "set", "create")
 PLOTTED_DEPTH = 10
 """The requests in flight per connection in the plotted loads."""
+WARM_UP_SECONDS = 100.0
+"""The default limit of the warm-up, per JVM. The JVMs of an ensemble share the cores."""
+SETTLED = 0.02
+"""A JVM is warm once its JIT compiler takes less than this share of its CPU time, over one pass of all loads."""
+_WARM_UP_LOADS = [
+    *[(name, *shape) for name in WORKLOADS for shape in ((16, 1), (64, 10), (1, 100))],
+    ("exists", 16, 10),
+    ("ping", 16, 10),
+]
+_WARM_UP_LOAD_SECONDS = 0.3
 
 
 class Sample(NamedTuple):
@@ -106,7 +116,7 @@ def wait_first_response(member: Member) -> None:
     wait_until(responds, 600, f"the first response of member {member.sid} ({member.kind})")
 
 
-def start(arguments: argparse.Namespace) -> Iterator[Sample]:
+def start(arguments: argparse.Namespace, warm: "WarmEnsembles") -> Iterator[Sample]:
     """Measure the time from exec until every member has responded to a request."""
     for members in (1, 3):
         for kind in schedule(arguments.rounds):
@@ -152,29 +162,84 @@ def measure(servers: Ensemble, workload: str, connections: int, depth: int, payl
         return generator(servers).run(*wanted)
 
 
-def load(arguments: argparse.Namespace) -> Iterator[Sample]:
+def _cpu_ticks(servers: Ensemble) -> tuple[int, int]:
+    """Return the CPU time of the JIT compilers' threads and of the whole processes, in clock ticks."""
+
+    def ticks(stat: str) -> int:
+        return sum(map(int, stat.rpartition(")")[2].split()[11:13]))
+
+    compiling = total = 0
+    for member in servers.members:
+        process = Path(f"/proc/{member.process.pid}")
+        total += ticks((process / "stat").read_text())
+        for thread in process.glob("task/*/stat"):
+            with contextlib.suppress(OSError):  # The thread has ended.
+                stat = thread.read_text()
+                compiling += ticks(stat) if "CompilerThre" in stat else 0
+    return compiling, total
+
+
+def warm_up(servers: Ensemble, limit: float) -> tuple[float, float]:
+    """Repeat all kinds of load until the JIT compiler has settled, or for about ``limit`` seconds per member.
+
+    Returns:
+        The duration in seconds, and the compiler's share of the CPU time in the last pass. Quorate needs one pass.
+    """
+    started = time.monotonic()
+    while True:
+        before = _cpu_ticks(servers)
+        for workload, connections, depth in _WARM_UP_LOADS:
+            measure(servers, workload, connections, depth, 100, min(_WARM_UP_LOAD_SECONDS, limit / 20))
+        after = _cpu_ticks(servers)
+        share = (after[0] - before[0]) / max(after[1] - before[1], 1)
+        took = time.monotonic() - started
+        if share < SETTLED or took >= limit * len(servers.members):
+            return took, share
+
+
+class WarmEnsembles:
+    """The ensembles that the parts share. Each is started and warmed up on first use, and stopped by ``stack``."""
+
+    def __init__(self, stack: contextlib.ExitStack, limit: float) -> None:
+        self.samples: list[Sample] = []
+        """The figures of the warm-ups so far."""
+        self._stack = stack
+        self._limit = limit
+        self._pairs: dict[int, dict[str, Ensemble]] = {}
+
+    def pair(self, members: int) -> dict[str, Ensemble]:
+        """Return the ensembles of this size, by kind."""
+        if members not in self._pairs:
+            pair = self._pairs[members] = {}
+            for kind in (OURS, THEIRS):
+                pair[kind] = self._stack.enter_context(ensemble(kind, members))
+                seconds, share = warm_up(pair[kind], self._limit)
+                figures = {f"{topology(members)}: duration (s)": seconds}
+                if kind == THEIRS:
+                    figures[f"{topology(members)}: JIT compiler in the last pass (% of CPU time)"] = 100 * share
+                self.samples.append(Sample("warm-up", "", kind, figures))
+        return self._pairs[members]
+
+
+def load(arguments: argparse.Namespace, warm: WarmEnsembles) -> Iterator[Sample]:
     """Measure throughput, latency and CPU time. With three members, the connections are spread over all of them."""
     for members in (1, 3):
-        with ensemble(OURS, members) as ours, ensemble(THEIRS, members) as theirs:
-            pairs = {OURS: ours, THEIRS: theirs}
-            for servers in pairs.values():  # Warm up the JIT compiler.
-                for workload in WORKLOADS:
-                    generator(servers).run(workload, 16, 10, 100, 0, arguments.warm_up)
-            for workload, connections, depth, payload in load_cases(arguments.quick):
-                case = f"{topology(members)}: {workload} {payload} B, {connections} × {depth}"
-                in_plot = workload in WORKLOADS and (depth, payload) == (PLOTTED_DEPTH, 100)
-                plot_key = (f"{topology(members)}: {workload}", connections) if in_plot else None
-                for kind in schedule(arguments.rounds):
-                    figures = measure(pairs[kind], workload, connections, depth, payload, arguments.seconds)
-                    # CPU time has a resolution of 10 ms.
-                    figures["per_cpu"] = figures["operations"] / max(figures["server_cpu"], 0.01)
-                    yield Sample("load", case, kind, figures, plot_key)
-            for kind, servers in pairs.items():
-                label = f"{topology(members)}: memory after the load (MiB, largest member)"
-                yield Sample("memory", "", kind, {label: resident_mib(servers)})
+        pairs = warm.pair(members)
+        for workload, connections, depth, payload in load_cases(arguments.quick):
+            case = f"{topology(members)}: {workload} {payload} B, {connections} × {depth}"
+            in_plot = workload in WORKLOADS and (depth, payload) == (PLOTTED_DEPTH, 100)
+            plot_key = (f"{topology(members)}: {workload}", connections) if in_plot else None
+            for kind in schedule(arguments.rounds):
+                figures = measure(pairs[kind], workload, connections, depth, payload, arguments.seconds)
+                # CPU time has a resolution of 10 ms.
+                figures["per_cpu"] = figures["operations"] / max(figures["server_cpu"], 0.01)
+                yield Sample("load", case, kind, figures, plot_key)
+        for kind, servers in pairs.items():
+            label = f"{topology(members)}: memory after the load (MiB, largest member)"
+            yield Sample("memory", "", kind, {label: resident_mib(servers)})
 
 
-def nodes(arguments: argparse.Namespace) -> Iterator[Sample]:
+def nodes(arguments: argparse.Namespace, warm: WarmEnsembles) -> Iterator[Sample]:
     """Measure creation rate, memory and restart time with many znodes of 100 bytes on one server."""
     for count in map(int, arguments.nodes.split(",")):
         for kind in (OURS, THEIRS):
@@ -201,42 +266,47 @@ def nodes(arguments: argparse.Namespace) -> Iterator[Sample]:
                 )
 
 
-def sessions(arguments: argparse.Namespace) -> Iterator[Sample]:
+def sessions(arguments: argparse.Namespace, warm: WarmEnsembles) -> Iterator[Sample]:
     """Measure idle sessions on one server, which pings keep alive."""
-    for kind in schedule(arguments.rounds):
-        with ensemble(kind, 1) as servers:
+    for kind in (OURS, THEIRS):
+        with ensemble(kind, 1) as servers:  # A used heap would hide the growth.
             before = resident_mib(servers)
-            figures, during = generator(servers).idle(MANY, arguments.seconds, partial(resident_mib, servers))
-            yield Sample(
-                "sessions",
-                "",
-                kind,
-                {
-                    "sessions opened (per s)": MANY / figures["opened"],
-                    "memory of the sessions (MiB)": during - before,
-                    "one ping (server-CPU µs)": figures["server_cpu"] / figures["pings"] * 1e6,
-                },
-            )
-
-
-def watchers(arguments: argparse.Namespace) -> Iterator[Sample]:
-    """Measure many watchers of one znode on one server."""
+            _, during = generator(servers).idle(MANY, arguments.seconds, partial(resident_mib, servers))
+            yield Sample("sessions", "", kind, {"memory of the sessions (MiB)": during - before})
+    pair = warm.pair(1)
+    generator(pair[THEIRS]).idle(MANY, arguments.seconds, float)  # The warm-up has opened few sessions.
     for kind in schedule(arguments.rounds):
-        with ensemble(kind, 1) as servers:
-            figures = generator(servers).watch(MANY, 3)
-            yield Sample(
-                "watchers",
-                "",
-                kind,
-                {
-                    "set latency (ms)": figures["reply_ms"],
-                    "last watcher notified (ms)": figures["notified_ms"],
-                    "server CPU per set (ms)": figures["server_cpu"] * 1000 / figures["rounds"],
-                },
-            )
+        figures, _ = generator(pair[kind]).idle(MANY, arguments.seconds, float)
+        yield Sample(
+            "sessions",
+            "",
+            kind,
+            {
+                "sessions opened (per s)": MANY / figures["opened"],
+                "one ping (server-CPU µs)": figures["server_cpu"] / figures["pings"] * 1e6,
+            },
+        )
 
 
-def recovery(arguments: argparse.Namespace) -> Iterator[Sample]:
+def watchers(arguments: argparse.Namespace, warm: WarmEnsembles) -> Iterator[Sample]:
+    """Measure many watchers of one znode on one server."""
+    pair = warm.pair(1)
+    generator(pair[THEIRS]).watch(MANY, 10)  # The warm-up has set no watches.
+    for kind in schedule(arguments.rounds):
+        figures = generator(pair[kind]).watch(MANY, 3)
+        yield Sample(
+            "watchers",
+            "",
+            kind,
+            {
+                "set latency (ms)": figures["reply_ms"],
+                "last watcher notified (ms)": figures["notified_ms"],
+                "server CPU per set (ms)": figures["server_cpu"] * 1000 / figures["rounds"],
+            },
+        )
+
+
+def recovery(arguments: argparse.Namespace, warm: WarmEnsembles) -> Iterator[Sample]:
     """Measure the time from kill -9 of the leader to the next write that another member acknowledges."""
     for kind in (OURS, THEIRS):
         with ensemble(kind, 3) as servers:
@@ -267,7 +337,7 @@ def _try_write(members: list[Member]) -> bool:
     return False
 
 
-PARTS: dict[str, Callable[[argparse.Namespace], Iterator[Sample]]] = {
+PARTS: dict[str, Callable[[argparse.Namespace, WarmEnsembles], Iterator[Sample]]] = {
     "start": start,
     "load": load,
     "nodes": nodes,

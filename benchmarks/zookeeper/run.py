@@ -4,6 +4,7 @@
 """
 
 import argparse
+import contextlib
 import json
 import os
 import resource
@@ -22,7 +23,9 @@ def main() -> int:
     parser.add_argument("--parts", default=",".join(parts.PARTS), help="any of %(default)s")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=3.0, help="measured duration of each load")
-    parser.add_argument("--warm-up", type=float, default=3.0, help="seconds of load before measuring")
+    parser.add_argument(
+        "--warm-up", type=float, default=parts.WARM_UP_SECONDS, help="the most seconds of warm-up per JVM"
+    )
     parser.add_argument("--nodes", default="100000", help="comma-separated znode counts")
     parser.add_argument("--quick", action="store_true", help="one round, one second, fewer loads")
     arguments = report.parse(parser)
@@ -39,11 +42,13 @@ def main() -> int:
     machine = f"{report.machine()}; {arguments.rounds} rounds of {arguments.seconds:g} s. Java has its default options."
     samples: list[parts.Sample] = []
     status = 0
+    stack = contextlib.ExitStack()
+    warm = parts.WarmEnsembles(stack, arguments.warm_up)
     try:
         generator.build()
         for name in wanted:
             started = time.monotonic()
-            for sample in parts.PARTS[name](arguments):
+            for sample in parts.PARTS[name](arguments, warm):
                 if "other_cpu" in sample.figures:
                     sample.figures["other_share"] = sample.figures["other_cpu"] / sample.figures["seconds"] / cores
                 samples.append(sample)
@@ -55,6 +60,9 @@ def main() -> int:
     except KeyboardInterrupt:
         print("benchmarks: interrupted; keeping the samples so far", file=sys.stderr)
         status = 130
+    finally:
+        stack.close()
+    samples += warm.samples
     RESULTS.write_text(json.dumps({"machine": machine, "samples": [sample._asdict() for sample in samples]}, indent=1))
     text = f"{machine}\n\n{tables.tables(samples)}"
     print(text)

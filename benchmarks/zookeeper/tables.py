@@ -10,6 +10,7 @@ from benchmarks.zookeeper.parts import APACHE, MANY, PLOTTED_DEPTH, Sample
 
 TITLES = {
     "start": "Start",
+    "warm-up": "Warm-up",
     "load": "Load",
     "memory": "Memory after the load",
     "nodes": "Many nodes (standalone)",
