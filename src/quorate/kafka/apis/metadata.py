@@ -111,7 +111,8 @@ class MetadataApis:
             return {"error_code": ErrorCode.UNKNOWN_TOPIC_ID, "name": None, "topic_id": topic_id, "partitions": []}
         return _missing_topic(name, request.message["include_topic_authorized_operations"])
 
-    def _topic(self, request: Request, topic: TopicImage) -> Message:
+    def _topic(self, request: Request, topic: TopicImage, first: int = 0, end: int | None = None) -> Message:
+        """Return the entry of a topic, with its partitions from ``first`` and before ``end``."""
         operations = request.message.get("include_topic_authorized_operations", False)
         listener = request.listener
         return {
@@ -119,7 +120,10 @@ class MetadataApis:
             "name": topic.name,
             "topic_id": topic.id,
             "is_internal": topic.name in INTERNAL,
-            "partitions": [self._partition(listener, number, state) for number, state in enumerate(topic.partitions)],
+            "partitions": [
+                self._partition(listener, number, state)
+                for number, state in enumerate(topic.partitions[first:end], first)
+            ],
             "topic_authorized_operations": TOPIC_OPERATIONS if operations else OPERATIONS_OMITTED,
         }
 
@@ -194,9 +198,8 @@ class MetadataApis:
             if not left:
                 next_cursor = {"topic_name": name, "partition_index": first}
                 break
-            row = self._topic(request, topic)
+            row = self._topic(request, topic, first, first + left)
             row["topic_authorized_operations"] = TOPIC_OPERATIONS
-            row["partitions"] = row["partitions"][first : first + left]
             for partition in row["partitions"]:
                 state = topic.partitions[partition["partition_index"]]
                 partition["eligible_leader_replicas"] = state.elr

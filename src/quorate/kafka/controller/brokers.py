@@ -2,6 +2,10 @@
 
 A fenced broker leads no partition and is in no ISR. Each function adds its records to a :class:`ResultBuilder`. Those
 that handle a request return the response.
+
+A change of many partitions takes several log entries (``SweepIncompleteError``). A broker's own record is in the last
+entry if the broker leaves, and in the first if it returns. So after every entry, the leaders and ISRs have only brokers
+that may serve.
 """
 
 from quorate.kafka.controller.result_builder import ResultBuilder
@@ -104,14 +108,15 @@ def fence(builder: ResultBuilder, broker: BrokerRegistration) -> None:
 
 def unfence(builder: ResultBuilder, broker: BrokerRegistration) -> None:
     """Unfence the broker. It may become the leader of partitions that have none."""
-    _change(builder, broker, fenced=UNFENCE)
+    if not builder.position:
+        _change(builder, broker, fenced=UNFENCE)
     builder.update_leaders_and_isr(lambda state: state.leader < 0, back=broker.id)
 
 
 def begin_shutdown(builder: ResultBuilder, broker: BrokerRegistration) -> None:
     """Start a controlled shutdown. The broker serves until other brokers have taken over its leaderships."""
-    _change(builder, broker, in_controlled_shutdown=SHUTTING_DOWN)
     builder.update_leaders_and_isr(lambda state: broker.id in state.isr, gone=broker.id)
+    _change(builder, broker, in_controlled_shutdown=SHUTTING_DOWN)
 
 
 def lose_directories(builder: ResultBuilder, broker: BrokerRegistration, lost: list[bytes]) -> bool:

@@ -58,8 +58,13 @@ def balance_leaders(builder: ResultBuilder) -> bool:
     return False
 
 
+def elect_missing_leaders(builder: ResultBuilder) -> None:
+    """Elect leaders for leaderless partitions. The previous controller may have failed while it unfenced a broker."""
+    builder.update_leaders_and_isr(lambda state: state.leader < 0)
+
+
 def elect_unclean_leaders(builder: ResultBuilder) -> None:
     """Elect leaders for leaderless partitions whose configs now allow an unclean election."""
-    for topic, number, state in builder.partitions(lambda state: state.leader < 0):
+    for topic, number, state in builder.sweep(lambda state: state.leader < 0):
         if builder.unclean(topic):
             builder.change(topic, number, state, builder.rules(topic, state, Election.UNCLEAN))

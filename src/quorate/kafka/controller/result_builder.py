@@ -15,16 +15,30 @@ UNCLEAN = "unclean.leader.election.enable"
 ELR_FEATURE = "eligible.leader.replicas.version"
 
 NO_BROKER = NO_LEADER
+SWEEP_MAX = 500
+"""The number of partitions that a sweep handles in one turn of the event loop. That takes about 25 ms."""
+
+
+class SweepIncompleteError(Exception):
+    """A handler has handled ``SWEEP_MAX`` partitions, and there are more.
+
+    The controller commits the records so far, and runs the handler again with a builder that starts at ``position``. No
+    other request runs in between. The controller may fail in between, so the records so far must be valid on their own.
+    """
+
+    def __init__(self, position: int) -> None:
+        self.position = position
 
 
 class ResultBuilder:
     """The records of one request, and the image and configs from which they are computed.
 
     ``get`` is ``ServerConfig.get`` of the active controller. ``has_session`` returns whether a broker's process is
-    known to be alive. ``ignores_case`` is True if the file system ignores the case of names.
+    known to be alive. ``ignores_case`` is True if the file system ignores the case of names. ``position`` is the
+    number of partitions that earlier runs of the request's handler have swept.
     """
 
-    __slots__ = ("get", "has_session", "ignores_case", "image", "random", "records")
+    __slots__ = ("get", "has_session", "ignores_case", "image", "position", "random", "records")
 
     def __init__(
         self,
@@ -33,12 +47,14 @@ class ResultBuilder:
         get: Callable[[str], Any],
         has_session: Callable[[int], bool],
         ignores_case: bool = False,
+        position: int = 0,
     ) -> None:
         self.image = image
         self.random = random
         self.get = get
         self.has_session = has_session
         self.ignores_case = ignores_case
+        self.position = position
         self.records: list[MetadataRecord] = []
 
     def add(self, name: str, message: Message) -> None:
@@ -104,6 +120,23 @@ class ResultBuilder:
                 if where(state):
                     yield topic, number, state
 
+    def sweep(self, where: Callable[[PartitionState], bool]) -> Iterator[tuple[TopicImage, int, PartitionState]]:
+        """Yield the next ``SWEEP_MAX`` partitions that ``where`` selects. A handler may run only one sweep.
+
+        Raises:
+            SweepIncompleteError: There are more.
+        """
+        left, first = SWEEP_MAX, 0
+        for topic in self.image.topics.values():
+            states = topic.partitions
+            for number in range(max(self.position - first, 0), len(states)):
+                if where(states[number]):
+                    if not left:
+                        raise SweepIncompleteError(first + number)
+                    left -= 1
+                    yield topic, number, states[number]
+            first += len(states)
+
     def rules(
         self,
         topic: TopicImage,
@@ -145,7 +178,7 @@ class ResultBuilder:
         back: int = NO_BROKER,
         crashed: int = NO_BROKER,
     ) -> None:
-        """Recompute the leader and the ISR of the partitions that ``where`` selects.
+        """Recompute the leader and the ISR of the partitions that ``where`` selects. This is a ``sweep``.
 
         ``gone`` is a broker that stops serving, ``back`` one that serves again, and ``crashed`` one that may have lost
         records.
@@ -155,7 +188,7 @@ class ResultBuilder:
         def active(broker: int) -> bool:
             return broker not in out and (broker == back or self.is_active(broker))
 
-        for topic, number, state in self.partitions(where):
+        for topic, number, state in self.sweep(where):
             isr = tuple(replica for replica in state.isr if replica not in out)
             rules = self.rules(topic, state, active=active)
             self.change(topic, number, state, rules, isr=isr, crashed=() if crashed == NO_BROKER else (crashed,))

@@ -11,7 +11,8 @@ and nothing has to be rolled back.
 import logging
 from collections import deque
 from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
-from typing import Any
+from functools import partial
+from typing import Any, NamedTuple
 
 from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.consensus.state_machine import LogReplica
@@ -25,7 +26,7 @@ from quorate.kafka.controller.dispatch import handle
 from quorate.kafka.controller.metadata_fetch import MetadataFetchApis
 from quorate.kafka.controller.node_ids import node_of
 from quorate.kafka.controller.quotas_and_credentials import add_scram_user
-from quorate.kafka.controller.result_builder import ResultBuilder
+from quorate.kafka.controller.result_builder import ResultBuilder, SweepIncompleteError
 from quorate.kafka.metadata.image import MetadataDelta, MetadataImage, MetadataListener
 from quorate.kafka.metadata.interfaces import ResponseCallback
 from quorate.kafka.metadata.records import pack_entry, unpack_entry
@@ -58,6 +59,15 @@ class _Batch:
         self.payload = payload
         self.records = records
         self.callbacks = callbacks
+
+
+class _Request(NamedTuple):
+    """A request that is not decided yet. ``position`` is ``ResultBuilder.position``."""
+
+    decide: Callable[[ResultBuilder, Message], Message]
+    message: Message
+    callback: ResponseCallback
+    position: int = 0
 
 
 class QuorumController:
@@ -114,6 +124,8 @@ class QuorumController:
         self._callbacks: list[Callable[[bool], None]] = []
         """The callbacks of requests that are decided but not yet proposed."""
         self._batches: deque[_Batch] = deque()
+        self._undecided: deque[_Request] = deque()
+        """A request whose sweep is incomplete, followed by the requests that wait for it."""
         self._checked = _NO_ENTRY
         """The last large entry that another member sent, and its decoded records."""
         self._ready: list[Callable[[], None]] = []
@@ -159,15 +171,57 @@ class QuorumController:
     def _decide(
         self, decide: Callable[[ResultBuilder, Message], Message], message: Message, callback: ResponseCallback
     ) -> None:
-        builder = self._new_builder()
+        self._pending += 1
+        self._undecided.append(_Request(decide, message, callback))
+        if len(self._undecided) == 1:
+            self._decide_queued()
+
+    def _decide_own(self, task: Callable[[ResultBuilder], None]) -> None:
+        """Make a change that no request has asked for."""
+
+        def decide(builder: ResultBuilder, _: Message) -> Message:
+            task(builder)
+            return {}
+
+        self._decide(decide, {}, lambda response: None)
+
+    def _decide_queued(self) -> None:
+        """Decide the queued requests in order, until one has to wait for the commit of a part of its records."""
+        while undecided := self._undecided:
+            request = undecided[0]
+            builder = self._new_builder(request.position)
+            try:
+                on_commit = self._run_handler(builder, request)
+            except SweepIncompleteError as incomplete:
+                undecided[0] = request._replace(position=incomplete.position)
+                self._submit(builder, partial(self._continue_sweep, undecided[0]))
+                return
+            undecided.popleft()
+            self._submit(builder, on_commit)
+
+    def _continue_sweep(self, request: _Request, chosen: bool) -> None:
+        """Continue in a later turn. The outcome does not matter, because ``_follow`` fails the queued requests."""
+
+        def resume() -> None:
+            if self.leading and self._undecided and self._undecided[0] is request:
+                self._decide_queued()
+                self._arm()
+
+        self.env.call_soon(resume)
+
+    def _run_handler(self, builder: ResultBuilder, request: _Request) -> Callable[[bool], None]:
+        """Return the callback that responds when the builder's records are committed. Raises SweepIncompleteError."""
+        decide, message, callback, _ = request
         response: Message | KafkaError
         try:
             response = decide(builder, message)
+        except SweepIncompleteError:
+            raise
         except KafkaError as error:
             response = error
             builder.records.clear()
         except Exception:
-            # Nothing was changed, so only this request fails, and the controller continues.
+            # The image is still valid, so only this request fails, and the controller continues.
             log.exception("internal error in the controller; the request fails: %r", message)
             response = KafkaError(ErrorCode.UNKNOWN_SERVER_ERROR)
             builder.records.clear()
@@ -176,12 +230,13 @@ class QuorumController:
             self._pending -= 1
             callback(response if chosen else KafkaError(ErrorCode.NOT_CONTROLLER))
 
-        self._pending += 1
-        self._submit(builder, on_commit)
+        return on_commit
 
-    def _new_builder(self) -> ResultBuilder:
+    def _new_builder(self, position: int = 0) -> ResultBuilder:
         assert self._pending_image is not None
-        return ResultBuilder(self._pending_image, self.env.random, self._get, self._has_session, self._ignores_case)
+        return ResultBuilder(
+            self._pending_image, self.env.random, self._get, self._has_session, self._ignores_case, position
+        )
 
     def _has_session(self, broker: int) -> bool:
         return broker not in self.voters() and self._sessions.alive(self.env.now(), broker)
@@ -252,8 +307,9 @@ class QuorumController:
             if not broker.fenced:
                 brokers.fence(builder, broker)
                 fenced = True
-        elif broker.fenced and caught_up:
-            log.info("unfencing broker %d", broker.id)
+        elif builder.position or (broker.fenced and caught_up):
+            if broker.fenced:
+                log.info("unfencing broker %d", broker.id)
             brokers.unfence(builder, broker)
             fenced = False
         return {
@@ -277,8 +333,8 @@ class QuorumController:
     def _run_periodic_tasks(self) -> None:
         """Fence the brokers whose session has expired, and run the periodic leader elections."""
         self._timer = None
-        if not self.leading:
-            return
+        if not self.leading or self._undecided:
+            return  # The queue may hold heartbeats. The timer is set again when it is empty.
         now = self.env.now()
         assert self._pending_image is not None
         if now - self._timer_at >= _STALL_TIME and not self._deferred:
@@ -288,18 +344,14 @@ class QuorumController:
             self._timer = self.env.call_at(self._timer_at, self._run_periodic_tasks)
             return
         self._deferred = False
-        while (stale := self._sessions.find_stale(now, self._pending_image)) is not None:
+        while not self._undecided and (stale := self._sessions.find_stale(now, self._pending_image)) is not None:
             log.warning("fencing broker %d: its session has expired", stale)
-            builder = self._new_builder()
-            brokers.fence(builder, self._pending_image.brokers[stale])
             self._sessions.fenced(stale)
-            self._submit(builder, _ignore)
+            self._decide_own(partial(brokers.fence, broker=self._pending_image.brokers[stale]))
         if self._unclean_at != NEVER and now >= self._unclean_at:
-            builder = self._new_builder()
-            leader_election.elect_unclean_leaders(builder)
-            self._submit(builder, _ignore)
+            self._decide_own(leader_election.elect_unclean_leaders)
             self._unclean_at = now + self._unclean_interval
-        if self._balance_at != NEVER and now >= self._balance_at:
+        if not self._undecided and self._balance_at != NEVER and now >= self._balance_at:
             builder = self._new_builder()
             more = self._get("auto.leader.rebalance.enable") and leader_election.balance_leaders(builder)
             self._submit(builder, _ignore)
@@ -319,7 +371,7 @@ class QuorumController:
         assert self._pending_image is not None
         deadlines = (self._sessions.deadline(self._pending_image), self._balance_at, self._unclean_at)
         due = min((at for at in deadlines if at != NEVER), default=NEVER)
-        if due == NEVER or (self._timer is not None and self._timer_at <= due):
+        if due == NEVER or self._undecided or (self._timer is not None and self._timer_at <= due):
             return
         if self._timer is not None:
             self._timer.cancel()
@@ -371,8 +423,10 @@ class QuorumController:
         log.info("this node is now the active controller")
         if self.image.offset < 0:
             self._initial_state(self._begin)
-        else:
-            self._take_over()
+            return
+        topics = self._take_over().topics.values()
+        if any(state.leader < 0 for topic in topics for state in topic.partitions):
+            self._decide_own(leader_election.elect_missing_leaders)
 
     def _take_over(self) -> MetadataImage:
         self._pending_image = ahead = self.image.copy()
@@ -408,9 +462,13 @@ class QuorumController:
         self._sessions.end()
         self._balance_at = self._unclean_at = NEVER
         batches, self._batches = self._batches, deque()
+        undecided, self._undecided = self._undecided, deque()
         callbacks, self._callbacks, self._records, self._packed = self._callbacks, [], [], []
         for on_commit in (*(each for batch in batches for each in batch.callbacks), *callbacks):
             on_commit(False)
+        for request in undecided:
+            self._pending -= 1
+            request.callback(KafkaError(ErrorCode.NOT_CONTROLLER))
 
     def read_ready(self, key: Hashable) -> None:
         assert isinstance(key, _Read)

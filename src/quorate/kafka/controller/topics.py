@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterable, Sequence
 from quorate.kafka.controller.configs import creation_settings, effective_settings
 from quorate.kafka.controller.replica_placement import StripedReplicaPlacer
 from quorate.kafka.controller.result_builder import ResultBuilder, duplicates, result
-from quorate.kafka.metadata.image import TOPIC, TopicImage
+from quorate.kafka.metadata.image import TOPIC, TopicImage, folded_name
 from quorate.kafka.metadata.partition_state import PartitionState
 from quorate.kafka.metadata.replay import partition_record
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
@@ -44,9 +44,7 @@ def check_name(name: str) -> None:
 def create(builder: ResultBuilder, request: Message) -> Message:
     """Handle CreateTopics. With ``validate_only``, the caller discards the records."""
     repeated = duplicates([topic["name"] for topic in request["topics"]])
-    taken = {_in_metrics(name): name for name in builder.image.topics}
-    # Topics that share their directories would overwrite each other's records.
-    folders = {name.lower(): name for name in builder.image.topics} if builder.ignores_case else {}
+    created: dict[str, list[str]] = {}
     responses = []
     left = PARTITIONS_MAX
     for wanted in request["topics"]:
@@ -62,25 +60,29 @@ def create(builder: ResultBuilder, request: Message) -> Message:
             if name in builder.image.topics:
                 raise KafkaError(ErrorCode.TOPIC_ALREADY_EXISTS, f"Topic '{name}' already exists.")
             check_name(name)
-            collision = taken.get(_in_metrics(name))
-            if collision is not None:
-                raise KafkaError(
-                    ErrorCode.INVALID_TOPIC_EXCEPTION, f"Topic '{name}' collides with existing topic: {collision}"
-                )
-            if builder.ignores_case and name.lower() in folders:
-                raise KafkaError(
-                    ErrorCode.INVALID_TOPIC_EXCEPTION,
-                    f"Topic '{name}' collides with existing topic: {folders[name.lower()]} "
-                    "(the file system of the log directories ignores case)",
-                )
+            key = folded_name(name)
+            for other in (*builder.image.similar_names.get(key, ()), *created.get(key, ())):
+                _check_collision(builder, name, other)
             response, count = _create(builder, wanted, left)
             left -= count
-            taken[_in_metrics(name)] = folders[name.lower()] = name
+            created.setdefault(key, []).append(name)
             responses.append(response)
         except KafkaError as error:
             del builder.records[kept:]
             responses.append({"name": name, **result(error)})
     return {"topics": responses + _repeated(repeated)}
+
+
+def _check_collision(builder: ResultBuilder, name: str, other: str) -> None:
+    """Raise KafkaError (INVALID_TOPIC_EXCEPTION) if the two topics cannot both exist."""
+    message = f"Topic '{name}' collides with existing topic: {other}"
+    if _in_metrics(name) == _in_metrics(other):
+        raise KafkaError(ErrorCode.INVALID_TOPIC_EXCEPTION, message)
+    if builder.ignores_case and name.lower() == other.lower():
+        # Topics that share their directories would overwrite each other's records.
+        raise KafkaError(
+            ErrorCode.INVALID_TOPIC_EXCEPTION, f"{message} (the file system of the log directories ignores case)"
+        )
 
 
 def _in_metrics(name: str) -> str:

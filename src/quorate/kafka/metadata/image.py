@@ -95,7 +95,7 @@ class BrokerRegistration:
     def is_online(self, state: PartitionState) -> bool:
         """Return False if the broker's replica of the partition is in a failed or missing log directory."""
         directory = state.directory_of(self.id)
-        return directory in (MIGRATING, UNASSIGNED) or directory in self.directories
+        return directory in self.directories or directory in (MIGRATING, UNASSIGNED)
 
 
 class TopicImage:
@@ -107,6 +107,11 @@ class TopicImage:
         self.name = name
         self.id = id
         self.partitions = partitions
+
+
+def folded_name(topic: str) -> str:
+    """Return a key that is equal for topic names that may collide, in metrics or in a file system that ignores case."""
+    return topic.lower().replace(".", "_")
 
 
 class MetadataImage:
@@ -123,6 +128,7 @@ class MetadataImage:
         "offset",
         "quotas",
         "scram",
+        "similar_names",
         "topic_ids",
         "topics",
     )
@@ -135,6 +141,8 @@ class MetadataImage:
         """All registered brokers, including fenced ones."""
         self.topics: dict[str, TopicImage] = {}
         self.topic_ids: dict[bytes, TopicImage] = {}
+        self.similar_names: dict[str, tuple[str, ...]] = {}
+        """The topic names by ``folded_name``."""
         self.configs: dict[tuple[int, str], dict[str, str]] = {}
         """The dynamic settings, by resource type (``TOPIC``, ``BROKER``, …) and name.
 
@@ -162,6 +170,7 @@ class MetadataImage:
         clone.brokers = dict(self.brokers)
         clone.topics = {name: TopicImage(name, topic.id, list(topic.partitions)) for name, topic in self.topics.items()}
         clone.topic_ids = {topic.id: topic for topic in clone.topics.values()}
+        clone.similar_names = dict(self.similar_names)
         clone.configs = dict(self.configs)
         clone.features = dict(self.features)
         clone.features_epoch = self.features_epoch

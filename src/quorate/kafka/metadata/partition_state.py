@@ -68,7 +68,10 @@ class PartitionState:
 
     def directory_of(self, broker: int) -> bytes:
         """Return the id of the log directory that holds the broker's replica, or UNASSIGNED."""
-        return dict(zip(self.replicas, self.directories, strict=False)).get(broker, UNASSIGNED)
+        try:
+            return self.directories[self.replicas.index(broker)]
+        except (ValueError, IndexError):
+            return UNASSIGNED
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, PartitionState) and all(

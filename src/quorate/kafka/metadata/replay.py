@@ -9,7 +9,15 @@ from collections.abc import Callable, Iterable
 
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.metadata.acls import acl_of
-from quorate.kafka.metadata.image import TOPIC, BrokerRegistration, Endpoint, MetadataDelta, MetadataImage, TopicImage
+from quorate.kafka.metadata.image import (
+    TOPIC,
+    BrokerRegistration,
+    Endpoint,
+    MetadataDelta,
+    MetadataImage,
+    TopicImage,
+    folded_name,
+)
 from quorate.kafka.metadata.partition_state import MIGRATING, PartitionState
 from quorate.kafka.protocol import Message
 
@@ -102,12 +110,17 @@ def _unfence(image: MetadataImage, message: Message, delta: MetadataDelta) -> No
 def _topic(image: MetadataImage, message: Message, delta: MetadataDelta) -> None:
     topic = TopicImage(message["name"], message["topic_id"], [])
     image.topics[topic.name] = image.topic_ids[topic.id] = topic
+    key = folded_name(topic.name)
+    image.similar_names[key] = (*image.similar_names.get(key, ()), topic.name)
     delta.topics[topic.name] = set()
 
 
 def _remove_topic(image: MetadataImage, message: Message, delta: MetadataDelta) -> None:
     topic = image.topic_ids.pop(message["topic_id"])
     del image.topics[topic.name]
+    key = folded_name(topic.name)
+    if others := tuple(name for name in image.similar_names.pop(key) if name != topic.name):
+        image.similar_names[key] = others
     if image.configs.pop((TOPIC, topic.name), None) is not None:
         delta.configs.add((TOPIC, topic.name))
     delta.topics.pop(topic.name, None)

@@ -26,6 +26,8 @@ log = getLogger(__name__)
 
 _ALTER_TIMEOUT = 30_000 * MILLISECOND
 _SETTLE_POLL = 50 * MILLISECOND
+_PROPOSALS_PER_REQUEST = 500
+"""The controller decides a request in one turn of its event loop."""
 _UPDATES_PER_TURN = 32
 """The number of partitions to update in one turn of the event loop. That is a few milliseconds of work."""
 
@@ -285,14 +287,16 @@ class ReplicaManager:
     # ---- AlterPartition
 
     def propose(self, replica: PartitionReplica, proposal: ProposeIsr) -> None:
-        """Queue an ISR change. All changes of one turn of the event loop go into one AlterPartition request."""
+        """Queue an ISR change. The changes of one turn of the event loop share their AlterPartition requests."""
         if not self._proposals:
             self.env.call_soon(self._send_alter_partition)
         state = replica.partition.state
         self._proposals.append((replica, proposal, state is not None and len(proposal.isr) > len(state.isr)))
 
     def _send_alter_partition(self) -> None:
-        proposals, self._proposals = self._proposals, []
+        proposals = self._proposals[:_PROPOSALS_PER_REQUEST]
+        del self._proposals[:_PROPOSALS_PER_REQUEST]
+        more = bool(self._proposals)
         own_epoch = self.broker_epoch()
         by_topic: dict[bytes, list[Message]] = {}
         for replica, proposal, _ in proposals:
@@ -315,6 +319,8 @@ class ReplicaManager:
         }
 
         def on_response(response: Message | KafkaError) -> None:
+            if more:
+                self.env.call_soon(self._send_alter_partition)
             self._on_alter_partition(proposals, response)
 
         self._controllers.request(Api.ALTER_PARTITION, message, on_response, _ALTER_TIMEOUT)
