@@ -1,6 +1,7 @@
 """One entry of ``log.dirs``: its logs, checkpoints and background jobs (Kafka's ``LogManager`` for one directory)."""
 
 from collections.abc import Callable, Collection, Generator
+from functools import partial
 from logging import getLogger
 from typing import Any, Final
 
@@ -8,7 +9,7 @@ from quorate.common.disk import LogDisk, Operation, Remove, Rename, Sync
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.errors import StorageError
 from quorate.kafka.log.checkpoints import CheckpointFile, pack_offsets, replace, unpack_offsets, write_barrier
-from quorate.kafka.log.cleaner.cleaner import clean_dirtiest
+from quorate.kafka.log.cleaner.cleaner import clean_if_dirty, dirty_ratio
 from quorate.kafka.log.file_names import (
     CLEAN_SHUTDOWN,
     CLEANED_OFFSETS,
@@ -53,6 +54,10 @@ Offsets = dict[tuple[str, int], int]
 _METADATA_TOPIC: Final = "__cluster_metadata"
 """The topic of the metadata log, which Kafka's controllers keep among the partition logs."""
 _METADATA_PARTITION: Final = (_METADATA_TOPIC, 0)
+LOGS_PER_TURN: Final = 200
+"""The number of logs that a background job visits in one turn of the event loop."""
+_LOGS_PER_MS: Final = 100
+"""A checkpoint lists all logs, so changes wait 1 ms per this many logs, for other changes that can share it."""
 _RECENT_MS: Final = 5_000
 """A batch is served without verification for at most twice this time after it was appended."""
 
@@ -103,7 +108,7 @@ class LogDirectory:
         self._confirm = confirm
         self._volume = Volume(env, disk, failed)
         self._volume.checkpoint_barrier = self._checkpoint_barrier
-        self._volume.on_start_offset_change = self._save_start_offsets
+        self._volume.on_start_offset_change = partial(self._coalesce, self._save_start_offsets)
         self._settings = settings
         self._schedule = schedule
         self._volume.producer_expiration_ms = schedule.producer_expiration
@@ -117,9 +122,11 @@ class LogDirectory:
         self._topic_ids_file = CheckpointFile(self._volume, TOPIC_IDS)
         self.scrubber = Scrubber(self._volume, self.logs, schedule.scrub_rate)
         self._deleted: list[tuple[PartitionLog, str]] = []
-        """The logs that were deleted or set aside in this event loop iteration, with their new directory names."""
+        """The logs that were deleted or set aside and are not renamed yet, with their new directory names."""
         self._outdated = False
-        """Whether the checkpoints still list logs that ``forget_missing`` dropped in this iteration of the loop."""
+        """Whether the checkpoints still list logs that ``forget_missing`` has dropped."""
+        self._coalesced: set[Callable[[], None]] = set()
+        """The checkpoint writes that are scheduled."""
         self._opening: Task | None = None
         self._opened = False
         self._cleaner_backoff: Task | None = None
@@ -311,9 +318,9 @@ class LogDirectory:
 
     def forget_missing(self, key: tuple[str, int]) -> None:
         """Record that the loss of a log was handled. A new log with this name must not inherit the old checkpoint."""
-        if self.missing.pop(key, None) is not None and not self._outdated:
+        if self.missing.pop(key, None) is not None:
             self._outdated = True
-            self._env.call_soon(self._delete)
+            self._coalesce(self._delete)
 
     def _retire(self, partition: PartitionLog, ending: str) -> str:
         """Remove the log, and return its directory's new name, or an empty string if this log directory lacks it."""
@@ -322,8 +329,7 @@ class LogDirectory:
             return ""
         del self.logs[key]
         partition.retire()
-        if not self._deleted:
-            self._env.call_soon(self._delete)
+        self._coalesce(self._delete)
         name = retired_folder(partition.folder, self._env.random.randbytes(16).hex(), ending)
         self._deleted.append((partition, name))
         return name
@@ -346,6 +352,21 @@ class LogDirectory:
         volume.enqueue(operations, volume.check)
 
     # ---- checkpoints
+
+    def _coalesce(self, write: Callable[[], None]) -> None:
+        """Run ``write`` soon, unless it is scheduled. A write per changed log would take quadratic time."""
+
+        def run() -> None:
+            self._coalesced.remove(write)
+            if self._active:  # Closing writes all checkpoints.
+                write()
+
+        if write not in self._coalesced:
+            self._coalesced.add(write)
+            if delay := len(self.logs) // _LOGS_PER_MS:
+                self._env.call_at(self._env.now() + delay * MILLISECOND, run)
+            else:
+                self._env.call_soon(run)
 
     def _pack(self, name: str) -> bytes:
         return pack_offsets({key: getattr(partition, name) for key, partition in self.logs.items()})
@@ -375,6 +396,9 @@ class LogDirectory:
 
     def _save_start_offsets(self) -> None:
         self._start_offsets.save(self._pack("start_offset"))
+
+    def _save_cleaned_offsets(self) -> None:
+        self._cleaned_offsets.save(self._pack_cleaned())
 
     def _checkpoint_barrier(self) -> list[Operation]:
         return write_barrier(
@@ -423,9 +447,20 @@ class LogDirectory:
 
     def _delete_old(self) -> Steps:
         now = yield from self._confirmed_time()
-        for partition in [*self.logs.values()]:
-            if self._active and not partition.compacting:
+
+        def visit(partition: PartitionLog) -> None:
+            if not partition.compacting:
                 delete_old_segments(partition, now)
+
+        yield from self._for_each_log(visit)
+
+    def _for_each_log(self, visit: Callable[[PartitionLog], None]) -> Steps:
+        """Visit the logs that exist now, unless they are deleted or the directory closes before their turn."""
+        for count, partition in enumerate([*self.logs.values()]):
+            if count and not count % LOGS_PER_TURN:
+                yield self._volume.pause
+            if self._active and not partition.deleted:
+                visit(partition)
 
     @property
     def _active(self) -> bool:
@@ -447,8 +482,19 @@ class LogDirectory:
         """Compact logs until none is dirty, and then start the backoff."""
         self._cleaner_backoff = None
         while self._volume.error is None:
-            now = yield from self._confirmed_time()
-            if not (self._active and (yield from clean_dirtiest(self.logs.values(), now))):
+            if not (yield from self._clean_dirty_logs()):
                 self._cleaner_backoff = self._volume.run(self._run_cleaner_after(self._schedule.cleaner_backoff))
                 return
-            self._cleaned_offsets.save(self._pack_cleaned())
+
+    def _clean_dirty_logs(self) -> Generator[Step, Any, bool]:
+        """Compact each dirty log once, the dirtiest first. Return whether any compaction has completed."""
+        ranked_at = yield from self._confirmed_time()
+        ratios: dict[PartitionLog, float] = {}
+        yield from self._for_each_log(lambda each: ratios.update({each: dirty_ratio(each, ranked_at)}))
+        cleaned = False
+        for partition in sorted(filter(ratios.get, ratios), key=ratios.__getitem__, reverse=True):
+            now = yield from self._confirmed_time()
+            if self._active and (yield from clean_if_dirty(partition, now)):
+                cleaned = True
+                self._coalesce(self._save_cleaned_offsets)
+        return cleaned

@@ -2,7 +2,7 @@
 
 from tests.support.kafka_logs import LogBench
 
-from quorate.kafka.log.cleaner.cleaner import clean_dirtiest
+from quorate.kafka.log.cleaner.cleaner import clean_if_dirty, dirty_ratio
 from quorate.kafka.protocol.batches import Record, build
 
 
@@ -10,7 +10,8 @@ def run_cleaner(bench: LogBench) -> bool:
     """Run one cleaner pass and return whether it compacted a log."""
 
     def clean() -> object:
-        return clean_dirtiest(bench.directory.logs.values(), bench.env.wall_ms())
+        now = bench.env.wall_ms()
+        return clean_if_dirty(max(bench.directory.logs.values(), key=lambda log: dirty_ratio(log, now)), now)
 
     def operation(done: object) -> None:
         def steps() -> object:

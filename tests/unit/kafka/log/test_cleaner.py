@@ -10,7 +10,7 @@ from tests.unit.kafka.log.cleaner_helpers import run_cleaner, write
 
 from quorate.common.disk import Truncate
 from quorate.errors import StorageError
-from quorate.kafka.log.cleaner.cleaner import clean_dirtiest
+from quorate.kafka.log.cleaner.cleaner import clean_if_dirty
 from quorate.kafka.log.read_committed import read_committed
 from quorate.kafka.log.schedule import Schedule
 from quorate.kafka.log.volume import Steps
@@ -374,7 +374,7 @@ def test_truncation_during_segment_swap_is_safe(deep: bool) -> None:
         write(bench, record, producer_id=7, producer_epoch=0, base_sequence=number)
 
     def steps() -> Steps:
-        yield from clean_dirtiest(bench.directory.logs.values(), bench.env.wall_ms())
+        yield from clean_if_dirty(log, bench.env.wall_ms())
 
     log.volume.run(steps())
     for _ in range(10_000):

@@ -5,7 +5,7 @@ its newest offset. It then copies all segments up to that point, without the rec
 touches the active segment or anything past the last stable offset. It runs in short time slices between requests.
 """
 
-from collections.abc import Generator, Iterable
+from collections.abc import Generator
 from functools import partial
 from itertools import pairwise
 from logging import getLogger
@@ -34,22 +34,24 @@ _TIME_SLICE: Final = 2 * MILLISECOND
 """The time after which the cleaner yields to the event loop."""
 
 
-def clean_dirtiest(logs: Iterable[PartitionLog], now_ms: int) -> Generator[Step, Any, bool]:
-    """Compact the log with the highest dirty ratio. Return False if none is dirty enough. Damaged logs are skipped."""
-    best: tuple[float, PartitionLog, int, int] | None = None
-    for partition in logs:
-        if partition.settings.compact and len(partition.segments) > 1 and not partition.moving:
-            if partition.uncleanable or partition.damaged or partition.truncating or partition.compacting:
-                continue
-            dirty = max(partition.cleaned_offset, partition.start_offset)
-            end = _cleanable_end(partition, now_ms)
-            ratio = _cleanable_ratio(partition, dirty, end, now_ms)
-            if ratio > 0 and (best is None or ratio > best[0]):
-                best = (ratio, partition, dirty, end)
-    if best is None:
+def clean_if_dirty(partition: PartitionLog, now_ms: int) -> Generator[Step, Any, bool]:
+    """Compact the log, and return whether that was needed and has completed. A damaged log is skipped."""
+    if not dirty_ratio(partition, now_ms):
         return False
-    _, partition, dirty, end = best
-    return bool((yield partition.run_as_step(_clean(partition, dirty, end, now_ms))))
+    return bool((yield partition.run_as_step(_clean(partition, *_dirty_range(partition, now_ms), now_ms))))
+
+
+def dirty_ratio(partition: PartitionLog, now_ms: int) -> float:
+    """Return the dirty fraction of the log's cleanable bytes, or 0 if it must not or need not be compacted now."""
+    if not partition.settings.compact or len(partition.segments) < 2 or partition.moving or partition.deleted:
+        return 0
+    if partition.uncleanable or partition.damaged or partition.truncating or partition.compacting:
+        return 0
+    return _cleanable_ratio(partition, *_dirty_range(partition, now_ms), now_ms)
+
+
+def _dirty_range(partition: PartitionLog, now_ms: int) -> tuple[int, int]:
+    return max(partition.cleaned_offset, partition.start_offset), _cleanable_end(partition, now_ms)
 
 
 def _inactive_segments(partition: PartitionLog) -> list[tuple[LogSegment, int]]:
