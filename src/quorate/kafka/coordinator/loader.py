@@ -9,6 +9,7 @@ from logging import getLogger
 
 from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.errors import RemoteProtocolError, StorageError
+from quorate.kafka.coordinator.turn_queue import TurnQueue
 from quorate.kafka.coordinator.writer import HighWatermarkWaiter
 from quorate.kafka.log import FileSlice
 from quorate.kafka.protocol import KafkaError
@@ -31,6 +32,7 @@ class CoordinatorLoader:
     def __init__(
         self,
         env: Environment,
+        turns: TurnQueue,
         replica: PartitionReplica,
         buffer: int,
         begin: Callable[[], None],
@@ -39,6 +41,7 @@ class CoordinatorLoader:
     ) -> None:
         """Start to load. ``buffer`` is the number of bytes per read."""
         self._env = env
+        self._turns = turns
         self._replica = replica
         self._buffer = buffer
         self._begin = begin
@@ -84,7 +87,7 @@ class CoordinatorLoader:
         if isinstance(data, StorageError):
             self._fail(data)
         else:
-            self._replay_some(self._records(data))
+            self._turns.add(lambda: self._replay_some(self._records(data)))
 
     def _records(self, data: bytes) -> Iterator[tuple[BatchHeader, Record]]:
         """Yield the records in ``data`` with their batch headers. Raises KafkaError if a batch is corrupt."""
@@ -115,7 +118,7 @@ class CoordinatorLoader:
         except KafkaError as error:
             self._fail(error)
         else:
-            self._env.call_soon(lambda: self._replay_some(found))
+            self._turns.add(lambda: self._replay_some(found))
 
     def _fail(self, error: Exception) -> None:
         log.error("%s-%d cannot be loaded: %s", self._replica.log.topic, self._replica.log.partition, error)

@@ -17,6 +17,7 @@ from quorate.kafka.coordinator.group.shard import GroupShard
 from quorate.kafka.coordinator.internal_topics import OFFSETS_TOPIC, InternalTopic
 from quorate.kafka.coordinator.shards import CoordinatorShards
 from quorate.kafka.coordinator.transaction_verification import AddPartitionsToTxnManager
+from quorate.kafka.coordinator.turn_queue import TurnQueue
 from quorate.kafka.coordinator.write_batcher import WriteBatcher
 from quorate.kafka.metadata.image import MetadataDelta, MetadataImage
 from quorate.kafka.network.request import Handler
@@ -42,6 +43,7 @@ class GroupCoordinator:
         batcher: WriteBatcher,
     ) -> None:
         self.env = env
+        self._turns = TurnQueue(env)
         self.settings = settings
         self.verifier = verifier
         self._batcher = batcher
@@ -74,13 +76,21 @@ class GroupCoordinator:
         if delta.is_snapshot or delta.deleted:
             # A tombstone also removes newer offsets that are not committed yet. These topic names cannot have any.
             deleted = {topic.name for topic in delta.deleted.values()}
+            known = set(image.topics) if delta.is_snapshot else image.topics
             for shard in self.shards.by_partition.values():
                 if shard.loaded:
-                    shard.delete_offsets_if(lambda key, offset: key[1] in deleted or key[1] not in image.topics)
+                    shard.topics_deleted(lambda name: name in deleted or name not in known)
 
     def _begin(self, replica: PartitionReplica) -> GroupShard:
         return GroupShard(
-            self.env, self.settings, self.topics, replica, self._loaded, self._membership.rejoin, self._batcher
+            self.env,
+            self._turns,
+            self.settings,
+            self.topics,
+            replica,
+            self._loaded,
+            self._membership.rejoin,
+            self._batcher,
         )
 
     def _loaded(self, shard: GroupShard) -> None:

@@ -5,7 +5,7 @@ immediately, because members can always rejoin.
 """
 
 from collections.abc import Callable
-from functools import partial
+from functools import cache, partial
 from logging import DEBUG, INFO, getLogger
 
 from quorate.common.environment import MILLISECOND, Environment, Timer
@@ -23,6 +23,7 @@ from quorate.kafka.coordinator.group.offsets import CommittedOffset, Key, Offset
 from quorate.kafka.coordinator.group.settings import GroupSettings
 from quorate.kafka.coordinator.group.subscription import CONSUMER
 from quorate.kafka.coordinator.loader import CoordinatorLoader
+from quorate.kafka.coordinator.turn_queue import TurnQueue
 from quorate.kafka.coordinator.write_batcher import WriteBatcher
 from quorate.kafka.coordinator.writer import CoordinatorWriter, Records, ResultCallback
 from quorate.kafka.network.request import Request
@@ -44,6 +45,7 @@ class GroupShard:
     def __init__(
         self,
         env: Environment,
+        turns: TurnQueue,
         settings: GroupSettings,
         topics: TopicResolver,
         replica: PartitionReplica,
@@ -59,16 +61,24 @@ class GroupShard:
         self.offsets = OffsetStore()
         self.writer = CoordinatorWriter(env, batcher, replica, settings.commit_timeout, settings.codec)
         self._env = env
+        self._turns = turns
+        self._closed = False
+        self._deletions: list[Callable[[str], bool]] = []
+        """The arguments of ``topics_deleted`` whose tombstones are not written yet."""
         self._settings = settings
         self._topics = topics
         self._ready = ready
         self._rejoin = rejoin
         self._timers: dict[str, tuple[int, Timer]] = {}
         self._expiry: Timer | None = None
-        self._loader = CoordinatorLoader(env, replica, settings.load_buffer, self._begin, self._replay, self._load)
+        self._loader = CoordinatorLoader(
+            env, turns, replica, settings.load_buffer, self._begin, self._replay, self._load
+        )
 
     def close(self) -> None:
         """Stop, because this broker no longer leads the partition. Pending requests get NOT_COORDINATOR."""
+        self._closed = True
+        self._deletions.clear()
         self._loader.stop()
         if self._expiry is not None:
             self._expiry.cancel()
@@ -321,6 +331,12 @@ class GroupShard:
 
     # ---- offsets
 
+    def _prepare_commit(self, offsets: list[tuple[Key, CommittedOffset]]) -> None:
+        """Keep tombstones for older offsets from removing these."""
+        if self._deletions and any(deleted(key[1]) for deleted in self._deletions for key, _ in offsets):
+            self._delete_offsets_of_deleted_topics()  # A new topic has the name of a deleted one.
+        self._postpone_expiry(offsets)
+
     def _postpone_expiry(self, offsets: list[tuple[Key, CommittedOffset]]) -> None:
         """Keep the offsets that these will replace from expiring: their tombstones would remove the new ones too."""
         for key, offset in offsets:
@@ -330,7 +346,7 @@ class GroupShard:
 
     def commit(self, offsets: list[tuple[Key, CommittedOffset]], callback: ResultCallback) -> None:
         """Store offsets that the caller has validated."""
-        self._postpone_expiry(offsets)
+        self._prepare_commit(offsets)
 
         def committed(first: int) -> None:
             for record, (key, offset) in enumerate(offsets, first):
@@ -345,7 +361,7 @@ class GroupShard:
         self, producer_id: int, epoch: int, offsets: list[tuple[Key, CommittedOffset]], callback: ResultCallback
     ) -> None:
         """Store offsets that take effect when the transaction commits."""
-        self._postpone_expiry(offsets)
+        self._prepare_commit(offsets)
 
         def committed(first: int) -> None:
             for record, (key, offset) in enumerate(offsets, first):
@@ -423,10 +439,20 @@ class GroupShard:
 
     def _expire(self) -> None:
         """Delete offsets that were unused for the retention time, and empty groups without offsets."""
-        for group in list(self.groups.values()):
-            if group.state != DEAD:
+        self._turns.add(partial(self._expire_some, list(self.groups), 0))
+
+    def _expire_some(self, names: list[str], first: int) -> None:
+        if self._closed:
+            return
+        end = first + GROUPS_PER_TURN
+        for name in names[first:end]:
+            group = self.groups.get(name)
+            if group is not None and group.state != DEAD:
                 self._expire_group(group)
-        self._expire_later()
+        if end < len(names):
+            self._turns.add(partial(self._expire_some, names, end))
+        else:
+            self._expire_later()
 
     def _expire_group(self, group: Group) -> None:
         if not group.expires:
@@ -453,6 +479,18 @@ class GroupShard:
         else:
             self._delete_with_offsets(group, _ignore)
 
+    def topics_deleted(self, deleted: Callable[[str], bool]) -> None:
+        """Delete the offsets of the topic names that ``deleted`` selects, before any later commit for these names."""
+        if not self._deletions:
+            self._turns.add(self._delete_offsets_of_deleted_topics)
+        self._deletions.append(deleted)
+
+    def _delete_offsets_of_deleted_topics(self) -> None:
+        deletions, self._deletions = self._deletions, []
+        if deletions:
+            is_deleted = cache(lambda name: any(deleted(name) for deleted in deletions))
+            self.delete_offsets_if(lambda key, offset: is_deleted(key[1]))
+
     def delete_offsets_if(self, gone: Callable[[Key, CommittedOffset], bool]) -> None:
         """Delete the offsets that ``gone`` selects: those of deleted topics."""
         keys = [
@@ -465,6 +503,8 @@ class GroupShard:
         self.delete_offsets(keys, _ignore)
 
 
+GROUPS_PER_TURN = 250
+"""The number of groups to check for expired offsets in one turn of the event loop."""
 _DELETE_BATCH_SIZE = 1_000
 _COMMIT = b"\0\0\0\1"
 """The key of a COMMIT marker: version 0, type 1."""

@@ -25,6 +25,7 @@ from quorate.kafka.coordinator.transaction.operation import OperationContext, Tr
 from quorate.kafka.coordinator.transaction.producer_ids import ProducerIdManager
 from quorate.kafka.coordinator.transaction.settings import TransactionSettings
 from quorate.kafka.coordinator.transaction.shard import TransactionEntry, TransactionShard
+from quorate.kafka.coordinator.turn_queue import TurnQueue
 from quorate.kafka.coordinator.write_batcher import WriteBatcher
 from quorate.kafka.metadata.image import MetadataDelta, MetadataImage
 from quorate.kafka.network.request import Handler, Request
@@ -57,6 +58,7 @@ class TransactionCoordinator:
         batcher: WriteBatcher,
     ) -> None:
         self._env = env
+        self._turns = TurnQueue(env)
         self._settings = settings
         self._image = image
         self._finder = finder
@@ -90,7 +92,7 @@ class TransactionCoordinator:
         self.shards.metadata_changed(delta)
 
     def _begin(self, replica: PartitionReplica) -> TransactionShard:
-        return TransactionShard(self._env, self._settings, replica, self._markers, self._batcher)
+        return TransactionShard(self._env, self._turns, self._settings, replica, self._markers, self._batcher)
 
     def stop(self) -> None:
         self.shards.close()

@@ -29,6 +29,7 @@ from quorate.kafka.coordinator.transaction.metadata import (
     unpack_state,
 )
 from quorate.kafka.coordinator.transaction.settings import TransactionSettings
+from quorate.kafka.coordinator.turn_queue import TurnQueue
 from quorate.kafka.coordinator.write_batcher import WriteBatcher
 from quorate.kafka.coordinator.writer import CoordinatorWriter, ResultCallback
 from quorate.kafka.protocol import ErrorCode, KafkaError, unpack
@@ -87,6 +88,7 @@ class TransactionShard:
     def __init__(
         self,
         env: Environment,
+        turns: TurnQueue,
         settings: TransactionSettings,
         replica: PartitionReplica,
         markers: TransactionMarkerChannel,
@@ -103,7 +105,9 @@ class TransactionShard:
         self._timers: list[Timer] = []
         self._unwritten: dict[TransactionEntry, TransactionMetadata] = {}
         """The Complete states that are not in the log. A timer is set while there are any."""
-        self._loader = CoordinatorLoader(env, replica, settings.load_buffer, self._begin, self._replay, self._load)
+        self._loader = CoordinatorLoader(
+            env, turns, replica, settings.load_buffer, self._begin, self._replay, self._load
+        )
 
     def close(self) -> None:
         """Stop, because this broker no longer leads the partition. Pending requests get NOT_COORDINATOR."""

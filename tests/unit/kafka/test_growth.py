@@ -1,0 +1,191 @@
+"""Tests that count work: it grows linearly with partitions and groups, and a turn of the event loop does a part."""
+
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+from tests.support.clock import Clock
+from tests.support.kafka_logs import START_MS, LogBench, batch
+from tests.support.kafka_nodes import Client, Nodes
+from tests.unit.kafka.coordinator.group.group_requests import commit, committed, coordinator, create
+
+from quorate.kafka.apis.metadata import MetadataApis
+from quorate.kafka.controller import alter_partition
+from quorate.kafka.coordinator.group import shard
+from quorate.kafka.coordinator.turn_queue import TurnQueue
+from quorate.kafka.log import PartitionLog, directory
+from quorate.kafka.log.cleaner import cleaner
+from quorate.kafka.protocol import Api
+from quorate.kafka.protocol.batches import Record, build
+from quorate.kafka.replication import replica_manager
+
+LOGS = 20
+Spy = Callable[[Any, str], list[tuple[Any, ...]]]
+
+
+@pytest.fixture
+def spy(monkeypatch: pytest.MonkeyPatch) -> Spy:
+    """Return a function that records the arguments of every call of ``owner.name`` in the list that it returns."""
+
+    def watch(owner: Any, name: str) -> list[tuple[Any, ...]]:
+        calls: list[tuple[Any, ...]] = []
+        original = getattr(owner, name)
+
+        def record(*arguments: Any) -> Any:
+            calls.append(arguments)
+            return original(*arguments)
+
+        monkeypatch.setattr(owner, name, record)
+        return calls
+
+    return watch
+
+
+# ---- logs
+
+
+def fill(bench: LogBench, data: Callable[[], Any]) -> list[PartitionLog]:
+    """Create LOGS logs with three committed batches each."""
+    logs = [bench.log("t", number) for number in range(LOGS)]
+    for log in logs * 3:
+        log.append_as_leader(data(), 0, bench.env.wall_ms())
+    bench.settle(1000)
+    for log in logs:
+        log.high_watermark = log.end_offset
+    return logs
+
+
+def test_deletions_in_successive_turns_share_their_checkpoints(spy: Spy, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(directory, "_LOGS_PER_MS", 1)
+    bench = LogBench()
+    logs = fill(bench, batch)
+    barriers = spy(directory, "write_barrier")
+    for log in logs:
+        bench.directory.delete(log)
+        bench.settle(1)
+    bench.settle(1000)
+    assert len(barriers) <= 2
+    assert sum(name.endswith("-delete") for name in bench.files.list("")) == LOGS
+
+
+def test_retention_yields_and_shares_the_checkpoint(spy: Spy, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(directory, "_LOGS_PER_MS", 1)
+    monkeypatch.setattr(directory, "LOGS_PER_TURN", 5)
+    bench = LogBench(retention_ms=1)
+    logs = fill(bench, batch)
+    packed = spy(directory, "pack_offsets")
+    bench.directory.delete_old(lambda: None)
+    assert sum(log.start_offset > 0 for log in logs) == 5
+    bench.settle(1000)
+    assert all(log.start_offset == log.end_offset for log in logs)
+    assert len(packed) == 1
+
+
+def test_the_cleaner_ranks_the_logs_once_per_round(spy: Spy) -> None:
+    bench = LogBench(cleanup_policy="compact", segment_bytes=100)
+    logs = fill(bench, lambda: build([Record(b"key", b"value", START_MS)]))
+    ranked = spy(cleaner, "_cleanable_ratio")
+    bench.settle(40_000)
+    assert all(log.cleaned_offset == 2 for log in logs)
+    assert len(ranked) <= 3 * LOGS
+
+
+# ---- partitions
+
+
+def test_a_page_of_partitions_costs_only_its_rows(spy: Spy) -> None:
+    nodes = Nodes()
+    nodes.serve()
+    client = Client(nodes, 1)
+    create(client, "t", 10)
+    rows = spy(MetadataApis, "_partition")
+    cursor = {"topic_name": "t", "partition_index": 4}
+    response = client.request(Api.DESCRIBE_TOPIC_PARTITIONS, 0, topics=[], response_partition_limit=2, cursor=cursor)
+    assert [row["partition_index"] for row in response["topics"][0]["partitions"]] == [4, 5]
+    assert len(rows) == 2
+
+
+def test_isr_changes_go_into_bounded_requests(spy: Spy, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(replica_manager, "_PROPOSALS_PER_REQUEST", 2)
+    nodes = Nodes(3, default_replication_factor=3)
+    nodes.serve()
+    create(Client(nodes, 1), "t", 15)
+    states = nodes.nodes[1].metadata.image.topics["t"].partitions
+    nodes.stop(3)
+    nodes.until(lambda: all(len(state.isr) == 2 for state in states))
+    changes = spy(alter_partition, "_alter")
+    nodes.start(3)
+    nodes.until(lambda: all(len(state.isr) == 3 for state in states))
+    builders = [call[0] for call in changes]
+    assert max(map(builders.count, builders)) == 2
+
+
+# ---- groups
+
+
+def test_the_turn_queue_runs_one_callback_per_turn(monkeypatch: pytest.MonkeyPatch) -> None:
+    env = Clock()
+    turns: list[Callable[[], None]] = []
+    monkeypatch.setattr(env, "call_soon", turns.append)
+    queue = TurnQueue(env)
+    done: list[int] = []
+    queue.add(lambda: done.append(1))
+    queue.add(lambda: queue.add(lambda: done.append(2)))
+    for expected in ([1], [1], [1, 2]):
+        assert len(turns) == 1
+        turns.pop()()
+        assert done == expected
+    assert not turns
+
+
+class Groups:
+    """One node with twelve groups in two shards. The callbacks of the turn queue wait in ``held``."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.nodes = Nodes(offsets_topic_num_partitions=2, offsets_retention_check_interval_ms=5000)
+        self.nodes.serve()
+        self.client = coordinator(self.nodes, "g0")
+        create(self.client, "t")
+        for number in range(12):
+            assert commit(coordinator(self.nodes, f"g{number}"), f"g{number}", {0: 1}) == {0: 0}
+        self.held: list[Callable[[], None]] = []
+        monkeypatch.setattr(TurnQueue, "add", lambda _, callback: self.held.append(callback))
+
+    def work_per_turn(self, calls: list[tuple[Any, ...]]) -> list[int]:
+        """Run the held callbacks. Return the number of calls before the first one, and during each."""
+        counts = [len(calls)]
+        while self.held:
+            self.held.pop(0)()
+            counts.append(len(calls) - sum(counts))
+        return counts
+
+
+def test_shards_take_turns_to_load(spy: Spy, monkeypatch: pytest.MonkeyPatch) -> None:
+    groups = Groups(monkeypatch)
+    groups.nodes.stop(1)
+    replayed = spy(shard.GroupShard, "_replay")
+    groups.nodes.start(1)
+    groups.nodes.until(lambda: len(groups.held) == 2)
+    assert groups.work_per_turn(replayed) == [0, 6, 6]
+
+
+def test_expiry_checks_a_bounded_number_of_groups_per_turn(spy: Spy, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(shard, "GROUPS_PER_TURN", 4)
+    groups = Groups(monkeypatch)
+    checked = spy(shard.GroupShard, "_expire_group")
+    groups.nodes.advance(5)
+    assert groups.work_per_turn(checked) == [0, 4, 4, 2, 2]
+
+
+def test_offsets_of_a_deleted_topic_go_in_turns_and_before_new_commits(
+    spy: Spy, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    groups = Groups(monkeypatch)
+    scans = spy(shard.GroupShard, "delete_offsets_if")
+    groups.client.request(Api.DELETE_TOPICS, 5, topic_names=["t"], timeout_ms=1000)
+    create(groups.client, "t")
+    assert not scans
+    assert commit(groups.client, "g0", {0: 7}) == {0: 0}
+    assert sorted(groups.work_per_turn(scans)) == [0, 1, 1]
+    groups.nodes.advance(1)
+    assert [committed(groups.client, f"g{number}") for number in range(12)] == [{0: 7}] + [{}] * 11
