@@ -3,7 +3,7 @@
 import pytest
 from tests.support.simulation_seeds import found_again, passed
 
-from quorate.simulation.engine.scheduler import SECOND
+from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 from quorate.simulation.kafka import options
 from quorate.simulation.kafka.run import SIMULATION, Run
 
@@ -36,6 +36,14 @@ def test_fixed_seeds_pass_and_hit_every_probe() -> None:
 def test_seeds_pass_with_separate_controllers(seed: int) -> None:
     """One seed in five draws this topology, but none of the fixed ones does."""
     result = SIMULATION.run(seed, {"apart": True, "enabled": ["crash", "rolling", "reassign"], "faults": 8})
+    assert not result.failure
+
+
+def test_concurrent_transactions_without_pauses_survive_changes_of_leaders() -> None:
+    """Seeds draw at most two transactional producers, which pause. Here requests are held and writes are delayed."""
+    idle = {"producers": 1, "consumers": 0, "members": 0, "assigned": 0}
+    load = {"transactors": 6, "think": MILLISECOND, "delay": 3 * MILLISECOND, "duration": 2 * SECOND}
+    result = SIMULATION.run(1, {**idle, **load, "enabled": ["crash", "prefer"], "faults": 4})
     assert not result.failure
 
 
