@@ -16,7 +16,7 @@ from functools import partial
 from logging import getLogger
 from typing import Any, Final
 
-from quorate.common.disk import Allocate, MakeFolder, Operation, Piece, Remove, Sync, Write
+from quorate.common.disk import Allocate, MakeFolder, Operation, Remove, Sync, Write
 from quorate.errors import StorageError
 from quorate.kafka.log.checkpoints import CheckpointFile, pack_epochs, replace, write_barrier
 from quorate.kafka.log.damage import Damage, SetAsideSegments
@@ -37,6 +37,7 @@ from quorate.kafka.log.segment import FULL, INDEX_ENTRY, RELATIVE_OFFSET_MAX, UN
 from quorate.kafka.log.settings import FOREVER, LogConfig
 from quorate.kafka.log.tail_cache import CHUNK_BYTES_MAX, Tail
 from quorate.kafka.log.volume import Result, Step, Steps, Task, Volume
+from quorate.kafka.protocol.varints import Data
 
 logger = getLogger(__name__)
 
@@ -209,7 +210,7 @@ class LogFiles:
         """The background tasks that write to the directory."""
         self._pending_ends: deque[int] = deque()
         """The log end offset after each submission that the disk has not confirmed yet."""
-        self._unsubmitted: list[Piece] = []
+        self._unsubmitted: list[Data] = []
         """The appended bytes that the volume has not taken yet. They all belong to the active segment."""
         self._unsubmitted_from = self._unsubmitted_size = 0
         """Their position in the file, and their length."""
@@ -441,7 +442,7 @@ class LogFiles:
             self.volume.check,
         )
 
-    def write(self, size: int, *content: Piece) -> None:
+    def write(self, size: int, *content: Data) -> None:
         """Queue the last ``size`` bytes of the active segment, which hold the batches up to ``end_offset``."""
         if self.epochs.latest != self.written_epoch:
             self.record_evidence()
@@ -472,7 +473,7 @@ class LogFiles:
         else:
             # The disk would copy the pieces of one write together, but it passes adjacent writes to one system call.
             for piece in pieces:
-                operations.append(Write(path, position, (piece,)))
+                operations.append(Write(path, position, (memoryview(piece),)))
                 position += len(piece)
             self._tail.clear()
         pieces.clear()
