@@ -55,7 +55,7 @@ class OpenFiles:
     but any thread may use a file from it.
     """
 
-    __slots__ = ("_flags", "_max_open", "_open", "_root", "_spare")
+    __slots__ = ("_below", "_flags", "_max_open", "_open", "_root", "_spare")
 
     def __init__(self, root: str, flags: int, spare: int = 0) -> None:
         self._root = root
@@ -63,6 +63,8 @@ class OpenFiles:
         self._spare = spare
         self._max_open = file_limits.for_files()
         self._open: OrderedDict[str, OpenFile] = OrderedDict()
+        self._below: dict[str, set[str]] = {}
+        """The cached paths under each directory, at any depth. The root is not a key."""
 
     def get(self, path: str, create: bool = False) -> OpenFile:
         """Return the open file or directory. Raises OSError."""
@@ -77,6 +79,8 @@ class OpenFiles:
         if len(self._open) >= self._max_open and fd >= self._spare:
             self._close_oldest()
         file = self._open[path] = OpenFile(fd, folder)
+        for ancestor in _ancestors(path):
+            self._below.setdefault(ancestor, set()).add(path)
         file_limits.reserve()
         return file
 
@@ -90,17 +94,33 @@ class OpenFiles:
     def _close_oldest(self) -> bool:
         if not self._open:
             return False
-        self._open.popitem(last=False)
+        self._drop(next(iter(self._open)))
         return True
+
+    def _drop(self, path: str) -> None:
+        del self._open[path]
+        for ancestor in _ancestors(path):
+            self._below[ancestor].remove(path)
+            if not self._below[ancestor]:
+                del self._below[ancestor]
 
     def forget(self, path: str, folder: bool = False) -> None:
         """Drop ``path`` from the cache, and for a ``folder`` everything under it, after a rename or removal."""
-        if self._open.pop(path, None) is not None:
+        if path in self._open:
+            self._drop(path)
             file_limits.reserve()
         if folder:
-            prefix = f"{path}/"
-            for below in [below for below in self._open if below.startswith(prefix)]:
+            for below in [*self._below.get(path, ())]:
                 self.forget(below)
 
     def close(self) -> None:
         self._open.clear()
+        self._below.clear()
+
+
+def _ancestors(path: str) -> list[str]:
+    """Return the directories that contain a relative path, except for the root."""
+    found = []
+    while path := path.rpartition("/")[0]:
+        found.append(path)
+    return found
