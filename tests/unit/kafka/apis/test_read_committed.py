@@ -111,3 +111,18 @@ def test_last_stable_offset_is_not_below_the_log_start(client: Client) -> None:
     producer.end(False)
     client.nodes.advance(1)
     assert committed(client, 2)[1:] == (4, [{"producer_id": producer.id, "first_offset": 0}])
+
+
+def test_transaction_index_is_read_only_if_an_abort_marker_follows(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    producer = Producer(client, "first")
+    for text, commit in (("a", False), ("b", True)):
+        producer.send("t", text)
+        producer.end(commit)
+        client.nodes.advance(1)
+    for offset in (0, 1):  # the aborted record, and its marker
+        assert committed(client, offset)[1:] == (4, [{"producer_id": producer.id, "first_offset": 0}])
+    monkeypatch.delattr("quorate.kafka.log.read_committed.read_aborted")
+    found, stable, aborted = committed(client, 2)
+    assert (found[0], stable, aborted) == ("b", 4, [])
