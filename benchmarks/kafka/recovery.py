@@ -45,8 +45,9 @@ def recovery(targets: Clusters, options: Options) -> Iterator[Sample]:
                 target.topic(_TOPIC, _PARTITIONS)
                 node.kill()
                 for number in range(_PARTITIONS):
-                    shutil.copyfile(segment, node.folder / "data" / path_of(f"{_TOPIC}-{number}", 0, LOG))
-                os.sync()
+                    copy = shutil.copyfile(segment, node.folder / "data" / path_of(f"{_TOPIC}-{number}", 0, LOG))
+                    with copy.open("rb") as file:
+                        os.fsync(file.fileno())
                 first = _start(target, count)
                 time.sleep(_RUN_SECONDS)
                 node.kill()
@@ -75,6 +76,8 @@ def _start(target: ClusterUnderTest, count: int) -> float:
     topics = [{"name": _TOPIC, "partitions": [{"partition_index": n, "timestamp": -1} for n in range(_PARTITIONS)]}]
 
     def is_complete() -> bool:
+        if not node.process.alive:
+            raise RuntimeError(f"the broker has exited: {node.log()[-3000:]}")
         try:
             with Wire(node.host, node.port, TIMEOUT) as wire:
                 (topic,) = wire.request("ListOffsets", 5, replica_id=-1, topics=topics)["topics"]

@@ -22,6 +22,7 @@ from tests.support.processes import WaitTimeoutError, free_ports, wait_until
 
 from quorate.kafka import protocol
 from quorate.kafka.log import file_names
+from quorate.kafka.log.manifest import unpack_manifest
 from quorate.kafka.protocol.batches import batches, check_crc, records
 
 TIMEOUT = 120
@@ -213,7 +214,7 @@ class Matrix:
 
     # ---- Preparation
 
-    def prepare(self, clean: bool) -> None:
+    def prepare(self, clean: bool, checkpointed: bool = False) -> None:
         sizes = {"internal.segment.bytes": "2048", "index.interval.bytes": "300"}
         compact = {"cleanup.policy": "compact", "min.cleanable.dirty.ratio": "0.01", LAG: str(1 << 40)}
         topics = [
@@ -244,8 +245,15 @@ class Matrix:
         wait_until(
             lambda: checkpoint.read_text().count(f" {2 * ROUNDS}\n") >= count, TIMEOUT, "the checkpoint is saved"
         )
+        if checkpointed:
+            wait_until(self.is_checkpointed, TIMEOUT, "the recovery points are at the ends of the logs")
         for node in (self.complete, self.damaged):
             node.stop() if clean else node.kill()
+
+    def is_checkpointed(self) -> bool:
+        paths = [self.data / f"{topic}-{n}" / file_names.MANIFEST for topic in TOPICS for n in range(len(CELLS))]
+        manifests = [unpack_manifest(path.read_bytes()) for path in paths]
+        return all(each is not None and each.recovery_point == 2 * ROUNDS for each in manifests)
 
     def write(self, producer: Producer, number: int) -> None:
         value = b"%03d" % number * 50
@@ -383,15 +391,21 @@ def matrix(tmp_path: Path) -> Iterator[Matrix]:
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("clean", [True, False], ids=["stopped", "killed"])
-def test_damage_to_one_replica_loses_nothing(matrix: Matrix, clean: bool) -> None:
-    matrix.prepare(clean)
+@pytest.mark.parametrize("end", ["stopped", "killed", pytest.param("checkpointed", marks=pytest.mark.soak)])
+def test_damage_to_one_replica_loses_nothing(matrix: Matrix, end: str) -> None:
+    """With ``checkpointed``, the broker is killed after all of its recovery points have passed the damaged places."""
+    clean = end == "stopped"
+    if end == "checkpointed":
+        matrix.damaged.stop()
+        matrix.configure("quorate.log.recovery.max.bytes=0")
+        matrix.start(matrix.damaged)
+    matrix.prepare(clean, end == "checkpointed")
     matrix.damage()
 
     # The scrubber is off, so only reads can detect the damage.
     matrix.start(matrix.damaged, matrix.lagging)
     values, failed = matrix.consume([SINGLE])
-    if clean:
+    if end != "killed":
         short = [key for key in values if key[0] == SINGLE and values[key] != matrix.expected and key not in failed]
         assert {name.partition(": ")[2] for name in describe(short)} <= set(SHORTENED), (
             "records are missing without an error"

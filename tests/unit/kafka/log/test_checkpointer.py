@@ -8,6 +8,7 @@ import pytest
 from tests.support.kafka_logs import START_MS, LogBench, batch
 
 from quorate.common.disk import Done, Operation, Remove, Truncate, Write
+from quorate.errors import StorageError
 from quorate.kafka.log import PartitionLog
 from quorate.kafka.log.damage import DamageError
 from quorate.kafka.log.file_names import ABORTED, INDEX, LOG, MANIFEST, SNAPSHOT, TIME_INDEX, path_of
@@ -33,14 +34,15 @@ class Bench(LogBench):
         for _ in range(count):
             producer, time = self.random.choice((-1, 1, 2, 3)), START_MS + log.end_offset + self.random.randint(0, 9)
             state = log.producers.states.get(producer)
-            header = {"producer_id": producer, "producer_epoch": 0, "attributes": TRANSACTIONAL * (producer > 1)}
+            header: dict[str, Any] = {"producer_id": producer, "producer_epoch": 0}
             if producer < 0:
                 data = batch(2, time=time)
             elif state is not None and state.txn_first_offset >= 0 and self.random.random() < 0.5:
                 marker = Record(self.random.randint(0, 1).to_bytes(4), bytes(6), time)
-                data = build([marker], **header | {"attributes": TRANSACTIONAL | CONTROL})
+                data = build([marker], attributes=TRANSACTIONAL | CONTROL, **header)
             else:
-                data = batch(2, time=time, base_sequence=state.next_sequence if state else 0, **header)
+                header["base_sequence"] = state.next_sequence if state else 0
+                data = batch(2, time=time, attributes=TRANSACTIONAL * (producer > 1), **header)
             log.append_as_leader(data, epoch, time, client=False)
         self.settle(20)
         log.high_watermark = log.end_offset
@@ -130,10 +132,14 @@ def test_limit_applies_to_the_sum_and_syncs_are_spread(monkeypatch: pytest.Monke
     flush, running, peaks = type(bench.disk).flush, set[str](), []
 
     def count(disk: Any, path: str, done: Done) -> None:
+        def finish(error: StorageError | None) -> None:
+            running.discard(path)
+            done(error)
+
         if path.startswith("t-"):
             running.add(path)
             peaks.append(len(running))
-        flush(disk, path, lambda error: (running.discard(path), done(error))[1])
+        flush(disk, path, finish)
 
     monkeypatch.setattr(type(bench.disk), "flush", count)
     bench.settle(TICK_MS)
