@@ -24,6 +24,7 @@ WINDOW: Final = 100 * MILLISECOND
 BUSY: Final = 100
 """Appends are delayed only while at least this many arrive per ``WINDOW``."""
 _DELAY_PER_QUEUEING: Final = 2
+"""A factor of 4 made the batches only a tenth larger, and raised the latency."""
 _FASTEST_LIFETIME: Final = 60_000 * MILLISECOND
 _STALLED: Final = 100 * MILLISECOND
 """A request that has been in flight for this long waits for a failed replica. It no longer counts as load."""
