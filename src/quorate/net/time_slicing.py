@@ -12,12 +12,13 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Final, TypeVar
 
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import MILLISECOND, Connection, Environment
 
 _SLICE: Final = 10 * MILLISECOND
 _SLICE_INTERVAL: Final = MILLISECOND
 """The minimum interval between the starts of two slices. Most loop iterations are shorter and need no slice."""
 _STEP_ITEMS: Final = 500
+_LARGE_READ: Final = 128 << 10
 
 Item = TypeVar("Item")
 
@@ -29,6 +30,16 @@ def in_steps(env: Environment, items: Sequence[Item], work: Callable[[Item], Non
         env.call_soon(lambda: in_steps(env, items, work, stop))
     for item in items[start:stop]:
         work(item)
+
+
+def pace_reading(env: Environment, connection: Connection | None, data: bytes) -> None:
+    """After a large read, defer the next one to the next loop iteration. The loop would otherwise read megabytes.
+
+    This is for connections that are not paused for other reasons.
+    """
+    if len(data) >= _LARGE_READ and connection is not None:
+        connection.pause_reading()
+        env.call_soon(connection.resume_reading)
 
 
 class TimeSlicer:

@@ -10,6 +10,7 @@ from tests.unit.kv.machines import commit
 from tests.unit.kv.test_watches import Reader, put
 
 from quorate.consensus.paxos.group import Group
+from quorate.consensus.paxos.host import Host
 from quorate.consensus.paxos.messages import Event
 from quorate.kv.protocol import commands
 from quorate.kv.protocol.items import StoredItem
@@ -143,6 +144,28 @@ def test_restarted_members_apply_their_log_in_slices(restarted: str, monkeypatch
         assert [len(store.current) for store in stores] == [0] * len(sids)
         cluster.until(lambda: all(len(store.current) == 10 for store in stores), "all keys are back", 60)
         cluster.until(lambda: world.leader() != 0, "a leader is elected", 60)
+
+
+def test_follower_gets_missed_entries_in_small_frames(monkeypatch: pytest.MonkeyPatch) -> None:
+    sizes: list[int] = []
+    received = Host.received
+
+    def measured(self: Host, sid: int, frame: bytes) -> None:
+        sizes.append(len(frame))
+        received(self, sid, frame)
+
+    monkeypatch.setattr(Host, "received", measured)
+    with VirtualConsul(snapshot_entries=1000, segment=1 << 24) as cluster:
+        world = cluster.world
+        follower = next(sid for sid in MEMBERS if sid != world.leader())
+        world.kill(follower, powered=True)
+        for number in range(10):
+            cluster.request(world.leader(), "PUT", f"/v1/kv/k{number}", "x" * 100_000)
+        cluster.start(follower)
+        service = world.service(follower, 1)
+        assert service is not None
+        cluster.until(lambda: len(service.machine.store.current) == 10, "the follower has caught up", 60)
+    assert max(sizes) < 300_000
 
 
 def test_compaction_frees_a_bounded_number_of_keys_at_once() -> None:

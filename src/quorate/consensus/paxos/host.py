@@ -32,6 +32,8 @@ from quorate.errors import CorruptionError, RemoteProtocolError, UsageError
 
 log = logging.getLogger(__name__)
 
+_FRAME_BYTES = 128 << 10
+"""A message of this size ends its frame, because the receiver handles a frame in one turn of the event loop."""
 _SEGMENTS = 3
 """The number of journal segments above which the groups that pin the oldest one take a snapshot."""
 
@@ -333,6 +335,8 @@ class Host(Driver):
                     if pieces is None:
                         pieces = packed[id(message)] = wire.pack(group.group, message)
                     frames.setdefault(sid, []).extend(pieces)
+                    if len(messages) > 1 and sum(map(len, pieces)) >= _FRAME_BYTES:
+                        self.links.send(sid, wire.frame(frames.pop(sid)))
         for sid, rows in beats.items():
             frames.setdefault(sid, []).extend(wire.pack_heartbeats(rows))
         for sid, reply_rows in replies.items():

@@ -42,6 +42,8 @@ from quorate.errors import RemoteProtocolError
 
 _MILLION = 1_000_000
 _NO_ENTRIES: Entries = ()
+_SYNC_BYTES = 128 << 10
+"""The size of the messages in which a follower gets the entries that it missed. It validates each in one turn."""
 
 
 class _Follower:
@@ -223,7 +225,22 @@ class PaxosLeader:
             self._outbox.send(sid, Behind(self.ballot, log.base))
             return
         follower.synced = True
-        self._outbox.send(sid, AcceptSync(self.ballot, first, log.after(first - 1), log.decided))
+        # The AcceptSync must have the whole adopted log. Later entries may follow as if they were proposed only now.
+        last = self._chunk_end(max(first, self._first))
+        self._outbox.send(sid, AcceptSync(self.ballot, first, log.between(first, last), min(log.decided, last)))
+        while last < log.last:
+            first, last = last + 1, self._chunk_end(last + 1)
+            self._outbox.send(sid, Accept(self.ballot, first, log.between(first, last), min(log.decided, last)))
+
+    def _chunk_end(self, first: int) -> int:
+        """Return the last index of a message that starts at ``first`` and has about ``_SYNC_BYTES``."""
+        log = self._acceptor.log
+        size = 0
+        for index in range(first, log.last):
+            size += len(log.between(index, index)[0].payload)
+            if size >= _SYNC_BYTES:
+                return index
+        return log.last
 
     def progress(self, sid: int) -> int:
         """Return the index up to which a member holds the log durably in our ballot."""

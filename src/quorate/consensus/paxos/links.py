@@ -19,6 +19,7 @@ from typing import Protocol
 from quorate.common.environment import MILLISECOND, Connection, Environment, Handler, Listener, Timer
 from quorate.consensus.paxos import handshake, wire
 from quorate.consensus.paxos.handshake import Handshake, HandshakeError, Keys
+from quorate.net.time_slicing import pace_reading
 
 log = logging.getLogger(__name__)
 
@@ -93,6 +94,7 @@ class _Link:
         self.heard_at = links.env.now()
         if self._handshake is not None:
             data = self._feed_handshake(self._handshake, data)
+        pace_reading(links.env, self.connection, data)
         for frame in self._frames.feed(data):
             if not links.current(self):
                 return

@@ -17,6 +17,7 @@ from quorate.consensus.zab.messages import Message, Packet, Snap
 from quorate.consensus.zab.quorum_auth import IncomingLogin, OutgoingLogin, QuorumSasl
 from quorate.consensus.zab.wire import SNAPSHOT_SIGNATURE, PacketDecoder, SnapshotParser, encode, packet_count
 from quorate.errors import RemoteProtocolError
+from quorate.net.time_slicing import pace_reading
 
 log = getLogger(__name__)
 
@@ -36,8 +37,6 @@ Above it, the link with the most buffered bytes is closed. A real member never b
 """
 QUEUE_MAX = 256 << 20
 """The maximum bytes queued for a slow learner, before its link is closed. It then reconnects and synchronises."""
-_FULL_READ = 128 << 10
-"""After a read of this many bytes, the next read waits for the next turn of the event loop."""
 
 
 class QuorumEvents(Protocol):
@@ -247,10 +246,7 @@ class QuorumLink:
             data = rest
             if not self.number:
                 return
-        if len(data) >= _FULL_READ and self._connection is not None:
-            # The event loop would read megabytes of a snapshot or a history before it turns to anything else.
-            self._connection.pause_reading()
-            self._links.env.call_soon(self._connection.resume_reading)
+        pace_reading(self._links.env, self._connection, data)
         packets = self._decoder.feed(data)
         if packets:
             if not self._known:
