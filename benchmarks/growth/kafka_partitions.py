@@ -5,6 +5,7 @@ There are ten topics. Every write sends one record to each partition, from an id
 
 import time
 from pathlib import Path
+from typing import Any
 
 from confluent_kafka import KafkaException, Producer
 from confluent_kafka.admin import AdminClient
@@ -37,7 +38,7 @@ _POLL_S = 0.3
 def measure(measurement: Measurement, folder: Path) -> None:
     count = measurement.size // len(_TOPICS)
     with running(measurement, folder, _SETTINGS) as cluster:
-        client = {"bootstrap.servers": cluster.bootstrap, "log_level": 0}
+        client: dict[str, Any] = {"bootstrap.servers": cluster.bootstrap, "log_level": 0}
 
         def write() -> None:
             producer = Producer({**client, "enable.idempotence": True, "message.timeout.ms": 0})

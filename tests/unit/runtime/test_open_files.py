@@ -12,7 +12,7 @@ from quorate.runtime.process import file_limits
 class UnrelatedPath(str):
     __slots__ = ()
 
-    def startswith(self, *arguments: object) -> bool:  # type: ignore[override]
+    def startswith(self, *arguments: object) -> bool:
         raise AssertionError("forgetting a directory must not visit the files of the others")
 
 

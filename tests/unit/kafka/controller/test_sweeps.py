@@ -135,7 +135,12 @@ def test_creating_a_topic_checks_only_similar_names(monkeypatch: pytest.MonkeyPa
     for number in range(20):
         metadata.create(f"t.{number}", [1])
     compared: list[str] = []
-    monkeypatch.setattr(topics, "_in_metrics", lambda name: compared.append(name) or name.replace(".", "_"))  # type: ignore[func-returns-value]
+
+    def in_metrics(name: str) -> str:
+        compared.append(name)
+        return name.replace(".", "_")
+
+    monkeypatch.setattr(topics, "_in_metrics", in_metrics)
     assert metadata.create("t_7", [1])["error_code"] == ErrorCode.INVALID_TOPIC_EXCEPTION
     assert set(compared) == {"t_7", "t.7"}
     metadata.execute(topics.delete, {"topic_names": ["t.7"], "topics": []})
