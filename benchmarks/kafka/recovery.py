@@ -5,6 +5,7 @@ import shutil
 import tempfile
 import time
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from struct import Struct
 
@@ -41,12 +42,14 @@ def recovery(targets: Clusters, options: Options) -> Iterator[Sample]:
         for kind in targets:
             target = ClusterUnderTest(kind, Path(folder), options.baseline, size=1)
             (node,) = target.cluster.nodes
+            paths = [node.folder / "data" / path_of(f"{_TOPIC}-{n}", 0, LOG) for n in range(_PARTITIONS)]
             with target.cluster:
                 target.topic(_TOPIC, _PARTITIONS)
+                # A broker serves a new log before it has created the files.
+                wait_until(partial(_exist, paths), TIMEOUT, "the segments exist")
                 node.kill()
-                for number in range(_PARTITIONS):
-                    copy = shutil.copyfile(segment, node.folder / "data" / path_of(f"{_TOPIC}-{number}", 0, LOG))
-                    with copy.open("rb") as file:
+                for path in paths:
+                    with shutil.copyfile(segment, path).open("rb") as file:
                         os.fsync(file.fileno())
                 first = _start(target, count)
                 time.sleep(_RUN_SECONDS)
@@ -56,6 +59,10 @@ def recovery(targets: Clusters, options: Options) -> Iterator[Sample]:
             name = f"start after kill -9 with {count * _PARTITIONS:,} batches"
             figures = {f"{name}, all unchecked (CPU s)": first, f"{name}, after running with them (CPU s)": second}
             yield Sample("recovery", "", kind, figures)
+
+
+def _exist(paths: list[Path]) -> bool:
+    return all(path.exists() for path in paths)
 
 
 def _write_segment(path: Path, count: int) -> None:
