@@ -101,3 +101,15 @@ def test_lock_delay_restarts_when_lock_is_lost_again_in_one_batch() -> None:
     machine.apply(end + lost)
     expiry.start_timers(60 * _MS)
     assert expiry.due(110 * _MS) == [end]
+
+
+def test_many_leases_expire_in_steps() -> None:
+    machine = KvStateMachine()
+    machine.apply(commands.pack_command(commands.GRANT_LEASE, commands.grant_lease_body(0, 100)) * 2500)
+    expiry = ExpiryTracker(machine)
+    expiry.begin(0)
+    left = []
+    while expiry.deadline() == 100 * _MS:
+        machine.apply(b"".join(expiry.due(100 * _MS)))
+        left.append(len(machine.leases))
+    assert left == [1500, 500, 0]

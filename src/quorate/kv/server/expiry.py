@@ -11,6 +11,8 @@ from quorate.kv.protocol import commands
 from quorate.kv.store.state_machine import DELAY, LEASE, SESSION, KvStateMachine, Timed
 
 _MS: Final = 1_000_000
+_DUE_MAX: Final = 1000
+"""The number of entries that one call of ``due`` handles, which bounds the work of one command."""
 
 
 class ExpiryTracker:
@@ -104,10 +106,12 @@ class ExpiryTracker:
         return self._heap[0][0] if self._heap else -1
 
     def due(self, now: int) -> list[bytes]:
-        """Return the commands that end the expired entries."""
+        """Return the commands that end the expired entries. If some are left, ``deadline`` stays in the past."""
         ended: dict[int, list[int | bytes]] = {LEASE: [], SESSION: [], DELAY: []}
         heap = self._heap
-        while heap and heap[0][0] <= now:
+        for _ in range(_DUE_MAX):
+            if not heap or heap[0][0] > now:
+                break
             at, item = heappop(heap)
             if self._queued.get(item) != at:
                 continue

@@ -120,11 +120,11 @@ class Watches:
             if watch.after < store.compacted:
                 self.remove(watch)
                 watch.ended(store.compacted)
-            elif watch.ready() and self._deliver_chunk(store, watch) and watch.behind and watch in self._all:
+            elif watch.ready() and self._deliver_chunk(store, watch) and watch in self._all:
                 self._queue[watch] = None
 
     def _deliver_chunk(self, store: MvccStore, watch: Watch) -> bool:
-        """Deliver the next changes from the history. Return False if the client did not take them."""
+        """Deliver the next changes from the history. Return True if the client took them and more are left."""
         changes: list[StoredItem] = []
         count = size = last = 0
         upto = store.revision
@@ -142,7 +142,7 @@ class Watches:
             return False
         watch.after = upto
         watch.behind = upto != store.revision
-        return True
+        return watch.behind
 
     def publish(self, revision: int, changes: Iterable[StoredItem]) -> None:
         """Deliver newly applied changes, which reach up to ``revision``."""

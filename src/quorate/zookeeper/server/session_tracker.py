@@ -23,6 +23,9 @@ _OK: Final = int(Code.OK)
 _EXPIRED = int(Code.SESSION_EXPIRED)
 _MOVED = int(Code.SESSION_MOVED)
 
+_EXPIRED_MAX: Final = 500
+"""The number of sessions that expire in one turn of the event loop."""
+
 MAX_TOUCHES = 1_000_000
 """The maximum number of sessions in one PING. It exceeds any server's connections, and bounds a peer's memory use."""
 
@@ -97,15 +100,22 @@ class SessionTracker:
         return True
 
     def expired(self, now: int) -> list[int]:
-        """Return the newly expired sessions, sorted by id, and mark them as closing."""
+        """Return the newly expired sessions, sorted by id, and mark them as closing.
+
+        Their number is limited. If more are due, ``next_expiry`` stays in the past.
+        """
         due = now // self._tick
         if self._next == NEVER or self._next > due:
             return []
         ids: list[int] = []
         for bucket in [bucket for bucket in self._buckets if bucket <= due]:
-            for entry in self._buckets.pop(bucket).values():
+            entries = self._buckets[bucket]
+            while entries and len(ids) < _EXPIRED_MAX:
+                _, entry = entries.popitem()
                 entry.closing = True
                 ids.append(entry.id)
+            if not entries:
+                del self._buckets[bucket]
         self._next = min(self._buckets, default=NEVER)
         ids.sort()
         return ids

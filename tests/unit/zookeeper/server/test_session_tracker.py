@@ -208,3 +208,15 @@ def test_every_link_can_own_a_session() -> None:
         assert tracker.set_owner(7, owner) == Code.OK
         assert tracker.check(7, other) == Code.SESSION_MOVED
         assert tracker.check(7, owner) == Code.OK
+
+
+def test_many_sessions_expire_in_steps() -> None:
+    tracker = SessionTracker(TICK)
+    for session in range(1200):
+        tracker.add(session, 4000, 0)
+    steps = []
+    while tracker.next_expiry() != NEVER:
+        assert tracker.next_expiry() == 6000 * MS
+        steps.append(tracker.expired(6000 * MS))
+    assert [len(step) for step in steps] == [500, 500, 200]
+    assert sorted(session for step in steps for session in step) == list(range(1200))

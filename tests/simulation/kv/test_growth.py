@@ -113,7 +113,7 @@ def test_service_finishes_catch_up_and_compaction_in_the_background() -> None:
         run(commit([], [commands.Write(commands.PUT, b"k%d" % number, b"") for number in range(3000)]))
         run(commit([], [commands.Write(commands.DELETE_RANGE, b"k", b"l")]))
         for reader in readers:
-            cluster.world.enter(leader, lambda watch=reader.watch: service.watch(watch))  # type: ignore[misc]
+            cluster.world.enter(leader, lambda watch=reader.watch: service.watch(watch))
         cluster.until(lambda: all(len(reader.seen) == 6000 for reader in readers), "the watches have caught up")
         run(commands.pack_command(commands.COMPACT, commands.numbers_body([store.revision])))
         cluster.until(lambda: not store.reclaimable, "the memory is reclaimed")
