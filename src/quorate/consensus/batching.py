@@ -14,7 +14,7 @@ from quorate.common.environment import MILLISECOND
 from quorate.consensus.contract import NEVER
 
 SIBLINGS: Final = 4
-"""The minimum number of outstanding writes at which the leader delays any."""
+"""The default minimum number of outstanding writes at which the leader delays any."""
 FULL: Final = 256
 """The batch size that is proposed without delay. A larger batch saves little and leaves the CPU idle during the
 fsync.
@@ -28,9 +28,10 @@ HELD_MAX: Final = 5 * MILLISECOND
 class Batching:
     """The batching policy of one log. Times are in nanoseconds."""
 
-    __slots__ = ("_expected", "_held_since", "_proposed_at", "_return_deadline", "deadline", "held_max")
+    __slots__ = ("_expected", "_held_since", "_proposed_at", "_return_deadline", "_siblings", "deadline", "held_max")
 
-    def __init__(self) -> None:
+    def __init__(self, siblings: int = SIBLINGS) -> None:
+        self._siblings = siblings
         self.deadline = NEVER
         """The time at which ``holds`` must be called again, or NEVER while no write is delayed."""
         self.held_max = HELD_MAX
@@ -52,7 +53,7 @@ class Batching:
         expected = self._expected = max(self._expected, waiting + in_flight)
         if not in_flight and self._return_deadline == NEVER:
             self._return_deadline = now + max(now - self._proposed_at, LINGER_MIN)
-        if expected >= SIBLINGS and 0 < waiting < min(expected, FULL):
+        if expected >= self._siblings and 0 < waiting < min(expected, FULL):
             if self._held_since == NEVER:
                 self._held_since = now
             self.deadline = self._held_since + self.held_max

@@ -16,6 +16,7 @@ from quorate.kafka.apis.admin.describe_configs import DescribeConfigsApis
 from quorate.kafka.apis.admin.log_dirs import LogDirApis
 from quorate.kafka.apis.admin.quotas_and_credentials import QuotaAndCredentialApis
 from quorate.kafka.apis.auto_topic_creation import AutoTopicCreationManager
+from quorate.kafka.apis.busy_thresholds import DEFAULT_THRESHOLDS, BusyThresholds
 from quorate.kafka.apis.describe_producers import DescribeProducersApi
 from quorate.kafka.apis.fetch import FetchApi
 from quorate.kafka.apis.forwarding import ForwardingManager
@@ -66,6 +67,7 @@ class KafkaNode:
             a controller-only node, it is called when there is an active controller.
         worlds: The transports of the listeners. By default, all use ``env``.
         unusable: Log directories that the process could not create or lock, with the reasons. They start offline.
+        thresholds: The load from which the broker delays appends and fetches.
 
     Raises:
         UsageError: The configuration is invalid, or does not match the directories.
@@ -82,6 +84,7 @@ class KafkaNode:
         ready: Callable[[], None] = lambda: None,
         transports: Transports | None = None,
         unusable: Mapping[str, str] | None = None,
+        thresholds: BusyThresholds = DEFAULT_THRESHOLDS,
     ) -> None:
         self.env = env
         self.transports = transports or Transports(env)
@@ -109,7 +112,7 @@ class KafkaNode:
             self.metadata = MetadataObserver(self.transports.controllers, config, cluster_id)
         self.metadata.listen(self.dynamic)
         if config.broker:
-            self.broker = Broker(self)
+            self.broker = Broker(self, thresholds)
 
     def _role_changed(self) -> None:
         """Call ``ready`` if there is an active controller after the change, and this node serves."""
@@ -140,7 +143,7 @@ class KafkaNode:
 class Broker:
     """The broker of a node. It builds the logs, replicas, coordinators and handlers, and starts and stops them."""
 
-    def __init__(self, node: KafkaNode) -> None:
+    def __init__(self, node: KafkaNode, thresholds: BusyThresholds) -> None:
         env, config, metadata = node.env, node.config, node.metadata
         self.env = env
         self.config = config
@@ -182,9 +185,10 @@ class Broker:
         forwarding = ForwardingManager(metadata.controllers)
         authorizing = bool(config.get("authorizer.class.name"))
         self.dispatcher = Dispatcher(config.node_id, metadata.image, SUPPORTED)
+        produce = ProduceApi(self.replicas, self.coordinators.verifier, quotas, config.trust_batch_headers, thresholds)
         for handlers in (
-            ProduceApi(self.replicas, self.coordinators.verifier, quotas, config.trust_batch_headers).handlers(),
-            FetchApi(env, config, self.replicas, quotas).handlers(),
+            produce.handlers(),
+            FetchApi(env, config, self.replicas, quotas, thresholds).handlers(),
             ListOffsetsApis(self.replicas).handlers(),
             DescribeProducersApi(self.replicas).handlers(),
             clients.handlers(),

@@ -144,6 +144,7 @@ _bug = partial(Bug, SIMULATION, without=("liar",))
 _LEADERS: Final = ("crash", "pause", "partition", "prefer", "rolling")
 _ALONE: Final = ("lagging", "crash")
 _SHORT_TIMEOUTS: Final = {
+    "busy": False,
     "session": SECOND,
     "lag": SECOND,
     "think": 20 * MILLISECOND,
@@ -153,7 +154,7 @@ _SHORT_TIMEOUTS: Final = {
     "members": 0,
 }
 _SYNCED: Final = {**_SHORT_TIMEOUTS, "fsync": True}
-_FAULTY_PEER: Final = {"enabled": [], "faults": 60, "duration": 3 * SECOND}
+_FAULTY_PEER: Final = {"busy": False, "enabled": [], "faults": 60, "duration": 3 * SECOND}
 _KILLED: Final = {**_SHORT_TIMEOUTS, "fsync": False}
 
 BUGS: Final = Catalog(

@@ -15,6 +15,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from quorate.common.environment import MILLISECOND, Environment
+from quorate.kafka.apis.busy_thresholds import BusyThresholds
 from quorate.kafka.apis.fetch_session import CachedPartition, FetchSession, FetchSessionCache
 from quorate.kafka.apis.metadata import add_current_leaders
 from quorate.kafka.config.definitions import RACK_AWARE_SELECTOR
@@ -60,12 +61,8 @@ _TAILS_MAX_BYTES: Final = 1 << 20
 
 LINGER_MAX: Final = 10 * MILLISECOND
 """The maximum delay of a fetch."""
-_RESPONSE_INTERVAL: Final = 2 * MILLISECOND
-"""The average time between two responses to busy consumers, below which the broker delays them."""
-_BURST: Final = 100 * _RESPONSE_INTERVAL
-"""The credit of a quiet broker, which sends 100 such responses without any delay."""
-_BUSY_COMMITS: Final = 3
-"""The number of commits in one response from which a consumer is busy. One transaction causes two."""
+_BURST: Final = 200 * MILLISECOND
+"""The credit of a quiet broker: it sends the responses of this much time without any delay."""
 
 _Results = dict[tuple[PartitionReplica, FetchPartition], FetchedPartition]
 """The results that the fetches of one round share: those without errors that need no file."""
@@ -79,22 +76,29 @@ class FetchLinger:
     never delayed, so neither a consumer that catches up nor an exchange of single messages becomes slower.
     """
 
-    __slots__ = ("until",)
+    __slots__ = ("_interval", "commits", "until")
 
-    def __init__(self) -> None:
+    def __init__(self, thresholds: BusyThresholds) -> None:
+        self._interval = 1000 * MILLISECOND // thresholds.responses_per_second
+        self.commits = thresholds.commits
         self.until = -_BURST
         """The time before which busy consumers are not polled."""
 
     def responded(self, now: int) -> None:
         """Count a response to a busy consumer."""
-        self.until = min(max(self.until, now - _BURST) + _RESPONSE_INTERVAL, now + LINGER_MAX)
+        self.until = min(max(self.until, now - _BURST) + self._interval, now + LINGER_MAX)
 
 
 class FetchApi:
     """The Fetch handler."""
 
     def __init__(
-        self, env: Environment, config: "ServerConfig", replicas: ReplicaManager, quotas: ClientQuotaManager
+        self,
+        env: Environment,
+        config: "ServerConfig",
+        replicas: ReplicaManager,
+        quotas: ClientQuotaManager,
+        thresholds: BusyThresholds,
     ) -> None:
         self.env = env
         self.replicas = replicas
@@ -103,7 +107,7 @@ class FetchApi:
         self.max_bytes: int = config.get("fetch.max.bytes")
         """The maximum size of a response, whatever the consumer requests."""
         self.by_rack = config.get("replica.selector.class") == RACK_AWARE_SELECTOR
-        self.linger = FetchLinger()
+        self.linger = FetchLinger(thresholds)
         self._followers = FollowerSessions(config, replicas)
         self._sessions = FetchSessionCache(env, config.get("max.incremental.fetch.session.cache.slots"))
         self._woken: list[DelayedFetch] = []
@@ -431,7 +435,11 @@ class DelayedFetch:
         nodes = add_current_leaders(api.replicas.image, self._request.listener, rows) if redirects else ()
         parts = write_fetch_response(header, rows, session.id, 0, 0, nodes)
         session.busy_until = 0
-        if session.commits >= _BUSY_COMMITS and 0 < self._size <= _COPY_MAX_BYTES and not (behind or self._omitted):
+        if (
+            session.commits >= api.linger.commits
+            and 0 < self._size <= _COPY_MAX_BYTES
+            and not (behind or self._omitted)
+        ):
             now = api.env.now()
             session.busy_until = now + LINGER_MAX
             api.linger.responded(now)

@@ -9,6 +9,7 @@ from struct import Struct
 from typing import Final
 
 from quorate.common.environment import MILLISECOND
+from quorate.kafka.apis.busy_thresholds import BusyThresholds
 from quorate.kafka.apis.metadata import INTERNAL, add_current_leaders
 from quorate.kafka.apis.produce_batching import SMALL, AppendBatcher
 from quorate.kafka.coordinator.transaction_verification import AddPartitionsToTxnManager
@@ -58,10 +59,11 @@ class ProduceApi:
         verifier: AddPartitionsToTxnManager,
         quotas: ClientQuotaManager,
         trust_headers: bool,
+        thresholds: BusyThresholds,
     ) -> None:
         self.replicas = replicas
         self.quotas = quotas
-        self.batcher = AppendBatcher(replicas.env)
+        self.batcher = AppendBatcher(replicas.env, thresholds)
         self._verifier = verifier
         self._trust_headers = trust_headers
         self._large: deque[_DelayedProduce] = deque()

@@ -14,15 +14,15 @@ from typing import Final
 
 from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.consensus.batching import Batching
+from quorate.kafka.apis.busy_thresholds import BusyThresholds
 from quorate.kafka.network.request import Request, RequestChannel
 
 SMALL: Final = 4096
 """The size in bytes up to which a request may be delayed. The sender of a larger one batches its records itself."""
 DELAY_MAX: Final = 20 * MILLISECOND
 """The maximum delay. It exceeds the replication round of a saturated broker that also serves consumers."""
-WINDOW: Final = 100 * MILLISECOND
-BUSY: Final = 100
-"""Appends are delayed only while at least this many arrive per ``WINDOW``."""
+_WINDOW: Final = 100 * MILLISECOND
+"""The time over which the rate of appends is measured."""
 _DELAY_PER_QUEUEING: Final = 2
 """A factor of 4 made the batches only a tenth larger, and raised the latency."""
 _FASTEST_LIFETIME: Final = 60_000 * MILLISECOND
@@ -33,9 +33,10 @@ _STALLED: Final = 100 * MILLISECOND
 class AppendBatcher:
     """The delayed appends of a broker. Times are in nanoseconds."""
 
-    def __init__(self, env: Environment) -> None:
+    def __init__(self, env: Environment, thresholds: BusyThresholds) -> None:
         self._env = env
-        self._policy = Batching()
+        self._busy_rate = thresholds.appends_per_second
+        self._policy = Batching(thresholds.producers)
         self._policy.held_max = 0
         self._appends: list[tuple[Request, Callable[[], None]]] = []
         self._waiting: dict[RequestChannel, Request] = {}
@@ -59,8 +60,8 @@ class AppendBatcher:
         """Call ``append`` now or within ``DELAY_MAX``. ``completed`` must follow when the request ends."""
         self._count += 1
         elapsed = request.received_at - self._since
-        if elapsed >= WINDOW:
-            self._busy = self._count * WINDOW >= BUSY * elapsed
+        if elapsed >= _WINDOW:
+            self._busy = self._count * 1000 * MILLISECOND >= self._busy_rate * elapsed
             self._since, self._count = request.received_at, 0
         if self._busy or self._appends:
             connection = request.connection

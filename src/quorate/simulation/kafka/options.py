@@ -41,6 +41,7 @@ def draw(seed: int) -> dict[str, Any]:
         "members": stream.choice((0, 0, 1, 2, 3)),
         "assigned": stream.choice((0, 0, 1, 2, 3)),
         "enabled": nemesis.enabled(seed, FAULTS),
+        "busy": RandomStream(seed, "busy").chance(0.4),  # Brokers delay appends and fetches at any load.
         "schedule": None,
     }
 
@@ -68,6 +69,7 @@ def smaller(options: Mapping[str, Any]) -> list[tuple[str, dict[str, Any]]]:
     change("fewer writes", think=200 * MILLISECOND)
     change("one segment", segment=3600 * SECOND)
     change("no checkpoints within segments", recovery_bytes=2 << 30)
+    change("no busy brokers", busy=False)
     change("no drift", drift_ppm=0)
     change("no split data", split=0.0)
     change("no batching", batching=0.0)

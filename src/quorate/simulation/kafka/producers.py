@@ -11,6 +11,7 @@ Each partition has an ordered queue of batches, with up to five in flight. There
 from collections import deque
 from typing import Final
 
+from quorate.kafka.apis.produce_batching import SMALL
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.kafka.protocol.batches import Record, build
 from quorate.simulation.engine.scheduler import MILLISECOND
@@ -26,6 +27,8 @@ LEADER: Final = "acks=1"
 _IN_FLIGHT_MAX: Final = 5
 _BACKOFF: Final = 50 * MILLISECOND
 _CODECS: Final = (0, 0, 1, 2, 3, 4)
+_LARGE_KEY: Final = bytes(SMALL)
+"""Makes an uncompressed request too large to be delayed. It must not overtake those that are."""
 _NOT_WRITTEN: Final = frozenset((ErrorCode.NOT_ENOUGH_REPLICAS,))
 """The errors that guarantee that nothing was written."""
 _RETRIABLE: Final = _NOT_WRITTEN | {
@@ -71,7 +74,8 @@ class _PartitionQueue:
     def add(self, operations: list[Operation]) -> None:
         producer, client = self._producer, self._client
         now = client.env.wall_ms()
-        found = [Record(None, str(operation.value).encode(), now) for operation in operations]
+        key = _LARGE_KEY if client.world.options["busy"] and client.stream.chance(0.05) else None
+        found = [Record(key, str(operation.value).encode(), now) for operation in operations]
         attributes = client.stream.choice(_CODECS)
         if producer.kind == IDEMPOTENT:
             data = build(
@@ -230,6 +234,18 @@ class Producer:
     def _next(self) -> None:
         if self.stopped:
             return
+        client, think = self.client, self.client.world.options["think"]
+        if client.world.options["busy"]:
+            # All producers send bursts at the same moments, so that their appends meet at a broker.
+            for _ in range(client.stream.between(1, 3)):
+                self._send()
+            period, now = 2 * think, client.world.scheduler.now
+            client.env.call_at(client.env.now() + (round(now / period) + 1) * period - now, self._next)
+        else:
+            self._send()
+            client.later(think, self._next)
+
+    def _send(self) -> None:
         queue = self.client.stream.choice(self._queues)
         if queue.ready:
             operations = []
@@ -238,7 +254,6 @@ class Producer:
                 message = f"{self.client.name}:{self._count}"
                 operations.append(self.history.invoke(self.client.name, "send", f"{TOPIC}-{queue.partition}", message))
             queue.add(operations)
-        self.client.later(self.client.world.options["think"], self._next)
 
     @property
     def idle(self) -> bool:

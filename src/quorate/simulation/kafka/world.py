@@ -15,6 +15,7 @@ The nemesis stays within these limits (``may_lose``, ``may_stop_uncleanly``), so
 from functools import partial
 from typing import Any, Final
 
+from quorate.kafka.apis.busy_thresholds import DEFAULT_THRESHOLDS, BusyThresholds
 from quorate.kafka.config.server import Listener, ServerConfig
 from quorate.kafka.coordinator.internal_topics import OFFSETS_TOPIC, partition_of
 from quorate.kafka.metadata.image import MetadataImage
@@ -40,6 +41,7 @@ METADATA: Final = "metadata"
 STOPPED: Final = "stopped"
 """The reason for the end of a process that was stopped cleanly."""
 _SCRUBBING: Final = {"log.initial.task.delay.ms": 300, "replica.high.watermark.checkpoint.interval.ms": 1000}
+_ALWAYS_BUSY: Final = BusyThresholds(appends_per_second=0, producers=2, responses_per_second=1, commits=1)
 _DISKS: Final = 6
 """The number of disks that a process may open on one directory."""
 
@@ -105,6 +107,7 @@ class NodeIncarnation:
             world.config(self.sid),
             lambda reason: world.stopped(self, reason),
             lambda: world.note(kinds.ROLE, self.sid, "ready"),
+            thresholds=_ALWAYS_BUSY if world.options["busy"] else DEFAULT_THRESHOLDS,
         )
         self.node.start()
 

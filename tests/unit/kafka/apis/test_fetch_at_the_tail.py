@@ -7,6 +7,7 @@ import pytest
 from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.client_requests import batch, fetch_topic, one_node, produce, session_fetch, values
 
+from quorate.kafka.apis.busy_thresholds import DEFAULT_THRESHOLDS
 from quorate.kafka.apis.fetch import LINGER_MAX, FetchLinger
 from quorate.kafka.network.request import Request
 from quorate.kafka.protocol import Api, ErrorCode, Message
@@ -117,7 +118,7 @@ def test_busy_broker_delays_only_busy_consumers(
 
 
 def test_linger_begins_above_500_responses_per_second_and_is_bounded() -> None:
-    linger, second = FetchLinger(), 1_000_000_000
+    linger, second = FetchLinger(DEFAULT_THRESHOLDS), 1_000_000_000
     for now in range(0, second, second // 500):
         linger.responded(now)
         assert linger.until <= now

@@ -1,6 +1,7 @@
 """Tests for ``AppendBatcher``: which appends wait, for how long, and in which order they run."""
 
 from collections.abc import Sequence
+from functools import partial
 
 import pytest
 from tests.support import kafka_nodes
@@ -10,10 +11,12 @@ from tests.unit.kafka.network.fake_client import Client, frame
 
 from quorate.consensus.batching import Batching
 from quorate.consensus.contract import NEVER
+from quorate.kafka.apis.busy_thresholds import DEFAULT_THRESHOLDS, BusyThresholds
 from quorate.kafka.apis.produce_batching import DELAY_MAX, SMALL, AppendBatcher
 from quorate.kafka.config.server import ServerConfig
 from quorate.kafka.network.request import Request
 from quorate.kafka.network.socket_server import SocketServer
+from quorate.kafka.node import KafkaNode
 from quorate.kafka.protocol import Api, ErrorCode
 
 
@@ -22,7 +25,7 @@ class Bench:
 
     def __init__(self, producers: int) -> None:
         self.env = Clock()
-        self.batcher = AppendBatcher(self.env)
+        self.batcher = AppendBatcher(self.env, DEFAULT_THRESHOLDS)
         self.appended: list[Request] = []
         server = SocketServer(self.env, ServerConfig(1, voters={}, log_dirs=["data"], values=SETTINGS), self._run)
         self.clients = [Client(server) for _ in range(producers)]
@@ -146,8 +149,8 @@ def delaying(monkeypatch: pytest.MonkeyPatch) -> kafka_nodes.Client:
                 self.deadline = NEVER
             return self.deadline != NEVER
 
-    monkeypatch.setattr("quorate.kafka.apis.produce_batching.BUSY", 0)
-    monkeypatch.setattr("quorate.kafka.apis.produce_batching.WINDOW", 0)
+    monkeypatch.setattr(kafka_nodes, "KafkaNode", partial(KafkaNode, thresholds=BusyThresholds(appends_per_second=0)))
+    monkeypatch.setattr("quorate.kafka.apis.produce_batching._WINDOW", 0)
     monkeypatch.setattr("quorate.kafka.apis.produce_batching.Batching", Always)
     return one_node("t")[1]
 
