@@ -63,7 +63,7 @@ class FollowerSessions:
         """Handle a follower's request. Raises RemoteProtocolError if it is malformed."""
         request.kind = FETCH_FOLLOWER
         try:
-            if not request.authorize(CLUSTER_ACTION, CLUSTER, CLUSTER_NAME):
+            if not _may_follow(request):
                 raise KafkaError(ErrorCode.TOPIC_AUTHORIZATION_FAILED)
             if request.header.version != VERSION:
                 raise KafkaError(ErrorCode.UNSUPPORTED_VERSION)
@@ -384,6 +384,10 @@ class FollowerSession:
     # ---- the response
 
     def _respond(self, request: Request) -> None:
+        if not _may_follow(request):  # The ACLs may have changed while the request waited.
+            self._reset()
+            request.fail(ErrorCode.TOPIC_AUTHORIZATION_FAILED)
+            return
         now = self._env.now()
         if self.lagging and now >= self._lagging_due and self._add_high_watermarks():
             self._lagging_due = now + self._fetch.max_wait_ms * MILLISECOND
@@ -418,6 +422,10 @@ class FollowerSession:
             if log.high_watermark != followed.sent_high_watermark:
                 rows[followed] = (followed.key[1], 0, log.high_watermark, log.start_offset, None, b"")
         return not lagging
+
+
+def _may_follow(request: Request) -> bool:
+    return request.authorize(CLUSTER_ACTION, CLUSTER, CLUSTER_NAME)
 
 
 def _failed(partition: int, code: ErrorCode) -> _Row:

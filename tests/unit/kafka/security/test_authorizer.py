@@ -4,6 +4,7 @@ from typing import Any
 
 import pytest
 from tests.support.kafka_nodes import CONTROLLER_PORT, PORT, Client, Nodes
+from tests.unit.kafka.client_requests import batch, produce
 from tests.unit.kafka.coordinator.group.group_requests import consumer_heartbeat, coordinator
 from tests.unit.kafka.coordinator.transaction.transactional_client import Producer
 
@@ -14,6 +15,7 @@ from quorate.kafka.metadata.acls import (
     ALL,
     ALLOW,
     CLUSTER,
+    CLUSTER_ACTION,
     CLUSTER_NAME,
     CREATE,
     DENY,
@@ -277,6 +279,28 @@ def test_unauthorized_client_gets_no_follower_fetch_session() -> None:
     assert root.request(Api.FETCH, 17, **fetch)["session_id"] != 0
     response = alice.request(Api.FETCH, 17, **fetch)
     assert (response["error_code"], response["session_id"]) == (ErrorCode.TOPIC_AUTHORIZATION_FAILED, 0)
+
+
+def test_waiting_follower_gets_no_records_after_its_acl_is_deleted() -> None:
+    nodes = SecuredNodes(2)
+    nodes.serve()
+    root, alice = logged_in(nodes, "root", "r"), logged_in(nodes, "alice", "a")
+    topic = {"name": "t", "num_partitions": -1, "replication_factor": -1}
+    assignments = [{"partition_index": 0, "broker_ids": [1, 2]}]
+    root.request(Api.CREATE_TOPICS, 7, topics=[{**topic, "assignments": assignments}], timeout_ms=10_000)
+    grant(root, acl(CLUSTER_NAME, CLUSTER_ACTION, type=CLUSTER))
+    nodes.advance(1)
+    rows = [{"partition": 0, "fetch_offset": 0, "partition_max_bytes": 1000}]
+    topics = [{"topic_id": nodes.nodes[1].metadata.image.topics["t"].id, "partitions": rows}]
+    fetch = {"replica_state": {"replica_id": 2}, "topics": topics, "min_bytes": 1, "max_bytes": 1000}
+    assert alice.request(Api.FETCH, 17, **fetch, session_epoch=0)["error_code"] == 0
+    waiting = alice.begin(Api.FETCH, 17, **fetch, session_epoch=1, max_wait_ms=60_000)
+    root.request(Api.DELETE_ACLS, 3, filters=[match_all_filter()])
+    nodes.advance(1)
+    assert waiting() is None
+    assert produce(root, "t", batch("secret"))["error_code"] == 0
+    nodes.until(lambda: waiting() is not None)
+    assert b"secret" not in b"".join(alice.responses.values())
 
 
 def test_decisions_about_long_names_are_not_cached() -> None:
