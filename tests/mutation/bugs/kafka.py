@@ -22,6 +22,7 @@ from quorate.kafka.protocol import ErrorCode, KafkaError
 from quorate.kafka.protocol.batches import BatchHeader
 from quorate.kafka.replication import replica_fetcher
 from quorate.kafka.replication.contract import BrokerEpochLookup, DivergingEpoch, HighWatermark
+from quorate.kafka.replication.follower_session import FollowerSession
 from quorate.kafka.replication.follower_state import FollowerState
 from quorate.kafka.replication.isr import LeaderState
 from quorate.kafka.replication.log_dirs import LogDirManager
@@ -32,6 +33,7 @@ from quorate.simulation.engine.scheduler import SECOND
 from quorate.simulation.kafka.run import SIMULATION
 
 _fetched = LeaderState.on_fetch
+_respond = FollowerSession._respond
 _shrink = LeaderState.maybe_shrink_isr
 _state_changed = Partition.state_changed
 _append = PartitionReplica.append
@@ -55,6 +57,19 @@ def _never_diverging(
     self: LeaderState, now: int, follower: int, broker_epoch: int, offset: int, last_fetched_epoch: int, log_start: int
 ) -> DivergingEpoch | None:
     return _fetched(self, now, follower, broker_epoch, min(offset, self.log.end_offset), -1, log_start)
+
+
+def _sent_is_stored(self: FollowerSession, request: Any) -> None:
+    sent = [followed for followed, row in self._rows.items() if row[-1]]
+    _respond(self, request)
+    for followed in sent:
+        replica, fetch = followed.replica, self._fetch
+        if replica is not None and replica.partition.leading and followed.checked:
+            log = replica.log
+            replica.partition.on_fetch(
+                self._env.now(), fetch.replica_id, fetch.broker_epoch, log.written_offset, -1, -1, log.start_offset
+            )
+            replica.drain()
 
 
 def _gone_at_once(self: LeaderState, now: int) -> None:
@@ -184,6 +199,13 @@ BUGS: Final = Catalog(
         "never-diverging",
         "A leader does not check whether a follower's log has diverged.",
         Patch(LeaderState, "on_fetch", _never_diverging),
+        faults=_LEADERS,
+        options=_SHORT_TIMEOUTS,
+    ),
+    _bug(
+        "sent-is-stored",
+        "Records count as replicated as soon as the leader has sent them.",
+        Patch(FollowerSession, "_respond", _sent_is_stored),
         faults=_LEADERS,
         options=_SHORT_TIMEOUTS,
     ),
