@@ -166,6 +166,7 @@ _SHORT_TIMEOUTS: Final = {
     "faults": 25,
     "duration": 10 * SECOND,
     "transactors": 0,
+    "old_transactors": 0,
     "members": 0,
 }
 _SYNCED: Final = {**_SHORT_TIMEOUTS, "fsync": True}

@@ -43,7 +43,7 @@ def test_concurrent_transactions_without_pauses_survive_changes_of_leaders() -> 
     """Seeds draw at most two transactional producers, which pause. Here requests are held and writes are delayed."""
     idle = {"producers": 1, "consumers": 0, "members": 0, "assigned": 0}
     load = {"transactors": 6, "think": MILLISECOND, "delay": 3 * MILLISECOND, "duration": 2 * SECOND}
-    result = SIMULATION.run(1, {**idle, **load, "enabled": ["crash", "prefer"], "faults": 4})
+    result = SIMULATION.run(1, {**idle, **load, "old_transactors": 3, "enabled": ["crash", "prefer"], "faults": 4})
     assert not result.failure
 
 

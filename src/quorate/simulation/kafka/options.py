@@ -38,6 +38,7 @@ def draw(seed: int) -> dict[str, Any]:
         DELIVERY_TIMEOUT: stream.choice((2, 10, 60)) * SECOND,
         "faults": stream.between(2, 20),
         "transactors": stream.between(0, 2),
+        "old_transactors": RandomStream(seed, "protocol").choice((0, 0, 1, 2)),
         "members": stream.choice((0, 0, 1, 2, 3)),
         "assigned": stream.choice((0, 0, 1, 2, 3)),
         "enabled": nemesis.enabled(seed, FAULTS),
@@ -61,6 +62,7 @@ def smaller(options: Mapping[str, Any]) -> list[tuple[str, dict[str, Any]]]:
         change("a tenth shorter", duration=options["duration"] * 9 // 10)
     change("no consumers", consumers=0)
     change("no transactions", transactors=0)
+    change("only transaction.version 2", old_transactors=0)
     change("no groups", members=0, assigned=0)
     change("only classic members", assigned=0)
     change("no classic members", members=0)

@@ -64,7 +64,8 @@ class Run(run.Run[World]):
         ]
         consumers = [Consumer(self._client(f"c{n}"), self.history) for n in range(options["consumers"])]
         transactors = [
-            TransactionalProducer(self._client(f"x{n}", TRANSACTIONS)) for n in range(options["transactors"])
+            TransactionalProducer(self._client(f"x{n}", TRANSACTIONS), bumps_epoch=n >= options["old_transactors"])
+            for n in range(options["transactors"])
         ]
         committed: dict[int, int] = {}
         members = [ClassicGroupMember(self._client(f"m{n}"), committed) for n in range(options["members"])]

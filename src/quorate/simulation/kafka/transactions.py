@@ -1,4 +1,4 @@
-"""The transactional workload (``transaction.version`` 2), and the check of what read_committed consumers see.
+"""The transactional workload, and the check of what read_committed consumers see.
 
 Each producer writes a few messages to some partitions, and then commits, aborts, or dies and is replaced. Sometimes a
 message of a dead producer arrives late. Every message of a committed transaction must be visible exactly once, and no
@@ -52,10 +52,18 @@ class ProducerTransaction:
 
 
 class TransactionalProducer:
-    """Runs transactions until it is stopped. It sets ``idle`` when its last transaction has ended."""
+    """Runs transactions until it is stopped. It sets ``idle`` when its last transaction has ended.
 
-    def __init__(self, client: KafkaClient) -> None:
+    With ``bumps_epoch``, it follows ``transaction.version`` 2. Otherwise it adds its partitions itself, and keeps its
+    epoch and its sequence numbers from one transaction to the next.
+    """
+
+    def __init__(self, client: KafkaClient, *, bumps_epoch: bool) -> None:
         self.client = client
+        self._bumps_epoch = bumps_epoch
+        self._sequences: Counter[int] = Counter()
+        self._needs_epoch = False
+        """True if a request of this epoch may still arrive. The old protocol would apply it to the next transaction."""
         self.stopped = False
         self.idle = False
         self.transactions: list[ProducerTransaction] = []
@@ -82,6 +90,11 @@ class TransactionalProducer:
             again()
 
         def on_response(response: Message | None) -> None:
+            if response is None:
+                self._needs_epoch |= api == Api.END_TXN
+            elif api == Api.ADD_PARTITIONS_TO_TXN:
+                (row,) = response["results_by_topic_v3_and_below"][0]["results_by_partition"]
+                response = {"error_code": row["partition_error_code"]}
             if response is None or response["error_code"] in _RETRIABLE:
                 if response is None or response["error_code"] != ErrorCode.CONCURRENT_TRANSACTIONS:
                     self._coordinator = -1
@@ -110,6 +123,11 @@ class TransactionalProducer:
 
     def _adopt(self, response: Message) -> None:
         self._producer_id, self._epoch = response["producer_id"], response["producer_epoch"]
+        self._sequences.clear()
+        self._needs_epoch = False
+
+    def _identity(self) -> Message:
+        return {"transactional_id": self.client.name, "producer_id": self._producer_id, "producer_epoch": self._epoch}
 
     # ---- transactions
 
@@ -127,20 +145,40 @@ class TransactionalProducer:
         if not partitions:
             self._finish(transaction)
             return
+        if self._bumps_epoch:
+            self._produce(transaction, partitions)
+            return
+        row = {**self._identity(), "topics": [{"name": TRANSACTIONS, "partitions": partitions[-1:]}]}
+
+        def callback(response: Message) -> None:
+            code = ErrorCode(response["error_code"])
+            if code == ErrorCode.NONE:
+                self._produce(transaction, partitions)
+            elif code == ErrorCode.PRODUCER_FENCED:
+                self._init_producer_id()
+            else:
+                self.client.world.report_violation(f"transactions: {self.client.name} cannot add: {code.name}")
+
+        request = {f"v3_and_below_{name}": value for name, value in row.items()}
+        self._send_to_coordinator(Api.ADD_PARTITIONS_TO_TXN, 3, request, callback)
+
+    def _produce(self, transaction: ProducerTransaction, partitions: list[int]) -> None:
         partition = partitions.pop()
         messages = []
         for _ in range(self.client.stream.between(1, 3)):
             self._count += 1
             messages.append(f"{self.client.name}:{self._count}")
         transaction.messages[partition] = messages
-        data = self._batch(messages)
+        data = self._batch(partition, messages)
         until = self.client.env.now() + self.client.world.options[DELIVERY_TIMEOUT]
 
         def callback(code: ErrorCode | None) -> None:
             if code == ErrorCode.NONE:
+                self._sequences[partition] += len(messages)
                 self._write(transaction, partitions)
             elif code in _ABORTED:
                 self.client.world.probe("a transaction took too long")
+                self._needs_epoch = True
                 self._end(transaction, commit=False)
             elif code is not None and code not in _RETRIABLE:
                 self.client.world.report_violation(f"transactions: a batch of {self.client.name} gets {code.name}")
@@ -148,18 +186,19 @@ class TransactionalProducer:
                 self.client.later(_BACKOFF, lambda: self._send(partition, data, callback))
             else:
                 self.client.world.probe("a transaction is given up")
+                self._needs_epoch = True
                 self._end(transaction, commit=False)
 
         self._send(partition, data, callback)
 
-    def _batch(self, messages: list[str]) -> bytes:
+    def _batch(self, partition: int, messages: list[str]) -> bytes:
         now = self.client.env.wall_ms()
         return build(
             [Record(None, message.encode(), now) for message in messages],
             attributes=TRANSACTIONAL,
             producer_id=self._producer_id,
             producer_epoch=self._epoch,
-            base_sequence=0,
+            base_sequence=self._sequences[partition],
         )
 
     def _send(self, partition: int, data: bytes, callback: Callable[[ErrorCode | None], None]) -> None:
@@ -183,14 +222,15 @@ class TransactionalProducer:
             client.refresh()
             client.later(_BACKOFF, lambda: callback(None))
         else:
-            client.send(leader, Api.PRODUCE, 12, request, on_response)
+            client.send(leader, Api.PRODUCE, 12 if self._bumps_epoch else 11, request, on_response)
 
     def _finish(self, transaction: ProducerTransaction) -> None:
         stream = self.client.stream
         if stream.chance(0.15):
             self.client.world.probe("a transactional producer dies")
             if stream.chance(0.5):
-                late, partition = self._batch(["late"]), next(iter(transaction.messages))
+                partition = next(iter(transaction.messages))
+                late = self._batch(partition, ["late"])
                 self.client.later(
                     self.client.world.options[DELIVERY_TIMEOUT], lambda: self._send(partition, late, lambda code: None)
                 )
@@ -199,18 +239,15 @@ class TransactionalProducer:
             self._end(transaction, commit=stream.chance(0.7))
 
     def _end(self, transaction: ProducerTransaction, *, commit: bool) -> None:
-        request = {
-            "transactional_id": self.client.name,
-            "producer_id": self._producer_id,
-            "producer_epoch": self._epoch,
-            "committed": commit,
-        }
+        request = {**self._identity(), "committed": commit}
         if commit:
             transaction.committed = None
 
         def callback(response: Message) -> None:
             code = response["error_code"]
-            if code == ErrorCode.INVALID_TXN_STATE and commit:
+            if code == ErrorCode.PRODUCER_FENCED and not self._bumps_epoch:
+                self._init_producer_id()
+            elif code == ErrorCode.INVALID_TXN_STATE and commit and self._bumps_epoch:
                 self.client.world.probe("a commit comes too late")
                 transaction.committed = False
                 self._end(transaction, commit=False)
@@ -222,10 +259,12 @@ class TransactionalProducer:
                 if commit:
                     self.client.world.probe("a transaction is committed")
                     transaction.committed = True
-                self._adopt(response)
-                self.client.later(self.client.world.options["think"], self._next)
+                if self._bumps_epoch:
+                    self._adopt(response)
+                then = self._init_producer_id if self._needs_epoch else self._next
+                self.client.later(self.client.world.options["think"], then)
 
-        self._send_to_coordinator(Api.END_TXN, 5, request, callback)
+        self._send_to_coordinator(Api.END_TXN, 5 if self._bumps_epoch else 3, request, callback)
 
 
 class CommittedReader:
