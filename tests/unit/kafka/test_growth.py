@@ -93,16 +93,16 @@ def test_the_cleaner_ranks_the_logs_once_per_round(spy: Spy) -> None:
 # ---- partitions
 
 
-def test_a_page_of_partitions_costs_only_its_rows(spy: Spy) -> None:
+def test_a_page_of_partitions_checks_each_placement_once(spy: Spy) -> None:
     nodes = Nodes()
     nodes.serve()
     client = Client(nodes, 1)
     create(client, "t", 10)
-    rows = spy(MetadataApis, "_partition")
+    placements = spy(MetadataApis, "_placement")
     cursor = {"topic_name": "t", "partition_index": 4}
     response = client.request(Api.DESCRIBE_TOPIC_PARTITIONS, 0, topics=[], response_partition_limit=2, cursor=cursor)
     assert [row["partition_index"] for row in response["topics"][0]["partitions"]] == [4, 5]
-    assert len(rows) == 2
+    assert len(placements) == 1
 
 
 def test_isr_changes_go_into_bounded_requests(spy: Spy, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -114,20 +114,28 @@ class MetadataApis:
     def _topic(self, request: Request, topic: TopicImage, first: int = 0, end: int | None = None) -> Message:
         """Return the entry of a topic, with its partitions from ``first`` and before ``end``."""
         operations = request.message.get("include_topic_authorized_operations", False)
-        listener = request.listener
+        partitions = []
+        # Few placements exist, so the brokers are checked once for each.
+        by_placement: dict[object, Message] = {}
+        for number, state in enumerate(topic.partitions[first:end], first):
+            placement = state.leader, state.replicas, state.directories
+            shared = by_placement.get(placement)
+            if shared is None:
+                shared = by_placement[placement] = self._placement(request.listener, state)
+            partitions.append(
+                {**shared, "partition_index": number, "leader_epoch": state.leader_epoch, "isr_nodes": state.isr}
+            )
         return {
             "error_code": 0,
             "name": topic.name,
             "topic_id": topic.id,
             "is_internal": topic.name in INTERNAL,
-            "partitions": [
-                self._partition(listener, number, state)
-                for number, state in enumerate(topic.partitions[first:end], first)
-            ],
+            "partitions": partitions,
             "topic_authorized_operations": TOPIC_OPERATIONS if operations else OPERATIONS_OMITTED,
         }
 
-    def _partition(self, listener: str, number: int, state: PartitionState) -> Message:
+    def _placement(self, listener: str, state: PartitionState) -> Message:
+        """Return the fields of a partition that depend only on its leader, replicas and directories."""
         image = self._image
         leader = image.brokers.get(state.leader)
         if leader is None or leader.fenced or self._metadata.suspects(state.leader):
@@ -138,11 +146,8 @@ class MetadataApis:
             code, known = ErrorCode.NONE, state.leader
         return {
             "error_code": code,
-            "partition_index": number,
             "leader_id": known,
-            "leader_epoch": state.leader_epoch,
             "replica_nodes": state.replicas,
-            "isr_nodes": state.isr,
             "offline_replicas": _offline(image, state),
         }
 
