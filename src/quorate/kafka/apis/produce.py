@@ -152,7 +152,10 @@ class ProduceApi:
         if batch.step() and not self._validate(operation, batch, until):
             return False
         if requested.acks == -1 and not transactional and len(request.frame) <= SMALL:
-            self.batcher.submit(request, partial(_DelayedProduce.append, operation, produced, replica, batch))
+            state = replica.partition.state
+            route = (state and frozenset(state.isr), replica.log.settings.flush_messages)
+            append = partial(_DelayedProduce.append, operation, produced, replica, batch)
+            self.batcher.submit(request, produced, route, append)
             return True
         self.batcher.flush(request.connection)
         if transactional:
@@ -212,6 +215,8 @@ class _DelayedProduce:
         self, produced: ProducePartition, replica: PartitionReplica | None, outcome: LogAppendInfo | KafkaError
     ) -> None:
         """Record the result of one partition's batch, and respond if it was the last."""
+        if produced in self._api.batcher.timed:
+            self._api.batcher.replicated(produced, isinstance(outcome, LogAppendInfo) and not outcome.duplicate)
         appended: LogAppendInfo | None
         if isinstance(outcome, LogAppendInfo):
             appended = outcome

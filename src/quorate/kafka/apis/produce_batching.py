@@ -6,10 +6,11 @@ producer never waits, however many requests it pipelines. The appends of a conne
 
 Waiting pays off only while the CPU limits the throughput. If the network does, it halves the throughput of producers
 that wait for their responses. So the delay is limited in proportion to the time by which replication rounds exceed the
-fastest recent one, much as TCP Vegas detects queueing.
+fastest recent one, much as TCP Vegas detects queueing. Rounds are compared only with those on the same *route*, because
+a distant or slow follower says nothing about the partitions that it does not replicate.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from typing import Final
 
 from quorate.common.environment import MILLISECOND, Environment, Timer
@@ -30,6 +31,29 @@ _STALLED: Final = 100 * MILLISECOND
 """A request that has been in flight for this long waits for a failed replica. It no longer counts as load."""
 
 
+class _Route:
+    """The replication rounds of the partitions that have the same in-sync replicas and flush policy."""
+
+    __slots__ = ("_fastest", "_fastest_until", "delay_max", "timed", "timed_from")
+
+    def __init__(self, now: int) -> None:
+        self.delay_max = 0
+        self.timed: Hashable | None = None
+        """The append whose round is being measured, from the time ``timed_from``."""
+        self.timed_from = now
+        self._fastest = 0
+        """The duration of the fastest round. It is valid until the time ``_fastest_until``."""
+        self._fastest_until = 0
+
+    def adapt(self, now: int) -> None:
+        """Move ``delay_max`` towards the value that suits the measured round, which has just ended."""
+        took = now - self.timed_from
+        if took < self._fastest or now >= self._fastest_until:
+            self._fastest, self._fastest_until = took, now + _FASTEST_LIFETIME
+        suitable = min(_DELAY_PER_QUEUEING * (took - self._fastest), DELAY_MAX)
+        self.delay_max += (suitable - self.delay_max) // 4
+
+
 class AppendBatcher:
     """The delayed appends of a broker. Times are in nanoseconds."""
 
@@ -37,7 +61,6 @@ class AppendBatcher:
         self._env = env
         self._busy_rate = thresholds.appends_per_second
         self._policy = Batching(thresholds.producers)
-        self._policy.held_max = 0
         self._appends: list[tuple[Request, Callable[[], None]]] = []
         self._waiting: dict[RequestChannel, Request] = {}
         """The last request of each connection that has delayed appends."""
@@ -49,28 +72,34 @@ class AppendBatcher:
         self._since = env.now()
         self._count = 0
         """The number of appends that arrived after the time ``_since``."""
-        self._timed: Request | None = None
-        """The request whose replication round is being measured, from the time ``_timed_from``."""
-        self._timed_from = 0
-        self._fastest = 0
-        """The duration of the fastest round. It is valid until the time ``_fastest_until``."""
-        self._fastest_until = 0
+        self._routes: dict[Hashable, _Route] = {}
+        self._last: dict[_Route, Hashable] = {}
+        """The last delayed append of each route."""
+        self.timed: dict[Hashable, _Route] = {}
+        """The appends whose rounds are being measured. Each must be reported to ``replicated``."""
 
-    def submit(self, request: Request, append: Callable[[], None]) -> None:
-        """Call ``append`` now or within ``DELAY_MAX``. ``completed`` must follow when the request ends."""
+    def submit(self, request: Request, key: Hashable, route_key: Hashable, append: Callable[[], None]) -> None:
+        """Call ``append`` now or within ``DELAY_MAX``. ``completed`` must follow when the request ends.
+
+        ``key`` identifies the append in ``timed``. Appends with equal ``route_key`` take equally long without load.
+        """
+        route = self._routes.get(route_key) or self._add_route(route_key)
         self._count += 1
         elapsed = request.received_at - self._since
         if elapsed >= _WINDOW:
             self._busy = self._count * 1000 * MILLISECOND >= self._busy_rate * elapsed
             self._since, self._count = request.received_at, 0
         if self._busy or self._appends:
+            if not self._appends or route.delay_max < self._policy.held_max:
+                self._policy.held_max = route.delay_max
+            self._last[route] = key
             connection = request.connection
             self._in_flight.pop(connection, None)
             self._waiting[connection] = request
             self._appends.append((request, append))
             self._poll()
         else:
-            self._time(request, self._env.now())
+            self._time(route, key, self._env.now())
             append()
 
     def flush(self, connection: RequestChannel) -> None:
@@ -78,11 +107,15 @@ class AppendBatcher:
         if connection in self._waiting:
             self._run(self._env.now())
 
+    def replicated(self, key: Hashable, whole_round: bool) -> None:
+        """End the measurement of an append in ``timed``. Errors and duplicates may take less than a whole round."""
+        route = self.timed.pop(key)
+        route.timed = None
+        if whole_round:
+            route.adapt(self._env.now())
+
     def completed(self, request: Request) -> None:
         """Record that a request no longer waits for its appends."""
-        if request is self._timed:
-            self._timed = None
-            self._adapt(self._env.now())
         in_flight = self._in_flight
         if in_flight.get(request.connection) is request:
             del in_flight[request.connection]
@@ -90,17 +123,19 @@ class AppendBatcher:
                 # The caller is a replica in the middle of an update, so no append may run here.
                 self._env.call_soon(self._poll)
 
-    def _time(self, request: Request, now: int) -> None:
-        if self._timed is None or now - self._timed_from > _STALLED:
-            self._timed, self._timed_from = request, now
+    def _add_route(self, key: Hashable) -> _Route:
+        now = self._env.now()
+        self._routes = {
+            each: route for each, route in self._routes.items() if now - route.timed_from < _FASTEST_LIFETIME
+        }
+        route = self._routes[key] = _Route(now)
+        return route
 
-    def _adapt(self, now: int) -> None:
-        """Move the limit of the delay towards the one that suits the round that has just ended."""
-        took = now - self._timed_from
-        if took < self._fastest or now >= self._fastest_until:
-            self._fastest, self._fastest_until = took, now + _FASTEST_LIFETIME
-        suitable = min(_DELAY_PER_QUEUEING * (took - self._fastest), DELAY_MAX)
-        self._policy.held_max += (suitable - self._policy.held_max) // 4
+    def _time(self, route: _Route, key: Hashable, now: int) -> None:
+        if route.timed is None or now - route.timed_from > _STALLED:
+            self.timed.pop(route.timed, None)
+            self.timed[key] = route
+            route.timed, route.timed_from = key, now
 
     def _poll(self) -> None:
         policy, now = self._policy, self._env.now()
@@ -124,7 +159,9 @@ class AppendBatcher:
         in_flight.update(self._waiting)
         self._waiting.clear()
         appends, self._appends = self._appends, []
-        self._time(appends[-1][0], now)
+        for route, key in self._last.items():
+            self._time(route, key, now)
+        self._last.clear()
         for request, append in appends:
             try:
                 append()

@@ -27,11 +27,13 @@ class Bench:
         self.env = Clock()
         self.batcher = AppendBatcher(self.env, DEFAULT_THRESHOLDS)
         self.appended: list[Request] = []
+        self.route = "near"
+        """The route of the next requests."""
         server = SocketServer(self.env, ServerConfig(1, voters={}, log_dirs=["data"], values=SETTINGS), self._run)
         self.clients = [Client(server) for _ in range(producers)]
 
     def _run(self, request: Request) -> None:
-        self.batcher.submit(request, lambda: self.appended.append(request))
+        self.batcher.submit(request, request, self.route, lambda: self.appended.append(request))
 
     def send(self, *producers: int) -> None:
         for producer in producers:
@@ -40,9 +42,11 @@ class Bench:
     def in_flight(self) -> list[int]:
         return [request.header.correlation_id for request in self.appended]
 
-    def commit(self) -> None:
+    def commit(self, failed: bool = False) -> None:
         appended, self.appended = self.appended, []
         for request in appended:
+            if request in self.batcher.timed:
+                self.batcher.replicated(request, not failed)
             self.batcher.completed(request)
             request.send(())
         self.env.go()
@@ -95,6 +99,24 @@ def test_producers_never_wait_if_rounds_are_as_slow_without_load() -> None:
     bench = Bench(len(MANY))
     bench.load([0], 5, rounds=1)
     assert bench.load(MANY, 5) == 0
+
+
+def test_neither_a_failure_nor_a_round_on_another_route_counts_as_the_fastest() -> None:
+    bench = Bench(len(MANY))
+    bench.load([0], 1, rounds=1)
+    bench.route = "far"
+    bench.send(0)
+    bench.commit(failed=True)
+    assert bench.load(MANY, 5) == 0
+
+
+def test_slow_route_does_not_delay_the_appends_of_another() -> None:
+    bench = busy()
+    bench.send(0)
+    assert bench.in_flight() == []
+    bench.route = "other"
+    bench.send(1)
+    assert bench.in_flight() == [0, 1]
 
 
 def test_appends_of_a_busy_broker_run_together_when_the_last_producer_is_back() -> None:
