@@ -29,6 +29,8 @@ _DELAY_PER_QUEUEING: Final = 2
 _FASTEST_LIFETIME: Final = 60_000 * MILLISECOND
 _STALLED: Final = 100 * MILLISECOND
 """A request that has been in flight for this long waits for a failed replica. It no longer counts as load."""
+_OVERTAKEN: Final = 4
+"""Nor does one that has been in flight for this many times the duration of the latest round."""
 
 
 class _Route:
@@ -66,6 +68,8 @@ class AppendBatcher:
         """The last request of each connection that has delayed appends."""
         self._in_flight: dict[RequestChannel, Request] = {}
         """The last request of each other connection, until it has its response. The oldest comes first."""
+        self._in_flight_max = _STALLED
+        """The age at which a request is removed from ``_in_flight``."""
         self._timer: Timer | None = None
         self._armed_at = 0
         self._busy = False
@@ -112,7 +116,9 @@ class AppendBatcher:
         route = self.timed.pop(key)
         route.timed = None
         if whole_round:
-            route.adapt(self._env.now())
+            now = self._env.now()
+            self._in_flight_max = min(_OVERTAKEN * (now - route.timed_from), _STALLED)
+            route.adapt(now)
 
     def completed(self, request: Request) -> None:
         """Record that a request no longer waits for its appends."""
@@ -154,7 +160,7 @@ class AppendBatcher:
 
     def _run(self, now: int) -> None:
         in_flight = self._in_flight
-        while in_flight and now - (oldest := next(iter(in_flight.values()))).received_at > _STALLED:
+        while in_flight and now - (oldest := next(iter(in_flight.values()))).received_at > self._in_flight_max:
             del in_flight[oldest.connection]
         in_flight.update(self._waiting)
         self._waiting.clear()

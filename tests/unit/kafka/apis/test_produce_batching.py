@@ -137,10 +137,11 @@ def test_only_one_append_waits_for_producers_that_have_left() -> None:
     assert bench.in_flight() == [0]
 
 
-def test_producers_of_a_stalled_partition_do_not_keep_delaying_others() -> None:
+@pytest.mark.parametrize("stalled_ms", [1000, 30])
+def test_producers_of_a_stalled_partition_do_not_keep_delaying_others(stalled_ms: int) -> None:
     bench = busy()
     bench.send(*MANY[1:])
-    bench.env.go(1000)
+    bench.env.go(stalled_ms)
     bench.appended.clear()
     for _ in range(2):
         bench.send(0)
