@@ -168,6 +168,40 @@ def test_follower_gets_missed_entries_in_small_frames(monkeypatch: pytest.Monkey
     assert max(sizes) < 300_000
 
 
+def test_snapshot_is_adopted_between_two_pieces_of_the_log(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A download may end after a piece has arrived, and before the drain that applies the piece."""
+    received = Host.received
+    with VirtualConsul(snapshot_entries=1000, segment=1 << 24) as cluster:
+        world = cluster.world
+        leader = world.leader()
+        follower = next(sid for sid in MEMBERS if sid != leader)
+        world.kill(follower, powered=True)
+        for number in range(10):
+            cluster.request(leader, "PUT", f"/v1/kv/k{number}", "x" * 100_000)
+        cluster.start(follower)
+        ahead, host, service = world.host(leader), world.host(follower), world.service(follower, 1)
+        assert ahead is not None
+        assert host is not None
+        assert service is not None
+        source, group = ahead.groups[1], host.groups[1]
+        restorer = service.restorer()
+        for piece in source.service.snapshot():
+            restorer.feed(piece)
+        restorer.finish()
+
+        def adopting(self: Host, sid: int, frame: bytes) -> None:
+            received(self, sid, frame)
+            if self is host and group.applied < group.peer.acceptor.log.decided < source.applied:
+                monkeypatch.undo()
+                group._adopt_snapshot(source.applied, source.peer.members, restorer)
+
+        monkeypatch.setattr(Host, "received", adopting)
+        cluster.until(lambda: service.machine is restorer.machine, "the snapshot is adopted", 60)
+        cluster.request(leader, "PUT", "/v1/kv/last", "x")
+        cluster.until(lambda: len(service.machine.store.current) == 11, "the follower has caught up", 60)
+        assert list(group.service.snapshot()) == list(source.service.snapshot())
+
+
 def test_compaction_frees_a_bounded_number_of_keys_at_once() -> None:
     store = MvccStore()
     keys = [b"%d" % number for number in range(10_000)]

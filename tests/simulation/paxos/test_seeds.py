@@ -4,12 +4,14 @@ import os
 import subprocess
 import sys
 
+import pytest
 from tests.support.simulation_seeds import found_again, passed
 
 from quorate.simulation.paxos.run import SIMULATION
 
 FIXED = 60
 EAGER = 10
+IN_STEPS = 8
 
 PROBES = (
     "start",
@@ -44,6 +46,16 @@ def test_regression_seeds() -> None:
 def test_eager_groups_keep_invariants() -> None:
     for seed in range(1, EAGER + 1):
         assert not SIMULATION.run(seed, {"eager": True}).failure, f"seed {seed}"
+
+
+def test_catch_up_in_the_smallest_steps_keeps_invariants(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The simulation's entries are too small to be split otherwise, so no fault would fall between two steps."""
+    monkeypatch.setattr("quorate.consensus.paxos.leader._SYNC_BYTES", 1)
+    monkeypatch.setattr("quorate.consensus.paxos.host._FRAME_BYTES", 1)
+    monkeypatch.setattr("quorate.consensus.paxos.group._APPLY_BYTES", 1)
+    monkeypatch.setattr("quorate.kv.store.mvcc._RECLAIM_CHANGES", 1)
+    for seed in range(1, IN_STEPS + 1):
+        assert not SIMULATION.run(seed).failure, f"seed {seed}"
 
 
 def test_trace_is_independent_of_hash_seed() -> None:

@@ -188,8 +188,10 @@ class Group:
         behind = bool(self._unapplied)
         for event in events:
             if isinstance(event, Chosen):
-                assert event.first == self.applied + len(self._unapplied) + 1
-                self._unapplied += event.entries
+                # A snapshot that was adopted since the event arose covers its entries.
+                covered = self.applied + len(self._unapplied) + 1 - event.first
+                assert covered >= 0
+                self._unapplied += event.entries[covered:]
                 if behind:  # The backlog must shrink, however fast new entries are chosen.
                     self._apply_budget += sum([len(entry.payload) for entry in event.entries])
                 self._apply(self._leading)
@@ -279,7 +281,7 @@ class Group:
         """Start a snapshot if one is due. With ``force``, start one if anything was applied since the last one."""
         limits = self._limits
         due = self._log_bytes >= limits.snapshot_bytes or self.applied - self._snapshot >= limits.snapshot_entries
-        if self._writer is not None or self.applied == self._snapshot or not (due or force):
+        if self._writer is not None or self.applied <= self._snapshot or not (due or force):
             return
         owner = self._owner
         self._log_bytes = 0
