@@ -7,8 +7,10 @@ from quorate.registry.catalog.catalog import Catalog
 from quorate.registry.catalog.index_offset import IndexOffset
 from quorate.registry.catalog.members import Members
 from quorate.registry.catalog.records import (
+    Instance,
     InvalidRecordError,
     Key,
+    Node,
     decode_name,
     split_instance_name,
     unpack_instance,
@@ -88,6 +90,8 @@ class CatalogUpdater:
             # Clients of other members may have seen a record that was gone before this member could read it.
             self._catalog.reached(node.zxid, key.service)
             return
+        if _is_unchanged(self._catalog.instance(key), stat):
+            return
         try:
             record = unpack_instance(node.data, **_stat_fields(stat))
             if record.key != key:
@@ -104,6 +108,8 @@ class CatalogUpdater:
             self._catalog.remove_node(name, node.zxid)
             self._catalog.reached(node.zxid, "")
             return
+        if _is_unchanged(self._catalog.nodes().get(name), stat):
+            return
         try:
             record = unpack_node(node.data, **_stat_fields(stat))
             if record.name != name:
@@ -119,6 +125,16 @@ class CatalogUpdater:
         if path not in self._failures and len(self._failures) < _WARNINGS_MAX:
             self._failures.add(path)
             log.warning("ignoring %s: %s", path, error)
+
+
+def _is_unchanged(known: Instance | Node | None, stat: Stat) -> bool:
+    """Return whether ``known`` was decoded from this state of the znode, as most records are after a reconnect.
+
+    The time is compared too, because an ensemble that was restored from a backup uses zxids again.
+    """
+    if known is None:
+        return False
+    return (known.modified, known.modified_ms, known.version) == (stat.mzxid, stat.mtime, stat.version)
 
 
 def _stat_fields(stat: Stat) -> dict[str, int]:
