@@ -26,7 +26,7 @@ from quorate.kafka.apis.produce import ProduceApi
 from quorate.kafka.config.dynamic import DynamicBrokerConfig
 from quorate.kafka.config.topic_configs import TopicConfigs
 from quorate.kafka.controller.bootstrap import SUPPORTED
-from quorate.kafka.controller.result_builder import MIN_ISR
+from quorate.kafka.controller.result_builder import MIN_ISR, SWEEP_MAX
 from quorate.kafka.coordinator.service import CoordinatorService
 from quorate.kafka.log import LogDirectory
 from quorate.kafka.log.schedule import schedule_of
@@ -68,6 +68,7 @@ class KafkaNode:
         worlds: The transports of the listeners. By default, all use ``env``.
         unusable: Log directories that the process could not create or lock, with the reasons. They start offline.
         thresholds: The load from which the broker delays appends and fetches.
+        sweep_max: The number of partitions per metadata entry when a broker leaves or returns.
 
     Raises:
         UsageError: The configuration is invalid, or does not match the directories.
@@ -85,6 +86,7 @@ class KafkaNode:
         transports: Transports | None = None,
         unusable: Mapping[str, str] | None = None,
         thresholds: BusyThresholds = DEFAULT_THRESHOLDS,
+        sweep_max: int = SWEEP_MAX,
     ) -> None:
         self.env = env
         self.transports = transports or Transports(env)
@@ -106,6 +108,7 @@ class KafkaNode:
                 self.folders.metadata.identity.directory_id,
                 failed,
                 self._role_changed,
+                sweep_max,
             )
             self.dynamic.on_change(partial(self.metadata.configure_connections, self.dynamic.get))
         else:

@@ -160,6 +160,7 @@ _LEADERS: Final = ("crash", "pause", "partition", "prefer", "rolling")
 _ALONE: Final = ("lagging", "crash")
 _SHORT_TIMEOUTS: Final = {
     "busy": False,
+    "small_sweeps": False,
     "session": SECOND,
     "lag": SECOND,
     "think": 20 * MILLISECOND,
@@ -170,7 +171,7 @@ _SHORT_TIMEOUTS: Final = {
     "members": 0,
 }
 _SYNCED: Final = {**_SHORT_TIMEOUTS, "fsync": True}
-_FAULTY_PEER: Final = {"busy": False, "enabled": [], "faults": 60, "duration": 3 * SECOND}
+_FAULTY_PEER: Final = {"busy": False, "small_sweeps": False, "enabled": [], "faults": 60, "duration": 3 * SECOND}
 _KILLED: Final = {**_SHORT_TIMEOUTS, "fsync": False}
 
 BUGS: Final = Catalog(

@@ -16,11 +16,11 @@ ELR_FEATURE = "eligible.leader.replicas.version"
 
 NO_BROKER = NO_LEADER
 SWEEP_MAX = 500
-"""The number of partitions that a sweep handles in one turn of the event loop. That takes about 25 ms."""
+"""The default number of partitions that a sweep handles in one turn of the event loop. That takes about 25 ms."""
 
 
 class SweepIncompleteError(Exception):
-    """A handler has handled ``SWEEP_MAX`` partitions, and there are more.
+    """A handler has handled ``sweep_max`` partitions, and there are more.
 
     The controller commits the records so far, and runs the handler again with a builder that starts at ``position``. No
     other request runs in between. The controller may fail in between, so the records so far must be valid on their own.
@@ -35,10 +35,11 @@ class ResultBuilder:
 
     ``get`` is ``ServerConfig.get`` of the active controller. ``has_session`` returns whether a broker's process is
     known to be alive. ``ignores_case`` is True if the file system ignores the case of names. ``position`` is the
-    number of partitions that earlier runs of the request's handler have swept.
+    number of partitions that earlier runs of the request's handler have swept, and ``sweep_max`` is the most that
+    this run handles.
     """
 
-    __slots__ = ("get", "has_session", "ignores_case", "image", "position", "random", "records")
+    __slots__ = ("get", "has_session", "ignores_case", "image", "position", "random", "records", "sweep_max")
 
     def __init__(
         self,
@@ -48,6 +49,7 @@ class ResultBuilder:
         has_session: Callable[[int], bool],
         ignores_case: bool = False,
         position: int = 0,
+        sweep_max: int = SWEEP_MAX,
     ) -> None:
         self.image = image
         self.random = random
@@ -55,6 +57,7 @@ class ResultBuilder:
         self.has_session = has_session
         self.ignores_case = ignores_case
         self.position = position
+        self.sweep_max = sweep_max
         self.records: list[MetadataRecord] = []
 
     def add(self, name: str, message: Message) -> None:
@@ -121,12 +124,12 @@ class ResultBuilder:
                     yield topic, number, state
 
     def sweep(self, where: Callable[[PartitionState], bool]) -> Iterator[tuple[TopicImage, int, PartitionState]]:
-        """Yield the next ``SWEEP_MAX`` partitions that ``where`` selects. A handler may run only one sweep.
+        """Yield the next ``sweep_max`` partitions that ``where`` selects. A handler may run only one sweep.
 
         Raises:
             SweepIncompleteError: There are more.
         """
-        left, first = SWEEP_MAX, 0
+        left, first = self.sweep_max, 0
         for topic in self.image.topics.values():
             states = topic.partitions
             for number in range(max(self.position - first, 0), len(states)):

@@ -26,7 +26,7 @@ from quorate.kafka.controller.dispatch import handle
 from quorate.kafka.controller.metadata_fetch import MetadataFetchApis
 from quorate.kafka.controller.node_ids import node_of
 from quorate.kafka.controller.quotas_and_credentials import add_scram_user
-from quorate.kafka.controller.result_builder import ResultBuilder, SweepIncompleteError
+from quorate.kafka.controller.result_builder import SWEEP_MAX, ResultBuilder, SweepIncompleteError
 from quorate.kafka.metadata.image import MetadataDelta, MetadataImage, MetadataListener
 from quorate.kafka.metadata.interfaces import ResponseCallback
 from quorate.kafka.metadata.records import pack_entry, unpack_entry
@@ -85,6 +85,7 @@ class QuorumController:
         role_changed: Callable[[], None],
         scram_users: Sequence[ScramUser] = (),
         ignores_case: bool = False,
+        sweep_max: int = SWEEP_MAX,
     ) -> None:
         """Create the controller with an empty image.
 
@@ -100,6 +101,7 @@ class QuorumController:
             role_changed: Called when the leadership changes.
             scram_users: The users that a new cluster begins with.
             ignores_case: ``ServerConfig.ignores_case``.
+            sweep_max: The maximum number of partitions that one step of a sweep changes, at least 1.
         """
         self.env = env
         self.replica = replica
@@ -112,6 +114,7 @@ class QuorumController:
         self._initial_state = initial_state
         self._scram_users = scram_users
         self._ignores_case = ignores_case
+        self._sweep_max = sweep_max
         self._role_changed = role_changed
         self._sessions = BrokerHeartbeatManager(get("broker.session.timeout.ms") * MILLISECOND)
         self.leader_handlers: dict[Api, Callable[[Message, ResponseCallback], None]] = {}
@@ -235,7 +238,13 @@ class QuorumController:
     def _new_builder(self, position: int = 0) -> ResultBuilder:
         assert self._pending_image is not None
         return ResultBuilder(
-            self._pending_image, self.env.random, self._get, self._has_session, self._ignores_case, position
+            self._pending_image,
+            self.env.random,
+            self._get,
+            self._has_session,
+            self._ignores_case,
+            position,
+            self._sweep_max,
         )
 
     def _has_session(self, broker: int) -> bool:
@@ -326,7 +335,10 @@ class QuorumController:
 
     def dropped(self, broker: int, grace: int = 0) -> None:
         """Note that a broker's connection has closed. The broker is fenced unless it reconnects soon."""
-        if self.leading:
+        if self.leading and self._undecided:
+            # Keep the order, because a queued heartbeat of the closed connection would renew the session.
+            self._decide_own(lambda _: self._sessions.dropped(self.env.now(), broker, grace))
+        elif self.leading:
             self._sessions.dropped(self.env.now(), broker, grace)
             self._arm()
 

@@ -16,6 +16,7 @@ from quorate.consensus.state_machine import LogReplica
 from quorate.errors import UsageError
 from quorate.kafka.controller.broker_heartbeats import SILENCE
 from quorate.kafka.controller.node_ids import node_of, sid_of
+from quorate.kafka.controller.result_builder import SWEEP_MAX
 from quorate.kafka.controller.service import QuorumController
 from quorate.kafka.metadata.image import MetadataListener
 from quorate.kafka.protocol import Message
@@ -51,6 +52,7 @@ class ControllerMember:
         directory: bytes,
         failed: Callable[[str], None],
         role_changed: Callable[[], None] = lambda: None,
+        sweep_max: int = SWEEP_MAX,
     ) -> None:
         """Recover the metadata log.
 
@@ -62,6 +64,7 @@ class ControllerMember:
             directory: The id of the metadata directory.
             failed: Called with the reason when this node must stop.
             role_changed: Called when the leader changes or is lost.
+            sweep_max: See ``QuorumController``.
 
         Raises:
             CorruptionError: The metadata is damaged.
@@ -70,6 +73,7 @@ class ControllerMember:
         """
         self._config = config
         self._cluster_id = cluster_id
+        self._sweep_max = sweep_max
         self._silence: int = (config.changed("broker.session.timeout.ms") or 0) * MILLISECOND or SILENCE
         """Nanoseconds after which the broker of a silent voter is fenced. A configured session timeout has priority."""
         self._on_role_change = role_changed
@@ -141,6 +145,7 @@ class ControllerMember:
             self._role_changed,
             config.scram_users,
             config.ignores_case,
+            self._sweep_max,
         )
         self._services.append(service)
         return service

@@ -17,6 +17,7 @@ from typing import Any, Final
 
 from quorate.kafka.apis.busy_thresholds import DEFAULT_THRESHOLDS, BusyThresholds
 from quorate.kafka.config.server import Listener, ServerConfig
+from quorate.kafka.controller.result_builder import SWEEP_MAX
 from quorate.kafka.coordinator.internal_topics import OFFSETS_TOPIC, partition_of
 from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.node import KafkaNode
@@ -108,6 +109,7 @@ class NodeIncarnation:
             lambda reason: world.stopped(self, reason),
             lambda: world.note(kinds.ROLE, self.sid, "ready"),
             thresholds=_ALWAYS_BUSY if world.options["busy"] else DEFAULT_THRESHOLDS,
+            sweep_max=1 if world.options["small_sweeps"] else SWEEP_MAX,
         )
         self.node.start()
 

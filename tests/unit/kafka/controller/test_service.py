@@ -8,6 +8,7 @@ from tests.unit.kafka.controller.metadata_bench import registration, settings
 
 from quorate.common.environment import MILLISECOND
 from quorate.kafka.controller.broker_heartbeats import GRACE
+from quorate.kafka.controller.result_builder import SWEEP_MAX
 from quorate.kafka.controller.service import QuorumController
 from quorate.kafka.metadata.image import MetadataDelta, MetadataImage
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
@@ -33,6 +34,8 @@ class Log:
 
 
 class Bench:
+    sweep_max = SWEEP_MAX
+
     def __init__(self) -> None:
         self.env = Clock()
         self.log = Log()
@@ -52,6 +55,7 @@ class Bench:
             dict,
             lambda found: found(b""),
             lambda: None,
+            sweep_max=self.sweep_max,
         )
 
     def metadata_changed(self, image: MetadataImage, delta: MetadataDelta) -> None:

@@ -6,7 +6,7 @@ import pytest
 from tests.unit.kafka.controller.metadata_bench import Metadata, registration
 from tests.unit.kafka.controller.test_service import Bench
 
-from quorate.kafka.controller import result_builder, topics
+from quorate.kafka.controller import topics
 from quorate.kafka.metadata.image import MetadataDelta, MetadataImage
 from quorate.kafka.protocol import Api, ErrorCode
 
@@ -14,13 +14,10 @@ LIMIT = 4
 PARTITIONS = 9
 
 
-@pytest.fixture(autouse=True)
-def _small_sweeps(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(result_builder, "SWEEP_MAX", LIMIT)
-
-
 class Cluster(Bench):
     """Two brokers, and two topics whose partitions all have the given replicas."""
+
+    sweep_max = LIMIT
 
     def __init__(self, replicas: list[int]) -> None:
         super().__init__()
@@ -100,6 +97,19 @@ def test_requests_wait_for_a_sweep_and_sessions_do_not_expire_meanwhile() -> Non
     cluster.advance(60_000)
     cluster.advance(100)
     assert cluster.fenced(2)
+
+
+@pytest.mark.parametrize("reconnects", [False, True])
+def test_a_heartbeat_that_waits_for_a_sweep_does_not_undo_a_later_disconnect(reconnects: bool) -> None:
+    cluster = Cluster([1, 2])
+    cluster.submit(Api.UNREGISTER_BROKER, {"broker_id": 1})
+    cluster.begin_heartbeat(2)
+    cluster.service.dropped(2)
+    if reconnects:
+        cluster.begin_heartbeat(2)
+    cluster.advance()
+    cluster.advance(1000)
+    assert cluster.fenced(2) != reconnects
 
 
 def test_the_next_controller_completes_the_return_of_a_broker() -> None:
