@@ -71,10 +71,17 @@ def initialize(
 
 def check_owner(state: TransactionMetadata, producer_id: int, epoch: int) -> None:
     """Raise PRODUCER_FENCED if the producer names a producer id that no longer owns the transactional id."""
+    _check_next_id(state, producer_id)
     if producer_id == NONE or state.epoch == NONE or producer_id == state.producer_id:
         return
     if producer_id != state.previous_producer_id or epoch < EPOCH_MAX - 1:
         raise KafkaError(ErrorCode.PRODUCER_FENCED)
+
+
+def _check_next_id(state: TransactionMetadata, producer_id: int) -> None:
+    """Raise CONCURRENT_TRANSACTIONS for a new producer id that EndTxn has returned, until its markers are written."""
+    if producer_id == state.next_producer_id != NONE:
+        raise KafkaError(ErrorCode.CONCURRENT_TRANSACTIONS)
 
 
 def add_partitions(
@@ -96,6 +103,7 @@ def add_partitions(
 
 def check_producer(state: TransactionMetadata, producer_id: int, epoch: int) -> None:
     """Raise KafkaError unless the producer may add partitions to a transaction now."""
+    _check_next_id(state, producer_id)
     if producer_id != state.producer_id:
         raise KafkaError(ErrorCode.INVALID_PRODUCER_ID_MAPPING)
     if epoch != state.epoch or epoch == EPOCH_MAX:
@@ -112,6 +120,7 @@ def end(
     ``version`` is the ``transaction.version`` that the request's version implies, whichever the producer has used.
     ``fresh_id`` is needed with ``version`` 2 if the state is ``exhausted``.
     """
+    _check_next_id(state, producer_id)
     # Only a request of version 2 expects a bumped epoch. And only an end that has bumped the epoch can be retried with
     # the epoch before it: otherwise that epoch belongs to a producer that was replaced.
     bumps_epoch = version >= 2 and state.version >= 2

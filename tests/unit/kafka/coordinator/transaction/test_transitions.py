@@ -70,6 +70,16 @@ def test_producer_gets_a_new_id_when_its_epochs_are_exhausted() -> None:
     assert transitions.end(done, 3, 7, EPOCH_MAX - 1, True, 2, -1) is None, "a retry must be idempotent"
 
 
+def test_new_producer_id_must_retry_until_the_markers_of_the_old_one_are_written() -> None:
+    """EndTxn has already returned the new id. Any other error would be fatal for the producer."""
+    ending = state(PREPARE_COMMIT, EPOCH_MAX, version=2, next_producer_id=99)
+    retry = ErrorCode.CONCURRENT_TRANSACTIONS
+    assert error_code(transitions.add_partitions, ending, 2, 99, 0, PARTITIONS, 2) == retry
+    assert error_code(transitions.end, ending, 2, 99, 0, False, 2) == retry
+    assert error_code(transitions.initialize, ending, 2, 1000, 99, 0, 100) == retry
+    assert error_code(transitions.end, ending, 2, 98, 0, False, 2) == ErrorCode.INVALID_PRODUCER_ID_MAPPING
+
+
 def test_partitions_are_added_to_an_ongoing_transaction() -> None:
     begun = transitions.add_partitions(state(), 30, 7, 3, PARTITIONS, 0)
     assert begun is not None
