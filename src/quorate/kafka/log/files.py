@@ -710,6 +710,7 @@ class LogFiles:
 
     def fully_truncated(self, start: int) -> list[Operation]:
         """Reset the state for a log with one empty segment. Return the operations that must precede that on disk."""
+        overstated = self.recovery_point > 0 or self.cleaned_offset >= 0 or start < self.end_offset
         self.modified = True
         self._end_tail()
         self.active_segment = self.segments[-1]
@@ -721,7 +722,11 @@ class LogFiles:
         self.start_offset, self.written_epoch = start, -1
         self.recovery_point = self._flush_to = self.written_from = self.epochs_from = 0
         self.cleaned_offset, self.damage, self.unresolved, self.synced_prefix = -1, None, None, None
-        return self._checkpoint_barrier()
+        if overstated:
+            return self._checkpoint_barrier()
+        # An empty broker does this for each log that it copies, and each checkpoint lists all logs.
+        self.volume.on_start_offset_change()
+        return self._manifest_barrier()
 
     def _checkpoint_barrier(self) -> list[Operation]:
         """Return operations that update the manifest and checkpoints, which would overstate a truncated log."""
