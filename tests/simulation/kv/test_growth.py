@@ -202,6 +202,29 @@ def test_snapshot_is_adopted_between_two_pieces_of_the_log(monkeypatch: pytest.M
         assert list(group.service.snapshot()) == list(source.service.snapshot())
 
 
+def test_link_stays_up_while_a_former_follower_downloads_a_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The leader's heartbeats then name entries that it has not sent."""
+    with VirtualConsul(snapshot_entries=5, kept_entries=0, chunk=100, segment=1 << 24) as cluster:
+        world = cluster.world
+        leader = world.leader()
+        follower = next(sid for sid in MEMBERS if sid != leader)
+        service = world.service(follower, 1)
+        assert service is not None
+        cluster.advance(1)
+        cluster.cut_off(follower)
+        cluster.advance(20)
+        for number in range(20):
+            cluster.request(leader, "PUT", f"/v1/kv/k{number}", "x" * 5000)
+        world.network.heal()
+        host = world.host(follower)
+        assert host is not None
+        cluster.until(lambda: host.linked(leader), "the link is up", 60)
+        lost: list[int] = []
+        monkeypatch.setattr(host, "link_down", lost.append)
+        cluster.until(lambda: bool(lost) or len(service.machine.store.current) == 20, "it has caught up", 60)
+        assert not lost
+
+
 def test_compaction_frees_a_bounded_number_of_keys_at_once() -> None:
     store = MvccStore()
     keys = [b"%d" % number for number in range(10_000)]

@@ -143,6 +143,11 @@ class Acceptor:
             self._outbox.send_after(token, sender, Accepted(message.ballot, self.log.last))
         self.learn(message.decided)
 
+    def disconnected(self, sid: int) -> None:
+        """Stop following the log of ``sid`` until its next AcceptSync. A snapshot download may come first."""
+        if sid == proposer_of(self._synced):
+            self._synced = 0
+
     # ---- snapshots
 
     def trim(self, base: int) -> int:

@@ -334,6 +334,7 @@ class PaxosPeer:
         self._suspected.discard(sid)
         self._grants.discard(sid)
         self.outbox.forget(sid)
+        self.acceptor.disconnected(sid)
         if self.leader is not None:
             self.leader.disconnected(sid)
         elif sid == proposer_of(self.following):
