@@ -56,6 +56,8 @@ _METADATA_TOPIC: Final = "__cluster_metadata"
 _METADATA_PARTITION: Final = (_METADATA_TOPIC, 0)
 LOGS_PER_TURN: Final = 200
 """The number of logs that a background job visits in one turn of the event loop."""
+PRODUCERS_PER_TURN: Final = 5000
+"""The expiration check yields to the event loop after this many producers."""
 _LOGS_PER_MS: Final = 100
 """A checkpoint lists all logs, so changes wait 1 ms per this many logs, for other changes that can share it."""
 _RECENT_MS: Final = 5_000
@@ -170,9 +172,9 @@ class LogDirectory:
             (self._save_recovery_points, schedule.recovery_points, schedule.recovery_points),
             (self._save_start_offsets, schedule.start_offsets, schedule.start_offsets),
             (self._age, _RECENT_MS, _RECENT_MS),
-            (self._expire_producers, min(schedule.initial_delay, schedule.producer_check), schedule.producer_check),
         ):
             self._volume.run(self._repeat(work, delay, interval))
+        self._volume.run(self._run_producer_expiration())
         self._volume.run(self._run_retention())
         interval = min(_RECENT_MS, schedule.recovery_points)
         self._volume.run(run_checkpointer(self._volume, self.logs, schedule.recovery_bytes, interval))
@@ -470,9 +472,24 @@ class LogDirectory:
         for partition in self.logs.values():
             partition.age()
 
-    def _expire_producers(self) -> None:
-        for partition in self.logs.values():
-            partition.producers.expire(self._env.now() // MILLISECOND, self._schedule.producer_expiration)
+    def _run_producer_expiration(self) -> Steps:
+        yield self._volume.sleep(min(self._schedule.initial_delay, self._schedule.producer_check))
+        while self._volume.error is None:
+            yield from self._expire_producers()
+            yield self._volume.sleep(self._schedule.producer_check)
+
+    def _expire_producers(self) -> Steps:
+        checked = 0
+        for partition in [*self.logs.values()]:
+            partition.producers.rejected.clear()
+            producer_ids = [*partition.producers.states]
+            for first in range(0, len(producer_ids), PRODUCERS_PER_TURN):
+                some = producer_ids[first : first + PRODUCERS_PER_TURN]
+                partition.producers.expire(some, self._env.now() // MILLISECOND, self._schedule.producer_expiration)
+                checked += len(some)
+                if checked >= PRODUCERS_PER_TURN:
+                    checked = 0
+                    yield self._volume.pause
 
     def _run_cleaner_after(self, delay_ms: int) -> Steps:
         yield self._volume.sleep(delay_ms)

@@ -8,7 +8,7 @@ A broker may know a million pairs of a producer and a partition. Each state is t
 takes a fifth of the memory of objects with attributes, and which the garbage collector does not visit.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from struct import Struct
 from typing import Final, NamedTuple
 
@@ -396,12 +396,16 @@ class ProducerStateManager:
                     state = state._replace(txn_first_offset=-1)
                 self._packed[producer_id] = _STATE.pack(*state)
 
-    def expire(self, now_ms: int, expiration_ms: int = EXPIRATION_MS) -> None:
-        """Remove the producers that have been idle for too long. Call it periodically, with a monotonic ``now_ms``."""
-        self.rejected.clear()
+    def expire(self, producer_ids: Iterable[int], now_ms: int, expiration_ms: int = EXPIRATION_MS) -> None:
+        """Remove those of ``producer_ids`` that have been idle for too long. Unknown ones are ignored.
+
+        Call it periodically for every producer, with a monotonic ``now_ms``.
+        """
         idle = []
         packed, now = self._packed, _IDLE.pack(max(now_ms + 1, 0))
-        for producer_id, state in packed.items():
+        for producer_id in producer_ids:
+            if (state := packed.get(producer_id)) is None:
+                continue
             (idle_since,) = _IDLE.unpack_from(state, _IDLE_AT)
             if not idle_since:
                 packed[producer_id] = state[:_IDLE_AT] + now

@@ -3,8 +3,11 @@
 import tracemalloc
 
 import pytest
+from tests.support.kafka_logs import LogBench
 
+from quorate.common.environment import MILLISECOND
 from quorate.kafka.log.producer_state import EXPIRATION_MS, PRODUCERS_RETAINED, ProducerStateManager, unpack_producers
+from quorate.kafka.log.schedule import Schedule
 from quorate.kafka.protocol.errors import ErrorCode, KafkaError
 
 
@@ -49,7 +52,7 @@ def test_possibly_expired_producer_can_continue() -> None:
     assert states.check(7, 0, 5, 9, log_start=3) is None
     states.add(7, 0, 0, 0, 4, 1000, False)
     for now in (1000, 1000 + EXPIRATION_MS):
-        states.expire(now)
+        states.expire([7, 8], now)
     assert not states.states
     assert states.check(7, 0, 5, 9, log_start=0) is None
 
@@ -130,9 +133,25 @@ def test_producer_with_five_batches_takes_less_than_290_bytes() -> None:
         for number in range(6 * count):
             offset = (1 << 40) + 1000 * number
             states.add((1 << 40) + number % count, 300, number // count * 1000, offset, offset + 999, offset, False)
-        states.expire(1 << 40)
+        states.expire(states.states, 1 << 40)
         after, _ = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
     assert [len(state.batches) for state in states.states.values()] == [5] * count
     assert after - before < 290 * count
+
+
+def test_expiration_yields_to_the_event_loop(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(LogBench, "schedule", Schedule(initial_delay=0, producer_check=1000, producer_expiration=500))
+    monkeypatch.setattr("quorate.kafka.log.directory.PRODUCERS_PER_TURN", 10)
+    bench = LogBench()
+    logs = [bench.log("t", number) for number in range(11)]
+    for log, count in zip(logs, [55, *[5] * 10], strict=True):
+        for producer_id in range(count):
+            log.producers.add(producer_id, 0, 0, 0, 0, 1000, False)
+    left = 105
+    while left:
+        assert bench.scheduler.step()
+        assert bench.scheduler.now < 5000 * MILLISECOND
+        before, left = left, sum([len(log.producers.states) for log in logs])
+        assert before - left < 20
