@@ -215,6 +215,25 @@ def test_open_files_are_limited(tmp_path: Path, asynchronous: bool, monkeypatch:
     harness.close()
 
 
+def test_waiting_flushes_keep_no_files_open(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A broker may have to sync more partitions at once than it has descriptors."""
+    monkeypatch.setattr(file_limits, "for_files", lambda: 5)
+    paths = [f"f{index}" for index in range(30)]
+    for path in paths:
+        (tmp_path / path).touch()
+    loop = asyncio.new_event_loop()
+    disk = FileDisk(str(tmp_path), loop)
+    ends = [loop.create_future() for _ in paths * 2]
+    for path, end in zip(paths * 2, ends, strict=True):
+        disk.flush(path, end.set_result)
+    here = [name for name in os.listdir("/proc/self/fd") if _target(name).startswith(f"{tmp_path}/f")]
+    assert loop.run_until_complete(asyncio.gather(*ends)) == [None] * len(ends)
+    assert len(here) <= 5
+    assert disk.syncs.count >= len(paths)
+    disk.close()
+    loop.close()
+
+
 def test_written_files_stay_open_while_descriptors_are_spare(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     spare = max(map(int, os.listdir("/proc/self/fd"))) + 60
     monkeypatch.setattr(file_limits, "for_files", lambda: 5)

@@ -28,7 +28,9 @@ import fcntl
 import logging
 import os
 import time
+from collections import OrderedDict
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final
 
 from quorate.common.disk import Allocate, Done, Operation, Piece, ReadDone, Sync, Write
@@ -174,6 +176,10 @@ class FileDisk:
         self._to_read = OpenFiles(self.root, os.O_RDONLY)
         """The event loop's own file cache. It learns of renames and removals when their batch completes."""
         self._flushes = BackgroundSyncer(loop, root, self._measured)
+        self._flush_slots = file_limits.for_files()
+        """The number of further flushes that may start. Each keeps its file open until it ends."""
+        self._queued_flushes: OrderedDict[str, list[Done]] = OrderedDict()
+        """The callbacks of the flushes that wait for a slot, by path."""
         self._remover = Worker(loop, f"disk {root}, removals")
         self._discarded: list[tuple[str, bool]] = []
         """(path, whether it is a directory) that ``_files`` must forget when the current batch ends."""
@@ -394,6 +400,22 @@ class FileDisk:
     # ---- Background operations
 
     def flush(self, path: str, done: Done) -> None:
+        self._queued_flushes.setdefault(path, []).append(done)
+        self._start_flushes()
+
+    def _start_flushes(self) -> None:
+        while self._queued_flushes and self._flush_slots:
+            path, callbacks = self._queued_flushes.popitem(last=False)
+            self._flush_slots -= 1
+            self._flush(path, partial(self._release_flush_slot, callbacks))
+
+    def _release_flush_slot(self, callbacks: Sequence[Done], error: StorageError | None) -> None:
+        self._flush_slots += 1
+        self._start_flushes()
+        for done in callbacks:
+            done(error)
+
+    def _flush(self, path: str, done: Done) -> None:
         error = self._error
         if self._closed:
             error = StorageError(f"{self.root}: the disk is closed")
