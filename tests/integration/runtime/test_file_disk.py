@@ -239,9 +239,11 @@ def test_written_files_stay_open_while_descriptors_are_spare(tmp_path: Path, mon
     monkeypatch.setattr(file_limits, "for_files", lambda: 5)
     monkeypatch.setattr(file_limits, "for_written_files", lambda: spare)
     harness = Harness(tmp_path, True)
-    harness.run([Write(f"f{index}", 0, [b"x"]) for index in range(spare + 20)])
-    here = [name for name in os.listdir("/proc/self/fd") if _target(name).startswith(f"{tmp_path}/f")]
-    assert 20 < len(here) <= spare
+    for count in (30, 4 * spare):
+        harness.run([Write(f"f{index}", 0, [b"x"]) for index in range(count)])
+        here = [int(name) for name in os.listdir("/proc/self/fd") if _target(name).startswith(f"{tmp_path}/f")]
+        assert len(here) == 30 or count > 30
+        assert len([fd for fd in here if fd >= spare]) <= 5, "closing a low descriptor makes no room for a high one"
     harness.close()
 
 

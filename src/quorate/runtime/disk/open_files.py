@@ -51,17 +51,19 @@ class OpenFile:
 class OpenFiles:
     """The cache of the files under ``root``, opened with ``flags``.
 
-    The cache grows beyond its capacity while new descriptors are below ``spare``. Only one thread may use it at a time,
-    but any thread may use a file from it.
+    Descriptors below ``spare`` do not count towards its capacity. Only one thread may use the cache at a time, but any
+    thread may use a file from it.
     """
 
-    __slots__ = ("_below", "_flags", "_max_open", "_open", "_root", "_spare")
+    __slots__ = ("_below", "_counted", "_flags", "_max_open", "_open", "_root", "_spare")
 
     def __init__(self, root: str, flags: int, spare: int = 0) -> None:
         self._root = root
         self._flags = flags
         self._spare = spare
         self._max_open = file_limits.for_files()
+        self._counted = 0
+        """The number of cached descriptors from ``spare`` on."""
         self._open: OrderedDict[str, OpenFile] = OrderedDict()
         self._below: dict[str, set[str]] = {}
         """The cached paths under each directory, at any depth. The root is not a key."""
@@ -76,8 +78,10 @@ class OpenFiles:
         folder = os.path.isdir(full)
         flags = os.O_RDONLY if folder else self._flags | os.O_CREAT if create else self._flags
         fd = file_limits.open_with_reserve(lambda: os.open(full, flags | os.O_CLOEXEC, 0o644), self._close_oldest)
-        if len(self._open) >= self._max_open and fd >= self._spare:
-            self._close_oldest()
+        if fd >= self._spare:
+            while self._counted >= self._max_open:
+                self._close_oldest()
+            self._counted += 1
         file = self._open[path] = OpenFile(fd, folder)
         for ancestor in _ancestors(path):
             self._below.setdefault(ancestor, set()).add(path)
@@ -98,7 +102,8 @@ class OpenFiles:
         return True
 
     def _drop(self, path: str) -> None:
-        del self._open[path]
+        if self._open.pop(path).fd >= self._spare:
+            self._counted -= 1
         for ancestor in _ancestors(path):
             self._below[ancestor].remove(path)
             if not self._below[ancestor]:
@@ -116,6 +121,7 @@ class OpenFiles:
     def close(self) -> None:
         self._open.clear()
         self._below.clear()
+        self._counted = 0
 
 
 def _ancestors(path: str) -> list[str]:

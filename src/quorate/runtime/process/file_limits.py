@@ -48,7 +48,7 @@ def for_written_files() -> int:
     """Return the descriptor number below which files stay open for writing, even if their cache is at its capacity.
 
     A broker writes to all of its partitions in turn, and would otherwise open a file for most writes. All caches
-    together take at most a quarter of the limit in this way.
+    together take at most a quarter of the limit beyond their capacities.
     """
     limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     return 0 if limit == resource.RLIM_INFINITY else limit // 4
