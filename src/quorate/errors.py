@@ -34,6 +34,10 @@ class StorageError(QuorateError):
     """A disk read or write failed. The member must stop and must not acknowledge anything more."""
 
 
+class TooManyOpenFilesError(StorageError):
+    """No file descriptor was left. This says nothing about the file or the disk, and a later attempt may succeed."""
+
+
 class CorruptionError(StorageError):
     """Data on disk is damaged in a way that a torn write during a crash does not explain."""
 

@@ -106,6 +106,10 @@ class File(Protocol):
     Drop it after use: the disk keeps its own cache of open files.
     """
 
+    @property
+    def scarce(self) -> bool:
+        """Whether descriptors were running low when it was opened. A caller should keep few such handles."""
+
     def read(self, offset: int, length: int, done: ReadDone) -> None:
         """Read asynchronously, and call ``done`` on the event loop with the bytes or the error.
 
@@ -131,7 +135,7 @@ class Disk(Protocol):
         """Read up to ``length`` bytes from ``offset``; -1 reads to the end. Blocks. Raises StorageError."""
 
     def file(self, path: str) -> File:
-        """Open a file for asynchronous reads. Raises StorageError."""
+        """Open a file for asynchronous reads. Raises StorageError, or TooManyOpenFilesError if a retry may succeed."""
 
     def free_bytes(self) -> int:
         """Return the free space in bytes. Raises StorageError."""

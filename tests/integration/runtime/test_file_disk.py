@@ -26,7 +26,7 @@ from quorate.common.disk import (
     Truncate,
     Write,
 )
-from quorate.errors import StorageError, UsageError
+from quorate.errors import StorageError, TooManyOpenFilesError, UsageError
 from quorate.runtime.disk.aio_fsync import KernelSync
 from quorate.runtime.disk.file_disk import LOCK_FILE, FileDisk
 from quorate.runtime.disk.open_files import OpenFile
@@ -230,6 +230,27 @@ def test_waiting_flushes_keep_no_files_open(tmp_path: Path, monkeypatch: pytest.
     assert loop.run_until_complete(asyncio.gather(*ends)) == [None] * len(ends)
     assert len(here) <= 5
     assert disk.syncs.count >= len(paths)
+    disk.close()
+    loop.close()
+
+
+def test_lack_of_descriptors_is_no_disk_failure(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse(*arguments: object) -> None:
+        raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
+
+    (tmp_path / "f").touch()
+    monkeypatch.setattr(file_limits, "for_responses", lambda: 0)
+    loop = asyncio.new_event_loop()
+    disk = FileDisk(str(tmp_path), loop)
+    flushed = loop.create_future()
+    with monkeypatch.context() as exhausted:
+        exhausted.setattr(file_limits, "open_with_reserve", refuse)
+        with pytest.raises(TooManyOpenFilesError):
+            disk.file("f")
+        disk.flush("f", flushed.set_result)
+    assert loop.run_until_complete(flushed) is None
+    assert disk.syncs.count == 1
+    assert disk.file("f").scarce
     disk.close()
     loop.close()
 

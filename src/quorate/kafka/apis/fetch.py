@@ -22,6 +22,7 @@ from quorate.kafka.config.definitions import RACK_AWARE_SELECTOR
 from quorate.kafka.log import FileSlice
 from quorate.kafka.log.damage import DamageError
 from quorate.kafka.log.read_committed import has_aborted, read_committed
+from quorate.kafka.log.reader import SCARCE_FILES_MAX
 from quorate.kafka.metadata.acls import READ, TOPIC
 from quorate.kafka.network.counters import EXPECTED_ERRORS, FETCH_CONSUMER
 from quorate.kafka.network.purgatory import Purgatory
@@ -190,6 +191,7 @@ class DelayedFetch:
         "_rack",
         "_reading_inline",
         "_request",
+        "_scarce_files",
         "_session",
         "_size",
         "_sliced",
@@ -213,6 +215,7 @@ class DelayedFetch:
         """The total bytes of their records."""
         self._sliced = False
         """True if any records are in a file."""
+        self._scarce_files = 0
         self._must_respond = False
         """True if a result must reach the client immediately."""
         self._to_poll: list[CachedPartition] = []
@@ -374,6 +377,9 @@ class DelayedFetch:
                 if shared is not None:
                     shared[replica, cached.requested] = found
                 return False
+        if self._scarce_files >= SCARCE_FILES_MAX and self._size:
+            self._omitted.append(cached)
+            return False
         self._max_offset = max_offset
         self._awaited = cached
         self._reading_inline = True
@@ -400,6 +406,12 @@ class DelayedFetch:
             found.records, found.size, found.end = result, result.length, result.end
             self._size += result.length
             self._sliced = True
+            if result.file.scarce:
+                small = result.length <= _COPY_MAX_BYTES and self._size <= _TAILS_MAX_BYTES
+                if small and (copy := result.copy()) is not None:
+                    found.records = copy
+                else:
+                    self._scarce_files += 1
         elif cached.requested[2] < self._max_offset:
             self._omitted.append(cached)
         if not self._reading_inline:
@@ -450,9 +462,8 @@ class DelayedFetch:
     def _copy_slices(self) -> None:
         """Replace the file slices by their bytes, where that needs no disk access."""
         for found in self._found.values():
-            part = found.records
-            if not isinstance(part, bytes) and (piece := part.file.peek(part.position, part.length)) is not None:
-                found.records = bytes(piece)
+            if isinstance(found.records, FileSlice):
+                found.records = found.records.copy() or found.records
 
     def _record_results(self) -> tuple[list[FetchedPartition], bool]:
         """Record in the session what the client is about to learn.

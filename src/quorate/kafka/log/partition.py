@@ -9,7 +9,7 @@ from logging import getLogger
 from struct import Struct
 from typing import Final
 
-from quorate.errors import StorageError
+from quorate.errors import StorageError, TooManyOpenFilesError
 from quorate.kafka.log import truncation
 from quorate.kafka.log.damage import Damage
 from quorate.kafka.log.file_names import folder_of
@@ -339,6 +339,8 @@ class PartitionLog(LogFiles):
             return
         try:
             file = self.volume.disk.file(segment.path)
+        except TooManyOpenFilesError:
+            self.volume.run(find(self, offset, max_bytes, below, done, at_least_one))  # It waits for a descriptor.
         except StorageError as error:
             self.volume.fail(error)
             done(self.volume.failure())

@@ -31,6 +31,8 @@ _LARGE_GAP_BYTES: Final = 1 << 14
 _ATTEMPTS: Final = 3
 """The number of index entries that are tried before a search starts at the beginning of the segment."""
 _ABORTED_CHUNK: Final = 4096 * ENTRY_SIZE
+SCARCE_FILES_MAX: Final = 2
+"""The number of slices with a ``scarce`` file that one response may hold. The rest waits for the next response."""
 
 
 class FileSlice:
@@ -50,8 +52,15 @@ class FileSlice:
     def __len__(self) -> int:
         return self.length
 
+    def copy(self) -> bytes | None:
+        """Return the batches if that needs no disk access. Unlike the slice, they keep no file open."""
+        piece = self.file.peek(self.position, self.length)
+        return None if piece is None else bytes(piece)
+
 
 class _NoFile:
+    scarce = False
+
     def read(self, offset: int, length: int, done: ReadDone) -> None:
         raise AssertionError("an empty slice cannot be read")
 
@@ -137,7 +146,7 @@ def read_verified(
             stop = error.damage.position  # the next read starts there, and reports the damage
         if stop <= position:
             break
-        return FileSlice(log.volume.disk.file(segment.path), position, stop - position, scan.next_offset)
+        return FileSlice((yield log.volume.open(segment.path)), position, stop - position, scan.next_offset)
     return EMPTY_SLICE
 
 

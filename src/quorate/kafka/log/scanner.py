@@ -7,7 +7,7 @@ from contextlib import suppress
 from logging import getLogger
 from typing import Any, Final
 
-from quorate.errors import StorageError
+from quorate.errors import StorageError, TooManyOpenFilesError
 from quorate.kafka.log.damage import Damage, DamageError, SetAsideSegments
 from quorate.kafka.log.file_names import INDEX, SNAPSHOT, TIME_INDEX, path_of
 from quorate.kafka.log.leader_epoch_cache import LeaderEpochCache
@@ -171,6 +171,8 @@ class SegmentScanner:
         """Read from the file. In an open log, an unreadable segment in a directory that still exists is damage."""
         try:
             data: bytes = yield self._volume.read(self.path, position, length)
+        except TooManyOpenFilesError:
+            raise
         except StorageError as error:
             if self.epochs is None or not self._volume.disk.exists(self.path.rpartition("/")[0]):
                 raise

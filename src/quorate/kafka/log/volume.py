@@ -13,9 +13,9 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Any, Final, Protocol, TypeVar
 
-from quorate.common.disk import Done, LogDisk, Operation
+from quorate.common.disk import Done, File, LogDisk, Operation
 from quorate.common.environment import MILLISECOND, Environment
-from quorate.errors import StorageError
+from quorate.errors import StorageError, TooManyOpenFilesError
 from quorate.kafka.log.schedule import DEFAULT_SCHEDULE
 from quorate.kafka.log.tail_cache import TailCache
 from quorate.kafka.protocol import ErrorCode, KafkaError
@@ -27,6 +27,7 @@ Result = TypeVar("Result")
 
 _CACHED_ENTRIES_MAX: Final = 1 << 20
 """The maximum number of cached index entries over all logs of the directory, which take 8 MB."""
+_REOPEN_DELAY: Final = 20 * MILLISECOND
 
 
 class Appender(Protocol):
@@ -161,18 +162,32 @@ class Volume:
         """Return a step that deletes a file or directory."""
         return lambda resume: self.disk.discard(path, resume)
 
-    def read(self, path: str, offset: int, length: int) -> Step:
-        """Return a step whose result is the bytes read."""
+    def open(self, path: str) -> Step:
+        """Return a step whose result is the ``File``. If no descriptor is left, it waits for one."""
 
-        def read(resume: Callable[[Any], None]) -> None:
+        def attempt(resume: Callable[[Any], None]) -> None:
             try:
                 file = self.disk.file(path)
             except StorageError as error:
-                resume(error)
+                if isinstance(error, TooManyOpenFilesError) and self.error is None:
+                    self.env.call_at(self.env.now() + _REOPEN_DELAY, partial(self.open(path), resume))
+                else:
+                    resume(error)
+            else:
+                resume(file)
+
+        return attempt
+
+    def read(self, path: str, offset: int, length: int) -> Step:
+        """Return a step whose result is the bytes read."""
+
+        def read(resume: Callable[[Any], None], file: File | StorageError) -> None:
+            if isinstance(file, StorageError):
+                resume(file)
             else:
                 file.read(offset, length, resume)
 
-        return read
+        return lambda resume: self.open(path)(partial(read, resume))
 
     def gather(self, tasks: Iterable[Steps]) -> Step:
         """Return a step that runs the tasks concurrently. It ends after all of them, and fails with the first error.

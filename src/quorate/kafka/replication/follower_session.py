@@ -17,6 +17,7 @@ from quorate.common.environment import MILLISECOND, Timer
 from quorate.kafka.config.definitions import RACK_AWARE_SELECTOR
 from quorate.kafka.log import FileSlice
 from quorate.kafka.log.damage import DamageError
+from quorate.kafka.log.reader import SCARCE_FILES_MAX
 from quorate.kafka.metadata.acls import CLUSTER, CLUSTER_ACTION, CLUSTER_NAME
 from quorate.kafka.network.counters import EXPECTED_ERRORS, FETCH_FOLLOWER
 from quorate.kafka.network.request import Request, RequestChannel
@@ -176,6 +177,7 @@ class FollowerSession:
         self._rows: dict[_FollowedPartition, _Row] = {}
         self._size = 0
         """The total bytes of the records in ``_rows``."""
+        self._scarce_files = 0
         self._omitted: list[_FollowedPartition] = []
         """The partitions that did not fit into the response."""
         self._must_respond = False
@@ -249,7 +251,7 @@ class FollowerSession:
             self._forget(key)
         self._request = self._reading = None
         self._to_poll, self._rows, self._omitted = [], {}, []
-        self._epoch = self._size = 0
+        self._epoch = self._size = self._scarce_files = 0
         self.waiting = False
 
     def close(self) -> None:
@@ -303,6 +305,8 @@ class FollowerSession:
             elif (tail := log.read_tail(offset, end, left)) is not None:
                 rows[followed] = (number, 0, log.high_watermark, log.start_offset, None, tail[0])
                 self._size += len(tail[0])
+            elif self._size and self._scarce_files >= SCARCE_FILES_MAX:
+                self._omit(followed)
             else:
                 self._reading, self._reading_inline = followed, True
                 read = partial(self._read, followed, log.high_watermark, log.start_offset)
@@ -373,8 +377,9 @@ class FollowerSession:
             self._must_respond = True
             replica.traffic.failed_fetches += result.code not in EXPECTED_ERRORS
         elif result.length:
-            copy = result.file.peek(result.position, result.length) if result.length <= _COPY_MAX_BYTES else None
-            self._rows[followed] = (number, 0, high_watermark, log_start, None, result if copy is None else bytes(copy))
+            copy = result.copy() if result.length <= _COPY_MAX_BYTES else None
+            self._rows[followed] = (number, 0, high_watermark, log_start, None, copy or result)
+            self._scarce_files += copy is None and result.file.scarce
             self._size += result.length
         else:
             self._omit(followed)
@@ -407,7 +412,7 @@ class FollowerSession:
                 self.ready.pop(followed, None)
                 followed.replica.traffic.replicated_out += len(records)
         self._rows.clear()
-        self._request, self._size = None, 0
+        self._request, self._size, self._scarce_files = None, 0, 0
         request.send(write_response(request.header.correlation_id, 0, _SESSION_ID, topics))
 
     def _add_high_watermarks(self) -> bool:

@@ -49,6 +49,8 @@ _log = logging.getLogger(__name__)
 LOCK_FILE = "quorate.lock"
 _INLINE_BYTES: Final = 1 << 20
 """The largest read or batch, in bytes, that runs on the event loop's thread."""
+_REOPEN_SECONDS: Final = 0.02
+"""The time after which a flush tries again to open its file, if no descriptor was left."""
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
@@ -103,10 +105,13 @@ def _size_inline(operations: Sequence[Operation]) -> int:
 class DiskFile:
     """The ``common.disk.File`` implementation for a real file."""
 
-    __slots__ = ("_loop", "_path", "_reader", "file")
+    __slots__ = ("_loop", "_path", "_reader", "file", "scarce")
 
-    def __init__(self, file: OpenFile, path: str, loop: asyncio.AbstractEventLoop, reader: Worker) -> None:
+    def __init__(
+        self, file: OpenFile, path: str, loop: asyncio.AbstractEventLoop, reader: Worker, scarce: bool
+    ) -> None:
         self.file = file
+        self.scarce = scarce
         self._path = path
         self._loop = loop
         self._reader = reader
@@ -175,6 +180,7 @@ class FileDisk:
         self._reader = Worker(loop, f"disk {root}, reads")
         self._to_read = OpenFiles(self.root, os.O_RDONLY)
         """The event loop's own file cache. It learns of renames and removals when their batch completes."""
+        self._scarce_from = file_limits.for_responses()
         self._flushes = BackgroundSyncer(loop, root, self._measured)
         self._flush_slots = file_limits.for_files()
         """The number of further flushes that may start. Each keeps its file open until it ends."""
@@ -225,9 +231,10 @@ class FileDisk:
         if self._closed:
             raise StorageError(f"{full}: the disk is closed")
         try:
-            return DiskFile(self._to_read.get_file(path), full, self._loop, self._reader)
+            file = self._to_read.get_file(path)
         except OSError as error:
             raise failure(full, error) from None
+        return DiskFile(file, full, self._loop, self._reader, file.fd >= self._scarce_from)
 
     def free_bytes(self) -> int:
         volume = self._volume()
@@ -428,7 +435,10 @@ class FileDisk:
             self._loop.call_soon(done, None)
             return
         except OSError as failed:
-            self._loop.call_soon(self._flushed, path, done, failed)
+            if failed.errno in file_limits.EXHAUSTED:
+                self._loop.call_later(_REOPEN_SECONDS, self._flush, path, done)  # No sync has been attempted yet.
+            else:
+                self._loop.call_soon(self._flushed, path, done, failed)
             return
         self._flushes.flush(path, file, lambda failed: self._flushed(path, done, failed))
 

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Final
 
 from quorate.common.disk import Allocate, MakeFolder, Operation, Piece, Remove, Rename, Sync, Truncate, Write
-from quorate.errors import StorageError
+from quorate.errors import StorageError, TooManyOpenFilesError
 from quorate.runtime.disk.open_files import OpenFile, OpenFiles
 from quorate.runtime.process import file_limits
 
@@ -161,4 +161,5 @@ def reason(error: OSError) -> str:
 
 
 def failure(path: str, error: OSError) -> StorageError:
-    return StorageError(f"{path}: {reason(error)}")
+    kind = TooManyOpenFilesError if error.errno in file_limits.EXHAUSTED else StorageError
+    return kind(f"{path}: {reason(error)}")

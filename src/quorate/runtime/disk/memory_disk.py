@@ -27,6 +27,8 @@ class MemoryVolume:
 
 
 class _MemoryFile:
+    scarce = False
+
     def __init__(self, content: bytearray, loop: asyncio.AbstractEventLoop) -> None:
         self._content = content
         self._loop = loop

@@ -15,6 +15,8 @@ from typing import Final, TypeVar
 
 RESERVED: Final = 32
 """The descriptors kept for files and member connections. With a low limit, a quarter of it is kept."""
+EXHAUSTED: Final = (errno.EMFILE, errno.ENFILE)
+"""The error numbers that mean that no descriptor is left."""
 _SPARE_DESCRIPTORS: Final = 8
 _held: list[int] = []
 Value = TypeVar("Value")
@@ -54,6 +56,12 @@ def for_written_files() -> int:
     return 0 if limit == resource.RLIM_INFINITY else limit // 4
 
 
+def for_responses() -> int:
+    """Return the descriptor number below which responses may keep any number of files open until they are sent."""
+    limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    return 1 << 31 if limit == resource.RLIM_INFINITY else limit // 2
+
+
 def reserve() -> None:
     """Fill the reserve of descriptors for files."""
     with contextlib.suppress(OSError):
@@ -71,7 +79,7 @@ def open_with_reserve(open_file: Callable[[], Value], give_up: Callable[[], bool
         try:
             return open_file()
         except OSError as error:
-            if error.errno not in (errno.EMFILE, errno.ENFILE):
+            if error.errno not in EXHAUSTED:
                 raise
             if not give_up():
                 if not _held:

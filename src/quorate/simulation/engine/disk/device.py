@@ -60,6 +60,8 @@ class _OpenFile:
 
     __slots__ = ("_disk", "_file", "_path")
 
+    scarce = False
+
     def __init__(self, disk: "VirtualDisk", path: str, file: VirtualFile) -> None:
         self._disk = disk
         self._path = path
