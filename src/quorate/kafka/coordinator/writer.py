@@ -66,8 +66,6 @@ class HighWatermarkWaiter:
             self._scheduled = True
             self._env.call_soon(self._check)
 
-    def notify(self) -> None: ...
-
     def _check(self) -> None:
         self._scheduled = False
         if self in self._replica.consumers and self._replica.partition.high_watermark >= self._offset:
