@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 from logging import getLogger
 from typing import Protocol
 
+from quorate.errors import RemoteProtocolError
 from quorate.kafka.network.error_response import error_response
 from quorate.kafka.protocol import ErrorCode, Message, RequestHeader, encode_response
 from quorate.kafka.protocol.fetch import FilePart
@@ -150,6 +151,10 @@ class Request:
         try:
             message = error_response(self.header, self.frame, self.body_offset, code)
             parts = () if message is None else (encode_response(self.header, message),)
+        except RemoteProtocolError as error:
+            # The handler refused the request before it had decoded all of it.
+            log.warning("disconnecting client %s on %s: %s", self.host, self.listener, error)
+            parts = ()
         except Exception:
             log.exception("cannot build the error response to %s", self.header.api.name)
             parts = ()
