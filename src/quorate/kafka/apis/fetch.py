@@ -386,6 +386,9 @@ class DelayedFetch:
         read = log.read if found.aborted is None else partial(read_committed, log, found.aborted)
         read(offset, left, max_offset, self._read, at_least_one=not self._size)
         self._reading_inline = False
+        return self._is_reading()
+
+    def _is_reading(self) -> bool:
         return self._awaited is not None
 
     def _read(self, result: FileSlice | KafkaError) -> None:

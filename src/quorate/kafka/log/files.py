@@ -45,6 +45,19 @@ _BATCH_COST: Final = 2048
 """Recovery needs about as long for one batch as for this many bytes of content."""
 
 
+class _UnsyncedPath:
+    """A path that must be synced before the records from ``offset`` on are durable.
+
+    Entries are compared by identity, because a path may be added again for newer changes while it is being synced.
+    """
+
+    __slots__ = ("offset", "path")
+
+    def __init__(self, offset: int, path: str) -> None:
+        self.offset = offset
+        self.path = path
+
+
 class LogFiles:
     """The segments and offsets of a log.
 
@@ -224,7 +237,9 @@ class LogFiles:
         disk busy.
         """
         # A killed process may not have synced the evidence for its batches.
-        self._unsynced_paths = self._auxiliary_paths(end_offset) if self._empty else [(0, f"{folder}/{WRITTEN_EPOCH}")]
+        self._unsynced_paths = (
+            self._auxiliary_paths(end_offset) if self._empty else [_UnsyncedPath(0, f"{folder}/{WRITTEN_EPOCH}")]
+        )
         """Pairs of an offset and a file or directory that must be synced before the log is durable past that offset."""
         self._syncing = False
         self._flushing = False
@@ -488,7 +503,7 @@ class LogFiles:
         self.written_epoch, self.written_epoch_start = self.epochs.latest, self.epochs.latest_start
         path = f"{self.folder}/{WRITTEN_EPOCH}"
         self.volume.enqueue([Write(path, 0, [self._pack_evidence()])], self.volume.check)
-        self._unsynced_paths.append((self.written_offset, path))
+        self._unsynced_paths.append(_UnsyncedPath(self.written_offset, path))
         if not (self.syncs_each_append or self._empty):
             self.run(self._sync_new_paths())
 
@@ -552,22 +567,19 @@ class LogFiles:
     def _flush_written(self) -> Steps:
         yield self.volume.flush(self.active_segment.path)
 
-    def _auxiliary_paths(self, offset: int) -> list[tuple[int, str]]:
+    def _auxiliary_paths(self, offset: int) -> list[_UnsyncedPath]:
         """Return the paths other than segments that must be durable, as entries for ``_unsynced_paths``."""
         paths = (f"{self.folder}/{METADATA}", f"{self.folder}/{WRITTEN_EPOCH}", self.folder, "")
-        return [(offset, path) for path in paths]
+        return [_UnsyncedPath(offset, path) for path in paths]
 
     def _sync_paths(self, end: int) -> Steps:
         """Sync the pending paths that the offsets before ``end`` depend on."""
-        unsynced = [name for name in self._unsynced_paths if name[0] < end]
+        unsynced = [entry for entry in self._unsynced_paths if entry.offset < end]
         if unsynced:
             yield self.volume.submit()  # a flush bypasses the queue, which may still have to create these paths
-        for path in dict.fromkeys([path for _, path in unsynced]):
+        for path in dict.fromkeys([entry.path for entry in unsynced]):
             yield self.volume.flush(path)
-        # Compare by identity: the same path may have been added again for newer changes.
-        self._unsynced_paths = [
-            name for name in self._unsynced_paths if not any(name is synced_path for synced_path in unsynced)
-        ]
+        self._unsynced_paths = [entry for entry in self._unsynced_paths if entry not in unsynced]
 
     # ---- segments
 
@@ -620,7 +632,7 @@ class LogFiles:
         self.volume.enqueue(operations, self.volume.check)
         self.segments.append(segment)
         self.active_segment = segment
-        self._unsynced_paths.append((base, self.folder))
+        self._unsynced_paths.append(_UnsyncedPath(base, self.folder))
         self.flush_to(base)
         return segment
 
@@ -679,9 +691,11 @@ class LogFiles:
             self.written_epoch = -1  # the next write records the new start of its epoch
         # If a power loss undid the truncation, a later segment would not continue the log.
         self._unsynced_paths = [
-            (min(offset, end), path) for offset, path in self._unsynced_paths if path != self.active_segment.path
+            _UnsyncedPath(min(entry.offset, end), entry.path)
+            for entry in self._unsynced_paths
+            if entry.path != self.active_segment.path
         ]
-        self._unsynced_paths.append((end, self.active_segment.path))
+        self._unsynced_paths.append(_UnsyncedPath(end, self.active_segment.path))
         self.generation += 1
         base = self.active_segment.base_offset
         lowered = base < max(self.recovery_point, self.cleaned_offset) or end < max(
@@ -717,7 +731,7 @@ class LogFiles:
         self.end_offset = self.written_offset = self.durable_offset = start
         self._pending_ends = deque([start] * len(self._pending_ends))
         self.high_watermark = start
-        self._unsynced_paths.append((start, self.folder))
+        self._unsynced_paths.append(_UnsyncedPath(start, self.folder))
         self.generation += 1
         self.start_offset, self.written_epoch = start, -1
         self.recovery_point = self._flush_to = self.written_from = self.epochs_from = 0

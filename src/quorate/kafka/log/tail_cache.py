@@ -35,6 +35,8 @@ class Tail:
         if at < 0:
             return None
         data, base = self.chunks[at], positions[at]
+        if start == base and stop - base == len(data):
+            return data
         if stop - base > len(data):
             data = b"".join(self.chunks[at : bisect_left(positions, stop, at)])
         return data[start - base : stop - base]

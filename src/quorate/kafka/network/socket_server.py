@@ -246,17 +246,9 @@ class ClientConnection:
             self._set_reading(False)
             return
         frames, in_flight = self._frames.complete, self._in_flight
-        first = True
         self._busy = True
         try:
-            deferred, self._deferred = self._deferred, None
-            if deferred is not None and in_flight and not in_flight[-1].responded:
-                first = False
-                running = in_flight[-1]
-                try:
-                    deferred()
-                except Exception:
-                    running.fail_internally()
+            first = self._deferred is None or not self._run_deferred()
             while (
                 frames
                 and self._connection is not None
@@ -297,6 +289,18 @@ class ClientConnection:
         reading = not (frames or self._write_paused or self._muted_until or self._deferred)
         if reading != self._reading:
             self._set_reading(reading)
+
+    def _run_deferred(self) -> bool:
+        """Continue the last request, unless it has its response. Return whether it ran. It may defer work again."""
+        deferred, self._deferred = self._deferred, None
+        if deferred is None or not self._in_flight or self._in_flight[-1].responded:
+            return False
+        running = self._in_flight[-1]
+        try:
+            deferred()
+        except Exception:
+            running.fail_internally()
+        return True
 
     def end_blocking_fetch(self) -> None:
         """Complete a Fetch that only waits for more data, if another request is queued behind it."""

@@ -366,5 +366,5 @@ class TransactionCoordinator:
             and (duration < 0 or now - transaction.state.started > duration)
             and (matches is None or matches(transaction.id))
         ]
-        unknown = [name for name in wanted if name not in (*STATE_NAMES, *_TRANSIENT_STATES)]
+        unknown = [name for name in wanted if name not in STATE_NAMES and name not in _TRANSIENT_STATES]
         request.respond({"unknown_state_filters": unknown, "transaction_states": rows})
