@@ -22,10 +22,12 @@ COMPILED ?=
 ifdef COMPILED
 # The contents of the compiled wheel precede the clone's sources on the path.
 PACKAGE := build/compiled
-PYTEST := PYTHONPATH=$(CURDIR)/$(PACKAGE) $(BIN)/python -m pytest -o pythonpath=.
+PYTEST := PYTHONPATH=$(CURDIR)/$(PACKAGE) $(BIN)/python -m pytest -o pythonpath=. -m "not soak and not patches"
 # Some other tests patch or trace functions, which compiled modules do not allow.
 TESTS := tests/compat/zookeeper/test_differential.py tests/simulation/zookeeper/test_seeds.py \
-	tests/integration/kv/test_client.py tests/unit/zookeeper tests/unit/consensus tests/unit/kv
+	tests/integration/kv/test_client.py tests/unit/zookeeper tests/unit/consensus tests/unit/kv \
+	tests/unit/kafka tests/simulation/kafka/test_seeds.py tests/faults/fuzz/test_kafka.py \
+	tests/integration/kafka/test_clients.py tests/integration/kafka/test_security.py
 else
 PYTEST := $(BIN)/python -m pytest
 TESTS := tests/integration tests/simulation tests/unit

@@ -18,10 +18,12 @@ from setuptools import Extension, setup
 # - consensus/paxos/group, peer: the simulation's checker intercepts their calls.
 # - consensus/paxos/host: the Kafka controller subclasses its class.
 # - consensus/paxos/messages: its comparisons use __slots__.
-# - kafka: compiling saves the brokers about a fifth of their user time at best (docs/decisions/0026).
+# - kafka/protocol/compiler, messages: their time goes into the codecs that they generate at run time.
+# - kafka/protocol/errors: uncompiled modules subclass KafkaError.
+# - kafka/network/counters, kafka/metadata: they copy and compare objects by the names in __slots__.
 # - transactions: it consists of generators, which are no faster when compiled.
 #
-# The simulation patches kv and consensus/paxos only to plant bugs, which requires pure Python.
+# The simulation patches kv, kafka and consensus/paxos only to plant bugs, which requires pure Python.
 COMPILED = {
     "zookeeper": """
         common/histogram
@@ -90,6 +92,52 @@ COMPILED = {
         kv/server/fair_queue
         kv/server/watches
         kv/protocol/wire
+    """,
+    "kafka": """
+        kafka/apis/fetch
+        kafka/apis/fetch_session
+        kafka/apis/produce
+        kafka/apis/produce_batching
+        kafka/coordinator/broker_client
+        kafka/coordinator/shards
+        kafka/coordinator/transaction/coordinator
+        kafka/coordinator/transaction/marker_channel
+        kafka/coordinator/transaction/metadata
+        kafka/coordinator/transaction/operation
+        kafka/coordinator/transaction/shard
+        kafka/coordinator/transaction/transitions
+        kafka/coordinator/transaction/write_txn_markers
+        kafka/coordinator/transaction_verification
+        kafka/coordinator/write_batcher
+        kafka/coordinator/writer
+        kafka/log/files
+        kafka/log/partition
+        kafka/log/producer_state
+        kafka/log/segment
+        kafka/log/tail_cache
+        kafka/log/validation
+        kafka/log/volume
+        kafka/network/dispatch
+        kafka/network/network_client
+        kafka/network/purgatory
+        kafka/network/request
+        kafka/network/socket_server
+        kafka/protocol/batches
+        kafka/protocol/bounds
+        kafka/protocol/fetch/request
+        kafka/protocol/fetch/response
+        kafka/protocol/frames
+        kafka/protocol/header
+        kafka/protocol/produce
+        kafka/protocol/replica_fetch
+        kafka/protocol/varints
+        kafka/replication/contract
+        kafka/replication/follower_session
+        kafka/replication/follower_state
+        kafka/replication/isr
+        kafka/replication/partition
+        kafka/replication/replica
+        kafka/replication/replica_fetcher
     """,
 }
 

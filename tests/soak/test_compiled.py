@@ -10,13 +10,15 @@ from tests.support.processes import ROOT
 
 PURE = ROOT / "src"
 COMPILED = ROOT / "build" / "compiled"
-SEEDS = range(1, 13)
 MODULES = {
     "zab": "quorate.zookeeper.server.server",
     "paxos": "quorate.kv.store.state_machine",
     "shards": "quorate.kv.store.intents",
+    "kafka": "quorate.kafka.log.partition",
 }
 """One compiled module that each protocol's simulation uses."""
+SEEDS = {"zab": 12, "paxos": 12, "shards": 12, "kafka": 40}
+"""The number of seeds. Kafka's first twelve include the faulty peer and damaged disks, as its ``test_seeds`` checks."""
 
 
 def run(packages: Path, protocol: str, seed: int, trace: Path) -> str:
@@ -43,7 +45,7 @@ def test_compiled_build_produces_same_events(protocol: str, tmp_path: Path) -> N
     assert found.stdout.startswith(str(COMPILED))
     assert found.stdout.rstrip().endswith(".so")
     trace = tmp_path / "trace.json"
-    for seed in SEEDS:
+    for seed in range(1, SEEDS[protocol] + 1):
         output = run(PURE, protocol, seed, trace)
         events = trace.read_bytes()
         assert run(COMPILED, protocol, seed, trace) == output

@@ -58,6 +58,7 @@ def test_strings_have_kafka_length_limit(api: Api, version: int, message: Messag
         (Api.FETCH, {"forgotten_topics_data": [{}] * 5}),
     ],
 )
+@pytest.mark.patches
 def test_topics_without_partitions_count_against_the_limit(
     api: Api, version: int, message: Message, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -104,6 +105,7 @@ def test_fetch_sessions_per_connection_are_limited() -> None:
     assert session_fetch(other, kept, 1)["error_code"] == 0
 
 
+@pytest.mark.patches
 def test_fetch_session_size_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(fetch_session, "PARTITIONS_MAX", 2)
     _, client = one_node("t")
@@ -175,6 +177,7 @@ def test_duplicate_partition_gets_one_response(api: Api, version: int) -> None:
     assert indexes == expected
 
 
+@pytest.mark.patches
 def test_long_produce_yields_to_other_work_and_keeps_its_order(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("quorate.kafka.apis.produce.SLICE", 0)
     nodes, client = one_node(*"tuv")

@@ -46,6 +46,7 @@ def test_sessionless_fetch_lists_all_partitions_but_polls_only_changed_ones() ->
     nodes.until(lambda: len(replica_of(nodes, "u").consumers) == 1, 1)
 
 
+@pytest.mark.patches
 def test_sessionless_fetch_notices_what_wakes_no_consumer(monkeypatch: pytest.MonkeyPatch) -> None:
     _, client = one_node("t")
     produce(client, "t", batch("a"))
@@ -67,6 +68,7 @@ def test_sessionless_fetch_notices_what_wakes_no_consumer(monkeypatch: pytest.Mo
     assert row()["error_code"] == ErrorCode.TOPIC_AUTHORIZATION_FAILED
 
 
+@pytest.mark.patches
 def test_consumers_that_are_woken_together_keep_their_own_version_limits_and_rights(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -88,6 +90,7 @@ def test_consumers_that_are_woken_together_keep_their_own_version_limits_and_rig
 
 
 @pytest.mark.parametrize(("commits", "max_wait_ms", "delayed"), [(3, 500, True), (3, 1, False), (1, 500, False)])
+@pytest.mark.patches
 def test_busy_broker_delays_only_busy_consumers(
     commits: int, max_wait_ms: int, delayed: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:

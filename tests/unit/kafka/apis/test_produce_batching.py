@@ -179,6 +179,7 @@ def delaying(monkeypatch: pytest.MonkeyPatch) -> kafka_nodes.Client:
 
 
 @pytest.mark.parametrize(("value", "acks"), [("x" * SMALL, -1), ("x", 1)], ids=["large", "acks=1"])
+@pytest.mark.patches
 def test_request_that_never_waits_overtakes_only_other_connections(
     delaying: kafka_nodes.Client, value: str, acks: int
 ) -> None:
@@ -191,6 +192,7 @@ def test_request_that_never_waits_overtakes_only_other_connections(
     assert produce_result(delayed())["base_offset"] == 1
 
 
+@pytest.mark.patches
 def test_delayed_append_does_not_reach_the_log_of_a_stopped_broker(delaying: kafka_nodes.Client) -> None:
     nodes = delaying.nodes
     broker = nodes.nodes[1].broker

@@ -71,6 +71,7 @@ def test_records_get_consecutive_offsets() -> None:
 
 
 @pytest.mark.parametrize("limit", ["DECOMPRESSED_MAX", "ITEMS_MAX"])
+@pytest.mark.patches
 def test_compressed_batches_have_limits(limit: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(validation, limit, 1000)
     assert code(framed(MANY, 10_240, START_MS, ZSTD)) == ErrorCode.MESSAGE_TOO_LARGE
@@ -108,6 +109,7 @@ def test_step_reads_a_bounded_number_of_items(headers: bool) -> None:
     assert sum(1 for _ in iter(batch.step, False)) >= 4
 
 
+@pytest.mark.patches
 def test_large_batches_are_time_sliced_and_keep_their_order(monkeypatch: pytest.MonkeyPatch) -> None:
     """One client disconnects during its validation. Another client is served before the large batches."""
     monkeypatch.setattr("quorate.kafka.apis.produce.SLICE", 0)
@@ -172,6 +174,7 @@ def test_large_batch_is_recompressed_in_steps(target: int) -> None:
 
 
 @pytest.mark.parametrize("limit", ["DECOMPRESSED_MAX", "ITEMS_MAX"])
+@pytest.mark.patches
 def test_batch_that_could_not_be_read_again_is_not_compressed(limit: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(validation, limit, 1000)
     assert code(framed(MANY, 10_240, START_MS), compression_type="lz4") == ErrorCode.MESSAGE_TOO_LARGE

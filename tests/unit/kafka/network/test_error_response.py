@@ -61,6 +61,7 @@ def test_response_without_an_error_field_closes_the_connection(monkeypatch: pyte
     assert response() is None
 
 
+@pytest.mark.patches
 def test_failed_produce_with_acks_0_closes_the_connection(monkeypatch: pytest.MonkeyPatch) -> None:
     nodes, client = one_node("t")
     monkeypatch.setattr("quorate.kafka.apis.produce.ClientBatch", bug)
@@ -68,12 +69,14 @@ def test_failed_produce_with_acks_0_closes_the_connection(monkeypatch: pytest.Mo
     nodes.until(lambda: bool(client.close_reason))
 
 
+@pytest.mark.patches
 def test_produce_that_fails_after_its_write_gets_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
     _, client = one_node("t")
     monkeypatch.setattr("quorate.kafka.apis.produce.write_produce_response", bug)
     assert produce(client, "t", batch("a"), partition=0)["error_code"] == -1
 
 
+@pytest.mark.patches
 def test_produce_that_fails_in_a_later_time_slice_gets_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
     _, client = one_node("t")
     monkeypatch.setattr("quorate.kafka.apis.produce.SLICE", 0)
@@ -87,6 +90,7 @@ def test_produce_that_fails_in_a_later_time_slice_gets_an_error(monkeypatch: pyt
 
 
 @pytest.mark.parametrize("woken", [False, True])
+@pytest.mark.patches
 def test_fetch_that_fails_after_waiting_gets_an_error(woken: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     nodes, client = one_node("t")
     response = client.begin(Api.FETCH, 12, max_wait_ms=1000, min_bytes=1, topics=[fetch_topic("t", 0)])

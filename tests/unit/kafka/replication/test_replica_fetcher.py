@@ -57,6 +57,7 @@ def test_restarted_follower_catches_up_and_rejoins_the_isr() -> None:
     assert broker.replicas.all["first", 0].log.end_offset == 30
 
 
+@pytest.mark.patches
 def test_follower_sends_no_fetch_while_all_partitions_back_off() -> None:
     nodes, _ = three_nodes()
     client = Client(nodes, leader_of(nodes, "first"))
@@ -71,6 +72,7 @@ def test_follower_sends_no_fetch_while_all_partitions_back_off() -> None:
     assert produce(client, "first", batch("y"))["error_code"] == 0
 
 
+@pytest.mark.patches
 def test_divergence_in_the_response_to_an_earlier_fetch_is_ignored(caplog: pytest.LogCaptureFixture) -> None:
     """Two fetches get the same divergence. The follower has truncated and fetches again before the second response."""
     nodes, _ = three_nodes()

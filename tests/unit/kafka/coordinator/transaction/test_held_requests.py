@@ -128,6 +128,7 @@ def test_lost_complete_state_only_repeats_the_markers(bumps_epoch: bool, monkeyp
     assert stored_states(nodes)[-1] == "CompleteAbort"
 
 
+@pytest.mark.patches
 def test_complete_state_is_written_if_the_next_state_is_not(monkeypatch: pytest.MonkeyPatch) -> None:
     nodes, producer, _, _ = start()
     coordinator = coordinator_id(nodes)

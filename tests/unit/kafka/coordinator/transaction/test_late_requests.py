@@ -62,6 +62,7 @@ def test_late_end_txn_does_not_commit_the_next_transaction() -> None:
     assert producer.end(False) == 0
 
 
+@pytest.mark.patches
 def test_batch_is_dropped_if_a_marker_overtakes_its_verification(monkeypatch: pytest.MonkeyPatch) -> None:
     producer, client = start_producer()
     held: list[Any] = []
