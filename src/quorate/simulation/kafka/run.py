@@ -130,17 +130,21 @@ class Run(run.Run[World]):
     def _read_all(self) -> None:
         """Read every replica into the history. All must have the same records, including every acknowledged one."""
         self._phase("everything is read")
-        image = self.world.image()
-        assert image is not None
-        client = self._client("last")
-        readers = []
-        for number, state in enumerate(image.topics["t"].partitions):
-            for broker in state.replicas:
-                client = self._client(f"r{number}.{broker}")
-                readers.append(FinalReader(client, self.history, number, broker))
-        self._until(
-            lambda: next((str(reader) for reader in readers if not reader.done), ""), "the final read does not finish"
-        )
+        readers: dict[tuple[int, int], FinalReader] = {}
+
+        def unread() -> str:
+            """Read the current replicas, because a delayed reassignment may still replace one."""
+            image = self.world.image()
+            assert image is not None
+            partitions = enumerate(image.topics["t"].partitions)
+            replicas = [(number, broker) for number, state in partitions for broker in state.replicas]
+            for number, broker in replicas:
+                if (number, broker) not in readers:
+                    client = self._client(f"r{number}.{broker}")
+                    readers[number, broker] = FinalReader(client, self.history, number, broker)
+            return next((str(readers[replica]) for replica in replicas if not readers[replica].done), "")
+
+        self._until(unread, "the final read does not finish")
 
     def _read_transactions(self, transactors: list[TransactionalProducer]) -> None:
         image = self.world.image()
