@@ -240,7 +240,7 @@ class LogFiles:
         self._unsynced_paths = (
             self._auxiliary_paths(end_offset) if self._empty else [_UnsyncedPath(0, f"{folder}/{WRITTEN_EPOCH}")]
         )
-        """Pairs of an offset and a file or directory that must be synced before the log is durable past that offset."""
+        """The files and directories that must be synced before the log is durable past their offsets."""
         self._syncing = False
         self._flushing = False
         self._flush_to = recovery_point
