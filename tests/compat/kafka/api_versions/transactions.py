@@ -123,6 +123,17 @@ def end_txn(session: Session) -> None:
         fenced = Transaction(session, f"-fenced-{version}").add(topic, version)
         Transaction(session, f"-fenced-{version}")
         end(fenced, True, False)
+    for version in (3, 5):
+        # A late commit, after the producer has begun its next transaction, and after another one has taken over.
+        earlier = Transaction(session, f"-next-{version}").add(topic, version)
+        earlier.end(True, version)
+        identity = earlier.identity(producer_epoch=earlier.epoch + (version == 5))
+        session.call(Api.ADD_PARTITIONS_TO_TXN, version, **_add_partitions(identity, [topic]))
+        end(earlier, True)
+        replaced = Transaction(session, f"-replaced-{version}").add(topic, version)
+        replaced.end(True, version)
+        Transaction(session, f"-replaced-{version}")
+        end(replaced, True, False)
     session.failure(**late.identity(transactional_id="unknown"), committed=True)
     session.failure(**late.identity(producer_id=1 << 40), committed=True)
     session.failure(session.ports.brokers[2], **late.identity(), committed=True)

@@ -19,6 +19,7 @@ from tests.integration.kafka.raw_requests import (
     join,
     now_ms,
     send_request,
+    when_loaded,
 )
 from tests.support.kafka import APACHE, OURS, Cluster, Node, why_no_apache
 from tests.support.kafka_wire import Fields
@@ -38,6 +39,7 @@ pytestmark = pytest.mark.parametrize(
     scope="module",
 )
 
+NO_TIMEOUT = (1 << 31) - 1
 CONTROLLER_SETTINGS = {
     "num.partitions": 2,
     "default.replication.factor": 2,
@@ -55,6 +57,8 @@ BROKER_SETTINGS = {
     "max.request.partition.size.limit": 2,
     "offsets.topic.num.partitions": 2,
     "producer.id.expiration.check.interval.ms": 100,
+    "transaction.abort.timed.out.transaction.cleanup.interval.ms": 100,
+    "transaction.max.timeout.ms": NO_TIMEOUT,
     "transaction.state.log.min.isr": 1,
     "transaction.state.log.num.partitions": 1,
 }
@@ -170,6 +174,34 @@ def test_transaction_verification_changes_at_run_time(node: Node) -> None:
     wait_until(lambda: send() == ErrorCode.INVALID_TXN_STATE, TIMEOUT_S, "the batch is refused")
     with changed(node, "transaction.partition.verification.enable", "false"):
         wait_until(lambda: send() == 0, TIMEOUT_S, "the batch is accepted")
+
+
+@pytest.mark.setting("transaction.max.timeout.ms")
+def test_transaction_with_the_largest_timeout_stays_open(node: Node) -> None:
+    Topic(node, "prepared").create()
+
+    def begin(name: str, timeout_ms: int) -> Fields:
+        producer = init_producer(node, name, timeout_ms)
+        identity = {"transactional_id": name} | {key: producer[key] for key in ("producer_id", "producer_epoch")}
+        row = {**identity, "topics": [{"name": "prepared", "partitions": [0]}]}
+        fields = {f"v3_and_below_{key}": value for key, value in row.items()}
+
+        def added() -> bool:
+            [topic] = send_request(node, "AddPartitionsToTxn", 3, **fields)["results_by_topic_v3_and_below"]
+            return not topic["results_by_partition"][0]["partition_error_code"]
+
+        wait_until(added, TIMEOUT_S, "the transaction begins")
+        return identity
+
+    def described(name: str) -> Fields:
+        return dict(send_request(node, "DescribeTransactions", 0, transactional_ids=[name])["transaction_states"][0])
+
+    prepared = begin("prepared", NO_TIMEOUT)
+    begin("brief", 1)
+    wait_until(lambda: described("brief")["transaction_state"] == "CompleteAbort", TIMEOUT_S, "the other one times out")
+    found = described("prepared")
+    assert (found["transaction_state"], found["transaction_timeout_ms"]) == ("Ongoing", NO_TIMEOUT)
+    assert when_loaded(lambda: send_request(node, "EndTxn", 5, committed=True, **prepared)["error_code"]) == 0
 
 
 @pytest.mark.setting("max.connections.per.ip.overrides")
