@@ -254,7 +254,13 @@ class Kafka(Workload):
     # ---- Effects of the jobs
 
     def _list(self, api: str, version: int, field: str) -> list[Any]:
-        responses = [wire.request(api, version) for wire in self.wires.values()]
+        responses: list[Any] = []
+
+        def loaded() -> bool:
+            responses[:] = [wire.request(api, version) for wire in self.wires.values()]
+            return all(response["error_code"] != KafkaError.COORDINATOR_LOAD_IN_PROGRESS for response in responses)
+
+        wait_until(loaded, TIMEOUT, f"the coordinators respond to {api}")
         assert not any(response["error_code"] for response in responses), responses
         return [entry for response in responses for entry in response[field]]
 

@@ -2,9 +2,12 @@
 
 It handles InitProducerId (versions 0 to 5), AddPartitionsToTxn (0 to 5), AddOffsetsToTxn (0 to 4), EndTxn (0 to 5),
 DescribeTransactions (0) and ListTransactions (0 to 2).
+
+A response that has written nothing waits for a ``ReadBarrier``. The exceptions are retriable errors, and two successes
+that are too frequent for that: a verification, and AddOffsetsToTxn for a partition that the transaction already has.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from functools import partial
 
 from quorate.common.environment import Environment
@@ -202,24 +205,38 @@ class TransactionCoordinator:
             codes = dict.fromkeys(partitions, ErrorCode.OPERATION_NOT_ATTEMPTED)
             respond(codes | dict.fromkeys(missing, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION))
         elif row["verify_only"]:
-            try:
-                shard = self.shards.for_key(row["transactional_id"])
-                transaction = shard.transactions.get(row["transactional_id"])
-                if transaction is None:
-                    raise KafkaError(ErrorCode.INVALID_PRODUCER_ID_MAPPING)
-                transitions.check_producer(transaction.state, row["producer_id"], row["producer_epoch"])
-            except KafkaError as error:
-                on_result(error.code)
-                return
-            known = transaction.state.partitions
-            respond(
-                {
-                    topic_partition: ErrorCode.NONE if topic_partition in known else ErrorCode.TRANSACTION_ABORTABLE
-                    for topic_partition in partitions
-                }
-            )
+            self._verify(row, partitions, respond, on_result)
         else:
-            self._add_to_transaction(row, frozenset(partitions), 2 if version >= _BATCHED_FROM else 0, on_result)
+            transaction_version = 2 if version >= _BATCHED_FROM else 0
+            self._add_to_transaction(row, frozenset(partitions), transaction_version, on_result, confirm=True)
+
+    def _verify(
+        self,
+        row: Message,
+        partitions: Collection[TopicPartition],
+        respond: Callable[[dict[TopicPartition, ErrorCode]], None],
+        failed: ResultCallback,
+    ) -> None:
+        """Check that the transaction has these partitions. A write in flight does not delay this."""
+        try:
+            shard = self.shards.for_key(row["transactional_id"])
+        except KafkaError as error:
+            failed(error.code)
+            return
+        try:
+            transaction = shard.transactions.get(row["transactional_id"])
+            if transaction is None:
+                raise KafkaError(ErrorCode.INVALID_PRODUCER_ID_MAPPING)
+            transitions.check_producer(transaction.state, row["producer_id"], row["producer_epoch"])
+        except KafkaError as error:
+            shard.reject(error.code, failed)
+            return
+        known = transaction.state.partitions
+        codes = {each: ErrorCode.NONE if each in known else ErrorCode.TRANSACTION_ABORTABLE for each in partitions}
+        if any(codes.values()):
+            shard.barrier.confirm(lambda code: failed(code) if code else respond(codes))
+        else:
+            respond(codes)
 
     def add_offsets(self, request: Request) -> None:
         """Handle AddOffsetsToTxn: add the partition that stores the group's offsets to the transaction."""
@@ -236,12 +253,21 @@ class TransactionCoordinator:
             self._finder.create(OFFSETS_TOPIC, lambda: on_result(ErrorCode.COORDINATOR_NOT_AVAILABLE))
             return
         topic_partition = (OFFSETS_TOPIC, partition_of(message["group_id"], len(topic.partitions)))
-        self._add_to_transaction(message, frozenset((topic_partition,)), 0, on_result)
+        self._add_to_transaction(message, frozenset((topic_partition,)), 0, on_result, confirm=False)
 
     def _add_to_transaction(
-        self, message: Message, partitions: frozenset[TopicPartition], version: int, on_result: ResultCallback
+        self,
+        message: Message,
+        partitions: frozenset[TopicPartition],
+        version: int,
+        on_result: ResultCallback,
+        *,
+        confirm: bool,
     ) -> None:
-        """Add partitions to the transaction that ``message`` names. The first partitions begin the transaction."""
+        """Add partitions to the transaction that ``message`` names. The first partitions begin the transaction.
+
+        With ``confirm``, the response waits for a read barrier if the transaction already has the partitions.
+        """
         transactional_id = message["transactional_id"]
 
         def action(shard: TransactionShard, fresh_id: int) -> None:
@@ -254,10 +280,12 @@ class TransactionCoordinator:
                 partitions,
                 version,
             )
-            if next_state is None:
-                on_result(ErrorCode.NONE)
-            else:
+            if next_state is not None:
                 shard.change(transaction, next_state, on_result)
+            elif confirm:
+                shard.barrier.confirm(on_result)
+            else:
+                on_result(ErrorCode.NONE)
 
         if not transactional_id:
             on_result(ErrorCode.INVALID_REQUEST)
@@ -294,7 +322,8 @@ class TransactionCoordinator:
                 fresh_id,
             )
             if next_state is None:
-                respond(ErrorCode.NONE, transaction.state)
+                # In an outdated state, the producer's next transaction looks like a retry too.
+                shard.barrier.confirm(partial(respond, state=transaction.state))
                 return
             # The producer id and epoch after the markers are written. The producer can use them immediately.
             completed = transitions.complete(next_state, now)
@@ -308,19 +337,31 @@ class TransactionCoordinator:
     # ---- DescribeTransactions, ListTransactions
 
     def describe(self, request: Request) -> None:
-        request.respond(
-            {"transaction_states": [self._described(name) for name in request.message["transactional_ids"]]}
-        )
+        rows: list[Message] = []
+        positions: dict[TransactionShard, list[int]] = {}
+        for name in request.message["transactional_ids"]:
+            try:
+                if not name:
+                    raise KafkaError(ErrorCode.INVALID_REQUEST)
+                shard = self.shards.for_key(name)
+            except KafkaError as error:
+                rows.append({"transactional_id": name, "error_code": error.code})
+            else:
+                positions.setdefault(shard, []).append(len(rows))
+                rows.append(self._described(shard, name))
 
-    def _described(self, name: str) -> Message:
-        try:
-            if not name:
-                raise KafkaError(ErrorCode.INVALID_REQUEST)
-            transaction = self.shards.for_key(name).transactions.get(name)
-            if transaction is None:
-                raise KafkaError(ErrorCode.TRANSACTIONAL_ID_NOT_FOUND)
-        except KafkaError as error:
-            return {"transactional_id": name, "error_code": error.code}
+        def confirmed(failures: dict[TransactionShard, ErrorCode]) -> None:
+            for shard, code in failures.items():
+                for at in positions[shard]:
+                    rows[at] = {"transactional_id": rows[at]["transactional_id"], "error_code": code}
+            request.respond({"transaction_states": rows})
+
+        _confirm_all(positions, confirmed)
+
+    def _described(self, shard: TransactionShard, name: str) -> Message:
+        transaction = shard.transactions.get(name)
+        if transaction is None:
+            return {"transactional_id": name, "error_code": ErrorCode.TRANSACTIONAL_ID_NOT_FOUND}
         state = transaction.state
         topics: dict[str, list[int]] = {}
         for topic, number in sorted(state.partitions):
@@ -367,4 +408,25 @@ class TransactionCoordinator:
             and (matches is None or matches(transaction.id))
         ]
         unknown = [name for name in wanted if name not in STATE_NAMES and name not in _TRANSIENT_STATES]
-        request.respond({"unknown_state_filters": unknown, "transaction_states": rows})
+        response = {"unknown_state_filters": unknown, "transaction_states": rows}
+        # This is the only error after which Java's admin client repeats the request.
+        retry = {"error_code": ErrorCode.COORDINATOR_LOAD_IN_PROGRESS}
+        _confirm_all(shards, lambda failures: request.respond(retry if failures else response))
+
+
+def _confirm_all(
+    shards: Collection[TransactionShard], callback: Callable[[dict[TransactionShard, ErrorCode]], None]
+) -> None:
+    """Wait for a read barrier in each shard. ``callback`` gets the errors of those that have failed."""
+    results: dict[TransactionShard, ErrorCode] = {}
+    count = len(shards)
+
+    def on_result(shard: TransactionShard, code: ErrorCode) -> None:
+        results[shard] = code
+        if len(results) == count:
+            callback({each: error for each, error in results.items() if error})
+
+    if not shards:
+        callback({})
+    for shard in tuple(shards):
+        shard.barrier.confirm(partial(on_result, shard))

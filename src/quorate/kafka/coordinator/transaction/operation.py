@@ -82,10 +82,18 @@ class TransactionOperation:
             elif self._needs_id and fresh_id == NONE and (transaction is None or transaction.state.exhausted):
                 context.ids.generate(self.run)
             else:
-                self._action(shard, fresh_id)
-                self.completed = True
+                self._execute(shard, fresh_id)
         except KafkaError as error:
             self.fail(error.code)
+
+    def _execute(self, shard: TransactionShard, fresh_id: int) -> None:
+        try:
+            self._action(shard, fresh_id)
+        except KafkaError as error:
+            self.completed = True
+            shard.reject(error.code, self._failed)
+        else:
+            self.completed = True
 
     def _must_wait(self, transaction: TransactionEntry) -> bool:
         in_transition = transaction.ending or (transaction.busy and not self._ends)

@@ -28,6 +28,7 @@ from quorate.kafka.coordinator.transaction.metadata import (
     transaction_key,
     unpack_state,
 )
+from quorate.kafka.coordinator.transaction.read_barrier import ReadBarrier
 from quorate.kafka.coordinator.transaction.settings import TransactionSettings
 from quorate.kafka.coordinator.turn_queue import TurnQueue
 from quorate.kafka.coordinator.write_batcher import WriteBatcher
@@ -102,6 +103,7 @@ class TransactionShard:
         self._settings = settings
         self._markers = markers
         self._writer = CoordinatorWriter(env, batcher, replica, settings.commit_timeout)
+        self.barrier = ReadBarrier(env, replica, self._writer)
         self._timers: list[Timer] = []
         self._unwritten: dict[TransactionEntry, TransactionMetadata] = {}
         """The Complete states that are not in the log. A timer is set while there are any."""
@@ -176,6 +178,13 @@ class TransactionShard:
         if transaction.busy:
             raise KafkaError(ErrorCode.CONCURRENT_TRANSACTIONS)
         return transaction
+
+    def reject(self, error: ErrorCode, callback: ResultCallback) -> None:
+        """Report an error that follows from the state. Unless clients retry it, the state is confirmed first."""
+        if error == ErrorCode.CONCURRENT_TRANSACTIONS:
+            callback(error)
+        else:
+            self.barrier.confirm(lambda code: callback(code or error))
 
     def change(self, transaction: TransactionEntry, state: TransactionMetadata, callback: ResultCallback) -> None:
         """Store the next state of a transactional id, which may be new.
