@@ -60,12 +60,12 @@ AREAS = {
 """The description and the messages of each module. An API name stands for its request and its response."""
 
 EXTENSIONS = {
-    "BrokerRegistrationRequest": "seen_metadata_offset i64 #100 =-1",
+    "BrokerRegistrationRequest": "seen_metadata_offset i64 #100 =-1\n  replaced_broker_epoch i64 #101 =-2",
     "BrokerHeartbeatResponse": "metadata_offset i64 #100 =-1",
 }
 """The tagged fields that Quorate appends to Kafka's messages."""
 EXTENSIONS_NOTE = (
-    "Fields with tag 100 are Quorate's own (see ``quorum.broker_lifecycle``). Apache Kafka skips unknown tags."
+    "Fields with tags from 100 are Quorate's own (see ``quorum.broker_lifecycle``). Apache Kafka skips unknown tags."
 )
 SHORT = {
     "int8": "i8",

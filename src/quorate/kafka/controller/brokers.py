@@ -17,13 +17,20 @@ from quorate.kafka.protocol import ErrorCode, KafkaError, Message
 FENCE, UNFENCE = 1, -1
 SHUTTING_DOWN = 1
 """The values of the fields of a BrokerRegistrationChangeRecord."""
+ANY_EPOCH = -2
+"""The ``replaced_broker_epoch`` of a request without that field. As in Apache Kafka, it has no condition."""
 
 _DEFAULT_FEATURE_RANGES = {"metadata.version": (1, 1)}
 """The supported range of a feature that a broker does not list. For any other feature it is (0, 0)."""
 
 
 def register(builder: ResultBuilder, request: Message) -> Message:
-    """Handle BrokerRegistration, from a new process or one that updates its registration. Raises KafkaError."""
+    """Handle BrokerRegistration, from a new process or one that updates its registration. Raises KafkaError.
+
+    A new process must name the epoch of the registration that it replaces (compare-and-swap). Otherwise the response is
+    STALE_BROKER_EPOCH with that epoch, and the process tries again. A dead process cannot know the epoch of its
+    successor, so its request never replaces that one, however late it arrives and whichever controller gets it.
+    """
     image = builder.image
     id_, incarnation = request["broker_id"], request["incarnation_id"]
     if request["cluster_id"] != image.cluster_id:
@@ -38,6 +45,8 @@ def register(builder: ResultBuilder, request: Message) -> Message:
     same = known is not None and known.incarnation == incarnation
     if known is not None and not same and builder.has_session(id_):
         raise KafkaError(ErrorCode.DUPLICATE_BROKER_REGISTRATION, "Another broker is registered with that broker id.")
+    if known is not None and not same and request["replaced_broker_epoch"] not in (known.epoch, ANY_EPOCH):
+        return {"error_code": ErrorCode.STALE_BROKER_EPOCH, "broker_epoch": known.epoch}
     _check_directories(builder, id_, request["log_dirs"])
     _check_features(builder, request["features"])
     for listener in request["listeners"]:

@@ -248,6 +248,7 @@ class QuorumController:
         )
 
     def _has_session(self, broker: int) -> bool:
+        """Return whether a new process must wait for the old one. A voter never does, because it has only one."""
         return broker not in self.voters() and self._sessions.alive(self.env.now(), broker)
 
     def _submit(self, builder: ResultBuilder, on_commit: Callable[[bool], None]) -> None:
@@ -291,7 +292,8 @@ class QuorumController:
 
     def _register(self, builder: ResultBuilder, request: Message) -> Message:
         response = brokers.register(builder, request)
-        self._sessions.touch(self.env.now(), request["broker_id"], new=True)
+        if response["error_code"] == ErrorCode.NONE:
+            self._sessions.touch(self.env.now(), request["broker_id"], new=True)
         return response
 
     def _heartbeat(self, builder: ResultBuilder, request: Message) -> Message:

@@ -83,6 +83,8 @@ class BrokerLifecycleManager:
         self._metadata = metadata
         self._registration = registration
         self._incarnation = env.random.randbytes(16)
+        self._replaced_epoch = registration.previous_epoch
+        """The epoch of the registration that this process expects to replace. See ``controller.brokers.register``."""
         self._interval = interval
         self._shutdown_timeout = shutdown_timeout
         self._unfenced = unfenced
@@ -196,6 +198,10 @@ class BrokerLifecycleManager:
             if code == ErrorCode.NONE and not isinstance(response, KafkaError):
                 self._backoff = _BACKOFF_MIN
                 callback(response)
+            elif isinstance(response, dict) and response.get("broker_epoch", -1) >= 0:
+                # The registration did not name the epoch that it replaces.
+                self._replaced_epoch = response["broker_epoch"]
+                self._send_next()
             else:
                 self._on_error(api, code, str(response) if isinstance(response, KafkaError) else code.name)
 
@@ -248,6 +254,7 @@ class BrokerLifecycleManager:
             "log_dirs": [directory for directory in own.directories if directory not in self._offline_dirs],
             "previous_broker_epoch": own.previous_epoch,
             "seen_metadata_offset": own.metadata_offset,
+            "replaced_broker_epoch": self._replaced_epoch,
         }
 
     def _registered(self, response: Message) -> None:

@@ -35,6 +35,7 @@ def registration(broker: int, incarnation: int = 0, **others: Any) -> Message:
         "log_dirs": [bytes((broker, 255)) * 8],
         "previous_broker_epoch": -1,
         "seen_metadata_offset": -1,
+        "replaced_broker_epoch": brokers.ANY_EPOCH,
         **others,
     }
 

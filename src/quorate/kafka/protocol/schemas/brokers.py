@@ -1,6 +1,6 @@
 """Requests from brokers to the controller.
 
-Fields with tag 100 are Quorate's own (see ``quorum.broker_lifecycle``). Apache Kafka skips unknown tags.
+Fields with tags from 100 are Quorate's own (see ``quorum.broker_lifecycle``). Apache Kafka skips unknown tags.
 """
 
 TABLE = """
@@ -22,6 +22,7 @@ BrokerRegistrationRequest 0-4 flexible 0+
   log_dirs [uuid] 2+ ~
   previous_broker_epoch i64 3+ ~ =-1
   seen_metadata_offset i64 #100 =-1
+  replaced_broker_epoch i64 #101 =-2
 
 BrokerRegistrationResponse 0-4 flexible 0+
   throttle_time_ms i32
