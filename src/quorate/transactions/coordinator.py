@@ -80,7 +80,7 @@ class BaseCoordinator(ABC, Generic[ClientT, ExecutorT]):
         self._client: ClientT | None = None
         decision_log: DecisionLog
         if isinstance(decisions, Path):
-            decision_log = LocalLog(decisions)
+            decision_log = LocalLog(decisions, space)
         elif isinstance(decisions, str) and decisions.startswith(SCHEME):
             decision_log = ZooKeeperLog(decisions, space)
         elif isinstance(decisions, str):

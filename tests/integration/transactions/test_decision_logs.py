@@ -16,7 +16,7 @@ from kazoo.client import KazooClient
 from tests.support.ensembles import OURS, THEIRS, Ensemble
 from tests.support.kv_cluster import KvCluster
 
-from quorate.errors import QuorateError, RemoteProtocolError
+from quorate.errors import QuorateError, RemoteProtocolError, UsageError
 from quorate.transactions.drivers.ensemble import replace
 from quorate.transactions.executors.aio import StepHook, no_hook
 from quorate.transactions.executors.blocking import BlockingExecutor
@@ -24,7 +24,7 @@ from quorate.transactions.gtid import Gtid, new
 from quorate.transactions.logs.kv import KvLog
 from quorate.transactions.logs.local import LocalLog
 from quorate.transactions.logs.zookeeper import ZooKeeperLog
-from quorate.transactions.protocol.decision_log import TOO_LATE
+from quorate.transactions.protocol.decision_log import REGISTER_BYTES_MAX, TOO_LATE, Register
 from quorate.transactions.protocol.flow import call_method
 from quorate.transactions.protocol.participant import Branch
 from quorate.transactions.protocol.records import Decision, DecisionRecord
@@ -43,8 +43,8 @@ class LogStorage:
         self._open = open_
         self._ended = ended
 
-    def open(self) -> Any:
-        log = self._open(self.space)
+    def open(self, space: str = "") -> Any:
+        log = self._open(space or self.space)
         self._ended.callback(log.close)
         return log
 
@@ -74,7 +74,7 @@ def theirs(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ensemble]:
 def place(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[LogStorage]:
     with ExitStack() as ended:
         if request.param == "local":
-            yield LogStorage(lambda space: LocalLog(tmp_path / space), ended)
+            yield LogStorage(lambda space: LocalLog(tmp_path / "decisions", space), ended)
         elif request.param == "store":
             cluster: KvCluster = request.getfixturevalue("store")
             yield LogStorage(lambda space: KvLog(ended.enter_context(cluster.client()), space), ended)
@@ -99,6 +99,62 @@ def abort(gtid: Gtid, by: str = "another") -> DecisionRecord:
 
 def packed(records: Sequence[DecisionRecord]) -> list[bytes]:
     return sorted(record.pack() for record in records)
+
+
+class TestRegisters:
+    def test_write_needs_the_stored_version(self, place: LogStorage) -> None:
+        one, another = place.open(), place.open()
+        assert do(one, "read_register", "events", "a") is None
+        assert not do(one, "write_register", "events", "a", 1, b"absent")
+        assert do(one, "write_register", "events", "a", 0, b"first")
+        assert do(another, "read_register", "events", "a") == Register("a", 1, b"first")
+        assert do(another, "write_register", "events", "a", 1, b"")
+        for version in (0, 1, 3):
+            assert not do(one, "write_register", "events", "a", version, b"stale")
+        assert do(place.open(), "read_register", "events", "a") == Register("a", 2, b"")
+
+    def test_registers_belong_to_a_space_and_a_participant(self, place: LogStorage) -> None:
+        log, gtid = place.open(), place.gtid()
+        do(log, "decide", commit(gtid))
+        assert list(do(log, "registers", "events")) == []
+        for participant, name in (("events", "b"), ("events", "a"), ("events-2", "a")):
+            assert do(log, "write_register", participant, name, 0, participant.encode())
+        assert do(place.open(place.space + "-2"), "write_register", "events", "a", 0, b"another space")
+        assert packed(do(log, "records")) == packed([commit(gtid)])
+        do(log, "forget", [gtid], gtid.deadline + 1)
+        assert list(do(place.open(), "registers", "events")) == [("a", 1, b"events"), ("b", 1, b"events")]
+
+    def test_largest_value_is_stored(self, place: LogStorage) -> None:
+        one, another = place.open(), place.open()
+        for version, value in enumerate([bytes(REGISTER_BYTES_MAX), bytes(range(250)) * (REGISTER_BYTES_MAX // 250)]):
+            assert do(one, "write_register", "events", "a", version, value)
+            assert list(do(another, "registers", "events")) == [("a", version + 1, value)]
+        with pytest.raises(UsageError, match="900001 bytes"):
+            do(one, "write_register", "events", "a", 2, bytes(REGISTER_BYTES_MAX + 1))
+        with pytest.raises(UsageError, match="not a valid register name"):
+            do(one, "write_register", "events", "a/b", 0, b"")
+
+    def test_racing_writes_have_one_winner(self, place: LogStorage) -> None:
+        logs = [place.open() for _ in range(3)]
+        barrier = threading.Barrier(len(logs))
+
+        def write(writer: int, version: int) -> bool:
+            barrier.wait(60)
+            return bool(do(logs[writer], "write_register", "events", "a", version, bytes([writer])))
+
+        with ThreadPoolExecutor(len(logs)) as threads:
+            for version in range(4):
+                won = list(threads.map(write, range(len(logs)), [version] * len(logs)))
+                assert sorted(won) == [False, False, True]
+                assert do(logs[0], "read_register", "events", "a") == ("a", version + 1, bytes([won.index(True)]))
+
+    def test_write_is_one_request(self, place: LogStorage) -> None:
+        log = place.open()
+        do(log, "write_register", "events", "a", 0, b"")
+        points: set[str] = set()
+        for name, version in (("a", 1), ("b", 0)):
+            assert do(log, "write_register", "events", name, version, b"", watch=lambda _, point: points.add(point))
+        assert points <= {"write_register", "log: write register"}
 
 
 class TestContract:

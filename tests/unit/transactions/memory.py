@@ -9,7 +9,7 @@ from typing import Any
 
 from quorate.transactions.errors import ParticipantError, StepTimeoutError, UnknownBranchError, VotedNoError
 from quorate.transactions.gtid import Gtid, new
-from quorate.transactions.protocol.decision_log import presumed_abort
+from quorate.transactions.protocol.decision_log import Register, check_register, presumed_abort
 from quorate.transactions.protocol.flow import All, Call, Done, Failed, Flow, Sleep
 from quorate.transactions.protocol.participant import Branch, Outcome, Participant, Prepared, Vote
 from quorate.transactions.protocol.records import DecisionRecord, amended
@@ -139,6 +139,7 @@ class MemoryLog:
 
     def __init__(self) -> None:
         self.kept: dict[str, DecisionRecord] = {}
+        self.stored_registers: dict[tuple[str, str], Register] = {}
         self.horizon = 0.0
         self.loses: list[str] = []
         self.calls: list[str] = []
@@ -193,6 +194,23 @@ class MemoryLog:
             self.kept.pop(gtid.text, None)
 
     def claim_sweep(self, by: str, now: float, every: float) -> bool:
+        return True
+
+    def registers(self, participant: str) -> list[Register]:
+        self._called("registers")
+        return sorted(found for (owner, _), found in self.stored_registers.items() if owner == participant)
+
+    def read_register(self, participant: str, name: str) -> Register | None:
+        self._called("read register")
+        return self.stored_registers.get((participant, name))
+
+    def write_register(self, participant: str, name: str, version: int, value: bytes) -> bool:
+        check_register(name, value)
+        self._called("write register")
+        found = self.stored_registers.get((participant, name))
+        if version != (0 if found is None else found.version):
+            return False
+        self.stored_registers[participant, name] = Register(name, version + 1, value)
         return True
 
     def close(self) -> None:

@@ -6,6 +6,7 @@ record the abort of an overdue transaction (``intent_resolver``)::
     quorate/txn/<space>/d/<gtid>    the decision record, JSON (docs/formats.md)
     quorate/txn/<space>/horizon     Unix time; a transaction with an earlier deadline can no longer be decided
     quorate/txn/<space>/sweep       the time and the coordinator of the last sweep
+    quorate/txn/<space>/r/<participant>/<name>    a participant's register; its version is that of the key
 
 A record is written once, on two conditions: no record exists, and the horizon is still the one that the deadline was
 compared with. So the first writer decides. A transaction that has no record and a deadline before the horizon is
@@ -34,6 +35,11 @@ def prefix_of(space: str) -> str:
 
 def key_of(prefix: str, gtid: str) -> str:
     return f"{prefix}d/{gtid}"
+
+
+def register_prefix_of(prefix: str, participant: str) -> str:
+    """Return the prefix of the keys of a participant's registers."""
+    return f"{prefix}r/{participant}/"
 
 
 class DecisionKeys:

@@ -19,7 +19,7 @@ from quorate.kv.protocol import decisions
 from quorate.kv.protocol.commands import Condition, Write
 from quorate.transactions.errors import VotedNoError
 from quorate.transactions.gtid import Gtid, check_space
-from quorate.transactions.protocol.decision_log import presumed_abort
+from quorate.transactions.protocol.decision_log import Register, check_register, presumed_abort
 from quorate.transactions.protocol.flow import Flow, call, now
 from quorate.transactions.protocol.records import DecisionRecord, merged, unpack
 
@@ -189,6 +189,25 @@ class KvLog:
                 [modified_at(key, revision)],
                 [put(key, json.dumps([now, by]).encode())],
             )
+        except ConflictError:
+            return False
+        return True
+
+    def registers(self, participant: str) -> Flow[Sequence[Register]]:
+        prefix = decisions.register_prefix_of(self.prefix, participant)
+        items: Sequence[Item] = yield from self._call("list registers", "list", prefix)
+        return [Register(item.key.removeprefix(prefix), item.version, item.value) for item in items]
+
+    def read_register(self, participant: str, name: str) -> Flow[Register | None]:
+        key = decisions.register_prefix_of(self.prefix, participant) + name
+        item: Item | None = yield from self._call("read register", "get", key)
+        return None if item is None else Register(name, item.version, item.value)
+
+    def write_register(self, participant: str, name: str, version: int, value: bytes) -> Flow[bool]:
+        check_register(name, value)
+        key = decisions.register_prefix_of(self.prefix, participant) + name
+        try:
+            yield from self._call("write register", "commit", [version_is(key, version)], [put(key, value)])
         except ConflictError:
             return False
         return True

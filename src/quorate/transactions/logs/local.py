@@ -1,10 +1,14 @@
 """A decision log in one file, for a single machine and for tests. Processes that share the file use a file lock.
 
 The file is a sequence of entries, each ``u32 length, u32 CRC-32 of the rest, u8 kind, u64 flushed, body``. An entry is
-a record, the removal of one, or a cell (the file's identity, the horizon, or the last sweep). Zeros are preallocated
-after the entries, because a flush that does not change the file's size takes half the time. Concurrent decisions of
-several threads share one write and one flush (group commit). A file that consists mostly of removed records is
-rewritten, and replaces the old one.
+a record, the removal of one, a register, or a cell (the file's identity, the horizon, or the last sweep). Zeros are
+preallocated after the entries, because a flush that does not change the file's size takes half the time. Concurrent
+decisions of several threads share one write and one flush (group commit). A file that consists mostly of obsolete
+entries is rewritten, and replaces the old one.
+
+Bodies are text, and a register's value is in Base64. So a body has no zeros, and cannot be mistaken for the end of the
+entries or for an entry. The first register rewrites the file as format 2. Versions that know only format 1 then refuse
+the file, instead of dropping its registers in their next rewrite.
 
 ``flushed`` is the length of the file that the entry's writer knew to be on disk. After a power failure, any subset of
 the unflushed pages may have been written. So everything after the first incomplete entry is overwritten with zeros;
@@ -12,10 +16,12 @@ otherwise it could be read as entries once the gap is filled. If a later entry s
 flushed, the file is corrupt.
 """
 
+import base64
 import errno
 import fcntl
 import json
 import os
+import stat
 import struct
 import threading
 import zlib
@@ -27,18 +33,19 @@ from types import TracebackType
 
 from quorate.errors import CorruptionError, StorageError
 from quorate.runtime.process import fork, syscalls
-from quorate.transactions.gtid import Gtid
-from quorate.transactions.protocol.decision_log import presumed_abort
+from quorate.transactions.gtid import Gtid, check_space
+from quorate.transactions.protocol.decision_log import Register, check_register, presumed_abort
 from quorate.transactions.protocol.records import VERSION, DecisionRecord, merged, unpack
 
 _HEAD = struct.Struct(">II")
 _KIND = struct.Struct(">BQ")
-_RECORD, _REMOVE, _HORIZON, _SWEEP, _IDENTITY = range(1, 6)
-ENTRY_MAX = 1 << 20
+_RECORD, _REMOVE, _HORIZON, _SWEEP, _IDENTITY, _REGISTER = range(1, 7)
+ENTRY_MAX = 2 << 20
 _REWRITE_BYTES = 4 << 20
 _PREALLOCATE_BYTES = 1 << 20
 _READ_BYTES = 1 << 12
 _MAGIC = b"quorate transactions 1\n"
+_MAGIC_WITH_REGISTERS = b"quorate transactions 2\n"
 _RECORD_PREFIX = f'{{"v":{VERSION},"gtid":"'.encode()
 """The prefix of an encoded record."""
 
@@ -49,8 +56,8 @@ class LocalLog:
     blocks = True
     """The methods block on the disk."""
 
-    def __init__(self, path: Path | str) -> None:
-        """Open the file, and create it and its directory if necessary.
+    def __init__(self, path: Path | str, space: str = "default") -> None:
+        """Open the file, and create it and its directory if necessary. ``space`` is the coordinator's space.
 
         Raises:
             StorageError: The file cannot be opened or read.
@@ -59,6 +66,9 @@ class LocalLog:
         self.path = Path(path)
         self._records: dict[str, DecisionRecord | bytes] = {}
         """The records, by transaction id. Those of other processes are decoded on demand, which is rare."""
+        self._space = check_space(space)
+        self._registers: dict[str, tuple[int, bytes]] = {}
+        """The version and the entry's body of each register, by ``<space>/<participant>/<name>``."""
         self._horizon = 0.0
         self._swept = (0.0, "")
         self._lock = threading.Lock()
@@ -207,7 +217,7 @@ class LocalLog:
                 entries.append((_HORIZON, repr(horizon).encode(), None))
             entries += [(_REMOVE, gtid.text.encode(), None) for gtid in gtids if gtid.text in self._records]
             self._append(entries)
-            if self._at > _REWRITE_BYTES and self._live_bytes < self._at // 4:
+            if self._mostly_obsolete():
                 self._rewrite()
 
     def claim_sweep(self, by: str, now: float, every: float) -> bool:
@@ -218,6 +228,39 @@ class LocalLog:
                 return False
             self._append([(_SWEEP, json.dumps([now, by]).encode(), None)])
             return True
+
+    def registers(self, participant: str) -> Sequence[Register]:
+        prefix = f"{self._space}/{participant}/"
+        with self._locked():
+            self._catch_up()
+            found = sorted(item for item in self._registers.items() if item[0].startswith(prefix))
+            mark = self._written
+        self._flush(mark)
+        return [_register(key.removeprefix(prefix), *stored) for key, stored in found]
+
+    def read_register(self, participant: str, name: str) -> Register | None:
+        with self._locked():
+            self._catch_up()
+            stored = self._registers.get(f"{self._space}/{participant}/{name}")
+            mark = self._written
+        self._flush(mark)
+        return None if stored is None else _register(name, *stored)
+
+    def write_register(self, participant: str, name: str, version: int, value: bytes) -> bool:
+        check_register(name, value)
+        key = f"{self._space}/{participant}/{name}"
+        body = f"{key} {version + 1} ".encode() + base64.b64encode(value)
+        with self._locked():
+            self._catch_up()
+            matches = self._registers.get(key, (0, b""))[0] == version
+            if matches and (not self._registers or self._mostly_obsolete()):
+                self._rewrite({key: (version + 1, body)})
+                return True
+            if matches:
+                self._append([(_REGISTER, body, None)])
+            mark = self._written
+        self._flush(mark)
+        return matches
 
     # ---- The file
 
@@ -254,6 +297,8 @@ class LocalLog:
                 os.close(self._descriptor)
                 self._descriptor = new
                 self._reset_state()
+                # The other process may not have made the replacement durable yet, or may have died before it did.
+                self._sync_folder()
         except BaseException:
             with suppress(OSError):
                 self._unlock_file()
@@ -266,6 +311,7 @@ class LocalLog:
     def _reset_state(self) -> None:
         self._records.clear()
         self._sizes.clear()
+        self._registers.clear()
         self._horizon, self._swept = 0.0, (0.0, "")
         self._at = self._preallocated = self._durable = self._live_bytes = 0
 
@@ -273,9 +319,9 @@ class LocalLog:
         """Read the entries that other processes have appended."""
         if not self._at:
             data = os.pread(self._descriptor, len(_MAGIC), 0)
-            if data and not data.startswith(_MAGIC) and not _MAGIC.startswith(data.rstrip(b"\0")):
-                raise CorruptionError(str(self.path), 0, "this is not a decision log")
-            if not data.startswith(_MAGIC):
+            if data not in (_MAGIC, _MAGIC_WITH_REGISTERS):
+                if not _MAGIC.startswith(data.rstrip(b"\0")):
+                    raise CorruptionError(str(self.path), 0, "this is not a decision log of format 1 or 2")
                 self._initialize_file()
                 return
             self._at = len(_MAGIC)
@@ -352,6 +398,11 @@ class LocalLog:
             name = body.decode()
             self._records.pop(name, None)
             self._live_bytes -= self._sizes.pop(name, 0)
+        elif kind == _REGISTER:
+            encoded, version, _ = body.split(b" ")
+            key = encoded.decode()
+            self._live_bytes += len(body) - len(self._registers.get(key, (0, b""))[1])
+            self._registers[key] = (int(version), body)
         elif kind == _IDENTITY:
             if self._identity not in ("", body.decode()):
                 raise StorageError(f"{self.path}: the file was replaced by another decision log")
@@ -362,12 +413,15 @@ class LocalLog:
             time, by = json.loads(body)
             self._swept = (float(time), str(by))
 
-    def _append(self, entries: "Sequence[_Entry]") -> None:
-        """Append entries. They are visible to all processes immediately, and durable after the next flush."""
+    def _check_writable(self) -> None:
         if self._failed is not None:
             raise StorageError(
                 f"{self.path}: an earlier flush failed ({self._failed.strerror}), so nothing more is written"
             )
+
+    def _append(self, entries: "Sequence[_Entry]") -> None:
+        """Append entries. They are visible to all processes immediately, and durable after the next flush."""
+        self._check_writable()
         file, up_to = self._own_flush
         if file == self._file:
             self._durable = max(self._durable, up_to)
@@ -430,19 +484,32 @@ class LocalLog:
             self._in_flush = False
             self._flushing.notify_all()
 
-    def _rewrite(self) -> None:
+    def _mostly_obsolete(self) -> bool:
+        return self._at > _REWRITE_BYTES and self._live_bytes < self._at // 4
+
+    def _rewrite(self, changed_registers: dict[str, tuple[int, bytes]] | None = None) -> None:
         """Replace the file with one that has only the live entries. The caller holds the old file's lock."""
+        self._check_writable()
         new = self.path.with_name(self.path.name + ".new")
-        data = bytearray(_MAGIC)
+        registers = self._registers | (changed_registers or {})
+        data = bytearray(_MAGIC_WITH_REGISTERS if registers else _MAGIC)
         for kind, body in [
             (_IDENTITY, self._identity.encode()),
             (_HORIZON, repr(self._horizon).encode()),
             (_SWEEP, json.dumps(self._swept).encode()),
             *[(_RECORD, found if isinstance(found, bytes) else found.pack()) for found in self._records.values()],
+            *[(_REGISTER, body) for _, body in registers.values()],
         ]:
             # The whole file is flushed before another process can see it.
             data += _packed(kind, len(data), body)
-        with open(new, "wb") as file:
+        old = os.fstat(self._descriptor)
+        new.unlink(missing_ok=True)
+        with open(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600), "wb") as file:
+            # Registers hold application data, so the permissions are kept. Only root can keep another user as owner.
+            for owner in ((-1, old.st_gid), (old.st_uid, -1)):
+                with suppress(PermissionError):
+                    os.fchown(file.fileno(), *owner)
+            os.fchmod(file.fileno(), stat.S_IMODE(old.st_mode))
             file.write(data)
             file.flush()
             syscalls.fsync(file.fileno())
@@ -517,6 +584,10 @@ def _entry(data: bytes, at: int) -> tuple[int, int, bytes, int] | None:
         return None
     kind, durable = _KIND.unpack_from(found)
     return kind, durable, found[_KIND.size :], at + _HEAD.size + size
+
+
+def _register(name: str, version: int, body: bytes) -> Register:
+    return Register(name, version, base64.b64decode(body.rpartition(b" ")[2]))
 
 
 def _name_of(body: bytes) -> str:

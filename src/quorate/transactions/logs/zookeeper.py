@@ -5,6 +5,7 @@ The layout is::
     /quorate/txn/<space>/d/<bucket>/<gtid>    the record; one of 256 buckets, by the CRC-32 of the id
     /quorate/txn/<space>/horizon              a transaction with an earlier deadline can no longer be decided
     /quorate/txn/<space>/sweep                the time and the coordinator of the last sweep
+    /quorate/txn/<space>/r/<participant>/<name>    a register: its version as 8 bytes, and its value
 
 A decision is one multi: create the record, if the horizon still has the version that the deadline was compared with.
 The transaction's own writes to other znodes are attached to it. Then its conditions, its writes and the decision are
@@ -18,12 +19,13 @@ which is about 15,000 names.
 """
 
 import json
+import struct
 import zlib
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
-from quorate.errors import RemoteProtocolError
+from quorate.errors import RemoteProtocolError, UsageError
 from quorate.transactions.drivers.ensemble import (
     Ensemble,
     EnsembleError,
@@ -43,7 +45,7 @@ from quorate.transactions.drivers.kazoo import KazooConnection
 from quorate.transactions.drivers.zookeeper import OwnConnection
 from quorate.transactions.errors import VotedNoError
 from quorate.transactions.gtid import Gtid, check_space
-from quorate.transactions.protocol.decision_log import presumed_abort
+from quorate.transactions.protocol.decision_log import Register, check_register, presumed_abort
 from quorate.transactions.protocol.flow import Flow, call
 from quorate.transactions.protocol.records import DecisionRecord, merged, unpack
 from quorate.zookeeper.protocol.constants import Code
@@ -56,6 +58,11 @@ _CHUNK = 500
 _CHUNK_BYTES = 200_000
 _WINDOW = 250
 """The maximum number of reads in flight. A server throttles at 1,000 outstanding requests of all clients."""
+_REGISTER_WINDOW = 32
+"""The maximum number of register reads in flight. Each response may have nearly 1 MB."""
+_REGISTER_VERSION = struct.Struct(">Q")
+_ZNODE_VERSIONS = 1 << 30
+"""A register's znode is created again after this many writes. A znode's version is an int32, and -1 matches any."""
 
 
 class ZnodeWrites:
@@ -257,6 +264,55 @@ class ZooKeeperLog:
         refused = yield from self._call("claim the sweep", self.ensemble.multi, claim)
         return refused is None
 
+    def registers(self, participant: str) -> Flow[Sequence[Register]]:
+        parent = f"{self.root}/r/{participant}"
+        (listed,) = yield from self._read_latest("list registers", children(parent))
+        names = [] if listed is None else sorted(listed[0])
+        found: list[Register] = []
+        for at in range(0, len(names), _REGISTER_WINDOW):
+            found += yield from self._read_registers("list registers", parent, names[at : at + _REGISTER_WINDOW])
+        return found
+
+    def read_register(self, participant: str, name: str) -> Flow[Register | None]:
+        found = yield from self._read_registers("read register", f"{self.root}/r/{participant}", [name])
+        return found[0] if found else None
+
+    def _read_registers(self, point: str, parent: str, names: Sequence[str]) -> Flow[list[Register]]:
+        items = yield from self._read_latest(point, *[get(f"{parent}/{name}") for name in names])
+        found = []
+        for name, item in zip(names, items, strict=True):
+            if item is not None:
+                data = item[0] or b""
+                if len(data) < _REGISTER_VERSION.size:
+                    raise RemoteProtocolError(f"znode {parent}/{name} is not a register: it has no version")
+                found.append(Register(name, _REGISTER_VERSION.unpack_from(data)[0], data[_REGISTER_VERSION.size :]))
+        return found
+
+    def write_register(self, participant: str, name: str, version: int, value: bytes) -> Flow[bool]:
+        check_register(name, value)
+        parent = f"{self.root}/r/{participant}"
+        path, data = f"{parent}/{name}", _REGISTER_VERSION.pack(version + 1) + value
+        if version == 0:
+            writes = [create(path, data)]
+        elif version % _ZNODE_VERSIONS:
+            writes = [replace(path, data, version % _ZNODE_VERSIONS - 1)]
+        else:
+            writes = [delete(path, _ZNODE_VERSIONS - 1), create(path, data)]
+        size = sum(write.size() for write in writes)
+        if size > self.request_max:
+            raise UsageError(f"register {name}: a request of {size} bytes, and request_max is {self.request_max}")
+        refused = yield from self._call("write register", self.ensemble.multi, writes)
+        if version == 0 and refused is not None and refused.code == Code.NO_NODE:
+            yield from self._see_horizon()
+            # If a parent cannot be created, the write fails again and reports it.
+            yield from self._call("make", self.ensemble.one_by_one, [create(self.root + "/r"), create(parent)])
+            refused = yield from self._call("write register", self.ensemble.multi, writes)
+        if refused is None:
+            return True
+        if refused.code in ((Code.BAD_VERSION, Code.NO_NODE) if version else (Code.NODE_EXISTS,)):
+            return False
+        raise EnsembleError(f"the register cannot be written: {describe_rejection(writes[refused.index], refused)}")
+
     def close(self) -> None:
         """Close the connection, if it was opened from an address."""
         self.ensemble.close()
@@ -266,6 +322,18 @@ class ZooKeeperLog:
     def _synced(self, point: str, *requests: Request) -> Flow[list[Any]]:
         results: list[Any] = yield from self._call(point, partial(self.ensemble.request, *requests, synced=True))
         return results
+
+    def _read_latest(self, point: str, *reads: Operation) -> Flow[list[Any]]:
+        """Return the result of each read, or None if its znode does not exist. The reads are linearizable.
+
+        A sync is not enough, because a deposed leader may still respond to one. So the reads follow a multi in the same
+        session. The multi changes nothing, but it needs a quorum, whether its check holds or not.
+        """
+        _, *results = yield from self._call(point, self.ensemble.request, [check(self.root)], *reads)
+        for read, result in zip(reads, results, strict=True):
+            if isinstance(result, Rejection) and result.code != Code.NO_NODE:
+                raise EnsembleError(f"the decision log cannot be read: {describe_rejection(read, result)}")
+        return [None if isinstance(result, Rejection) else result for result in results]
 
     def _see_horizon(self) -> Flow[tuple[int, float]]:
         path = self.root + "/horizon"

@@ -6,15 +6,31 @@ Records are eventually deleted, and a process that was paused must not decide su
 log has a *horizon*: a transaction whose deadline is before it can no longer be decided. The horizon is raised first,
 and then the records before it are deleted. A transaction that has no record and is before the horizon is aborted
 (presumed abort), because a COMMIT is deleted only after every branch is known to have committed.
+
+The log also has compare-and-set *registers*, for a participant whose server cannot store what recovery needs (Kafka).
+Registers are linearizable, belong to one space and one participant, and are never deleted.
 """
 
+import re
 from collections.abc import Sequence
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
+from quorate.errors import UsageError
 from quorate.transactions.gtid import Gtid
 from quorate.transactions.protocol.records import Decision, DecisionRecord
 
 TOO_LATE = "its time was up long ago, and its record is forgotten"
+REGISTER_BYTES_MAX = 900_000
+"""The size limit of a register's value. It fits in one ZooKeeper request and in one value of the key-value store."""
+_REGISTER_NAME = re.compile(r"[a-z0-9]{1,32}\Z")
+
+
+class Register(NamedTuple):
+    """A register as it was read. ``version`` counts its writes, from 1."""
+
+    name: str
+    version: int
+    value: bytes
 
 
 class DecisionLog(Protocol):
@@ -61,7 +77,35 @@ class DecisionLog(Protocol):
     def claim_sweep(self, by: str, now: float, every: float) -> Any:
         """Return True if coordinator ``by`` should sweep now, because none has in the last ``every`` seconds."""
 
+    def registers(self, participant: str) -> Any:
+        """Return a sequence of the participant's ``Register``, ordered by name.
+
+        It reflects every write that completed before the call, and no write that could still be lost.
+        """
+
+    def read_register(self, participant: str, name: str) -> Any:
+        """Return the ``Register``, or None if it was never written. The guarantees of ``registers`` apply."""
+
+    def write_register(self, participant: str, name: str, version: int, value: bytes) -> Any:
+        """Store ``value`` as version ``version + 1``, if the register has ``version`` (0 if it was never written).
+
+        Returns:
+            True if the value is stored and durable, or False if the register has another version and is unchanged.
+
+        Raises:
+            UsageError: The name is not 1 to 32 of a-z and 0-9, or the value is too large. Nothing is written.
+            QuorateError: The write may have been applied, or may still be.
+        """
+
     def close(self) -> Any: ...
+
+
+def check_register(name: str, value: bytes) -> None:
+    """Raise UsageError if a register cannot have this name or this value."""
+    if not _REGISTER_NAME.match(name):
+        raise UsageError(f"{name!r} is not a valid register name, expected 1 to 32 of a-z and 0-9")
+    if len(value) > REGISTER_BYTES_MAX:
+        raise UsageError(f"register {name}: a value of {len(value)} bytes, expected at most {REGISTER_BYTES_MAX}")
 
 
 def presumed_abort(gtid: Gtid, now: float, by: str) -> DecisionRecord:
