@@ -217,13 +217,14 @@ def _plain_context(protocol: int) -> ssl.SSLContext:
     return context
 
 
-def client_context(authority: str = "", certificate: str = "", key: str = "") -> ssl.SSLContext:
+def client_context(authority: str = "", certificate: str = "", key: str = "", password: str = "") -> ssl.SSLContext:
     """Return a context for a client program.
 
     Args:
         authority: The file of trusted CAs. If it is empty, the system's CAs are trusted.
         certificate: The client's own certificate, if any.
         key: The certificate's key, if it is in a separate file.
+        password: The password of the key, if it is encrypted.
 
     Raises:
         UsageError: A file cannot be loaded.
@@ -235,15 +236,11 @@ def client_context(authority: str = "", certificate: str = "", key: str = "") ->
         context.verify_flags = context.verify_flags & ~ssl.VERIFY_X509_STRICT | ssl.VERIFY_X509_PARTIAL_CHAIN
         if certificate:
             path = certificate
-            context.load_cert_chain(certificate, key or None, _no_password)
+            # Given a function, OpenSSL does not prompt on the terminal.
+            context.load_cert_chain(certificate, key or None, lambda: password)
     except OSError as error:
         raise load_error(error, path) from None
     return context
-
-
-def _no_password() -> str:
-    """Return an empty password, so that OpenSSL does not prompt on the terminal."""
-    return ""
 
 
 def load_error(error: OSError, path: str) -> UsageError:

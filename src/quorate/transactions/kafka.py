@@ -1,0 +1,197 @@
+"""The Kafka participant, with the settings by which the coordinator and recovery connect.
+
+Example::
+
+    events = Kafka("events", "kafka1:9092,kafka2:9092")
+    events = Kafka(
+        "events", "kafka1:9093", security_protocol="SASL_SSL", ssl_cafile="ca.pem",
+        sasl_mechanism="SCRAM-SHA-512", sasl_username="shop", sasl_password="...",
+    )
+"""
+
+import os
+import re
+import ssl
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from inspect import iscoroutinefunction
+from typing import Any, Final
+
+from quorate.common.address import is_host_port, split_host_port
+from quorate.errors import UsageError
+from quorate.kafka.network.sasl_client import client_exchange
+from quorate.kafka.protocol import Api, Message
+from quorate.kafka.security.login import SCRAM_HASHES, Login
+from quorate.runtime.process import fork
+from quorate.runtime.tls.context import client_context
+from quorate.transactions.drivers.kafka import KafkaConnection, Sasl, bearer_exchange, connect
+from quorate.transactions.errors import ConnectionBrokenError
+from quorate.transactions.participants.pool import Pool
+from quorate.transactions.protocol.flow import Flow, call
+
+PROTOCOLS: Final = ("PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL")
+MECHANISMS: Final = ("PLAIN", *SCRAM_HASHES, "OAUTHBEARER")
+_EXTENSION: Final = re.compile(r"(?!auth=)[A-Za-z]+=[\x20-\x7e\t\r\n]+")
+"""A key and value of an OAUTHBEARER extension (RFC 7628, section 3.1)."""
+
+File = str | os.PathLike[str]
+
+
+class PooledTransport:
+    """Sends each request on a connection of its own, from a pool of at most ``most`` for each broker.
+
+    Any thread and any event loop may use it.
+    """
+
+    def __init__(self, name: str, connect: Callable[[tuple[str, int]], KafkaConnection], most: int) -> None:
+        self._name = name
+        self._connect = connect
+        self._most = most
+        self._pools: dict[tuple[str, int], Pool] = {}
+        self._closed = False
+        fork.register(self)
+
+    def request(self, point: str, address: tuple[str, int], api: Api, version: int, message: Message) -> Flow[Message]:
+        """Send a request once, and return its response. ``point`` names the step that sends it and waits.
+
+        Raises:
+            ConnectionBrokenError: There is no connection, or it broke.
+            ConfigurationError: TLS or SASL was refused, or the broker does not support this version of the API.
+        """
+        if self._closed:
+            raise ConnectionBrokenError(f"{self._name} is closed")
+        pool = self._pools.get(address)
+        if pool is None:
+            pool = self._pools.setdefault(address, Pool(self._name, partial(self._connect, address), self._most))
+        connection: Any
+        connection, _ = yield from pool.take()
+        try:
+            response: Message = yield from call(point, connection.send, point, api, version, message)
+            return response
+        finally:
+            pool.give_back(connection)
+
+    def forked(self) -> None:
+        """Start without connections in a forked child. Each connection leaves itself to the parent."""
+        self._pools = {}
+
+    def close(self) -> None:
+        self._closed = True
+        for pool in list(self._pools.values()):
+            pool.close()
+
+
+def transport(
+    name: str,
+    most: int,
+    *,
+    client_id: str = "quorate",
+    security_protocol: str = "PLAINTEXT",
+    ssl_context: ssl.SSLContext | None = None,
+    ssl_cafile: File | None = None,
+    ssl_certfile: File | None = None,
+    ssl_keyfile: File | None = None,
+    ssl_password: str | None = None,
+    ssl_check_hostname: bool | None = None,
+    sasl_mechanism: str | None = None,
+    sasl_username: str | None = None,
+    sasl_password: str | None = None,
+    sasl_oauth_token_provider: Callable[[], str] | None = None,
+    sasl_oauth_extensions: Mapping[str, str] | None = None,
+    **unknown: object,
+) -> PooledTransport:
+    """Return the transport for the connection settings of ``Kafka``. Raises UsageError."""
+    tls_files = {"ssl_cafile": ssl_cafile, "ssl_certfile": ssl_certfile, "ssl_keyfile": ssl_keyfile}
+    tls = {**tls_files, "ssl_password": ssl_password, "ssl_check_hostname": ssl_check_hostname}
+    login = {"sasl_username": sasl_username, "sasl_password": sasl_password}
+    oauth = {"sasl_oauth_token_provider": sasl_oauth_token_provider, "sasl_oauth_extensions": sasl_oauth_extensions}
+    context = sasl = None
+    try:
+        if unknown:
+            raise UsageError(f"unknown setting {', '.join(unknown)}; see help(Kafka) for the settings")
+        if not isinstance(client_id, str) or not 0 < len(client_id) < 256:
+            raise UsageError(f"client_id is {client_id!r}, expected 1 to 255 characters")
+        if security_protocol not in PROTOCOLS:
+            raise UsageError(f"security_protocol is {security_protocol!r}, expected one of {', '.join(PROTOCOLS)}")
+        protocol = f"with security_protocol {security_protocol}"
+        if not security_protocol.endswith("SSL"):
+            _refuse({"ssl_context": ssl_context, **tls}, f"{protocol}, expected SSL or SASL_SSL")
+        elif ssl_context is None:
+            context = _context(ssl_cafile, ssl_certfile, ssl_keyfile, ssl_password, ssl_check_hostname)
+        else:
+            _refuse(tls, "with ssl_context, expected only one of the two")
+            if not isinstance(ssl_context, ssl.SSLContext) or ssl_context.protocol == ssl.PROTOCOL_TLS_SERVER:
+                raise UsageError("ssl_context is not an ssl.SSLContext for clients")
+            context = ssl_context
+        if not security_protocol.startswith("SASL"):
+            _refuse(
+                {"sasl_mechanism": sasl_mechanism, **login, **oauth}, f"{protocol}, expected SASL_SSL or SASL_PLAINTEXT"
+            )
+        elif sasl_mechanism not in MECHANISMS:
+            raise UsageError(f"sasl_mechanism is {sasl_mechanism!r}, expected one of {', '.join(MECHANISMS)}")
+        elif sasl_mechanism == "OAUTHBEARER":
+            _refuse(login, "with sasl_mechanism OAUTHBEARER, which takes sasl_oauth_token_provider")
+            sasl = _bearer(sasl_oauth_token_provider, dict(sasl_oauth_extensions or {}))
+        else:
+            _refuse(oauth, f"with sasl_mechanism {sasl_mechanism}, expected OAUTHBEARER")
+            sasl = _login(sasl_mechanism, login)
+    except UsageError as error:
+        raise UsageError(f"{name}: {error}") from None
+    return PooledTransport(name, lambda address: connect(name, address, client_id, context, sasl), most)
+
+
+def _refuse(settings: Mapping[str, object], why: str) -> None:
+    for key, value in settings.items():
+        if value is not None:
+            raise UsageError(f"{key} has no effect {why}")
+
+
+def _context(
+    cafile: File | None, certfile: File | None, keyfile: File | None, password: str | None, check_hostname: bool | None
+) -> ssl.SSLContext:
+    if not certfile:
+        _refuse({"ssl_keyfile": keyfile, "ssl_password": password}, "without ssl_certfile")
+    if not isinstance(check_hostname, bool | None):
+        raise UsageError(f"ssl_check_hostname is {check_hostname!r}, expected True or False")
+    files = {"ssl_cafile": cafile, "ssl_certfile": certfile, "ssl_keyfile": keyfile}
+    for key, file in files.items():
+        # An empty ssl_cafile, as from an unset variable, must not mean that the system's CAs are trusted.
+        if file is not None and (not isinstance(file, str | os.PathLike) or not file or "-----" in os.fspath(file)):
+            raise UsageError(f"{key} is not the path of a file")
+    authority, certificate, private = (os.fspath(file or "") for file in files.values())
+    context = client_context(authority, certificate, private, password or "")
+    context.check_hostname = check_hostname is not False
+    return context
+
+
+def _login(mechanism: str, settings: Mapping[str, Any]) -> Sasl:
+    for key, value in settings.items():
+        if not isinstance(value, str) or not value or re.search(r"[\0\ud800-\udfff]", value):
+            raise UsageError(f"sasl_mechanism {mechanism} needs {key}, as a non-empty str of valid characters")
+    login = Login(mechanism, settings["sasl_username"], settings["sasl_password"])
+    # A partial would show the password in its repr.
+    return Sasl(mechanism, lambda nonce: client_exchange(login, nonce))
+
+
+def _bearer(provider: Callable[[], str] | None, extensions: Mapping[str, str]) -> Sasl:
+    if not callable(provider) or iscoroutinefunction(provider):
+        raise UsageError(
+            "sasl_mechanism OAUTHBEARER needs sasl_oauth_token_provider, a plain function that returns the token"
+        )
+    for key, value in extensions.items():
+        if "=" in key or not _EXTENSION.fullmatch(f"{key}={value}"):
+            raise UsageError(f"sasl_oauth_extensions: {key!r} is invalid, expected a name of letters and ASCII text")
+    return Sasl("OAUTHBEARER", lambda _: bearer_exchange(provider, extensions))
+
+
+def addresses_of(name: str, servers: str | Sequence[str]) -> list[tuple[str, int]]:
+    """Parse a list of ``host:port``. Raises UsageError."""
+    parts = [part.strip() for part in servers.split(",")] if isinstance(servers, str) else servers
+    if (
+        not isinstance(parts, list | tuple)
+        or not parts
+        or not all(is_host_port(part) and not re.search(r"[@/\s]", part) for part in parts)
+    ):
+        found = "a value with a login" if "@" in str(servers) else repr(servers)
+        raise UsageError(f'{name}: bootstrap_servers: expected "host:port" or a list of them, found {found}')
+    return [split_host_port(part) for part in parts]
