@@ -25,6 +25,7 @@ from quorate.transactions.drivers.ensemble import EnsembleError, get
 from quorate.transactions.drivers.kazoo import KazooConnection
 from quorate.transactions.executors.blocking import BlockingExecutor
 from quorate.transactions.gtid import Gtid, new
+from quorate.transactions.logs import zookeeper
 from quorate.transactions.logs.zookeeper import ZooKeeperLog
 from quorate.transactions.protocol.flow import call_method
 from quorate.transactions.protocol.records import Decision, DecisionRecord
@@ -95,12 +96,37 @@ def test_records_use_the_acl_of_the_client(ensemble: Ensemble, space: str) -> No
         do(log, "decide", commit(gtid))
         do(log, "amend", [commit(gtid)])
         assert [record.gtid for record in do(log, "records")] == [gtid]
-        paths = [root, f"{root}/{space}", f"{root}/{space}/horizon", f"{root}/{space}/d/00"]
+        assert do(log, "write_register", "events", "a", 0, b"private")
+        assert not do(log, "write_register", "events", "a", 0, b"again")
+        assert do(log, "registers", "events") == [("a", 1, b"private")]
+        paths = [root, *[f"{root}/{space}{below}" for below in ("", "/horizon", "/d/00", "/r", "/r/events/a")]]
         assert [client.get_acls(path)[0] for path in paths] == [acl] * len(paths)
     with closing(ZooKeeperLog(f"zookeeper://{ensemble.addresses}", space, root=root)) as unauthorized:
-        for call in (("decide", commit(gtid)), ("read", gtid), ("records",), ("claim_sweep", "one", BEGAN, 1.0)):
+        for call in (
+            ("decide", commit(gtid)),
+            ("read", gtid),
+            ("records",),
+            ("claim_sweep", "one", BEGAN, 1.0),
+            ("registers", "events"),
+            ("read_register", "events", "a"),
+            ("write_register", "events", "a", 1, b""),
+            ("write_register", "other", "a", 0, b""),
+        ):
             with pytest.raises(EnsembleError, match="its ACL does not allow that"):
                 do(unauthorized, *call)
+
+
+def test_register_outlives_the_versions_of_its_znode(
+    ensemble: Ensemble, space: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(zookeeper, "_ZNODE_VERSIONS", 3)
+    with closing(ZooKeeperLog(f"zookeeper://{ensemble.addresses}", space)) as log:
+        for version in range(7):
+            assert do(log, "write_register", "events", "a", version, b"new")
+            assert not do(log, "write_register", "events", "a", version, b"stale")
+            assert do(log, "read_register", "events", "a") == ("a", version + 1, b"new")
+        ((_, stat),) = log.ensemble.request(get(f"{log.root}/r/events/a"))
+        assert stat.version == 0
 
 
 def test_log_works_in_a_forked_process(ensemble: Ensemble, space: str) -> None:

@@ -13,7 +13,7 @@ from quorate.errors import CorruptionError, QuorateError, StorageError
 from quorate.runtime.process import syscalls
 from quorate.transactions.logs import local
 from quorate.transactions.logs.local import LocalLog
-from quorate.transactions.protocol.decision_log import TOO_LATE
+from quorate.transactions.protocol.decision_log import REGISTER_BYTES_MAX, TOO_LATE
 from quorate.transactions.protocol.records import Decision
 
 PAGE = 4096
@@ -289,6 +289,62 @@ def test_os_errors_are_wrapped(path: Path) -> None:
     with pytest.raises(QuorateError):
         log.records()
     log._descriptor = -1
+
+
+# ---- registers
+
+
+def test_overwritten_register_keeps_the_file_bounded(path: Path) -> None:
+    logs = [LocalLog(path), LocalLog(path)]
+    logs[0].decide(record(1))
+    path.chmod(0o640)
+    for version in range(10):
+        assert logs[version % 2].write_register("events", "a", version, bytes([version]) * REGISTER_BYTES_MAX)
+        assert path.stat().st_size <= 7 << 20
+    reopened = LocalLog(path)
+    assert reopened.registers("events") == [("a", 10, bytes([9]) * REGISTER_BYTES_MAX)]
+    assert list(decisions(reopened)) == [gtid(1).text]
+    assert path.stat().st_mode & 0o777 == 0o640
+
+
+def test_only_a_file_with_registers_has_format_2(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Older versions refuse format 2. They would drop the registers when they rewrite the file."""
+    monkeypatch.setattr(local, "_REWRITE_BYTES", 1)
+    log = LocalLog(path)
+    fill(log, 20)
+    assert path.read_bytes().startswith(b"quorate transactions 1\n")
+    assert log.write_register("events", "a", 0, b"kept")
+    assert path.read_bytes().startswith(b"quorate transactions 2\n")
+    fill(LocalLog(path, "other"), 20, first=100)
+    assert path.read_bytes().startswith(b"quorate transactions 2\n")
+    assert log.registers("events") == [("a", 1, b"kept")]
+
+
+def test_torn_register_write_leaves_the_previous_version(path: Path) -> None:
+    """The value is itself a valid entry, which claims that the torn part had been flushed."""
+    log = LocalLog(path)
+    log.write_register("events", "a", 0, b"first")
+    log.write_register("events", "a", 1, bytes(100) + local._packed(local._HORIZON, 1 << 40, b"1.0"))
+    overwrite(path, entries(path)[-2], bytes(20))
+    reopened = LocalLog(path)
+    assert reopened.read_register("events", "a") == ("a", 1, b"first")
+    assert reopened.write_register("events", "a", 1, b"again")
+
+
+@pytest.mark.parametrize("call", [("registers",), ("read_register", "a"), ("write_register", "a", 1, b"")])
+def test_unflushed_register_is_not_returned(path: Path, monkeypatch: pytest.MonkeyPatch, call: tuple[Any, ...]) -> None:
+    writer, reader = LocalLog(path), LocalLog(path)
+    writer.write_register("events", "a", 0, b"first")
+    reader.registers("events")
+
+    def fails(descriptor: int) -> None:
+        raise OSError(5, "Input/output error")
+
+    monkeypatch.setattr(syscalls, "fdatasync", fails)
+    with pytest.raises(StorageError, match="Input/output error"):
+        writer.write_register("events", "a", 1, b"not flushed")
+    with pytest.raises(StorageError, match="Input/output error"):
+        getattr(reader, call[0])("events", *call[1:])
 
 
 # ---- compaction

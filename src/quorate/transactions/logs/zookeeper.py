@@ -304,8 +304,10 @@ class ZooKeeperLog:
         refused = yield from self._call("write register", self.ensemble.multi, writes)
         if version == 0 and refused is not None and refused.code == Code.NO_NODE:
             yield from self._see_horizon()
-            # If a parent cannot be created, the write fails again and reports it.
-            yield from self._call("make", self.ensemble.one_by_one, [create(self.root + "/r"), create(parent)])
+            for above in (create(self.root + "/r"), create(parent)):
+                refused = yield from self._call("make", self.ensemble.multi, [above])
+                if refused is not None and refused.code != Code.NODE_EXISTS:
+                    raise EnsembleError(f"the register cannot be written: {describe_rejection(above, refused)}")
             refused = yield from self._call("write register", self.ensemble.multi, writes)
         if refused is None:
             return True

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from tests.unit.transactions.local_logs import decisions, entries, gtid, record
 
+from quorate.transactions.logs import local
 from quorate.transactions.logs.local import LocalLog
 
 
@@ -64,6 +65,31 @@ def test_forked_child_and_parent_exclude_each_other(path: Path) -> None:
     assert status == 0
     assert len(LocalLog(path).records()) == 101
     assert len(log.records()) == 101
+
+
+def test_processes_lose_no_register_write_across_rewrites(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(local, "_REWRITE_BYTES", 1000)
+    monkeypatch.setattr(local, "_PREALLOCATE_BYTES", 1000)
+    log = LocalLog(path)
+    log.write_register("events", "a", 0, b"")
+
+    def append(letter: bytes) -> None:
+        for _ in range(30):
+            while (found := log.read_register("events", "a")) is not None:
+                if log.write_register("events", "a", found.version, found.value + letter):
+                    break
+
+    child = os.fork()
+    if not child:
+        try:
+            append(b"c")
+        finally:
+            os._exit(0)
+    append(b"p")
+    os.waitpid(child, 0)
+    (found,) = LocalLog(path).registers("events")
+    assert (found.version, bytes(sorted(found.value))) == (61, b"c" * 30 + b"p" * 30)
+    assert log._file > 2
 
 
 def test_child_forked_while_lock_is_held_does_not_deadlock(path: Path) -> None:
