@@ -58,9 +58,9 @@ def bearer_exchange(provider: Callable[[], str], extensions: Mapping[str, str]) 
     if not isinstance(token, str) or not _BEARER_TOKEN.fullmatch(token):
         raise PermissionError("sasl_oauth_token_provider returned no bearer token (RFC 6750), expected one as a str")
     pairs = "".join(f"{key}={value}\x01" for key, value in {"auth": f"Bearer {token}", **extensions}.items())
-    refusal = yield f"n,,\x01{pairs}\x01".encode()
-    if refusal:
-        raise PermissionError(f"the token is not accepted: {refusal[:200].decode('utf-8', 'replace')}")
+    error_status = yield f"n,,\x01{pairs}\x01".encode()
+    if error_status:
+        raise PermissionError(f"the token is not accepted: {error_status[:200].decode('utf-8', 'replace')}")
 
 
 class KafkaConnection:
