@@ -111,6 +111,7 @@ class Coordinator(BaseCoordinator[Client, AsyncExecutor]):
         if self._tasks:
             await asyncio.wait(self._tasks, timeout=_CLOSE_SECONDS)
         await self._write_completed()
+        await self.executor.run(self.engine.release())
         for pool in self.engine.pools.values():
             pool.close()
         for participant in self.engine.participants.values():

@@ -43,7 +43,7 @@ from quorate.transactions.protocol.commit import (
 )
 from quorate.transactions.protocol.decision_log import DecisionLog
 from quorate.transactions.protocol.flow import Done, Failed, Flow, Value, call_method, gather, with_timeout
-from quorate.transactions.protocol.participant import Branch, Participant
+from quorate.transactions.protocol.participant import Branch, LogBackedParticipant, Participant
 from quorate.transactions.protocol.records import Decision, DecisionRecord
 from quorate.transactions.protocol.recovery import SweepReport, sweep
 from quorate.transactions.tracing import trace_of
@@ -121,6 +121,8 @@ class Engine:
         if self.participants.get(name, participant) is not participant:
             raise UsageError(f"there are two participants named {name!r}")
         participant.open(self.asynchronous)
+        if isinstance(participant, LogBackedParticipant):
+            participant.use_log(self.log, self.space)
         self.participants[name] = participant
         if isinstance(participant, DatabaseParticipant) and participant.max_open and name not in self.pools:
             most = participant.max_open
@@ -210,21 +212,32 @@ class Engine:
             raise UsageError(f"there is no participant {name!r}; the coordinator has {known}") from None
 
     def check(self) -> Flow[None]:
-        """Check that all databases can take part. Raises ConfigurationError.
+        """Check that all databases and brokers can take part. Raises ConfigurationError.
 
-        An unreachable database is logged, and checked on first use.
+        An unreachable one is logged, and checked on first use.
         """
-        databases = self.databases
+        servers = [*self.databases, *self._log_backed]
         results = yield from gather(
-            [call_method(f"{one.name}: check the server", one, "check_server") for one in databases], CHECK_SECONDS
+            [call_method(f"{one.name}: check the server", one, "check_server") for one in servers], CHECK_SECONDS
         )
-        for participant, result in zip(databases, results, strict=True):
+        for participant, result in zip(servers, results, strict=True):
             name = participant.name
-            log_warnings(participant)
+            if isinstance(participant, DatabaseParticipant):
+                log_warnings(participant)
             if isinstance(result, Failed):
                 if isinstance(result.error, ConfigurationError):
                     raise result.error
                 log.warning("%s cannot be checked now: %s", name, result.error, extra={"participant": name})
+
+    @property
+    def _log_backed(self) -> list[LogBackedParticipant]:
+        return [one for one in self.participants.values() if isinstance(one, LogBackedParticipant)]
+
+    def release(self) -> Flow[None]:
+        """Free what the participants hold in the decision log. If that fails, a later sweep does it."""
+        yield from gather(
+            [call_method(f"{one.name}: release", one, "release") for one in self._log_backed], CHECK_SECONDS
+        )
 
     # ---- Recovery
 

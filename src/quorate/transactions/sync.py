@@ -117,6 +117,7 @@ class Coordinator(BaseCoordinator[Client, BlockingExecutor]):
         if self._helper is not None:
             self._helper.join()
         self._appliers.shutdown()
+        self.executor.run(self.engine.release())
         self.threads.shutdown()
         for pool in self.engine.pools.values():
             pool.close()

@@ -88,6 +88,14 @@ class Semaphore:
             waiter.notify()
 
 
+class Slots(Semaphore):
+    """Limits this process's prepared transactions on one server. ``server`` identifies the server."""
+
+    def __init__(self, server: str, most: int) -> None:
+        super().__init__(most)
+        self.server = server
+
+
 class _Waiter:
     """One flow's wait. Real executors see a ``drivers.session.Request``, and the simulator registers a listener."""
 

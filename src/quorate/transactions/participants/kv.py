@@ -25,7 +25,7 @@ from quorate.kv.protocol.commands import Condition, Write
 from quorate.transactions.errors import ConnectionBrokenError, UnknownBranchError, VotedNoError
 from quorate.transactions.gtid import check_name, parse
 from quorate.transactions.logs.kv import KvLog, KvWrites
-from quorate.transactions.protocol.flow import Done, Failed, Flow, call, gather, now
+from quorate.transactions.protocol.flow import Flow, call, gather_values, now
 from quorate.transactions.protocol.participant import Branch, Outcome, Participant, Prepared, Vote
 from quorate.transactions.write_set import AsyncKv, SyncKv, WriteSet
 
@@ -224,12 +224,7 @@ class Kv(Participant):
         if not state.shards:
             return Vote.READ_ONLY
         state.prepare_sent = True
-        found = yield from gather(
-            [self._prepare(branch, group, *parts, False) for group, parts in state.shards.items()]
-        )
-        for result in found:
-            if isinstance(result, Failed):
-                raise result.error
+        yield from gather_values([self._prepare(branch, group, *parts, False) for group, parts in state.shards.items()])
         branch.token = ",".join(str(group) for group in sorted(state.shards))
         return Vote.YES
 
@@ -268,17 +263,17 @@ class Kv(Participant):
         """Finish the branch in each group, and return the resulting states."""
         arguments = (self._id(branch), committing, branch.gtid.deadline)
         verb = "commit" if committing else "rollback"
-        found = yield from gather([self._call(verb, "finish", group, *arguments) for group in groups])
-        return [kind for kind, _ in _values(found)]
+        found = yield from gather_values([self._call(verb, "finish", group, *arguments) for group in groups])
+        return [kind for kind, _ in found]
 
     # ---- Recovery
 
     def recover(self) -> Flow[Sequence[Prepared]]:
         """Return the prepared branches of all shards. A branch that spans several shards is listed once."""
         groups = yield from self._call("shards", "groups")
-        found = yield from gather([self._call("recover", "held", group) for group in groups])
+        found = yield from gather_values([self._call("recover", "held", group) for group in groups])
         listed: dict[str, Prepared] = {}
-        for intents in _values(found):
+        for intents in found:
             for intent in intents:
                 self._list(intent, listed)
         return list(listed.values())
@@ -308,8 +303,10 @@ class Kv(Participant):
             # Abort first, so that a commit that is still in flight is rejected and the outcome is final.
             kinds = yield from self._finish(branch, False, groups)
         else:
-            found = yield from gather([self._call("outcome", "outcome", group, self._id(branch)) for group in groups])
-            kinds = [kind for kind, _ in _values(found)]
+            found = yield from gather_values(
+                [self._call("outcome", "outcome", group, self._id(branch)) for group in groups]
+            )
+            kinds = [kind for kind, _ in found]
         if not branch.token and state is None:
             # The branch's shards are unknown. A shard that does not know the branch has no part of it.
             kinds = [kind for kind in kinds if kind != commands.UNDECIDED]
@@ -330,7 +327,7 @@ class Kv(Participant):
             return
         groups = yield from self._call("shards", "groups")
         prefix = f"q.{space}."
-        _values((yield from gather([self._call("tidy", "tidy", group, prefix, before) for group in groups])))
+        yield from gather_values([self._call("tidy", "tidy", group, prefix, before) for group in groups])
         self._tidied = before
 
     # Helpers
@@ -347,13 +344,3 @@ class Kv(Participant):
             return list(state.shards)
         groups: Sequence[int] = yield from self._call("shards", "groups")
         return groups
-
-
-def _values(found: Sequence[Done[Any] | Failed]) -> list[Any]:
-    """Return the values of the results, or raise the first error."""
-    values = []
-    for result in found:
-        if isinstance(result, Failed):
-            raise result.error
-        values.append(result.value)
-    return values

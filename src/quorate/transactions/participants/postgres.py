@@ -40,10 +40,11 @@ from quorate.transactions.errors import (
     UnknownBranchError,
     VotedNoError,
 )
+from quorate.transactions.executors.semaphore import Slots
 from quorate.transactions.gtid import parse
 from quorate.transactions.participants.database import DatabaseParticipant
 from quorate.transactions.participants.pool import Pool
-from quorate.transactions.participants.postgres_setup import INCARNATION, PostgresSetup, Slots
+from quorate.transactions.participants.postgres_setup import INCARNATION, PostgresSetup
 from quorate.transactions.protocol.flow import Flow, now, sleep
 from quorate.transactions.protocol.participant import Blocking, Branch, Outcome, Prepared, Vote, Waiter
 

@@ -16,7 +16,7 @@ from typing import Any
 
 from quorate.transactions.drivers.session import Session, StatementResult
 from quorate.transactions.errors import ConfigurationError
-from quorate.transactions.executors.semaphore import Semaphore
+from quorate.transactions.executors.semaphore import Semaphore, Slots
 from quorate.transactions.protocol.flow import Flow
 
 INCARNATION = "pg_stat_get_bgwriter_stat_reset_time()::text"
@@ -32,14 +32,6 @@ _SERVER_INFO = (
     f"pg_postmaster_start_time()::text, {INCARNATION}, pg_backend_pid()"
 )
 _YES = (True, "t")
-
-
-class Slots(Semaphore):
-    """Limits this process's prepared transactions on one server. ``server`` is ``ServerInfo.server``."""
-
-    def __init__(self, server: str, most: int) -> None:
-        super().__init__(most)
-        self.server = server
 
 
 _slots: "weakref.WeakValueDictionary[str, Slots]" = weakref.WeakValueDictionary()

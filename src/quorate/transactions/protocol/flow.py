@@ -114,6 +114,16 @@ def gather(flows: Sequence[Flow[Any]], seconds: float | None = None) -> Flow[lis
     return found
 
 
+def gather_values(flows: Sequence[Flow[Value]]) -> Flow[list[Value]]:
+    """Run flows concurrently until all have ended. Return their values in order, or raise the first one's error."""
+    values = []
+    for result in (yield from gather(flows)):
+        if isinstance(result, Failed):
+            raise result.error
+        values.append(result.value)
+    return values
+
+
 def with_timeout(seconds: float, flow: Flow[Value]) -> Flow[Value]:
     """Run a flow and return its result. A wait beyond ``seconds``, which may be 0 or less, raises StepTimeoutError."""
     (found,) = yield All((flow,), seconds if seconds > 0 else 0.0)

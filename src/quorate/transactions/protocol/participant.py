@@ -204,7 +204,7 @@ class Participant(ABC):
 
     @property
     def slots(self) -> Any:
-        """The ``participants.postgres_setup.Slots`` of a server that limits its prepared branches, or None."""
+        """The ``executors.semaphore.Slots`` of a server that limits its prepared branches, or None."""
         return None
 
     def open(self, asynchronous: bool) -> None:
@@ -264,6 +264,22 @@ class Participant(ABC):
     def measure(self) -> Any:
         """Return a mapping of gauge names to values for the metrics, such as ``prepared_slots_used``."""
         return {}
+
+
+class LogBackedParticipant(Participant):
+    """A participant that keeps state in the registers of the decision log, because its system has no place for it."""
+
+    @abstractmethod
+    def use_log(self, log: Any, space: str) -> None:
+        """Take the coordinator's ``DecisionLog`` and space. It is called after ``open``. Raises UsageError."""
+
+    @abstractmethod
+    def check_server(self) -> Any:
+        """Check that the system can take part. Raises ConfigurationError."""
+
+    @abstractmethod
+    def release(self) -> Any:
+        """Free what this process holds in the log. It is called before ``close``, and may fail or be left out."""
 
 
 Listed = Sequence[Prepared]
