@@ -1,0 +1,161 @@
+"""The state of each transactional id, as a register of the decision log. The JSON format is in docs/formats.md.
+
+Kafka has no place for the name of a transaction, and forgets an outcome when its id is used again. So an entry names
+the branch that uses the id now, and holds what is needed to finish it.
+
+All changes are compare-and-set. That gives each producer epoch to one attempt of one branch.
+"""
+
+import json
+from base64 import b64decode, b64encode
+from collections.abc import Sequence
+from enum import Enum
+from typing import Any, NamedTuple
+
+from quorate.errors import RemoteProtocolError
+from quorate.transactions.gtid import Gtid, parse
+from quorate.transactions.participants.kafka.client import Position, Producer
+from quorate.transactions.participants.kafka.events import Event, Group, Offset
+from quorate.transactions.protocol.decision_log import Register
+
+VERSION = 1
+REWIND_SECONDS = 3600.0
+"""The time for which an entry keeps offsets that were committed again.
+
+It is far longer than ``max.poll.interval.ms``, within which a consumer that started from the old offsets must commit.
+"""
+_JSON = json.JSONEncoder(separators=(",", ":"))
+
+
+class Status(Enum):
+    """The status of an entry's branch.
+
+    Attributes:
+        OPEN: The producer's transaction is the branch, and Kafka knows its state. A commit decision implies that it
+            has all records. The entry stays so after an ordinary commit, which saves a write.
+        REPUBLISHING: Kafka has aborted the branch against the decision. The producer's transaction is a new attempt,
+            which must not be committed, because it may be incomplete.
+        COMMITTED: The branch is committed.
+        ABORTED: The branch is rolled back as decided.
+        LOST: Kafka has aborted the branch against the decision, and the events were too large to keep.
+        UNKNOWN: Kafka can no longer show how the branch ended.
+    """
+
+    OPEN = "open"
+    REPUBLISHING = "republishing"
+    COMMITTED = "committed"
+    ABORTED = "aborted"
+    LOST = "lost"
+    UNKNOWN = "unknown"
+
+
+class Entry(NamedTuple):
+    """The content of one register.
+
+    Attributes:
+        name: The register's name.
+        version: The register's version, or 0 if it does not exist yet.
+        gtid: The transaction that uses the id, or used it last.
+        status: The status of its branch.
+        producer: The branch's Kafka transaction while it is unfinished. Afterwards the id's next, unused transaction,
+            or None if a new id is needed.
+        at: The time of the last change, in seconds since the Unix epoch.
+        events: The branch's events, or None if they were too large to keep.
+        offsets: The branch's consumer offsets. A COMMITTED entry has only those that were committed again, until
+            their consumer has been made to rewind.
+        attempt: The number of Kafka transactions that the branch has needed since its vote, from 1.
+        position: The first record of an attempt after the first. That of the first one is in the branch's token.
+    """
+
+    name: str
+    version: int
+    gtid: Gtid
+    status: Status
+    producer: Producer | None
+    at: float = 0.0
+    events: Sequence[Event] | None = ()
+    offsets: Sequence[Offset] = ()
+    attempt: int = 1
+    position: Position | None = None
+
+    @property
+    def is_unfinished(self) -> bool:
+        return self.status in (Status.OPEN, Status.REPUBLISHING)
+
+    def is_free(self, time: float) -> bool:
+        """Return True if another branch may take the entry at this Unix time."""
+        if self.status is Status.COMMITTED:
+            return not self.offsets or time > self.at + REWIND_SECONDS
+        return self.status is Status.ABORTED
+
+    def finished(self, status: Status, following: Producer | None) -> "Entry":
+        """Return the entry after its branch has ended as decided. ``following`` is the id's next transaction."""
+        offsets = self.offsets if status is Status.COMMITTED and self.attempt > 1 else ()
+        return Entry(self.name, self.version, self.gtid, status, following, self.at, (), offsets)
+
+    def pack(self) -> bytes:
+        found = {
+            "v": VERSION,
+            "gtid": self.gtid.text,
+            "status": self.status.value,
+            "producer": self.producer,
+            "at": round(self.at, 3),
+            "attempt": self.attempt,
+            "position": self.position,
+            "offsets": self.offsets,
+            "events": None if self.events is None else [_event_row(event) for event in self.events],
+        }
+        return _JSON.encode(found).encode()
+
+
+def unpack(register: Register) -> Entry:
+    """Decode a register. Raises RemoteProtocolError if it is invalid."""
+    try:
+        found = json.loads(register.value)
+        if found["v"] != VERSION:
+            raise ValueError(f"its version is {found['v']!r}, expected {VERSION}")
+        gtid = parse(found["gtid"])
+        if gtid is None:
+            raise ValueError(f"{found['gtid']!r} is not a transaction id")
+        entry = Entry(
+            register.name,
+            register.version,
+            gtid,
+            Status(found["status"]),
+            found["producer"] and Producer(*found["producer"]),
+            float(found["at"]),
+            None if found["events"] is None else [_event(*row) for row in found["events"]],
+            [Offset(Group(*group), *rest) for group, *rest in found["offsets"]],
+            int(found["attempt"]),
+            found["position"] and Position(*found["position"]),
+        )
+        if entry.is_unfinished and not entry.producer:
+            raise ValueError("it has no producer")
+    except (ValueError, KeyError, TypeError, OverflowError, RecursionError) as error:
+        raise RemoteProtocolError(f"the register {register.name} of the decision log is invalid: {error!r}") from None
+    return entry
+
+
+def fit(events: Sequence[Event], size_max: int) -> bool:
+    """Return True if the events take at most ``size_max`` bytes in an entry."""
+    if sum(event.size for event in events) + len(events) > size_max:
+        return False
+    return not events or len(_JSON.encode([_event_row(event) for event in events])) <= size_max
+
+
+def _event_row(event: Event) -> list[Any]:
+    headers = [[name, _text(value)] for name, value in event.headers]
+    return [event.topic, event.partition, event.timestamp_ms, _text(event.key), _text(event.value), headers]
+
+
+def _event(topic: str, partition: int, timestamp_ms: int, key: str | None, value: str | None, headers: Any) -> Event:
+    pairs = tuple((name, _data(text)) for name, text in headers)
+    return Event(topic, partition, timestamp_ms, _data(key), _data(value), pairs)
+
+
+def _text(data: bytes | None) -> str | None:
+    return None if data is None else b64encode(data).decode()
+
+
+def _data(text: str | None) -> bytes | None:
+    return None if text is None else b64decode(text, validate=True)

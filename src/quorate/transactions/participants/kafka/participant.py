@@ -1,0 +1,601 @@
+"""Kafka as a participant. An open Kafka transaction is the prepared branch, and EndTxn finishes it from any process.
+
+Safety rests on these rules (decision 41):
+
+- A branch is written to its entry before anything is sent to Kafka, so recovery can name every open transaction.
+- An entry goes to another branch only when its own has ended as decided, or the deviation is in the decision record.
+- InitProducerId is sent only for a new id. Every other request names an epoch, so a late one is harmless.
+- Events are published again only on proof of an abort, and that attempt is committed only when its entry says that it
+  is complete. The errors of EndTxn are no proof.
+"""
+
+import os
+import zlib
+from collections import deque
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Any
+
+from quorate.errors import RemoteProtocolError, UsageError
+from quorate.transactions.errors import ConfigurationError, ParticipantError, UnknownBranchError, VotedNoError
+from quorate.transactions.executors.semaphore import Slots
+from quorate.transactions.gtid import Gtid, check_name
+from quorate.transactions.participants.kafka import entries
+from quorate.transactions.participants.kafka.client import (
+    LAST_EPOCH,
+    Address,
+    Client,
+    FencedError,
+    Position,
+    Producer,
+    State,
+    Transport,
+)
+from quorate.transactions.participants.kafka.entries import Entry, Status
+from quorate.transactions.participants.kafka.events import Event, Events, Group, Offset, partition_for
+from quorate.transactions.protocol.decision_log import DecisionLog, Register
+from quorate.transactions.protocol.flow import Flow, call_method, gather_values, now
+from quorate.transactions.protocol.participant import Branch, LogBackedParticipant, Outcome, Prepared, Vote
+from quorate.transactions.protocol.records import Decision, DecisionRecord
+
+TRANSACTION_TIMEOUT = 900.0
+"""The default of ``transaction_timeout``, in seconds. It is the default of ``transaction.max.timeout.ms``."""
+RETAIN_BYTES = 256 << 10
+RETAIN_BYTES_MAX = 768 << 10
+MAX_OPEN = 16
+RETRY_SECONDS = 4.0
+"""The time for which one call retries Kafka's temporary errors after the vote. The caller then repeats the call."""
+IDLE_SECONDS = 30.0
+"""The time after which a sweep takes an unused id from its process, which may have died."""
+_MARKER_SECONDS = 0.02
+"""The time that Kafka gets to write a transaction's markers. An id's next write would be made to wait for them."""
+_SPARE_IDS = 2
+"""The number of ids that a process keeps beyond those in use, to give Kafka that time."""
+_DESCRIBE_AT_ONCE = 16
+_OUTCOMES = {
+    Status.COMMITTED: Outcome.COMMITTED,
+    Status.ABORTED: Outcome.ABORTED,
+    Status.LOST: Outcome.ABORTED,
+    Status.UNKNOWN: Outcome.UNKNOWN,
+}
+
+
+class _ChangedError(ParticipantError):
+    """Another process has changed the entry since it was read."""
+
+    def __init__(self, entry: Entry) -> None:
+        super().__init__(f"another process is finishing transaction {entry.gtid}")
+
+
+class _ActiveBranch:
+    """A branch of this process.
+
+    Attributes:
+        claimed: True if an entry may name the branch.
+        entry: The entry as this process wrote it, until the first attempt to end the branch takes it.
+        in_order: False from the vote until the branch has committed at the first attempt.
+        reserved: True if the branch holds a slot.
+    """
+
+    __slots__ = ("claimed", "entry", "events", "in_order", "reserved")
+
+    def __init__(self, events: Events) -> None:
+        self.events = events
+        self.claimed = False
+        self.entry: Entry | None = None
+        self.in_order = True
+        self.reserved = False
+
+
+class KafkaParticipant(LogBackedParticipant):
+    """A Kafka cluster as a participant. ``enlist`` returns an ``Events`` for it.
+
+    Args:
+        name: The participant's name.
+        transport: The connections to the brokers.
+        bootstrap: The addresses of some brokers.
+        transaction_timeout: The seconds after which Kafka aborts a prepared branch by itself.
+        retain_bytes: The maximum size of the events that are kept for that case, as they are encoded in the decision
+            log: a third more than their keys, values and headers, plus the topic's name and about 40 bytes each.
+        max_open: The maximum number of branches that this process prepares at a time. Further ones wait in order.
+        unique: Returns a name of a-z and 0-9 that no process has used.
+
+    Raises:
+        UsageError: An argument is invalid.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        transport: Transport,
+        bootstrap: Sequence[Address],
+        *,
+        transaction_timeout: float = TRANSACTION_TIMEOUT,
+        retain_bytes: int = RETAIN_BYTES,
+        max_open: int = MAX_OPEN,
+        unique: Callable[[], str] = lambda: os.urandom(8).hex(),
+    ) -> None:
+        self.name = check_name(name)
+        if not isinstance(transaction_timeout, int | float) or not 0.001 <= transaction_timeout <= 2147483.647:
+            raise UsageError(f"{name}: transaction_timeout is {transaction_timeout!r}, expected 0.001 to 2147483.647 s")
+        if type(retain_bytes) is not int or not 0 <= retain_bytes <= RETAIN_BYTES_MAX:
+            raise UsageError(f"{name}: retain_bytes is {retain_bytes!r}, expected 0 to {RETAIN_BYTES_MAX}")
+        if type(max_open) is not int or max_open < 1:
+            raise UsageError(f"{name}: max_open is {max_open!r}, expected at least 1")
+        self._transport = transport
+        self._client = Client(name, transport, bootstrap)
+        self._timeout_ms = round(transaction_timeout * 1000)
+        self._retain_bytes = retain_bytes
+        self._slots = Slots(f"kafka {name}", max_open)
+        self._unique = unique
+        self._log: DecisionLog | None = None
+        self._space = ""
+        self._branches: dict[str, _ActiveBranch] = {}
+        self._idle: deque[Entry] = deque()
+        """The entries whose branches this process has finished, oldest first. The log may still have them as OPEN."""
+        self._in_order: dict[tuple[str, str, int], Group] = {}
+        """By ``Offset.key``, the members whose positions are known to follow from their groups' committed offsets."""
+
+    # ---- For the coordinator
+
+    def use_log(self, log: DecisionLog, space: str) -> None:
+        if not hasattr(log, "write_register"):
+            raise UsageError(f"{self.name} needs a decision log with registers, and {type(log).__name__} has none")
+        self._log, self._space = log, space
+        self._idle.clear()
+
+    def check_server(self) -> Flow[None]:
+        try:
+            yield from self._client.check(self._transactional_id("check"), (yield from _soon()))
+        except VotedNoError as error:
+            raise ConfigurationError(
+                f"{self.name}: {error}; the user needs Write on the transactional ids with the prefix "
+                f"{self._transactional_id('')}"
+            ) from error
+
+    def release(self) -> Flow[None]:
+        while self._idle:
+            entry = self._idle.pop()
+            if entry.status is Status.COMMITTED:
+                with suppress(_ChangedError):
+                    yield from self._write(entry)
+
+    def close(self) -> None:
+        self._transport.close()
+
+    def forked(self) -> None:
+        """Leave the branches and the idle ids to the parent. See ``runtime.process.fork``."""
+        self._branches, self._idle, self._in_order = {}, deque(), {}
+        self._slots.forked()
+
+    @property
+    def slots(self) -> Slots:
+        return self._slots
+
+    def reserved(self, branch: Branch, slots: Slots) -> None:
+        """Record that the branch holds a slot until it ends."""
+        self._branches[branch.gtid.text].reserved = True
+
+    def begin(self, branch: Branch) -> Events:
+        events = Events(self.name)
+        self._branches[branch.gtid.text] = _ActiveBranch(events)
+        return events
+
+    def holds(self, branch: Branch) -> bool:
+        return branch.gtid.text in self._branches
+
+    def let_go(self, branch: Branch) -> None:
+        active = self._branches.pop(branch.gtid.text, None)
+        if active is not None:
+            _, offsets = active.events.seal()
+            if not active.in_order:
+                for offset in offsets:
+                    self._in_order.pop(offset.key, None)
+            if active.reserved:
+                self._slots.release()
+
+    # ---- The first phase
+
+    def prepare(self, branch: Branch) -> Flow[Vote]:
+        """Write the branch to an entry, and its events and offsets to an open Kafka transaction.
+
+        Raises:
+            VotedNoError: Kafka has refused a record or an offset, or the consumer must rewind.
+        """
+        gtid = branch.gtid
+        active = self._branches.get(gtid.text)
+        if active is None:
+            raise VotedNoError("the branch is unknown in this process")
+        events, offsets = active.events.seal()
+        if not events and not offsets:
+            return Vote.READ_ONLY
+        active.in_order = False
+        events = yield from self._address(events, gtid)
+        republished = yield from self._republished_offsets(offsets)
+        active.claimed = True
+        kept = events if entries.fit(events, self._retain_bytes) else None
+        entry = active.entry = yield from self._claim(gtid, kept, offsets)
+        try:
+            position = yield from self._publish(entry, events, offsets, gtid.deadline)
+        except FencedError:
+            # The id has expired, an operator has terminated it, or its epochs are used up.
+            following = yield from self._client.end(_producer(entry), False, gtid.deadline)
+            producer = following or (yield from self._new_producer(gtid.deadline))
+            entry = active.entry = yield from self._write(entry._replace(producer=producer))
+            position = yield from self._publish(entry, events, offsets, gtid.deadline)
+        if republished:
+            # Kafka has just confirmed the member, so it is the partitions' owner that rewinds, and no former one.
+            yield from self._demand_rewind(republished, offsets)
+        branch.token = _token(entry, position)
+        return Vote.YES
+
+    def _address(self, events: Sequence[Event], gtid: Gtid) -> Flow[list[Event]]:
+        """Return the events with their partitions and timestamps."""
+        timestamp_ms = int((yield from now()) * 1000)
+        topics: dict[str, tuple[int, int]] = {}
+        addressed = []
+        for event in events:
+            if event.topic not in topics:
+                leaders = yield from self._client.leaders(event.topic, gtid.deadline)
+                available = [index for index, leader in enumerate(leaders) if leader] or range(len(leaders))
+                topics[event.topic] = len(leaders), available[zlib.crc32(gtid.text.encode()) % len(available)]
+            count, partition = topics[event.topic]
+            if event.partition >= 0:
+                partition = event.partition
+            elif event.key is not None:
+                partition = partition_for(event.key, count)
+            stamp = timestamp_ms if event.timestamp_ms < 0 else event.timestamp_ms
+            addressed.append(event._replace(partition=partition, timestamp_ms=stamp))
+        return addressed
+
+    def _claim(self, gtid: Gtid, events: Sequence[Event] | None, offsets: Sequence[Offset]) -> Flow[Entry]:
+        """Write the branch to an entry: one that this process has used, else a free one, else a new one."""
+        free: list[Entry] | None = None
+        while True:
+            time = yield from now()
+            previous = self._take_idle(time)
+            if previous is None and free is None:
+                free = [entry for entry in (yield from self._entries()) if self._can_take(entry, time)]
+            if previous is None and free:
+                previous = free.pop(zlib.crc32(gtid.text.encode()) % len(free))
+            name, version = (self._unique(), 0) if previous is None else (previous.name, previous.version)
+            producer = (previous and previous.producer) or (yield from self._new_producer(gtid.deadline))
+            with suppress(_ChangedError):
+                return (
+                    yield from self._write(Entry(name, version, gtid, Status.OPEN, producer, time, events, offsets))
+                )
+
+    def _take_idle(self, time: float) -> Entry | None:
+        with suppress(IndexError):
+            if len(self._idle) > _SPARE_IDS or not 0 <= time - self._idle[0].at < _MARKER_SECONDS:
+                return self._idle.popleft()
+        return None
+
+    def _can_take(self, entry: Entry, time: float) -> bool:
+        return entry.is_free(time) and (entry.producer is None or entry.producer.timeout_ms == self._timeout_ms)
+
+    def _new_producer(self, until: float) -> Flow[Producer]:
+        return self._client.new_producer(lambda: self._transactional_id(self._unique()), self._timeout_ms, until)
+
+    def _transactional_id(self, suffix: str) -> str:
+        return f"quorate.{self._space}.{self.name}.{suffix}"
+
+    def _publish(
+        self, entry: Entry, events: Sequence[Event], offsets: Sequence[Offset], until: float
+    ) -> Flow[Position | None]:
+        """Write the events and offsets in the entry's Kafka transaction."""
+        producer = _producer(entry)
+        if producer.epoch >= LAST_EPOCH:
+            # The outcome of such a transaction would be stored under another producer id.
+            raise FencedError(f"transactional id {producer.transactional_id}: its epochs are used up")
+        yield from self._client.commit_offsets(producer, offsets, until)
+        return (yield from self._client.produce(producer, events, until))
+
+    # ---- Consumers that may have started from old offsets
+    #
+    # While a branch is open, Kafka makes a new consumer wait for its offsets. After Kafka's timeout, the consumer gets
+    # the old offsets instead, and would process the same records a second time.
+
+    def _republished_offsets(self, offsets: Sequence[Offset]) -> Flow[list[Entry]]:
+        """Return the entries that have committed offsets of these partitions again, unless the consumer is in order.
+
+        Raises VotedNoError if another consumer's branch with such offsets is unfinished.
+        """
+        members = {offset.key: offset.group for offset in offsets if self._in_order.get(offset.key) != offset.group}
+        if not members:
+            return []
+        republished = []
+        time = yield from now()
+        for entry in (yield from self._entries()):
+            shared = [offset for offset in entry.offsets if offset.key in members]
+            if shared and entry.status is Status.COMMITTED and not entry.is_free(time):
+                republished.append(entry)
+            elif shared and entry.is_unfinished:
+                same_consumer = all(offset.group == members[offset.key] for offset in shared)
+                if (same_consumer and entry.gtid.text in self._branches) or (yield from self._has_committed(entry)):
+                    continue
+                raise VotedNoError(
+                    f"transaction {entry.gtid} has offsets of {_partition_text(shared[0])}, and recovery has not "
+                    "finished it yet; go back to the committed offsets and try again"
+                )
+        return republished
+
+    def _demand_rewind(self, republished: Sequence[Entry], offsets: Sequence[Offset]) -> Flow[None]:
+        """Remove the offsets from the entries, so that the next transaction passes, and raise VotedNoError."""
+        keys = {offset.key for offset in offsets}
+        for entry in republished:
+            with suppress(_ChangedError):
+                yield from self._write(entry._replace(offsets=[one for one in entry.offsets if one.key not in keys]))
+        shared = next(offset for offset in republished[0].offsets if offset.key in keys)
+        raise VotedNoError(
+            f"the offsets of {_partition_text(shared)} were committed late, by transaction {republished[0].gtid}, so "
+            "these records may have been processed already; go back to the committed offsets and try again"
+        )
+
+    # ---- The second phase
+
+    def commit(self, branch: Branch) -> Flow[None]:
+        """Commit the Kafka transaction. If Kafka has aborted it, publish the events again.
+
+        Raises:
+            UnknownBranchError: The branch is no longer in an entry, or cannot be committed.
+        """
+        entry = yield from self._end(branch, self._commit)
+        if entry is None or entry.status is not Status.COMMITTED:
+            raise UnknownBranchError(f"transaction {branch.gtid} has no open Kafka transaction")
+
+    def rollback(self, branch: Branch) -> Flow[None]:
+        """Abort the Kafka transaction, which also refuses writes that are still on their way.
+
+        Raises:
+            UnknownBranchError: The branch is not in an entry, or is committed.
+        """
+        active = self._branches.get(branch.gtid.text)
+        if active is not None and not active.claimed:
+            return
+        entry = yield from self._end(branch, self._roll_back)
+        if (entry is None and (active is None or branch.token)) or (entry and entry.status is Status.COMMITTED):
+            raise UnknownBranchError(f"transaction {branch.gtid} has no open Kafka transaction")
+
+    def _end(self, branch: Branch, step: Callable[[Branch, Entry], Flow[Entry]]) -> Flow[Entry | None]:
+        """Apply ``step`` until the branch's entry is finished. Return the entry, or None if there is none."""
+        active = self._branches.get(branch.gtid.text)
+        entry = None
+        if active is not None:
+            entry, active.entry = active.entry, None
+        entry = entry or (yield from self._find(branch))
+        while entry is not None and entry.is_unfinished:
+            try:
+                entry = yield from step(branch, entry)
+            except _ChangedError:
+                entry = yield from self._find(branch)
+                if entry is not None and entry.status is Status.REPUBLISHING:
+                    # Two processes that insisted would abort each other's attempts.
+                    raise
+        return entry
+
+    def _commit(self, branch: Branch, entry: Entry) -> Flow[Entry]:
+        until = yield from _soon()
+        if entry.status is Status.REPUBLISHING:
+            return (yield from self._republish(entry, until))
+        following = yield from self._client.end(_producer(entry), True, until)
+        if following is not None:
+            return (yield from self._finish(branch, entry, Status.COMMITTED, following))
+        state = yield from self._investigate(branch, entry, until)
+        if state is State.COMMITTED:
+            return (yield from self._finish(branch, entry, Status.COMMITTED, None))
+        # Offsets alone can be committed twice.
+        if entry.events is not None and (state is State.ABORTED or not entry.events):
+            return (yield from self._republish(entry, until))
+        status = Status.LOST if state is State.ABORTED else Status.UNKNOWN
+        following = (yield from self._client.end(_producer(entry), False, until)) if status is Status.LOST else None
+        return (yield from self._write(entry._replace(status=status, producer=following)))
+
+    def _investigate(self, branch: Branch, entry: Entry, until: float) -> Flow[State]:
+        """Return how a Kafka transaction has ended that EndTxn could not commit. Raises an error if it may be open."""
+        producer = _producer(entry)
+        state = yield from self._client.describe(producer, until)
+        if state in (State.SUPERSEDED, State.MISSING):
+            current = yield from self._find(branch)
+            if current is None or current.version != entry.version:
+                raise _ChangedError(entry)
+            position = entry.position if entry.attempt > 1 else _position(branch.token)
+            seen = State.SUPERSEDED
+            if position is not None:
+                seen = yield from self._client.read_outcome(producer, position, until)
+            timed_out = (yield from now()) > entry.at + producer.timeout_ms / 1000
+            state = State.OPEN if seen is State.SUPERSEDED and state is State.MISSING and not timed_out else seen
+        if state is State.OPEN:
+            raise ParticipantError(f"Kafka refuses to commit {producer.transactional_id}, and shows no outcome yet")
+        return state
+
+    def _republish(self, entry: Entry, until: float) -> Flow[Entry]:
+        """Write the branch in a new Kafka transaction, and return the entry with which it can be committed."""
+        following = yield from self._client.end(_producer(entry), False, until)
+        if following is not None and following.epoch >= LAST_EPOCH:
+            following = None
+        producer = following or (yield from self._new_producer(until))
+        entry = yield from self._write(
+            entry._replace(status=Status.REPUBLISHING, producer=producer, attempt=entry.attempt + 1, position=None)
+        )
+        # The member may be gone by now, and the group must not be set back if it has moved on.
+        anonymous = [offset._replace(group=Group(offset.group.id)) for offset in entry.offsets]
+        try:
+            offsets = yield from self._client.ahead_of_group(anonymous, until)
+            if not entry.events and not offsets:
+                return (yield from self._write(entry.finished(Status.COMMITTED, producer)))
+            position = yield from self._publish(entry, entry.events or (), offsets, until)
+        except VotedNoError as error:
+            # An open transaction would hold up the partitions' consumers until the next attempt.
+            yield from self._client.end(producer, False, until)
+            raise ParticipantError(
+                f"Kafka has aborted transaction {entry.gtid}, and its events cannot be published again yet: {error}"
+            ) from error
+        return (yield from self._write(entry._replace(status=Status.OPEN, position=position)))
+
+    def _roll_back(self, branch: Branch, entry: Entry) -> Flow[Entry]:
+        until = yield from _soon()
+        producer = _producer(entry)
+        following = yield from self._client.end(producer, False, until)
+        state = State.ABORTED if following is not None else (yield from self._client.describe(producer, until))
+        if state is State.OPEN:
+            raise ParticipantError(f"Kafka refuses to abort {producer.transactional_id}, and shows no outcome yet")
+        status = Status.COMMITTED if state is State.COMMITTED else Status.ABORTED
+        return (yield from self._finish(branch, entry, status, following))
+
+    def _finish(self, branch: Branch, entry: Entry, status: Status, following: Producer | None) -> Flow[Entry]:
+        """Record that the branch has ended. If it is this process's own, keep its entry for the next branch."""
+        active = self._branches.get(branch.gtid.text)
+        finished = entry.finished(status, following)._replace(at=(yield from now()))
+        if active is not None and status is Status.COMMITTED and entry.attempt == 1 and following is not None:
+            active.in_order = True
+            self._in_order |= {offset.key: offset.group for offset in entry.offsets if offset.group.member_id}
+        else:
+            finished = yield from self._write(finished)
+        if active is not None and not finished.offsets:
+            self._idle.append(finished)
+        return finished
+
+    # ---- Recovery
+
+    def recover(self) -> Flow[Sequence[Prepared]]:
+        """Return the branches that are not known to be finished, including those that are still being prepared."""
+        listed, unfinished = [], []
+        for register in (yield from self._registers()):
+            try:
+                entry = entries.unpack(register)
+            except RemoteProtocolError as error:
+                listed.append(Prepared(str(error), None))
+                continue
+            if entry.is_unfinished:
+                unfinished.append(entry)
+        for entry, committed in zip(unfinished, (yield from self._have_committed(unfinished)), strict=True):
+            if not committed:
+                branch = Branch(entry.gtid, self.name, _token(entry, None))
+                listed.append(Prepared(_producer(entry).transactional_id, branch))
+        return listed
+
+    def _has_committed(self, entry: Entry) -> Flow[bool]:
+        """Return True if an unfinished entry's branch has committed at the first attempt."""
+        if entry.attempt > 1:
+            return False
+        return (yield from self._client.describe(_producer(entry), (yield from _soon()))) is State.COMMITTED
+
+    def _have_committed(self, unfinished: Sequence[Entry]) -> Flow[list[bool]]:
+        results: list[bool] = []
+        for at in range(0, len(unfinished), _DESCRIBE_AT_ONCE):
+            chunk = unfinished[at : at + _DESCRIBE_AT_ONCE]
+            results += yield from gather_values([self._has_committed(entry) for entry in chunk])
+        return results
+
+    def fence(self, branch: Branch) -> None:
+        """Do nothing. A rollback fences the branch's epoch, and a later sweep lists a branch that claims an entry."""
+
+    def outcome(self, branch: Branch) -> Flow[Outcome]:
+        """Return the branch's outcome. If it has given up its entry, that is the outcome in its decision record."""
+        entry = yield from self._find(branch)
+        if entry is not None and entry.is_unfinished:
+            if (yield from self._has_committed(entry)):
+                return Outcome.COMMITTED
+            # Its process may have used the id again in the meantime.
+            entry = yield from self._find(branch)
+        if entry is not None:
+            return _OUTCOMES.get(entry.status, Outcome.PREPARED)
+        record = yield from self._decision(branch.gtid)
+        if record is None:
+            return Outcome.UNKNOWN
+        if self.name in record.heuristic:
+            return Outcome(record.heuristic[self.name])
+        if record.decision is Decision.ABORT:
+            return Outcome.ABORTED
+        kept = record.branch(self.name)
+        if kept is not None and kept.token != branch.token:
+            return (yield from self.outcome(kept))
+        return Outcome.UNKNOWN if kept is None else Outcome.COMMITTED
+
+    def tidy(self, before: float, space: str) -> Flow[None]:
+        """Free the entries of committed branches that no process has used lately, and of settled heuristic outcomes."""
+        time = yield from now()
+        old = [entry for entry in (yield from self._entries()) if not 0 <= time - entry.at < IDLE_SECONDS]
+        unfinished = [entry for entry in old if entry.is_unfinished]
+        freed = [
+            entry.finished(Status.COMMITTED, _producer(entry)._replace(epoch=_producer(entry).epoch + 1))
+            for entry, committed in zip(unfinished, (yield from self._have_committed(unfinished)), strict=True)
+            if committed
+        ]
+        for entry in old:
+            if entry.status in (Status.LOST, Status.UNKNOWN):
+                record = yield from self._decision(entry.gtid)
+                if record and (record.decision is Decision.ABORT or (record.done and not record.waits_for_operator)):
+                    committed = record.decision is Decision.COMMIT and self.name not in record.heuristic
+                    freed.append(entry.finished(Status.COMMITTED if committed else Status.ABORTED, entry.producer))
+        for entry in freed:
+            with suppress(_ChangedError):
+                yield from self._write(entry)
+
+    def entry_of(self, branch: Branch) -> Flow[Entry | None]:
+        """Return the entry that names the branch, with its events and offsets, or None."""
+        return self._find(branch)
+
+    # ---- The decision log
+
+    def _call_log(self, point: str, method: str, *arguments: object) -> Flow[Any]:
+        if self._log is None:
+            raise UsageError(f"{self.name} is not registered with a coordinator")
+        return call_method(f"{self.name}: {point}", self._log, method, *arguments)
+
+    def _decision(self, gtid: Gtid) -> Flow[DecisionRecord | None]:
+        return (yield from self._call_log("read the decision", "read", gtid))
+
+    def _registers(self) -> Flow[Sequence[Register]]:
+        return (yield from self._call_log("list the entries", "registers", self.name))
+
+    def _entries(self) -> Flow[list[Entry]]:
+        """Return all valid entries. ``recover`` reports the others."""
+        found = []
+        for register in (yield from self._registers()):
+            with suppress(RemoteProtocolError):
+                found.append(entries.unpack(register))
+        return found
+
+    def _find(self, branch: Branch) -> Flow[Entry | None]:
+        """Return the entry that names the branch, or None. With a token, None is final."""
+        if not branch.token:
+            return next((entry for entry in (yield from self._entries()) if entry.gtid == branch.gtid), None)
+        name, version, *_ = branch.token.split(":")
+        register: Register | None = yield from self._call_log("read the entry", "read_register", self.name, name)
+        if register is None or register.version < int(version):
+            raise ParticipantError(f"the decision log does not have version {version} of the register {name}")
+        entry = entries.unpack(register)
+        return entry if entry.gtid == branch.gtid else None
+
+    def _write(self, entry: Entry) -> Flow[Entry]:
+        """Replace the version that ``entry`` was derived from, and return the new one. Raises _ChangedError."""
+        entry = entry._replace(at=(yield from now()))
+        arguments = (self.name, entry.name, entry.version, entry.pack())
+        if not (yield from self._call_log("write the entry", "write_register", *arguments)):
+            raise _ChangedError(entry)
+        return entry._replace(version=entry.version + 1)
+
+
+def _soon() -> Flow[float]:
+    return (yield from now()) + RETRY_SECONDS
+
+
+def _producer(entry: Entry) -> Producer:
+    assert entry.producer is not None
+    return entry.producer
+
+
+def _token(entry: Entry, position: Position | None) -> str:
+    """Return ``register:version``, followed by ``:topic:partition:offset`` if there is a position."""
+    return ":".join(str(part) for part in (entry.name, entry.version, *(position or ())))
+
+
+def _position(token: str) -> Position | None:
+    parts = token.split(":")[2:]
+    return Position(parts[0], int(parts[1]), int(parts[2])) if parts else None
+
+
+def _partition_text(offset: Offset) -> str:
+    return f"{offset.topic}-{offset.partition} in group {offset.group.id}"
