@@ -7,6 +7,8 @@ participant's part of a global transaction.
     The API for asyncio. ``sync`` has the same classes for blocking code.
 ``databases``
     PostgreSQL and MariaDB. ``participants`` has their protocols, and ``drivers`` adapts their connections.
+``kafka``
+    Kafka's events and consumer offsets. ``participants.kafka`` has the protocol.
 ``participants.kv``
     Quorate's key-value store, across shards or as a separate cluster.
 ``protocol.participant``
@@ -20,6 +22,8 @@ participant's part of a global transaction.
 ``admin``
     The operations behind ``quorate txn``.
 """
+
+from typing import TYPE_CHECKING
 
 from quorate.transactions.aio import Coordinator, Transaction
 from quorate.transactions.databases import MariaDB, Postgres
@@ -37,6 +41,19 @@ from quorate.transactions.errors import (
 )
 from quorate.transactions.participants.kv import Kv
 from quorate.transactions.protocol.participant import Branch, Outcome, Participant, Prepared, Vote
+
+if TYPE_CHECKING:
+    from quorate.transactions.kafka import Kafka
+else:
+
+    def __getattr__(name: str) -> object:
+        """Import ``Kafka`` on first use, so that other programs do not load Kafka's protocol."""
+        if name != "Kafka":
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        from quorate.transactions.kafka import Kafka
+
+        return Kafka
+
 
 # Earlier names of the exceptions, kept for compatibility.
 Aborted = AbortedError
@@ -59,6 +76,7 @@ __all__ = [
     "HeuristicOutcomeError",
     "InDoubt",
     "InDoubtError",
+    "Kafka",
     "Kv",
     "MariaDB",
     "NotYetApplied",

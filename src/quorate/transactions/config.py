@@ -34,12 +34,23 @@ Applications create a coordinator from it, and ``quorate txn`` uses it to manage
     addresses = "10.0.1.1:7002,10.0.1.2:7002"
     key = "inventory.key"
 
+    [[participants]]
+    name = "events"
+    kind = "kafka"                               # the keys are the arguments of ``kafka.Kafka``
+    bootstrap_servers = "kafka1:9093,kafka2:9093"
+    security_protocol = "SASL_SSL"
+    ssl_cafile = "ca.pem"                        # also ssl_certfile, ssl_keyfile, and ssl_password or ssl_password_file
+    sasl_mechanism = "SCRAM-SHA-512"             # OAUTHBEARER reads sasl_oauth_token_file for each new connection
+    sasl_username = "shop"
+    sasl_password_file = "events.password"       # or sasl_password
+
 Paths are relative to the file. Only ``space``, ``decisions`` and the participants are required.
 """
 
 import os
 import re
 from collections.abc import Callable, Mapping
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -53,7 +64,7 @@ from quorate.transactions.gtid import TIMEOUT_MAX, check_name, check_space
 ACKNOWLEDGE = ("applied", "decided")
 SECONDS_MAX = 365 * 86400.0
 _LOGIN = re.compile(r"^(\w+://)?.*@", re.DOTALL)
-_PASSWORD_MAX = 4096
+_SECRET_MAX = 65536
 _OPEN_MAX = 100_000
 
 
@@ -226,14 +237,7 @@ def _mariadb(name: str, table: Table) -> Callable[[], Any]:
             options[key] = str(_resolve_path(table, os.path.expanduser(table.text(key))))
     if table.has("port"):
         options["port"] = table.number("port", 1, 65535)
-    if table.has("password") and table.has("password_file"):
-        raise ConfigError(
-            f"{table.key('password')}: password_file is also set, expected only one of the two", table.file
-        )
-    if table.has("password"):
-        options["password"] = table.text("password")
-    if table.has("password_file"):
-        options["password"] = _password(table)
+    options |= _password(table, "password")
 
     def make() -> Any:
         from quorate.transactions.databases import MariaDB
@@ -243,15 +247,52 @@ def _mariadb(name: str, table: Table) -> Callable[[], Any]:
     return make
 
 
-def _password(table: Table) -> str:
-    """Return the first line of the password file."""
-    path = _resolve_path(table, table.text("password_file"))
+def _password(table: Table, key: str) -> dict[str, str]:
+    """Return the argument ``key``, if the table has it or names a file whose first line it is."""
+    if not table.has(f"{key}_file"):
+        return {key: table.text(key)} if table.has(key) else {}
+    if table.has(key):
+        raise ConfigError(f"{table.key(key)}: {key}_file is also set, expected only one of the two", table.file)
+    path = _resolve_path(table, table.text(f"{key}_file"))
     try:
-        with open(path, encoding="utf-8") as file:
-            return file.readline(_PASSWORD_MAX).rstrip("\r\n")
+        return {key: _first_line(path)}
     except (OSError, UnicodeDecodeError) as error:
         message = (error.strerror or str(error)).lower() if isinstance(error, OSError) else str(error)
-        raise ConfigError(f"{table.key('password_file')}: {path} cannot be read: {message}", table.file) from None
+        raise ConfigError(f"{table.key(f'{key}_file')}: {path} cannot be read: {message}", table.file) from None
+
+
+def _first_line(path: Path) -> str:
+    with open(path, encoding="utf-8") as file:
+        return file.readline(_SECRET_MAX).rstrip("\r\n")
+
+
+def _kafka(name: str, table: Table) -> Callable[[], Any]:
+    from quorate.transactions.kafka import Kafka
+    from quorate.transactions.participants.kafka.participant import RETAIN_BYTES, RETAIN_BYTES_MAX, TRANSACTION_TIMEOUT
+
+    options = _limits(table) | _password(table, "sasl_password") | _password(table, "ssl_password")
+    options["transaction_timeout"] = table.seconds("transaction_timeout", 0.001, SECONDS_MAX, TRANSACTION_TIMEOUT)
+    options["retain_bytes"] = table.number("retain_bytes", 0, RETAIN_BYTES_MAX, RETAIN_BYTES)
+    for key in ("client_id", "security_protocol", "sasl_mechanism", "sasl_username"):
+        if table.has(key):
+            options[key] = table.text(key)
+    for key in ("ssl_cafile", "ssl_certfile", "ssl_keyfile"):
+        if table.has(key):
+            options[key] = _resolve_path(table, table.text(key))
+    if table.has("ssl_check_hostname"):
+        options["ssl_check_hostname"] = table.boolean("ssl_check_hostname", True)
+    if table.has("sasl_oauth_extensions"):
+        extensions = table.table("sasl_oauth_extensions")
+        options["sasl_oauth_extensions"] = {key: extensions.text(key) for key in extensions.names()}
+    if options.get("sasl_mechanism") == "OAUTHBEARER":
+        token_file = _resolve_path(table, table.text("sasl_oauth_token_file"))
+        options["sasl_oauth_token_provider"] = partial(_first_line, token_file)
+    elif table.has("sasl_oauth_token_file"):
+        raise ConfigError(
+            f"{table.key('sasl_oauth_token_file')} has no effect, expected sasl_mechanism OAUTHBEARER", table.file
+        )
+    servers = table.text("bootstrap_servers")
+    return lambda: Kafka(name, servers, **options)
 
 
 def _kv(name: str, table: Table) -> Callable[[], Any]:
@@ -271,5 +312,10 @@ def _kv(name: str, table: Table) -> Callable[[], Any]:
     return make
 
 
-KINDS: dict[str, Callable[[str, Table], Callable[[], Any]]] = {"postgres": _postgres, "mariadb": _mariadb, "kv": _kv}
+KINDS: dict[str, Callable[[str, Table], Callable[[], Any]]] = {
+    "postgres": _postgres,
+    "mariadb": _mariadb,
+    "kv": _kv,
+    "kafka": _kafka,
+}
 """For each kind of participant, the function that parses its table and returns a factory."""

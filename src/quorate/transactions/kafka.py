@@ -26,7 +26,13 @@ from quorate.runtime.process import fork
 from quorate.runtime.tls.context import client_context
 from quorate.transactions.drivers.kafka import KafkaConnection, Sasl, bearer_exchange, connect
 from quorate.transactions.errors import ConnectionBrokenError
-from quorate.transactions.participants.pool import Pool
+from quorate.transactions.participants.kafka.participant import (
+    MAX_OPEN,
+    RETAIN_BYTES,
+    TRANSACTION_TIMEOUT,
+    KafkaParticipant,
+)
+from quorate.transactions.participants.pool import RECOVERY_MAX, Pool
 from quorate.transactions.protocol.flow import Flow, call
 
 PROTOCOLS: Final = ("PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL")
@@ -35,6 +41,65 @@ _EXTENSION: Final = re.compile(r"(?!auth=)[A-Za-z]+=[\x20-\x7e\t\r\n]+")
 """A key and value of an OAUTHBEARER extension (RFC 7628, section 3.1)."""
 
 File = str | os.PathLike[str]
+
+
+class Kafka(KafkaParticipant):
+    """A Kafka cluster (Apache Kafka 4.0 or later, or Quorate) as a participant.
+
+    ``enlist`` returns a producer, whose events and offsets commit with the transaction for ``read_committed``
+    consumers.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        bootstrap_servers: str | Sequence[str],
+        *,
+        transaction_timeout: float = TRANSACTION_TIMEOUT,
+        retain_bytes: int = RETAIN_BYTES,
+        max_open: int = MAX_OPEN,
+        **settings: Any,
+    ) -> None:
+        """Describe the cluster. No connection is opened yet.
+
+        Args:
+            name: The participant's name: 1 to 40 characters of a-z, 0-9, _ and -, the same in every process.
+            bootstrap_servers: The "host:port" of some brokers, in a list or separated by commas.
+            transaction_timeout: The seconds after which Kafka aborts a prepared branch. It must not exceed the brokers'
+                ``transaction.max.timeout.ms``.
+            retain_bytes: A transaction's events up to this size (at most 786,432) are kept in the decision log, and
+                published again if Kafka aborts them after the decision to commit. For larger ones, that is a heuristic
+                outcome. An event counts a third more than its key, value and headers, plus its topic and 40 bytes.
+            max_open: The maximum number of this coordinator's Kafka transactions at a time. Further ones wait in order.
+            **settings: The connection settings. One that would have no effect is an error.
+
+                - ``security_protocol``: PLAINTEXT (the default), SSL, SASL_PLAINTEXT or SASL_SSL.
+                - ``ssl_cafile``: The PEM file of the trusted CAs. The default is the system's CAs.
+                - ``ssl_certfile``, ``ssl_keyfile``, ``ssl_password``: The client's certificate, its key if that is in
+                  another file, and the key's password.
+                - ``ssl_check_hostname``: If False, a broker's certificate may be for another host.
+                - ``ssl_context``: An ``ssl.SSLContext``, instead of the other ``ssl_`` settings.
+                - ``sasl_mechanism``: PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 or OAUTHBEARER.
+                - ``sasl_username``, ``sasl_password``: The login for PLAIN and SCRAM.
+                - ``sasl_oauth_token_provider``: A function that returns a valid token as a str. It is called in a
+                  thread for each new connection, and may block.
+                - ``sasl_oauth_extensions``: A mapping that is sent with the token (KIP-342).
+                - ``client_id``: The name in the brokers' logs and quotas. The default is "quorate".
+
+        Raises:
+            UsageError: An argument is invalid, or a certificate file cannot be loaded.
+        """
+        connections = transport(name, RECOVERY_MAX, **settings)
+        super().__init__(
+            name,
+            connections,
+            _addresses(name, bootstrap_servers),
+            transaction_timeout=transaction_timeout,
+            retain_bytes=retain_bytes,
+            max_open=max_open,
+        )
+        connections.most += max_open
+        fork.register(self)
 
 
 class PooledTransport:
@@ -46,7 +111,7 @@ class PooledTransport:
     def __init__(self, name: str, connect: Callable[[tuple[str, int]], KafkaConnection], most: int) -> None:
         self._name = name
         self._connect = connect
-        self._most = most
+        self.most = most
         self._pools: dict[tuple[str, int], Pool] = {}
         self._closed = False
         fork.register(self)
@@ -62,7 +127,7 @@ class PooledTransport:
             raise ConnectionBrokenError(f"{self._name} is closed")
         pool = self._pools.get(address)
         if pool is None:
-            pool = self._pools.setdefault(address, Pool(self._name, partial(self._connect, address), self._most))
+            pool = self._pools.setdefault(address, Pool(self._name, partial(self._connect, address), self.most))
         connection: Any
         connection, _ = yield from pool.take()
         try:
@@ -84,6 +149,7 @@ class PooledTransport:
 def transport(
     name: str,
     most: int,
+    /,
     *,
     client_id: str = "quorate",
     security_protocol: str = "PLAINTEXT",
@@ -184,7 +250,7 @@ def _bearer(provider: Callable[[], str] | None, extensions: Mapping[str, str]) -
     return Sasl("OAUTHBEARER", lambda _: bearer_exchange(provider, extensions))
 
 
-def addresses_of(name: str, servers: str | Sequence[str]) -> list[tuple[str, int]]:
+def _addresses(name: str, servers: str | Sequence[str]) -> list[tuple[str, int]]:
     """Parse a list of ``host:port``. Raises UsageError."""
     parts = [part.strip() for part in servers.split(",")] if isinstance(servers, str) else servers
     if (
