@@ -116,7 +116,7 @@ class KafkaParticipant(LogBackedParticipant):
         unique: Callable[[], str] = lambda: os.urandom(8).hex(),
     ) -> None:
         self.name = check_name(name)
-        if not isinstance(transaction_timeout, int | float) or not 0.001 <= transaction_timeout <= 2147483.647:
+        if type(transaction_timeout) not in (int, float) or not 0.001 <= transaction_timeout <= 2147483.647:
             raise UsageError(f"{name}: transaction_timeout is {transaction_timeout!r}, expected 0.001 to 2147483.647 s")
         if type(retain_bytes) is not int or not 0 <= retain_bytes <= RETAIN_BYTES_MAX:
             raise UsageError(f"{name}: retain_bytes is {retain_bytes!r}, expected 0 to {RETAIN_BYTES_MAX}")
@@ -545,10 +545,12 @@ class KafkaParticipant(LogBackedParticipant):
         return call_method(f"{self.name}: {point}", self._log, method, *arguments)
 
     def _decision(self, gtid: Gtid) -> Flow[DecisionRecord | None]:
-        return (yield from self._call_log("read the decision", "read", gtid))
+        record: DecisionRecord | None = yield from self._call_log("read the decision", "read", gtid)
+        return record
 
     def _registers(self) -> Flow[Sequence[Register]]:
-        return (yield from self._call_log("list the entries", "registers", self.name))
+        registers: Sequence[Register] = yield from self._call_log("list the entries", "registers", self.name)
+        return registers
 
     def _entries(self) -> Flow[list[Entry]]:
         """Return all valid entries. ``recover`` reports the others."""
