@@ -1,4 +1,4 @@
-"""A bank with half of its accounts in PostgreSQL and half in MariaDB. Transfers must keep the total constant."""
+"""A bank with half of its accounts in PostgreSQL and half in MariaDB or MySQL. Transfers must keep the total."""
 
 import contextlib
 import time
@@ -6,7 +6,7 @@ from typing import Any
 
 import psycopg
 import pymysql
-from tests.support.databases import MariaDB, Postgres
+from tests.support.databases import Postgres, XaServer
 
 from quorate import transactions
 
@@ -19,7 +19,7 @@ INNODB_SECONDS = 0.15
 
 
 class Bank:
-    def __init__(self, postgres: Postgres, mariadb: MariaDB) -> None:
+    def __init__(self, postgres: Postgres, mariadb: XaServer) -> None:
         self.postgres = postgres
         self.mariadb = mariadb
 
@@ -27,16 +27,14 @@ class Bank:
         """Return new participants, as another process would have."""
         return [
             transactions.Postgres("orders", self.postgres.conninfo),
-            # a dict of several types
-            transactions.MariaDB("stock", **self.mariadb.parameters),  # type: ignore[arg-type]
+            self.mariadb.participant("stock"),
         ]
 
     def pg(self) -> "psycopg.Connection[tuple[Any, ...]]":
         return psycopg.connect(self.postgres.conninfo, autocommit=True)
 
     def my(self) -> "pymysql.Connection[pymysql.cursors.Cursor]":
-        # The parameters are a dict of several types.
-        return pymysql.connect(**self.mariadb.parameters, autocommit=True)  # type: ignore[call-overload, no-any-return]
+        return pymysql.connect(**self.mariadb.parameters, autocommit=True)
 
     def open(self) -> None:
         """Recreate all accounts with a balance of START."""
@@ -50,13 +48,7 @@ class Bank:
         self.my_run(f"insert into accounts values {rows}")
 
     def my_run(self, statement: str) -> list[tuple[Any, ...]]:
-        connection = self.my()
-        try:
-            with connection.cursor() as cursor:
-                cursor.execute(statement)
-                return list(cursor.fetchall())
-        finally:
-            connection.close()
+        return self.mariadb.query(statement)
 
     def pg_run(self, statement: str) -> list[tuple[Any, ...]]:
         with self.pg() as connection:
@@ -77,7 +69,7 @@ class Bank:
     def prepared(self) -> list[str]:
         """Return the prepared branches of both databases, and the detached transactions that InnoDB lists."""
         found = [str(name) for (name,) in self.pg_run("select gid from pg_prepared_xacts")]
-        found += [str(row[3]) for row in self.my_run("xa recover")]
+        found += [repr(gtrid + qualifier) for _, gtrid, qualifier in self.mariadb.xids()]
         known = self._detached()
         if known:
             # The list may be stale.
@@ -103,9 +95,7 @@ class Bank:
         until(lambda: not self.my_run(f"select id {others}"), "the test's connections are gone")
         for (name,) in self.pg_run("select gid from pg_prepared_xacts"):
             self.pg_run(f"rollback prepared '{name}'")
-        for form, size, _, data in self.my_run("xa recover"):
-            raw = data if isinstance(data, bytes) else str(data).encode()
-            self.my_run(f"xa rollback X'{raw[:size].hex()}', X'{raw[size:].hex()}', {form}")
+        self.mariadb.roll_back_prepared()
 
     def active_branches(self) -> int:
         """Return the number of PostgreSQL sessions that could still prepare a branch, even if their client is gone."""

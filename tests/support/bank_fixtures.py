@@ -5,21 +5,21 @@ from pathlib import Path
 
 import pytest
 from tests.support.bank import Bank
-from tests.support.databases import MariaDB, Postgres, why_no_mariadb, why_no_postgres
+from tests.support.databases import Postgres, XaServer, why_no_mariadb, why_no_postgres, xa_server
 
 
 @pytest.fixture(scope="session")
-def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Postgres, MariaDB]]:
+def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Postgres, XaServer]]:
     if reason := why_no_postgres() or why_no_mariadb():
         pytest.skip(reason)
     folder = tmp_path_factory.mktemp("databases")
-    postgres, mariadb = Postgres(folder / "postgres"), MariaDB(folder / "mariadb")
+    postgres, mariadb = Postgres(folder / "postgres"), xa_server(folder / "mariadb")
     with postgres, mariadb:
         yield postgres, mariadb
 
 
 @pytest.fixture
-def bank(servers: tuple[Postgres, MariaDB]) -> Iterator[Bank]:
+def bank(servers: tuple[Postgres, XaServer]) -> Iterator[Bank]:
     """Yield a bank with fresh accounts, and check afterwards that the test left nothing prepared."""
     made = Bank(*servers)
     made.open()

@@ -1,11 +1,15 @@
-"""Real PostgreSQL and MariaDB servers for tests. Each has its own directory and a free port, and is stopped by PID.
+"""Real PostgreSQL, MariaDB and MySQL servers for tests. Each has its own directory and port, and is stopped by PID.
 
     with Postgres(tmp_path / "postgres") as server:
         psycopg.connect(server.conninfo)
 
-Neither server runs as root, so under root they run as a separate account.
+Under root, PostgreSQL and MariaDB run as a separate account.
+
+``QUORATE_TEST_DATABASES`` runs the transaction tests on other servers than Debian's. It lists folders of
+``.deps/databases``, such as ``mysql-9,postgresql-18``. MySQL then takes the place of MariaDB (``xa_server``).
 """
 
+import functools
 import os
 import pwd
 import shutil
@@ -17,13 +21,21 @@ import weakref
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
-from typing import Self
+from typing import Any, Self
 
 import psycopg
 import pymysql
 from tests.support.processes import free_ports
 
+from quorate import transactions
+
 LONG_TIMEOUT = 60.0
+INSTALLED = Path(__file__).resolve().parents[2] / ".deps/databases"
+MYSQL_LTS, MYSQL_NEWEST, POSTGRES_NEWEST = VERSIONS = ("mysql-8.4", "mysql-9", "postgresql-18")
+_CHOSEN = {name.partition("-")[0]: name for name in os.environ.get("QUORATE_TEST_DATABASES", "").split(",") if name}
+assert set(_CHOSEN.values()) <= set(VERSIONS), f"QUORATE_TEST_DATABASES: expected some of {', '.join(VERSIONS)}"
+ON_MYSQL = "mysql" in _CHOSEN
+"""True if ``xa_server`` returns MySQL."""
 
 
 def _find(name: str, *places: str) -> str:
@@ -39,6 +51,32 @@ def why_no_postgres() -> str:
 
 def why_no_mariadb() -> str:
     return "" if MariaDB.program("mariadbd") and MariaDB.program("mariadb-install-db") else "MariaDB is not installed"
+
+
+def why_not_installed(version: str) -> str:
+    """Return why a server of ``VERSIONS`` cannot run, or ""."""
+    return "" if (INSTALLED / version / "programs").exists() else f"{version} is not installed (make test-deps)"
+
+
+def why_no_mysql() -> str:
+    return why_not_installed(MYSQL_LTS) or why_not_installed(MYSQL_NEWEST)
+
+
+@functools.cache
+def _scratch() -> tempfile.TemporaryDirectory[str]:
+    """Return a folder that every account can read, and that is deleted when this process exits."""
+    made = tempfile.TemporaryDirectory(prefix="quorate-")
+    os.chmod(made.name, 0o755)
+    return made
+
+
+@functools.cache
+def _readable(version: str) -> Path:
+    """Return the folder of an installed server. It is copied if the server's account may be unable to reach it."""
+    folder = (INSTALLED / version).resolve()
+    if os.geteuid() != 0 or all(parent.stat().st_mode & 0o001 for parent in folder.parents):
+        return folder
+    return Path(shutil.copytree(folder, Path(_scratch().name) / version, symlinks=True))
 
 
 def why_no_pgbouncer() -> str:
@@ -151,9 +189,13 @@ class Server:
 
 class Postgres(Server):
     account = "postgres"
+    version = _CHOSEN.get("postgresql", "")
+    """One of ``VERSIONS``, or "" for the system's server."""
 
-    @staticmethod
-    def program(name: str) -> str:
+    @classmethod
+    def program(cls, name: str) -> str:
+        if cls.version:
+            return "" if why_not_installed(cls.version) else str(_readable(cls.version) / "bin" / name)
         return _find(name, f"/usr/lib/postgresql/*/bin/{name}")
 
     @property
@@ -215,6 +257,10 @@ class Postgres(Server):
         self._end(signal.SIGKILL)
 
 
+class NewestPostgres(Postgres):
+    version = POSTGRES_NEWEST
+
+
 class PgBouncer(Server):
     """A PgBouncer in front of ``postgres``. The pool ``mode`` is session, transaction or statement."""
 
@@ -256,15 +302,20 @@ class PgBouncer(Server):
         self._end(signal.SIGTERM)
 
 
-class MariaDB(Server):
-    account = "mysql"
+class XaServer(Server):
+    """What MariaDB and MySQL have in common. The user ``tester`` has all privileges and no password."""
 
-    @staticmethod
-    def program(name: str) -> str:
-        return _find(name, f"/usr/sbin/{name}", f"/usr/bin/{name}")
+    account = "mysql"
+    kind: str
+    """The ``kind`` in a configuration file."""
+    participant_class: type[transactions.MariaDB | transactions.MySQL]
+
+    def participant(self, name: str, **changed: Any) -> Any:
+        """Return a new participant for this server, with the arguments in ``changed`` added or replaced."""
+        return self.participant_class(name, **{**self.parameters, **changed})
 
     @property
-    def parameters(self) -> dict[str, object]:
+    def parameters(self) -> dict[str, Any]:
         """The connection parameters for PyMySQL."""
         return {"host": "127.0.0.1", "port": self.port, "user": "tester", "database": "test"}
 
@@ -272,6 +323,67 @@ class MariaDB(Server):
     def url(self) -> str:
         """The SQLAlchemy URL."""
         return f"mysql+pymysql://tester@127.0.0.1:{self.port}/test"
+
+    def connect(self, **changed: Any) -> Any:
+        """Return a PyMySQL connection in autocommit mode. It does not try TLS, whose setup takes most of the time."""
+        return pymysql.connect(**{**self.parameters, "autocommit": True, "ssl_disabled": True, **changed})
+
+    def query(self, statement: str) -> list[tuple[Any, ...]]:
+        """Execute a statement on a new connection, and return its rows."""
+        with self.connect() as connection, connection.cursor() as cursor:
+            cursor.execute(statement)
+            return list(cursor.fetchall())
+
+    def xids(self) -> list[tuple[int, bytes, bytes]]:
+        """Return the format id, gtrid and branch qualifier of each prepared branch."""
+        found = []
+        for form, size, _, data in self.query("xa recover convert xid" if self.kind == "mysql" else "xa recover"):
+            raw = data if isinstance(data, bytes) else data.encode()
+            if self.kind == "mysql":
+                raw = bytes.fromhex(raw[2:].decode())
+            found.append((form, raw[:size], raw[size:]))
+        return found
+
+    def roll_back_prepared(self) -> None:
+        for form, gtrid, qualifier in self.xids():
+            self.query(f"xa rollback X'{gtrid.hex()}', X'{qualifier.hex()}', {form}")
+
+    def options(self, own: Mapping[str, str]) -> list[str]:
+        """Return the server's command line options, with those in ``own`` added."""
+        file = self.folder / "init.sql"
+        file.write_text(
+            "SET sql_log_bin = 0;\n"
+            "CREATE DATABASE IF NOT EXISTS test;\n"
+            "CREATE USER IF NOT EXISTS tester@'%';\n"
+            "GRANT ALL ON *.* TO tester@'%';\n"
+        )
+        settings = {
+            "datadir": str(self.folder / "data"),
+            # At startup, a server deletes all temporary tables in this directory, even those of a running server.
+            "tmpdir": str(self.folder),
+            "port": str(self.port),
+            "bind-address": "127.0.0.1",
+            "socket": str(self.folder / "socket"),
+            "pid-file": str(self.folder / "pid"),
+            "init-file": str(file),
+            "innodb-buffer-pool-size": "32M",
+            "skip-name-resolve": "ON",
+            **own,
+            **self.settings,
+        }
+        return ["--no-defaults", *[f"--{name}={value}" for name, value in settings.items()]]
+
+    def ping(self) -> None:
+        self.connect(connect_timeout=2).close()
+
+
+class MariaDB(XaServer):
+    kind = "mariadb"
+    participant_class = transactions.MariaDB
+
+    @staticmethod
+    def program(name: str) -> str:
+        return _find(name, f"/usr/sbin/{name}", f"/usr/bin/{name}")
 
     def create(self) -> None:
         data = self.folder / "data"
@@ -285,27 +397,50 @@ class MariaDB(Server):
                 f"--tmpdir={self.folder}",
             ]
         )
-        file = self.folder / "init.sql"
-        file.write_text(
-            "CREATE DATABASE IF NOT EXISTS test;\n"
-            "CREATE USER IF NOT EXISTS tester@'%';\n"
-            "GRANT ALL ON *.* TO tester@'%';\n"
-        )
 
     def command(self) -> Sequence[str]:
-        settings = {
-            "datadir": str(self.folder / "data"),
-            # At startup, a server deletes all temporary tables in this directory, even those of a running server.
-            "tmpdir": str(self.folder),
-            "port": str(self.port),
-            "bind-address": "127.0.0.1",
-            "socket": str(self.folder / "socket"),
-            "pid-file": str(self.folder / "pid"),
-            "init-file": str(self.folder / "init.sql"),
-            "innodb-buffer-pool-size": "32M",
-            "skip-name-resolve": "ON",
-        } | self.settings
-        return [self.program("mariadbd"), "--no-defaults", *[f"--{name}={value}" for name, value in settings.items()]]
+        return [self.program("mariadbd"), *self.options({})]
 
-    def ping(self) -> None:
-        pymysql.connect(host="127.0.0.1", port=self.port, user="tester", database="test", connect_timeout=2).close()
+
+_SMALL_MYSQL = {"innodb-redo-log-capacity": "8M", "innodb-use-native-aio": "OFF"}
+
+
+@functools.cache
+def _mysql_data(version: str) -> Path:
+    """Return a new data directory for servers to copy, because creating one takes seconds."""
+    data = Path(_scratch().name) / f"{version}-data"
+    options = [f"--{name}={value}" for name, value in _SMALL_MYSQL.items()]
+    command = [INSTALLED / version / "bin/mysqld", "--no-defaults", "--initialize-insecure", f"--datadir={data}"]
+    done = subprocess.run([*command, *options, "--innodb-flush-method=nosync"], capture_output=True, text=True)
+    assert done.returncode == 0, done.stderr[-2000:]
+    # Each copy must make its own server UUID.
+    (data / "auto.cnf").unlink()
+    return data
+
+
+class MySQL(XaServer):
+    """A MySQL server. ``version`` is one of ``VERSIONS``. The binary log is on, as by default."""
+
+    account = "root"
+    kind = "mysql"
+    participant_class = transactions.MySQL
+
+    def __init__(
+        self, folder: Path, settings: Mapping[str, str] | None = None, version: str = _CHOSEN.get("mysql", MYSQL_LTS)
+    ) -> None:
+        self.version = version
+        super().__init__(folder, settings)
+
+    def create(self) -> None:
+        shutil.copytree(_mysql_data(self.version), self.folder / "data")
+
+    def command(self) -> Sequence[str]:
+        own = {**_SMALL_MYSQL, "mysqlx": "OFF", "event-scheduler": "OFF"} | (
+            {"user": "root"} if os.geteuid() == 0 else {}
+        )
+        return [str(INSTALLED / self.version / "bin/mysqld"), *self.options(own)]
+
+
+def xa_server(folder: Path, settings: Mapping[str, str] | None = None) -> XaServer:
+    """Return a MariaDB server, or the MySQL server that ``QUORATE_TEST_DATABASES`` names."""
+    return MySQL(folder, settings) if ON_MYSQL else MariaDB(folder, settings)

@@ -6,7 +6,7 @@ participant's part of a global transaction.
 ``Coordinator``, ``Transaction``
     The API for asyncio. ``sync`` has the same classes for blocking code.
 ``databases``
-    PostgreSQL and MariaDB. ``participants`` has their protocols, and ``drivers`` adapts their connections.
+    PostgreSQL, MariaDB and MySQL. ``participants`` has their protocols, and ``drivers`` adapts their connections.
 ``kafka``
     Kafka's events and consumer offsets. ``participants.kafka`` has the protocol.
 ``participants.kv``
@@ -26,7 +26,7 @@ participant's part of a global transaction.
 from typing import TYPE_CHECKING
 
 from quorate.transactions.aio import Coordinator, Transaction
-from quorate.transactions.databases import MariaDB, Postgres
+from quorate.transactions.databases import MariaDB, MySQL, Postgres
 from quorate.transactions.errors import (
     AbortedError,
     ConfigurationError,
@@ -79,6 +79,7 @@ __all__ = [
     "Kafka",
     "Kv",
     "MariaDB",
+    "MySQL",
     "NotYetApplied",
     "NotYetAppliedError",
     "Outcome",

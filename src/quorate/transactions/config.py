@@ -20,8 +20,8 @@ Applications create a coordinator from it, and ``quorate txn`` uses it to manage
 
     [[participants]]
     name = "stock"
-    kind = "mariadb"
-    host = "db2"                                 # or unix_socket, or read_default_file (a MariaDB option file)
+    kind = "mariadb"                             # or "mysql", with the same keys
+    host = "db2"                                 # or unix_socket, or read_default_file (an option file)
     port = 3306
     database = "shop"
     user = "app"
@@ -226,7 +226,7 @@ def _postgres(name: str, table: Table) -> Callable[[], Any]:
     return make
 
 
-def _mariadb(name: str, table: Table) -> Callable[[], Any]:
+def _xa(product: str, name: str, table: Table) -> Callable[[], Any]:
     options = _limits(table)
     options |= {"database": table.text("database"), "ignore_tables": table.texts("ignore_tables", [])}
     for key in ("host", "user"):
@@ -240,9 +240,9 @@ def _mariadb(name: str, table: Table) -> Callable[[], Any]:
     options |= _password(table, "password")
 
     def make() -> Any:
-        from quorate.transactions.databases import MariaDB
+        from quorate.transactions import databases
 
-        return MariaDB(name, **options)
+        return getattr(databases, product)(name, **options)
 
     return make
 
@@ -314,7 +314,8 @@ def _kv(name: str, table: Table) -> Callable[[], Any]:
 
 KINDS: dict[str, Callable[[str, Table], Callable[[], Any]]] = {
     "postgres": _postgres,
-    "mariadb": _mariadb,
+    "mariadb": partial(_xa, "MariaDB"),
+    "mysql": partial(_xa, "MySQL"),
     "kv": _kv,
     "kafka": _kafka,
 }

@@ -1,9 +1,10 @@
-"""The PostgreSQL and MariaDB participants, with the settings by which the coordinator and recovery connect.
+"""The PostgreSQL, MariaDB and MySQL participants, with the settings by which the coordinator and recovery connect.
 
 Example::
 
     orders = Postgres("orders", "host=db1 dbname=shop user=app")
     stock = MariaDB("stock", host="db2", database="shop", user="app", password="...")
+    billing = MySQL("billing", host="db3", database="shop", user="app", password="...")
 """
 
 from collections.abc import Sequence
@@ -15,12 +16,16 @@ from quorate.runtime.process import fork
 from quorate.transactions.drivers.session import Session
 from quorate.transactions.errors import ConnectionBrokenError
 from quorate.transactions.participants.mariadb import MariaDBParticipant
+from quorate.transactions.participants.mysql import MySQLParticipant
 from quorate.transactions.participants.pool import Pool
 from quorate.transactions.participants.postgres import PostgresParticipant
+from quorate.transactions.participants.xa import XaParticipant
 
 CONNECT_SECONDS = 5.0
 MAX_OPEN = 16
 """The default limit on the connections that one coordinator opens for transactions."""
+_RECOVERY_MODE = "SET SESSION sql_mode = 'NO_ENGINE_SUBSTITUTION'"
+"""Makes recovery's statements independent of the SQL mode of the server and of the application."""
 
 
 def _at_least_one(name: str, max_open: int) -> int:
@@ -89,11 +94,10 @@ class Postgres(PostgresParticipant):
             raise ConnectionBrokenError(f"{self.name}: {' '.join(str(error).split())}") from error
 
 
-class MariaDB(MariaDBParticipant):
-    """A MariaDB database (version 10.5.2 or later) as a participant, through XA.
+class XaDatabase(XaParticipant):
+    """The connection settings of ``MariaDB`` and ``MySQL``."""
 
-    The table ``quorate_txn`` is created in the database, to record the outcomes of branches.
-    """
+    _extra: str
 
     def __init__(
         self,
@@ -118,14 +122,14 @@ class MariaDB(MariaDBParticipant):
         Raises:
             UsageError: The name or ``max_open`` is invalid.
         """
-        with importing("mariadb", f"the participant {name!r}"):
+        with importing(self._extra, f"the participant {name!r}"):
             from quorate.transactions.drivers.pymysql import connect
 
         self.max_open = _at_least_one(name, max_open)
         if not options.keys() & {"host", "unix_socket", "read_default_file", "read_default_group"}:
             options["host"] = "127.0.0.1"
         self.parameters: dict[str, Any] = {"database": database, **options}
-        pool = Pool(name, lambda: connect(self.parameters, CONNECT_SECONDS))
+        pool = Pool(name, lambda: connect(self.parameters, CONNECT_SECONDS, _RECOVERY_MODE))
         super().__init__(name, pool, database, ignore_tables)
         fork.register(self)
 
@@ -145,7 +149,7 @@ class MariaDB(MariaDBParticipant):
         Raises:
             ConnectionBrokenError: The connection could not be opened.
         """
-        with importing("mariadb", f"the participant {self.name!r}"):
+        with importing(self._extra, f"the participant {self.name!r}"):
             import aiomysql  # type: ignore[import-untyped]  # aiomysql has no type hints
         import pymysql
 
@@ -162,4 +166,31 @@ class MariaDB(MariaDBParticipant):
         return AiomysqlSession(connection)
 
 
-Database = Postgres | MariaDB
+class MariaDB(XaDatabase, MariaDBParticipant):
+    """A MariaDB database (version 10.5.2 or later) as a participant, through XA.
+
+    The table ``quorate_txn`` is created in the database, to record the outcomes of branches.
+    """
+
+    _extra = "mariadb"
+
+
+class MySQL(XaDatabase, MySQLParticipant):
+    """A MySQL database (version 8.4 or later) as a participant, through XA. Its user needs ``XA_RECOVER_ADMIN``.
+
+    The table ``quorate_txn`` is created in the database, to record the outcomes of branches.
+    """
+
+    _extra = "mysql"
+
+    def open(self, asynchronous: bool) -> None:
+        """Check for the package ``cryptography``. Raises MissingExtraError.
+
+        Without TLS, the drivers need it only for a user's first login after the server's restart. That is when recovery
+        must work, so its absence is reported now.
+        """
+        with importing(self._extra, f"the participant {self.name!r}"):
+            import cryptography  # noqa: F401
+
+
+Database = Postgres | MariaDB | MySQL

@@ -167,6 +167,7 @@ def test_commands_trust_a_ca_without_key_usage(installed: Installation) -> None:
 USES = {
     "django": "import quorate.transactions.django",
     "mariadb": "from quorate.transactions.databases import MariaDB; MariaDB('stock', database='shop')",
+    "mysql": "from quorate.transactions import MySQL; MySQL('stock', database='shop').open(False)",
     "oauth": "from quorate.kafka.security.oauthbearer import JwksValidator; JwksValidator(None, None)",
     "postgres": "from quorate.transactions.databases import Postgres; Postgres('orders', 'dbname=shop')",
     "regex": "from quorate.common.regex import Regex; Regex('(a)', max_length=9, max_groups=1)",

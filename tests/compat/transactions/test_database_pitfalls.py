@@ -20,7 +20,7 @@ from quorate.transactions import AbortedError, Outcome
 from quorate.transactions.errors import ConnectionBrokenError
 from quorate.transactions.executors.blocking import BlockingExecutor
 from quorate.transactions.gtid import new
-from quorate.transactions.participants.mariadb import xid
+from quorate.transactions.participants.xa import xid
 from quorate.transactions.protocol.flow import call, sleep
 from quorate.transactions.protocol.participant import Branch
 from quorate.transactions.protocol.records import Decision, DecisionRecord

@@ -11,7 +11,7 @@ import psycopg
 import pymysql
 import pytest
 from tests.support.bank import until
-from tests.support.databases import MariaDB, Postgres
+from tests.support.databases import Postgres, XaServer
 from tests.support.dropping_proxy import DroppingProxy
 
 from quorate import transactions
@@ -151,15 +151,14 @@ class PostgresHarness(DatabaseHarness):
         return "somebody else's"
 
 
-class MariaDBHarness(DatabaseHarness):
-    server: MariaDB
+class XaHarness(DatabaseHarness):
+    server: XaServer
     # constant
     lost = {"prepare": b"xa prepare", "commit": b"xa commit", "commit_one_phase": b"xa commit"}  # noqa: RUF012
     table = "create table bag (k varchar(99)) engine = InnoDB"
 
     def connect(self) -> Any:
-        # a dict of several types
-        return pymysql.connect(**self.server.parameters, autocommit=True)  # type: ignore[call-overload]
+        return self.server.connect()
 
     def run(self, statement: str) -> list[tuple[Any, ...]]:
         with contextlib.closing(self.connect()) as connection, connection.cursor() as cursor:
@@ -167,8 +166,8 @@ class MariaDBHarness(DatabaseHarness):
             return list(cursor.fetchall())
 
     def make(self, name: str) -> Any:
-        # as above
-        return transactions.MariaDB(name, **(self.server.parameters | {"port": self.proxy.port}))  # type: ignore[arg-type]
+        # The proxy must see the statements.
+        return self.server.participant(name, port=self.proxy.port, ssl_disabled=True)
 
     def end_all(self) -> None:
         others = "from information_schema.processlist where user = 'tester' and id <> connection_id()"
@@ -176,8 +175,7 @@ class MariaDBHarness(DatabaseHarness):
             with contextlib.suppress(pymysql.Error):
                 self.run(f"kill {number}")
         until(lambda: not self.run(f"select id {others}"), "all sessions have ended")
-        for *_, xid in self.run("xa recover format = 'sql'"):
-            self.run(f"xa rollback {xid}")
+        self.server.roll_back_prepared()
 
     def spoil(self, participant: Any, branch: Branch) -> Flow[None]:
         """Kill the connection, because MariaDB can still commit a branch after other errors."""
@@ -207,7 +205,7 @@ class TestPostgres(Conformance):
     without = ["tidy_keeps_outcomes_that_are_still_needed"]  # noqa: RUF012  # PostgreSQL itself keeps the outcomes
 
     @pytest.fixture(autouse=True)
-    def _server(self, servers: tuple[Postgres, MariaDB]) -> None:
+    def _server(self, servers: tuple[Postgres, XaServer]) -> None:
         self.server = servers[0]
 
     def make(self) -> Harness:
@@ -221,11 +219,11 @@ class TestPostgresAsync(TestPostgres):
 
 class TestMariaDB(Conformance):
     @pytest.fixture(autouse=True)
-    def _server(self, servers: tuple[Postgres, MariaDB]) -> None:
+    def _server(self, servers: tuple[Postgres, XaServer]) -> None:
         self.server = servers[1]
 
     def make(self) -> Harness:
-        return MariaDBHarness(self.server)
+        return XaHarness(self.server)
 
 
 class TestMariaDBAsync(TestMariaDB):

@@ -153,7 +153,7 @@ def _no_owner(self: MariaDBParticipant, branch: Branch) -> Flow[None]:
 
 
 def _end_without_verification(self: MariaDBParticipant, branch: Branch, verb: str) -> Flow[None]:
-    from quorate.transactions.participants.mariadb import xid
+    from quorate.transactions.participants.xa import xid
 
     yield from self._execute_pooled(f"XA {verb} {xid(branch)}", f"xa {verb.lower()} elsewhere")
 

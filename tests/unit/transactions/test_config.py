@@ -118,8 +118,8 @@ def test_paths_are_relative_to_the_file(tmp_path: Path, monkeypatch: pytest.Monk
         ),
         ('name = "stock"', 'name = "orders"', "participants[1].name: there are two participants named 'orders'"),
         ('name = "stock"', 'name = "Stock"', "participants[1].name: 'Stock' is not a valid participant name"),
-        ('kind = "mariadb"', 'kind = "oracle"', "participants[1].kind: expected one of postgres, mariadb, kv"),
-        ('kind = "mariadb"', "", "participants[1].kind is missing, expected one of postgres, mariadb, kv"),
+        ('kind = "mariadb"', 'kind = "oracle"', "participants[1].kind: expected one of postgres, mariadb, mysql, kv"),
+        ('kind = "mariadb"', "", "participants[1].kind is missing, expected one of postgres, mariadb, mysql, kv"),
         (
             'conninfo = "host=db1',
             'connifo = "host=db1',

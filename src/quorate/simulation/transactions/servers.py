@@ -450,6 +450,8 @@ class SimPostgres(SimDatabase):
 
 
 _XID = re.compile(r"X'([0-9a-f]*)',X'([0-9a-f]*)',(\d+)")
+_WRAPPING = re.compile(r"^BEGIN NOT ATOMIC (IF CONCAT\(@@read_only\).*?END IF; )?|; END$")
+"""The start and end of a compound statement, with its check for a read-only server."""
 _ROW = re.compile(r"VALUES \((\d+), X'([0-9a-f]*)', X'([0-9a-f]*)', (\d)\)")
 _LOCK = re.compile(r"'(quorate [0-9a-f]+)'")
 _TIDIED = re.compile(r"until < (-?\d+) AND kind <> 2 OR kind = 2 AND until < \(UNIX_TIMESTAMP\(\) - (\d+)\) \* 1000")
@@ -488,6 +490,7 @@ class SimMariaDB(SimDatabase):
 
     def execute(self, session: SimSession, statement: str) -> StatementResult:
         txn = self.transaction_of(session)
+        statement = _WRAPPING.sub("", statement)
         if statement == "write" and txn is not None:
             txn.wrote = True
             return StatementResult("")
@@ -505,9 +508,7 @@ class SimMariaDB(SimDatabase):
             return StatementResult("", [("app@%", session.id, 1)])
         if "XA END" in statement and _ROW.search(statement) is not None:
             return self._vote(txn, statement)
-        if statement.startswith(
-            ("BEGIN NOT ATOMIC XA", "BEGIN NOT ATOMIC BEGIN DECLARE CONTINUE HANDLER FOR SQLEXCEPTION")
-        ):
+        if statement.startswith("XA") and "DO RELEASE_" in statement:
             if txn is None or txn.name != name:
                 raise SqlError("XAER_NOTA: Unknown XID (1397)", "1397")
             self.end(txn, "XA COMMIT" in statement)
@@ -586,7 +587,7 @@ class SimMariaDB(SimDatabase):
                 there = there or (open_ is not None and open_.state == PREPARED)
             return StatementResult("", [(int(there),)])
         if statement.startswith("SELECT VERSION"):
-            return StatementResult("", [("10.11.19-MariaDB", "0", "0", "app@%", "0")])
+            return StatementResult("", [("10.11.19-MariaDB", "0", "0", "0", "app@%", "0")])
         if statement.startswith("SELECT COUNT(*) FROM information_schema.TABLES"):
             return StatementResult("", [(1,)])
         if statement.startswith(

@@ -19,7 +19,7 @@ _SETTINGS = ("_charset", "_encoding", "cursorclass")
 class AiomysqlSession:
     """The ``Session`` of an aiomysql or asyncmy connection."""
 
-    kind = sessions.MARIADB
+    kind = sessions.MYSQL
     blocks = False
 
     def __init__(self, connection: Any) -> None:

@@ -1,7 +1,7 @@
 """Prevents an enlisted connection from ending the transaction by itself.
 
-Otherwise one participant would keep its half, while the others roll back their parts. MariaDB's server rejects such
-statements within XA, but PostgreSQL's does not. So the driver's methods that end a transaction are replaced on that one
+Otherwise one participant would keep its half, while the others roll back their parts. MariaDB and MySQL reject such
+statements within XA, but PostgreSQL does not. So the driver's methods that end a transaction are replaced on that one
 connection, and statements for PostgreSQL are inspected before they are sent. Anything that still gets through is
 detected at prepare time (``PostgresParticipant``).
 """

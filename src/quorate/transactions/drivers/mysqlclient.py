@@ -15,7 +15,7 @@ from quorate.transactions.errors import ConnectionBrokenError
 class MysqlclientSession:
     """The ``Session`` of a mysqlclient connection."""
 
-    kind = sessions.MARIADB
+    kind = sessions.MYSQL
     blocks = True
 
     def __init__(self, connection: Any) -> None:

@@ -1,16 +1,18 @@
 """The adapter for PyMySQL. Sending and reading are separate, so one thread can have several statements in flight."""
 
-from collections.abc import Mapping, Sequence
+import socket
+import ssl
+from collections.abc import Iterator, Mapping, Sequence
 from struct import Struct
 from typing import Any
 
 import pymysql
-from pymysql.constants import COMMAND, SERVER_STATUS
+from pymysql.constants import CLIENT, COMMAND, SERVER_STATUS
 
 from quorate.transactions.drivers import session as sessions
 from quorate.transactions.drivers import shut_down
 from quorate.transactions.drivers.guard import MYSQL_ENDINGS, allow, refuse
-from quorate.transactions.drivers.session import SqlError, StatementResult
+from quorate.transactions.drivers.session import Script, SqlError, StatementResult
 from quorate.transactions.errors import ConnectionBrokenError
 
 DISCONNECT_CODES = (0, 1053, 1317, 1927, 2006, 2013, 2014, 2027, 2055)
@@ -19,6 +21,9 @@ DISCONNECT_CODES = (0, 1053, 1317, 1927, 2006, 2013, 2014, 2027, 2055)
 
 _RESET_CONNECTION = 31
 """COM_RESET_CONNECTION, which PyMySQL does not define."""
+_SET_OPTION = 27
+_SEVERAL_ON, _SEVERAL_OFF = b"\0\0", b"\1\0"
+"""The arguments of COM_SET_OPTION that allow and forbid several statements in one packet."""
 _COMMAND = Struct("<IB")
 _DONE = Struct("<5s2xH2x")
 """An OK packet without a message: the header, one byte each for rows and insert id, the status, and warnings."""
@@ -30,7 +35,7 @@ _SETTINGS = ("charset", "collation", "encoding", "cursorclass")
 class PyMySQLSession:
     """The ``Session`` of a PyMySQL connection."""
 
-    kind = sessions.MARIADB
+    kind = sessions.MYSQL
     blocks = False
 
     def __init__(self, connection: Any) -> None:
@@ -81,7 +86,8 @@ class PyMySQLSession:
                 commands = resetting(self.connection, self.connection.collation)
                 self._resetting = [packet(*one) for one in (commands[:-1] if self._is_plain else commands)]
             first = self._resetting
-        self._in_flight = PyMySQLRequest(self.connection, statement, first)
+        request = PyMySQLScript if isinstance(statement, Script) else PyMySQLRequest
+        self._in_flight = request(self.connection, statement, first)
         return self._in_flight
 
     def attach(self, why: str) -> None:
@@ -203,6 +209,100 @@ class PyMySQLRequest:
         return StatementResult("", self._rows)
 
 
+class PyMySQLScript(PyMySQLRequest):
+    """Several statements in flight.
+
+    PyMySQL forbids them by default, which protects applications from injected statements. So they are allowed and
+    forbidden again by two commands in the same write.
+    """
+
+    def __init__(self, connection: Any, statement: str, first: Sequence[bytes] = ()) -> None:
+        """Send the statements, preceded by the command packets in ``first``."""
+        self._connection = connection
+        self._rows = []
+        self.complete = False
+        packets = [packet(COMMAND.COM_QUERY, statement.encode())]
+        if not connection.client_flag & CLIENT.MULTI_STATEMENTS:
+            packets = [packet(_SET_OPTION, _SEVERAL_ON), *packets, packet(_SET_OPTION, _SEVERAL_OFF)]
+        self._responses = self._read(len(first), len(packets) > 1)
+        try:
+            if not connection.open:
+                raise ConnectionBrokenError("the connection is lost")
+            self._descriptor = connection._sock.fileno()
+            connection._write_bytes(b"".join([*first, *packets]))
+        except (pymysql.Error, OSError) as error:
+            raise translated(error) from error
+
+    def advance(self) -> bool:
+        """Read the responses that have arrived. The server sends each at once, and may then wait for a lock."""
+        try:
+            while self._has_data():
+                if next(self._responses, True):
+                    return True
+        except (pymysql.Error, OSError) as error:
+            self._connection._force_close()
+            raise ConnectionBrokenError(str(translated(error))) from error
+        return False
+
+    def _has_data(self) -> bool:
+        """Return True if a read would not block. Data may wait in the buffers of the file or of TLS."""
+        sock = self._connection._sock
+        if sock is None:
+            raise ConnectionBrokenError("the connection is lost")
+        timeout = sock.gettimeout()
+        sock.settimeout(0)
+        try:
+            # An empty result means either no data or the end of the stream, which only the socket tells apart.
+            return bool(self._connection._rfile.peek(1)) or isinstance(sock, ssl.SSLSocket) or _is_readable(sock)
+        except ssl.SSLWantReadError:
+            return False
+        finally:
+            sock.settimeout(timeout)
+
+    def _read(self, first: int, switches: bool) -> Iterator[bool]:
+        """Read one response at each step, and yield False if another follows. Raises the statements' error last."""
+        connection = self._connection
+        for _ in range(first):
+            yield from self._read_results([])
+            yield False
+        if switches:
+            connection._next_seq_id = 1
+            connection._read_packet()
+            yield False
+        failure = None
+        try:
+            yield from self._read_results(self._rows)
+        except pymysql.Error as error:
+            failure = translated(error)
+            if isinstance(failure, ConnectionBrokenError):
+                raise
+        if switches:
+            yield False
+            connection._next_seq_id = 1
+            connection._read_packet()
+        self.complete = True
+        if failure is not None:
+            raise failure
+
+    def _read_results(self, rows: list[Sequence[Any]]) -> Iterator[bool]:
+        connection = self._connection
+        connection._next_seq_id = 1
+        while True:
+            connection._read_query_result()
+            rows += connection._result.rows or ()
+            if not connection._result.has_next:
+                return
+            yield False
+
+
+def _is_readable(sock: socket.socket) -> bool:
+    try:
+        sock.recv(1, socket.MSG_PEEK)
+    except BlockingIOError:
+        return False
+    return True
+
+
 def resetting(connection: Any, collation: str | None = None) -> list[tuple[int, bytes]]:
     """Return the commands and arguments that restore a PyMySQL or aiomysql session to its initial state.
 
@@ -241,12 +341,14 @@ def translated(error: Exception) -> SqlError | ConnectionBrokenError:
     return SqlError(f"{message} ({code})", str(code))
 
 
-def connect(parameters: Mapping[str, Any], seconds: float) -> PyMySQLSession:
-    """Open a session in autocommit mode. Raises ConnectionBrokenError."""
+def connect(parameters: Mapping[str, Any], seconds: float, setup: str = "") -> PyMySQLSession:
+    """Open a session in autocommit mode, and execute the statement ``setup``. Raises ConnectionBrokenError."""
     # PyMySQL's connect timeout does not cover the server's handshake, so a read timeout is set too.
     chosen = {"read_timeout": seconds, **parameters, "autocommit": True, "connect_timeout": seconds}
     try:
         connection = pymysql.connect(**chosen)
+        if setup:
+            connection.query(setup)
         # there is no public setter
         connection._read_timeout = parameters.get("read_timeout")  # type: ignore[attr-defined]
         return PyMySQLSession(connection)

@@ -10,8 +10,8 @@ IDLE, OPEN, FAILED, BROKEN = "idle", "open", "failed", "broken"
 """The states of a session: outside a transaction, in one, in one that can only be rolled back, and disconnected."""
 
 
-POSTGRES, MARIADB = "PostgreSQL", "MariaDB"
-"""The kinds of servers."""
+POSTGRES, MYSQL = "PostgreSQL", "MariaDB or MySQL"
+"""The kinds of servers, by their protocol and drivers."""
 
 ISOLATION = ("read uncommitted", "read committed", "repeatable read", "serializable")
 
@@ -62,6 +62,12 @@ def guard_message(participant: str, gtid: str) -> str:
     )
 
 
+class Script(str):
+    """Several statements for MySQL in one packet. A session allows that only for this request."""
+
+    __slots__ = ()
+
+
 class StatementResult:
     """The result of a statement.
 
@@ -78,7 +84,7 @@ class StatementResult:
 
 
 class SqlError(ParticipantError):
-    """The server rejected a statement. ``code`` is PostgreSQL's SQLSTATE or MariaDB's error number."""
+    """The server rejected a statement. ``code`` is PostgreSQL's SQLSTATE or MySQL's error number."""
 
 
 class Request(Protocol):
@@ -101,7 +107,7 @@ class Session(Protocol):
     """
 
     kind: str
-    """The kind of server: POSTGRES or MARIADB."""
+    """The kind of server: POSTGRES or MYSQL."""
     connection: Any
     """The driver's connection."""
     blocks: bool

@@ -1,4 +1,4 @@
-"""The common base of the PostgreSQL and MariaDB participants.
+"""The common base of the PostgreSQL, MariaDB and MySQL participants.
 
 Each branch keeps its session until it ends. Queries that belong to no branch use pooled sessions.
 """

@@ -48,7 +48,7 @@ APPLY_SECONDS = 5.0
 OUTCOME_RETENTION_SECONDS = 60.0
 """The time after the deadline for which participants keep the outcome of a transaction without a record.
 
-See ``MariaDBParticipant.tidy``.
+See ``participants.xa.ALONE_SECONDS``.
 """
 _RETRY_SECONDS = 0.02
 _RETRY_SECONDS_MAX = 0.5

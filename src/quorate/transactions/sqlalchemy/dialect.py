@@ -19,7 +19,7 @@ from sqlalchemy.engine import Connection, Engine
 from sqlalchemy.engine.default import DefaultDialect
 
 from quorate.errors import UsageError
-from quorate.transactions.drivers.session import MARIADB, POSTGRES
+from quorate.transactions.drivers.session import MYSQL, POSTGRES
 from quorate.transactions.framework_api import CoordinatorApi, TransactionApi
 from quorate.transactions.gtid import Gtid, parse
 from quorate.transactions.participants.database import DatabaseParticipant
@@ -34,7 +34,7 @@ from quorate.transactions.sqlalchemy.scope import (
     enlistment_of,
 )
 
-_KINDS = {"postgresql": POSTGRES, "mysql": MARIADB, "mariadb": MARIADB}
+_KINDS = {"postgresql": POSTGRES, "mysql": MYSQL, "mariadb": MYSQL}
 
 
 class Binding:
@@ -265,7 +265,7 @@ def _participant(coordinator: CoordinatorApi, engine: Engine, participant: Any) 
     known = coordinator.engine.participants
     kind = _KINDS.get(engine.dialect.name)
     if kind is None:
-        raise UsageError(f"an engine of {engine.dialect.name} cannot be bound, expected one of PostgreSQL or MariaDB")
+        raise UsageError(f"an engine of {engine.dialect.name} cannot be bound, expected PostgreSQL, MariaDB or MySQL")
     if participant is not None:
         chosen = coordinator.engine.named(participant) if isinstance(participant, str) else participant
         if not any(chosen is one for one in known.values()):

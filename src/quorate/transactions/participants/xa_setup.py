@@ -1,16 +1,13 @@
-"""Checks that a MariaDB server and a connection to it can take part. Each is checked once, before any work.
+"""Checks that a MariaDB or MySQL server and a connection to it can take part. Each is checked once, before any work.
 
 The needs of recovery are checked here too, because otherwise a problem would appear only after the first crash. They
 are: the witness table and the privileges on it, the privilege to kill the application's connections, and that recovery
 connects to the same server.
-
-Known defects: before 10.5.2, a prepared branch is rolled back when its connection is lost (MDEV-742). Galera Cluster
-has no XA. The following two cause a warning if the binary log is on: a crash between the log and the engine can leave
-them inconsistent about a prepared branch (MDEV-32830, MDEV-33168), and replicas hold its row locks until it ends
-(MDEV-32020).
 """
 
+import re
 import weakref
+from abc import ABC, abstractmethod
 from collections.abc import Callable
 from typing import Any
 
@@ -19,14 +16,13 @@ from quorate.transactions.errors import ConfigurationError
 from quorate.transactions.executors.semaphore import Semaphore
 from quorate.transactions.protocol.flow import Flow
 
-OLDEST = (10, 5, 2)
 _DENIED = ("1142", "1143", "1044")
 _READ_ONLY = "1290"
-_MAY_KILL = ("CONNECTION ADMIN", "SUPER", "ALL PRIVILEGES")
+_MAY_KILL = ("CONNECTION ADMIN", "CONNECTION_ADMIN", "SUPER", "ALL PRIVILEGES")
 
 
-class MariaDBSetup:
-    """The setup checks of one MariaDB participant. They add their warnings to ``warnings``.
+class XaSetup(ABC):
+    """The setup checks of one participant. They add their warnings to ``warnings``.
 
     Args:
         name: The participant's name.
@@ -37,6 +33,12 @@ class MariaDBSetup:
         execute: Executes a statement on a given session.
         execute_pooled: Executes a statement on one of recovery's sessions.
     """
+
+    product: str
+    """The server's name, which is also that of the public class."""
+    kill_right: str
+    """The privilege to end the connections of other users, as the server spells it."""
+    binary_log_warning: str
 
     def __init__(
         self,
@@ -92,16 +94,22 @@ class MariaDBSetup:
             self._checking.release()
 
     def _check_server(self) -> Flow[None]:
+        # Both servers must understand this query. Only MariaDB executes the comment.
         result = yield from self._execute_pooled(
-            "SELECT VERSION(), @@innodb_read_only, @@log_bin, CURRENT_USER(), (SELECT VARIABLE_VALUE FROM "
-            "information_schema.GLOBAL_VARIABLES "
-            "WHERE VARIABLE_NAME = 'WSREP_ON')",
+            "SELECT VERSION(), @@innodb_read_only, @@read_only, @@log_bin, CURRENT_USER(), COALESCE(/*M! (SELECT "
+            "VARIABLE_VALUE FROM information_schema.GLOBAL_VARIABLES WHERE VARIABLE_NAME = 'WSREP_ON'), */ 'OFF')",
             "check",
         )
-        ((version, read_only, binary_log, user, cluster),) = result.rows
-        self._check_version(str(version))
-        if str(read_only) not in ("0", "OFF"):
-            raise ConfigurationError(f"{self._name}: the server is read only")
+        ((version, *read_only, binary_log, user, cluster),) = result.rows
+        found = "MariaDB" if "MariaDB" in str(version) else "MySQL"
+        if found != self.product:
+            raise ConfigurationError(
+                f"{self._name}: the server is {found} {version}, expected {self.product}; use {found}(...), or "
+                f'kind = "{found.lower()}" in the configuration file'
+            )
+        if any(str(value) not in ("0", "OFF") for value in read_only):
+            raise ConfigurationError(f"{self._name}: the server is read only, expected the writable source")
+        yield from self._check_product(tuple(map(int, re.findall(r"\d+", str(version))[:3])), str(user))
         if str(cluster) in ("1", "ON"):
             raise ConfigurationError(f"{self._name}: the server is part of a Galera Cluster, which has no XA")
         yield from self._check_engines()
@@ -111,25 +119,12 @@ class MariaDBSetup:
             " ON *.* " in f"{grant} " and any(right in str(grant) for right in _MAY_KILL) for (grant,) in grants.rows
         )
         if str(binary_log) in ("1", "ON"):
-            self.warnings.append(
-                f"{self._name}: the server writes a binary log: after a crash of the server it may be at odds with "
-                "the tables about prepared branches "
-                "(MDEV-32830, MDEV-33168), and replicas keep their rows locked until they are ended (MDEV-32020)"
-            )
+            self.warnings.append(f"{self._name}: the server writes a binary log: {self.binary_log_warning}")
         self._user = str(user)
 
-    def _check_version(self, version: str) -> None:
-        if "MariaDB" not in version:
-            raise ConfigurationError(
-                f"{self._name}: the server is MySQL {version}, whose XA support is untested; MariaDB 10.5 or newer can "
-                "take part"
-            )
-        numbers = tuple(int(digits) for digits in version.partition("-")[0].split(".")[:3])
-        if numbers < OLDEST:
-            raise ConfigurationError(
-                f"{self._name}: MariaDB {version} rolls prepared branches back when their connection is lost "
-                "(MDEV-742); 10.5.2 is the first that keeps them"
-            )
+    @abstractmethod
+    def _check_product(self, version: tuple[int, ...], user: str) -> Flow[None]:
+        """Check the version, and what else this product needs. ``user`` is recovery's. Raises ConfigurationError."""
 
     def _check_engines(self) -> Flow[None]:
         result = yield from self._execute_pooled(
@@ -217,7 +212,7 @@ class MariaDBSetup:
         if not self._may_kill:
             raise ConfigurationError(
                 f"{self._name}: the connection's user is {user}, and recovery's is {self._user}, who lacks the right "
-                "CONNECTION ADMIN to end a connection "
+                f"{self.kill_right} to end a connection "
                 "of another: recovery could not end what it prepared while the connection lives; grant it, or use "
                 "one user for both"
             )

@@ -1,0 +1,458 @@
+"""The XA protocol that MariaDB and MySQL share, with the workarounds that make its results reliable.
+
+- A branch belongs to its connection until it is prepared, and on MariaDB until that connection closes. So each branch's
+  connection holds a user lock that is named after the branch. ``IS_USED_LOCK`` shows the owner, and the lock is
+  released only after the branch is detached. Before another connection ends a branch, it kills the owner and waits.
+- XAER_NOTA does not say how a branch ended, and the servers keep no outcomes. So each branch inserts a *witness row*,
+  which exists if the branch committed. A fence inserts the same row first, so that a late prepare fails.
+- Every branch is prepared, unless it was declared read-only. One that wrote nothing may hold locks that guard what the
+  others write. MySQL releases these at XA PREPARE unless a row has changed, so the witness row is needed there too.
+- A replica lists the prepared branches of its source, and lets a privileged user end them. So each step that ends or
+  reports a branch first checks that the server is not read only.
+- Each step is one round trip. Statements on the application's connections are valid in every SQL mode.
+
+Sources: "XA Transactions" and "GET_LOCK" in the manuals of MariaDB 10.11 and MySQL 8.4. Names are written as hex
+literals, because XA statements take no parameters.
+"""
+
+import hashlib
+from abc import abstractmethod
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import lru_cache
+
+from quorate.errors import UsageError
+from quorate.transactions.drivers import session as sessions
+from quorate.transactions.drivers.session import (
+    DEFAULT_OPTIONS,
+    ActiveBranch,
+    BranchOptions,
+    Session,
+    SqlError,
+    StatementResult,
+    guard_message,
+)
+from quorate.transactions.errors import ConnectionBrokenError, ParticipantError, UnknownBranchError, VotedNoError
+from quorate.transactions.gtid import parse
+from quorate.transactions.participants.database import DatabaseParticipant
+from quorate.transactions.participants.pool import Pool
+from quorate.transactions.participants.xa_setup import XaSetup
+from quorate.transactions.protocol.flow import Flow, now, sleep
+from quorate.transactions.protocol.participant import Blocking, Branch, Outcome, Prepared, Vote, Waiter
+
+FORMAT = 0x51524154
+"""The format id of Quorate's xids: "QRAT"."""
+WITNESS = "quorate_txn"
+_NO_SUCH_XID = "1397"
+_ROLLED_BACK = ("1402", "1213", "1614")
+_DUPLICATE = "1062"
+LOCK_WAIT = "1205"
+NO_SUCH_TABLE = "1146"
+_IN_TRANSACTION = ("1399", "1400")
+_NO_SUCH_THREAD = "1094"
+STATEMENT_MAX = 200
+FENCE_SECONDS = 5.0
+_POLL_SECONDS = 0.01
+BRANCH_ROW, FENCE_ROW, ALONE_ROW = 0, 1, 2
+"""The kinds of witness rows: of a two-phase branch, of a fence, and of a one-phase commit."""
+CLOCKS_SECONDS = 60
+"""The maximum clock skew between a coordinator and the server."""
+ALONE_SECONDS = 3 * CLOCKS_SECONDS
+"""The time after its deadline, by the server's clock, for which the witness of a one-phase commit is kept.
+
+Its coordinator stops querying it before then.
+"""
+TIDY_ROWS = 10_000
+NO_WAIT = "SET SESSION innodb_lock_wait_timeout = 0"
+"""Keeps a recovery session from waiting for row locks. MySQL raises it to one second, unless the mode is strict."""
+_SEVERAL = "of this branch and of others whose connection is gone: InnoDB does not tell them apart"
+_READ_ONLY = "the server is read only, expected the writable source"
+
+
+@lru_cache(256)
+def literal(text: str) -> str:
+    """Return a string literal that means the same in every SQL mode and character set."""
+    return f"X'{text.encode().hex()}'"
+
+
+def xid(branch: Branch) -> str:
+    return f"{literal(branch.gtid.text)},{literal(branch.participant)},{FORMAT}"
+
+
+def _until(branch: Branch) -> int:
+    """Return the deadline in Unix milliseconds. It orders the witness rows by when they can be deleted."""
+    return round(branch.gtid.deadline * 1000)
+
+
+def lock_name(branch: Branch) -> str:
+    """Return the quoted name of the branch's user lock. The limit for such a name is 64 characters."""
+    digest = hashlib.blake2b(f"{branch.gtid.text}/{branch.participant}".encode(), digest_size=24).hexdigest()
+    return f"'quorate {digest}'"
+
+
+class XaBranch(ActiveBranch):
+    """A branch with its session. ``voted`` is true after XA END and, unless it is read-only, XA PREPARE."""
+
+    __slots__ = ("voted",)
+
+    def __init__(self, session: Session, read_only: bool) -> None:
+        super().__init__(session, read_only)
+        self.voted = False
+
+
+class XaParticipant(DatabaseParticipant[XaBranch]):
+    """The base class of the MariaDB and MySQL participants.
+
+    ``database`` holds the witness table. ``ignore_tables`` lists the tables that are known to be non-transactional.
+    """
+
+    kind = sessions.MYSQL
+    # ``begin_on`` verifies that it really is the same server.
+    identifies = "SELECT CONCAT_WS(' ', @@hostname, @@port, @@socket, @@datadir, @@pid_file, DATABASE())"
+    bound_to_session = True
+    unknown_for_now = True
+    _setup_class: type[XaSetup]
+    _setup: XaSetup
+
+    def __init__(self, name: str, pool: Pool, database: str, ignore_tables: Sequence[str] = ()) -> None:
+        super().__init__(name, pool, database)
+        self._table = f"`{self.database.replace('`', '``')}`.{WITNESS}"
+        self._setup = self._setup_class(
+            self.name,
+            self.database,
+            literal(self.database),
+            self._table,
+            frozenset(ignore_tables),
+            self._execute,
+            self._execute_pooled,
+        )
+        self.warnings = self._setup.warnings
+        # The variable is a number, or a word since MariaDB 12.
+        self._writable = self._fail_if("CONCAT(@@read_only) NOT IN ('0', 'OFF')", _READ_ONLY)
+
+    # ---- What differs between the servers
+
+    @abstractmethod
+    def _script(self, *statements: str) -> str:
+        """Join statements into one request that stops at the first error."""
+
+    @abstractmethod
+    def _fail_if(self, condition: str, message: str) -> str:
+        """Return a statement for ``_script`` that raises SqlError with ``message`` if ``condition`` holds."""
+
+    @abstractmethod
+    def _xids(self) -> Flow[list[tuple[int, bytes, bytes]]]:
+        """Return the format id, gtrid and branch qualifier of each prepared branch."""
+
+    # ---- Begin and prepare
+
+    def begin_on(
+        self, branch: Branch, session: Session, seconds: float, modes: BranchOptions = DEFAULT_OPTIONS
+    ) -> Flow[None]:
+        self._check_idle(session)
+        yield from self._setup.check(session, lock_name(branch))
+        session.attach(guard_message(self.name, branch.gtid.text))
+        wait = max(1, round(seconds))
+        time = round((yield from now()))
+        settings = getattr(session, "settings", "")
+        statement = self._script(
+            *([f"SET {settings}"] if settings else []),
+            self._writable,
+            self._fail_if(
+                f"ABS(UNIX_TIMESTAMP() - {time}) > {CLOCKS_SECONDS}",
+                "the clocks of server and coordinator differ by more than a minute",
+            ),
+            self._fail_if(
+                f"GET_LOCK({lock_name(branch)}, 0) IS NOT TRUE", "another connection holds the lock of this branch"
+            ),
+            *([f"SET TRANSACTION {modes}"] if str(modes) else []),
+            f"XA START {xid(branch)}",
+            f"SET @quorate_wait = @@innodb_lock_wait_timeout, SESSION innodb_lock_wait_timeout = {wait}",
+        )
+        try:
+            yield from self._execute(session, statement, "begin")
+        except SqlError as error:
+            if _READ_ONLY in str(error) and getattr(session, "is_own", False):
+                # After a failover, a new connection leads to the new source.
+                session.disconnect()
+                session.detach()
+                raise ConnectionBrokenError(str(error), error.code) from error
+            try:
+                yield from self._execute(session, f"DO RELEASE_LOCK({lock_name(branch)})", "begin, undone")
+            except (ConnectionBrokenError, SqlError):
+                session.disconnect()
+            session.detach()
+            if error.code in _IN_TRANSACTION:
+                raise UsageError(f"{self.name}: the connection is in a transaction already ({error})") from error
+            raise
+        except BaseException:
+            # The state of the statement is unknown.
+            session.disconnect()
+            session.detach()
+            raise
+        self._begun[branch.gtid.text] = XaBranch(session, modes.read_only)
+
+    def _witness(self, branch: Branch, kind: int) -> str:
+        return (
+            f"INSERT INTO {self._table} VALUES ({_until(branch)}, {literal(branch.gtid.text)}, "
+            f"{literal(branch.participant)}, {kind})"
+        )
+
+    def _this_witness(self, branch: Branch) -> str:
+        return (
+            f"{self._table} WHERE until = {_until(branch)} AND gtrid = {literal(branch.gtid.text)} AND branch = "
+            f"{literal(branch.participant)} "
+            f"AND kind <> {FENCE_ROW}"
+        )
+
+    def _after(self, branch: Branch) -> str:
+        """Return the SQL that restores the session after the branch.
+
+        A pooled session is reset before its next use, so only its locks are released here, because others may wait for
+        them.
+        """
+        if getattr(self._begun[branch.gtid.text].session, "is_own", False):
+            return "DO RELEASE_ALL_LOCKS()"
+        return (
+            "SET SESSION innodb_lock_wait_timeout = COALESCE(@quorate_wait, @@innodb_lock_wait_timeout); DO "
+            f"RELEASE_LOCK({lock_name(branch)})"
+        )
+
+    def prepare(self, branch: Branch) -> Flow[Vote]:
+        begun, name = self._begun[branch.gtid.text], xid(branch)
+        # A read-only branch keeps its locks, and is rolled back after the others have ended. A deadlock may already
+        # have rolled it back.
+        vote = (
+            f"XA END {name}"
+            if begun.read_only
+            else self._script(self._writable, self._witness(branch, BRANCH_ROW), f"XA END {name}", f"XA PREPARE {name}")
+        )
+        try:
+            yield from self._execute(begun.session, vote, "prepare")
+        except SqlError as error:
+            raise self._voted_no(error) from error
+        begun.voted = True
+        return Vote.READ_ONLY if begun.read_only else Vote.YES
+
+    def _voted_no(self, error: SqlError) -> VotedNoError:
+        if error.code in _ROLLED_BACK:
+            return VotedNoError(f"{self._setup.product} rolled the branch back: {error}", error.code)
+        # The witness is the only row that a vote inserts.
+        return VotedNoError(
+            "recovery has fenced the branch off" if error.code == _DUPLICATE else str(error), error.code
+        )
+
+    def commit_one_phase(self, branch: Branch) -> Flow[None]:
+        session, name = self._begun[branch.gtid.text].session, xid(branch)
+        witness = () if self.reads(branch) else (self._writable, self._witness(branch, ALONE_ROW))
+        statement = self._script(*witness, f"XA END {name}", f"XA COMMIT {name} ONE PHASE", self._after(branch))
+        try:
+            yield from self._execute(session, statement, "commit one phase")
+        except SqlError as error:
+            if error.code in (*_ROLLED_BACK, _DUPLICATE) or _READ_ONLY in str(error):
+                raise self._voted_no(error) from error
+            # The error does not say which statement failed. It may be one after the commit.
+            raise
+        self._release(branch)
+
+    # ---- Commit and rollback
+
+    def commit(self, branch: Branch) -> Flow[None]:
+        return self._finish(branch, "COMMIT")
+
+    def rollback(self, branch: Branch) -> Flow[None]:
+        session = self.session_of(branch)
+        if session is not None and session.state() == sessions.OPEN:
+            try:
+                yield from self._roll_back_own(branch)
+            except (ConnectionBrokenError, SqlError):
+                # Closing the connection rolls back an unprepared branch. A prepared one is ended from another
+                # connection.
+                self._drop(branch)
+            else:
+                self._release(branch)
+                return
+        yield from self._finish(branch, "ROLLBACK")
+
+    def _roll_back_own(self, branch: Branch) -> Flow[None]:
+        begun = self._begun[branch.gtid.text]
+        ending = (f"XA ROLLBACK {xid(branch)}", self._after(branch))
+        if not begun.voted:
+            # XA END fails after a deadlock or a failed XA PREPARE. No handler for that is valid in every SQL mode.
+            with suppress(SqlError):
+                yield from self._execute(begun.session, self._script(f"XA END {xid(branch)}", *ending), "rollback")
+                return
+        guard = (self._writable,) if begun.voted and not begun.read_only else ()
+        yield from self._execute(begun.session, self._script(*guard, *ending), "rollback")
+
+    def _finish(self, branch: Branch, verb: str) -> Flow[None]:
+        session = self.session_of(branch)
+        if session is not None and session.state() != sessions.BROKEN:
+            statement = self._script(self._writable, f"XA {verb} {xid(branch)}", self._after(branch))
+            try:
+                yield from self._execute(session, statement, f"xa {verb.lower()}")
+            except SqlError as error:
+                self._drop(branch)
+                if error.code == _NO_SUCH_XID:
+                    raise UnknownBranchError(str(error), error.code) from error
+                raise
+            except ConnectionBrokenError:
+                self._drop(branch)
+                raise
+            self._release(branch)
+            return
+        self._drop(branch)
+        yield from self._owner_gone(branch)
+        yield from self._end_elsewhere(branch, verb)
+
+    def _end_elsewhere(self, branch: Branch, verb: str) -> Flow[None]:
+        try:
+            yield from self._on_source(f"xa {verb.lower()} elsewhere", f"XA {verb} {xid(branch)}")
+        except SqlError as error:
+            if error.code == _NO_SUCH_XID:
+                raise UnknownBranchError(str(error), error.code) from error
+            raise
+        if verb == "COMMIT" and not (yield from self._has_witness(branch)):
+            raise ParticipantError(
+                f"{self._setup.product} reported a commit, but the branch's witness row is missing; the branch will be "
+                "listed again after the server's restart"
+            )
+
+    def recover(self) -> Flow[Sequence[Prepared]]:
+        found = []
+        for format_, *parts in (yield from self._xids()):
+            gtrid, participant = (part.decode("ascii", "replace") for part in parts)
+            gtid = parse(gtrid) if format_ == FORMAT else None
+            branch = None if gtid is None or participant != self.name else Branch(gtid, self.name)
+            live = False
+            if branch is not None:
+                live = (yield from self._owner(branch)) is not None
+            found.append(Prepared(f"{gtrid}/{participant}", branch, None, "", live))
+        return found
+
+    def _owner(self, branch: Branch) -> Flow[int | None]:
+        """Return the id of the connection that owns the branch, or None."""
+        result = yield from self._execute_pooled(f"SELECT IS_USED_LOCK({lock_name(branch)})", "owner")
+        found = result.rows[0][0]
+        return None if found is None else int(found)
+
+    def _owner_gone(self, branch: Branch) -> Flow[None]:
+        """Kill the branch's connection, and wait until the server has detached the branch from it."""
+        owner = yield from self._owner(branch)
+        if owner is None:
+            return
+        until = (yield from now()) + FENCE_SECONDS
+        try:
+            yield from self._execute_pooled(f"KILL {owner}", "kill the owner")
+        except SqlError as error:
+            if error.code != _NO_SUCH_THREAD:
+                raise
+        while (yield from self._owner(branch)) is not None:
+            if (yield from now()) > until:
+                raise ParticipantError(f"the connection {owner} was killed, but the server has not released it")
+            yield from sleep(_POLL_SECONDS)
+
+    def fence(self, branch: Branch) -> Flow[None]:
+        """Ensure that no connection works for the branch, and that no later one can prepare it."""
+        yield from self._owner_gone(branch)
+        # The row exists or is locked if the branch is fenced, committed or prepared.
+        yield from self._on_source("fence", NO_WAIT, self._witness(branch, FENCE_ROW), ignore=(_DUPLICATE, LOCK_WAIT))
+
+    def outcome(self, branch: Branch) -> Flow[Outcome]:
+        if (yield from self._has_witness(branch)):
+            return Outcome.COMMITTED
+        if (FORMAT, branch.gtid.text.encode(), branch.participant.encode()) in (yield from self._xids()):
+            return Outcome.PREPARED
+        if (yield from self._owner(branch)) is not None or (yield from self._locked(branch)):
+            # The branch is active, or the server has lost it until its restart. Its row exists but is uncommitted.
+            return Outcome.UNKNOWN
+        return Outcome.COMMITTED if (yield from self._has_witness(branch)) else Outcome.ABORTED
+
+    def _has_witness(self, branch: Branch) -> Flow[bool]:
+        query = f"SELECT COUNT(*) FROM {self._this_witness(branch)}"
+        result = yield from self._on_source("witness", query, ignore=(NO_SUCH_TABLE,))
+        return any(int(count) for (count,) in result.rows)
+
+    def _locked(self, branch: Branch) -> Flow[bool]:
+        """Return True if an open transaction holds the witness row, which an uncommitted read then sees."""
+        query = f"SELECT COUNT(*) FROM {self._this_witness(branch)}"
+        try:
+            result = yield from self._on_source(
+                "uncommitted witness", "SET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED", query
+            )
+        except SqlError as error:
+            if error.code == NO_SUCH_TABLE:
+                return False
+            raise
+        return any(int(count) for (count,) in result.rows)
+
+    def _expired(self, before: float, space: str) -> str:
+        """Return the query for the keys of the space's witness rows that are no longer needed.
+
+        These are the rows with a deadline before ``before``, and those of one-phase commits, which have no decision,
+        once they are old by the server's clock.
+
+        A range DELETE waits for every row that it scans, including the first one after the range. Any of these may be
+        locked by a prepared branch for days. So ``tidy`` selects the rows without locks, and deletes them by key.
+        """
+        return (
+            f"SELECT until, gtrid, branch FROM {self._table} WHERE gtrid >= {literal(f'q.{space}.')} "
+            f"AND gtrid < {literal(f'q.{space}/')} AND (until < {round(before * 1000)} AND kind <> {ALONE_ROW} "
+            f"OR kind = {ALONE_ROW} AND until < (UNIX_TIMESTAMP() - {ALONE_SECONDS}) * 1000) LIMIT {TIDY_ROWS}"
+        )
+
+    # ---- For operators
+
+    def _blocking(self, holder: str, waits: str, table: str) -> Flow[Blocking]:
+        """Return the locks of InnoDB transactions and their waiters.
+
+        Args:
+            holder: The condition that selects the transactions from ``INNODB_TRX b``.
+            waits: The joins that lead from ``b`` to each waiting transaction, ``INNODB_TRX r``.
+            table: The expression for the table that ``r`` waits for.
+        """
+        found = yield from self._execute_pooled(
+            f"SELECT trx_rows_locked, trx_tables_locked FROM information_schema.INNODB_TRX b WHERE {holder}", "locks"
+        )
+        waiters = yield from self._execute_pooled(
+            f"SELECT DISTINCT r.trx_mysql_thread_id, TIMESTAMPDIFF(SECOND, r.trx_wait_started, NOW()), {table}, "
+            f"COALESCE(LEFT(r.trx_query, {STATEMENT_MAX}), '') FROM information_schema.INNODB_TRX b {waits} "
+            f"WHERE {holder} ORDER BY 2 DESC",
+            "waiters",
+        )
+        return Blocking(
+            [f"{rows} rows in {tables} tables" for rows, tables in found.rows],
+            [
+                Waiter(f"{thread}", None if seconds is None else float(seconds), str(lock), " ".join(str(text).split()))
+                for thread, seconds, lock, text in waiters.rows
+            ],
+            _SEVERAL if len(found.rows) > 1 else "",
+        )
+
+    # ---- Sessions
+
+    def _on_source(self, what: str, *statements: str, ignore: Sequence[str] = ()) -> Flow[StatementResult]:
+        """Execute statements on a pooled session, unless its server is read only.
+
+        The error codes in ``ignore`` give an empty result. After another error in one of several statements the session
+        is closed, because it may be left with a transaction in which the next user would read stale data.
+        """
+
+        def work(session: Session) -> Flow[StatementResult]:
+            try:
+                return (yield from self._execute(session, self._script(self._writable, *statements), what))
+            except SqlError as error:
+                if error.code in ignore:
+                    return StatementResult("")
+                if _READ_ONLY in str(error):
+                    # The pool connects again, which after a failover leads to the new source.
+                    raise ConnectionBrokenError(str(error), error.code) from error
+                if len(statements) > 1:
+                    session.disconnect()
+                raise
+
+        return (yield from self.pool.use(work))
+
+    def let_go(self, branch: Branch) -> None:
+        """Close the connection if it still has the branch, so that other connections can end the branch."""
+        self._drop(branch)
