@@ -112,6 +112,7 @@ build/compiled: setup.py pyproject.toml $(shell find src -name '*.py')
 bench-deps: $(VENV)/test.stamp test-deps bytecode
 	$(PIP) -r requirements/bench.txt
 	scripts/zookeeper
+	scripts/debezium
 
 bench: bench-deps
 	$(BIN)/python -m benchmarks.zookeeper $(ARGS)
