@@ -1,8 +1,10 @@
 """``FileDisk``: ordering, group commit, failures, the lock, and progress under a busy event loop."""
 
 import asyncio
+import contextlib
 import errno
 import os
+import resource
 import subprocess
 import sys
 import threading
@@ -251,6 +253,36 @@ def test_lack_of_descriptors_is_no_disk_failure(tmp_path: Path, monkeypatch: pyt
     assert loop.run_until_complete(flushed) is None
     assert disk.syncs.count == 1
     assert disk.file("f").scarce
+    disk.close()
+    loop.close()
+
+
+def test_readers_leave_descriptors_for_writes_and_removals_wait(tmp_path: Path) -> None:
+    (tmp_path / "old").mkdir()
+    for number in range(100):
+        (tmp_path / str(number)).touch()
+    loop = asyncio.new_event_loop()
+    disk = FileDisk(str(tmp_path), loop, sync=False)
+    written, removed = loop.create_future(), loop.create_future()
+    file_limits.reserve()
+    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+    held: list[object] = []
+    with contextlib.ExitStack() as stack:
+        stack.callback(resource.setrlimit, resource.RLIMIT_NOFILE, limits)
+        resource.setrlimit(resource.RLIMIT_NOFILE, (max(map(int, os.listdir("/proc/self/fd"))) + 20, limits[1]))
+        with contextlib.suppress(OSError):
+            while True:
+                stack.callback(os.close, os.open(os.devnull, os.O_RDONLY))
+        with pytest.raises(TooManyOpenFilesError):
+            held.extend(disk.file(str(number)) for number in range(100))
+        disk.submit([Write("new", 0, [b"x"])], written.set_result)
+        assert loop.run_until_complete(written) is None
+        disk.discard("old", removed.set_result)
+        later = loop.create_future()
+        disk.discard("0", later.set_result)  # Removals run in order, so the first has been attempted after this one.
+        assert loop.run_until_complete(later) is None
+    assert loop.run_until_complete(removed) is None
+    assert not (tmp_path / "old").exists()
     disk.close()
     loop.close()
 

@@ -35,6 +35,30 @@ def test_a_read_waits_for_a_descriptor(idle_s: int, monkeypatch: pytest.MonkeyPa
     assert not nodes.stopped
 
 
+@pytest.mark.parametrize("max_wait_ms", [0, 500])
+def test_a_fetch_does_not_keep_a_file_while_it_waits_for_another(
+    max_wait_ms: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Fetches that hold all descriptors would wait for each other forever."""
+    _, client = one_node("a", "b")
+    value = "x" * 70_000
+    for topic in "ab":
+        assert produce(client, topic, batch(value))["error_code"] == 0
+    handles: WeakSet[device._OpenFile] = WeakSet()
+
+    class OnlyFile(device._OpenFile):
+        def __init__(self, *arguments: Any) -> None:
+            if handles:
+                raise TooManyOpenFilesError("too many open files")
+            super().__init__(*arguments)
+            handles.add(self)
+
+    monkeypatch.setattr(device, "_OpenFile", OnlyFile)
+    topics = [fetch_topic(topic, 0) for topic in "ab"]
+    response = client.request(Api.FETCH, 11, max_wait_ms=max_wait_ms, min_bytes=1, max_bytes=1 << 20, topics=topics)
+    assert [values(topic["partitions"][0]["records"]) for topic in response["responses"]] == [[value], []]
+
+
 @pytest.mark.parametrize("size", [10, 70_000])
 def test_responses_keep_few_scarce_files_open(size: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """A follower and a consumer catch up on all partitions at once."""

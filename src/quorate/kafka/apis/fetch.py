@@ -50,6 +50,8 @@ _CURRENT_LEADER_FROM: Final = 16
 _READ_COMMITTED: Final = 1
 _UNKNOWN_PARTITION_ERRORS: Final = (ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.UNKNOWN_TOPIC_ID)
 """The errors for which the list of aborted transactions is empty instead of null."""
+_READ_TIMEOUT: Final = 1000 * MILLISECOND
+"""The time after its deadline for which a fetch that keeps files open waits for the reads of other partitions."""
 _PARTITIONS_PER_TURN: Final = 200
 """The number of partitions to poll in one turn of the event loop."""
 _COPY_MAX_BYTES: Final = 1 << 15
@@ -187,6 +189,7 @@ class DelayedFetch:
         "_max_offset",
         "_must_respond",
         "_omitted",
+        "_overdue",
         "_polling",
         "_rack",
         "_reading_inline",
@@ -229,6 +232,8 @@ class DelayedFetch:
         self._omitted: list[CachedPartition] = []
         """The partitions that did not fit into the response."""
         self._expired = False
+        self._overdue = False
+        """True once it has stopped waiting for a read. It starts no other, because the callback may still come."""
         self.completed = False
         session.pending_fetch = self
         request.on_cancel = self.cancel
@@ -246,8 +251,16 @@ class DelayedFetch:
                 self._fail()
 
     def on_expiration(self) -> None:
+        if self._expired and self._sliced and self._awaited is not None:
+            # The read may wait for a descriptor that only this response, or others in the same state, can release.
+            self._omitted.append(self._awaited)
+            self._awaited, self._overdue = None, True
+            self._continue()
+            return
         self._expired = True
         self.poll(None)
+        if not self.completed:
+            self._api.deadlines.add(_READ_TIMEOUT, self)
 
     def wake(self) -> None:
         """Poll again in a later turn, because a partition has changed."""
@@ -377,7 +390,7 @@ class DelayedFetch:
                 if shared is not None:
                     shared[replica, cached.requested] = found
                 return False
-        if self._scarce_files >= SCARCE_FILES_MAX and self._size:
+        if self._overdue or (self._scarce_files >= SCARCE_FILES_MAX and self._size):
             self._omitted.append(cached)
             return False
         self._max_offset = max_offset

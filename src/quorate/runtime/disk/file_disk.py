@@ -35,7 +35,7 @@ from typing import Final
 
 from quorate.common.disk import Allocate, Done, Operation, Piece, ReadDone, Sync, Write
 from quorate.common.mypyc import mypyc_attr
-from quorate.errors import StorageError, UnavailableError, UsageError
+from quorate.errors import StorageError, TooManyOpenFilesError, UnavailableError, UsageError
 from quorate.runtime.disk.aio_fsync import MAX_IN_FLIGHT, KernelSync, open_kernel_sync
 from quorate.runtime.disk.file_operations import MAX_UNJOINED_PIECES, FileOperations, failure, reason
 from quorate.runtime.disk.fsync import BackgroundSyncer
@@ -50,7 +50,7 @@ LOCK_FILE = "quorate.lock"
 _INLINE_BYTES: Final = 1 << 20
 """The largest read or batch, in bytes, that runs on the event loop's thread."""
 _REOPEN_SECONDS: Final = 0.02
-"""The time after which a flush tries again to open its file, if no descriptor was left."""
+"""The time after which a flush or removal tries again to open its file, if no descriptor was left."""
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
@@ -461,7 +461,10 @@ class FileDisk:
 
         def removed(error: StorageError | None) -> None:
             self._forget(path, folder)  # it may have been opened again meanwhile
-            done(error)
+            if isinstance(error, TooManyOpenFilesError):  # Removing a directory has to open it.
+                self._loop.call_later(_REOPEN_SECONDS, self.discard, path, done)
+            else:
+                done(error)
 
         def remove() -> StorageError | None:
             try:

@@ -77,7 +77,8 @@ class OpenFiles:
         full = f"{self._root}/{path}"
         folder = os.path.isdir(full)
         flags = os.O_RDONLY if folder else self._flags | os.O_CREAT if create else self._flags
-        fd = file_limits.open_with_reserve(lambda: os.open(full, flags | os.O_CLOEXEC, 0o644), self._close_oldest)
+        keep = file_limits.KEPT_FOR_WRITES if self._flags == os.O_RDONLY else 0
+        fd = file_limits.open_with_reserve(lambda: os.open(full, flags | os.O_CLOEXEC, 0o644), self._close_oldest, keep)
         if fd >= self._spare:
             while self._counted >= self._max_open:
                 self._close_oldest()

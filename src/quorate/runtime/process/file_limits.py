@@ -18,6 +18,8 @@ RESERVED: Final = 32
 EXHAUSTED: Final = (errno.EMFILE, errno.ENFILE)
 """The error numbers that mean that no descriptor is left."""
 _SPARE_DESCRIPTORS: Final = 8
+KEPT_FOR_WRITES: Final = _SPARE_DESCRIPTORS // 2
+"""The part of the reserve that read handles may not take. A read can wait, but a failed write is permanent."""
 _held: list[int] = []
 Value = TypeVar("Value")
 
@@ -69,11 +71,13 @@ def reserve() -> None:
             _held.append(os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC))
 
 
-def open_with_reserve(open_file: Callable[[], Value], give_up: Callable[[], bool] = lambda: False) -> Value:
+def open_with_reserve(
+    open_file: Callable[[], Value], give_up: Callable[[], bool] = lambda: False, keep: int = 0
+) -> Value:
     """Return the result of ``open_file``, freeing a descriptor and retrying if none is left.
 
-    ``give_up`` is tried first, and returns whether it closed a file. After that, the reserve is used. Call ``reserve``
-    after closing a file.
+    ``give_up`` is tried first, and returns whether it closed a file. After that, the reserve is used, except for
+    ``keep`` descriptors. Call ``reserve`` after closing a file.
     """
     while True:
         try:
@@ -82,6 +86,6 @@ def open_with_reserve(open_file: Callable[[], Value], give_up: Callable[[], bool
             if error.errno not in EXHAUSTED:
                 raise
             if not give_up():
-                if not _held:
+                if len(_held) <= keep:
                     raise
                 os.close(_held.pop())
