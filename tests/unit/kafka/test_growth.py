@@ -14,6 +14,7 @@ from quorate.kafka.controller import alter_partition
 from quorate.kafka.coordinator.group import shard
 from quorate.kafka.coordinator.turn_queue import TurnQueue
 from quorate.kafka.log import PartitionLog, directory
+from quorate.kafka.log.checkpoints import pack_offsets
 from quorate.kafka.log.cleaner import cleaner
 from quorate.kafka.protocol import Api
 from quorate.kafka.protocol.batches import Record, build
@@ -66,6 +67,23 @@ def test_deletions_in_successive_turns_share_their_checkpoints(spy: Spy, monkeyp
     bench.settle(1000)
     assert len(barriers) <= 2
     assert sum(name.endswith("-delete") for name in bench.files.list("")) == LOGS
+
+
+def test_periodic_checkpoints_take_separate_turns(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(directory, "_LOGS_PER_MS", 1)
+    bench = LogBench()
+    fill(bench, batch)
+    bench.settle(6000)
+    times: list[int] = []
+
+    def pack(offsets: directory.Offsets) -> bytes:
+        if len(offsets) == LOGS:
+            times.append(bench.env.now())
+        return pack_offsets(offsets)
+
+    monkeypatch.setattr(directory, "pack_offsets", pack)
+    bench.settle(60_000)
+    assert len(set(times)) == len(times) > 12
 
 
 def test_retention_yields_and_shares_the_checkpoint(spy: Spy, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -65,10 +65,14 @@ class CheckpointFile:
 
         A save in progress must not overwrite that newer content. Return the path and the content.
         """
+        self.cancel()
         self._newest = content
-        self._next = None
-        self._superseded = True
         return self._path, content
+
+    def cancel(self) -> None:
+        """Cancel the saves that have not submitted their rename yet."""
+        self._newest = self._next = None
+        self._superseded = True
 
 
 def write_barrier(contents: Iterable[tuple[str, bytes]], folder: str = "") -> list[Operation]:

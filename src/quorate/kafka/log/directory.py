@@ -64,6 +64,12 @@ _RECENT_MS: Final = 5_000
 """A batch is served without verification for at most twice this time after it was appended."""
 
 
+def _stored_high_watermark(partition: PartitionLog) -> int:
+    """Return the high watermark for the checkpoint. It is 0 while the files of an emptied log may still end earlier."""
+    emptying = partition.active_segment.pending_rewrites and partition.written_offset == partition.start_offset
+    return 0 if emptying else partition.high_watermark
+
+
 class LogDirectory:
     """A log directory.
 
@@ -102,6 +108,8 @@ class LogDirectory:
         """
         self._topic_ids: dict[tuple[str, int], int] = {}
         """The topic ids that the metadata has confirmed for ``logs`` and ``missing``, as integers."""
+        self._packed_topic_ids: bytes | None = None
+        """Their checkpoint, or None if it must be encoded again."""
         self.broker_epoch = -1
         """The broker epoch at the previous shutdown if that was clean, or -1."""
         self.metadata_offset = -1
@@ -109,7 +117,7 @@ class LogDirectory:
         self._env = env
         self._confirm = confirm
         self._volume = Volume(env, disk, failed)
-        self._volume.checkpoint_barrier = self._checkpoint_barrier
+        self._volume.on_truncation = self._hold_for_checkpoints
         self._volume.on_start_offset_change = partial(self._coalesce, self._save_start_offsets)
         self._settings = settings
         self._schedule = schedule
@@ -129,6 +137,10 @@ class LogDirectory:
         """Whether the checkpoints still list logs that ``forget_missing`` has dropped."""
         self._coalesced: set[Callable[[], None]] = set()
         """The checkpoint writes that are scheduled."""
+        self._next_release = 0
+        """The earliest time at which truncations may write the checkpoints again."""
+        self._next_job = 0
+        """The earliest time for the next periodic job that visits all logs in one turn."""
         self._opening: Task | None = None
         self._opened = False
         self._cleaner_backoff: Task | None = None
@@ -194,11 +206,13 @@ class LogDirectory:
         )
         if PROPERTIES not in names or self.identity.changed:
             yield from replace(volume, PROPERTIES, pack_meta_properties(self.identity, self._env.wall_ms()))
-        recovery_points, starts, high_watermarks, cleaned = (
-            self._read_offsets(name) for name in (RECOVERY_POINTS, START_OFFSETS, HIGH_WATERMARKS, CLEANED_OFFSETS)
-        )
+        checkpoints: list[Offsets] = []
+        for name in (RECOVERY_POINTS, START_OFFSETS, HIGH_WATERMARKS, CLEANED_OFFSETS, TOPIC_IDS):
+            checkpoints.append(self._read_offsets(name))
+            if len(names) > LOGS_PER_TURN:
+                yield volume.pause
+        recovery_points, starts, high_watermarks, cleaned, self._topic_ids = checkpoints
         self.metadata_offset = self._read_offsets(METADATA_OFFSET).get(_METADATA_PARTITION, -1)
-        self._topic_ids = self._read_offsets(TOPIC_IDS)
         present = set(map(parse_folder, names))
         self.missing = {key: offset for key, offset in high_watermarks.items() if key not in present}
         lowered = False
@@ -297,6 +311,7 @@ class LogDirectory:
     def confirm_topic_id(self, partition: PartitionLog) -> None:
         """Record that the metadata has this log's topic id. The checkpoint outlives the partition's directory."""
         self._topic_ids[partition.topic, partition.partition] = int.from_bytes(partition.topic_id)
+        self._packed_topic_ids = None
 
     def is_missing(self, key: tuple[str, int], topic_id: bytes) -> bool:
         """Return whether the partition is in ``missing``, unless its log is known to have had another topic id."""
@@ -321,7 +336,7 @@ class LogDirectory:
     def forget_missing(self, key: tuple[str, int]) -> None:
         """Record that the loss of a log was handled. A new log with this name must not inherit the old checkpoint."""
         if self.missing.pop(key, None) is not None:
-            self._outdated = True
+            self._outdated, self._packed_topic_ids = True, None
             self._coalesce(self._delete)
 
     def _retire(self, partition: PartitionLog, ending: str) -> str:
@@ -330,6 +345,7 @@ class LogDirectory:
         if self.logs.get(key) is not partition:
             return ""
         del self.logs[key]
+        self._packed_topic_ids = None
         partition.retire()
         self._coalesce(self._delete)
         name = retired_folder(partition.folder, self._env.random.randbytes(16).hex(), ending)
@@ -355,6 +371,33 @@ class LogDirectory:
 
     # ---- checkpoints
 
+    @property
+    def _checkpoint_delay(self) -> int:
+        return len(self.logs) // _LOGS_PER_MS * MILLISECOND
+
+    def _hold_for_checkpoints(self) -> None:
+        """Hold the write queue until the checkpoints are lowered, so that many truncations share one write of them.
+
+        A truncation waits only for the current turn, unless it closely follows others.
+        """
+        if not self._volume.held:
+            self._volume.hold()
+            # The rename of a save in progress would be held too, and then restore the old offsets.
+            for file in (
+                self._topic_ids_file,
+                self._high_watermarks,
+                self._recovery_points,
+                self._start_offsets,
+                self._cleaned_offsets,
+            ):
+                file.cancel()
+            self._env.call_at(max(self._env.now(), self._next_release), self._release)
+
+    def _release(self) -> None:
+        if self._volume.held:
+            self._volume.release(self._pack_barrier())
+            self._next_release = self._env.now() + self._checkpoint_delay
+
     def _coalesce(self, write: Callable[[], None]) -> None:
         """Run ``write`` soon, unless it is scheduled. A write per changed log would take quadratic time."""
 
@@ -365,13 +408,16 @@ class LogDirectory:
 
         if write not in self._coalesced:
             self._coalesced.add(write)
-            if delay := len(self.logs) // _LOGS_PER_MS:
-                self._env.call_at(self._env.now() + delay * MILLISECOND, run)
+            if delay := self._checkpoint_delay:
+                self._env.call_at(self._env.now() + delay, run)
             else:
                 self._env.call_soon(run)
 
-    def _pack(self, name: str) -> bytes:
-        return pack_offsets({key: getattr(partition, name) for key, partition in self.logs.items()})
+    def _pack_recovery_points(self) -> bytes:
+        return pack_offsets({key: each.recovery_point for key, each in self.logs.items()})
+
+    def _pack_start_offsets(self) -> bytes:
+        return pack_offsets({key: each.start_offset for key, each in self.logs.items()})
 
     def _pack_cleaned(self) -> bytes:
         return pack_offsets({key: each.cleaned_offset for key, each in self.logs.items() if each.cleaned_offset >= 0})
@@ -382,33 +428,40 @@ class LogDirectory:
         self._metadata_offset.save(self._pack_metadata_offset())
 
     def _pack_high_watermarks(self) -> bytes:
-        return pack_offsets(self.missing | {key: partition.high_watermark for key, partition in self.logs.items()})
+        return pack_offsets(self.missing | {key: _stored_high_watermark(each) for key, each in self.logs.items()})
 
     def _pack_topic_ids(self) -> bytes:
-        self._topic_ids = {
-            key: each for key, each in self._topic_ids.items() if key in self.logs or key in self.missing
-        }
-        return pack_offsets(self._topic_ids)
+        if self._packed_topic_ids is None:
+            self._topic_ids = {
+                key: each for key, each in self._topic_ids.items() if key in self.logs or key in self.missing
+            }
+            self._packed_topic_ids = pack_offsets(self._topic_ids)
+        return self._packed_topic_ids
 
     def _pack_metadata_offset(self) -> bytes:
         return pack_offsets({_METADATA_PARTITION: self.metadata_offset})
 
     def _save_recovery_points(self) -> None:
-        self._recovery_points.save(self._pack("recovery_point"))
+        self._recovery_points.save(self._pack_recovery_points())
 
     def _save_start_offsets(self) -> None:
-        self._start_offsets.save(self._pack("start_offset"))
+        self._start_offsets.save(self._pack_start_offsets())
 
     def _save_cleaned_offsets(self) -> None:
         self._cleaned_offsets.save(self._pack_cleaned())
 
     def _checkpoint_barrier(self) -> list[Operation]:
+        """Return a write barrier with the current checkpoints of all logs, which the caller must submit at once."""
+        self._release()  # If this barrier were held, it would overwrite the newer one that goes ahead of it.
+        return self._pack_barrier()
+
+    def _pack_barrier(self) -> list[Operation]:
         return write_barrier(
             [
                 self._topic_ids_file.supersede(self._pack_topic_ids()),
                 self._high_watermarks.supersede(self._pack_high_watermarks()),
-                self._recovery_points.supersede(self._pack("recovery_point")),
-                self._start_offsets.supersede(self._pack("start_offset")),
+                self._recovery_points.supersede(self._pack_recovery_points()),
+                self._start_offsets.supersede(self._pack_start_offsets()),
                 self._cleaned_offsets.supersede(self._pack_cleaned()),
             ]
         )
@@ -418,7 +471,13 @@ class LogDirectory:
     def _repeat(self, work: Callable[[], None], first_ms: int, interval_ms: int) -> Steps:
         yield self._volume.sleep(first_ms)
         while self._volume.error is None:
-            work()
+            # Jobs that are due together take separate turns.
+            wait = max(self._next_job - self._env.now(), 0)
+            self._next_job = self._env.now() + wait + self._checkpoint_delay
+            if wait:
+                yield self._volume.sleep(wait // MILLISECOND)
+            if self._volume.error is None:
+                work()
             yield self._volume.sleep(interval_ms)
 
     def _confirmed_time(self) -> Generator[Step, Any, int]:

@@ -101,10 +101,12 @@ class LogFiles:
         "gaps_end",
         "generation",
         "high_watermark",
+        "loss_unbounded",
         "manifest",
         "modified",
         "on_change",
         "on_damage",
+        "previous_end",
         "producers",
         "recovery_point",
         "rewriting",
@@ -208,6 +210,10 @@ class LogFiles:
         """The known damage with the lowest offset."""
         self.expected_end = -1
         """If not -1, records were lost from the end, and offsets before this one must not be assigned again."""
+        self.previous_end = 0
+        """The highest end offset before this start of which the loader found evidence."""
+        self.loss_unbounded = False
+        """Whether the loader found that records may be lost even after ``previous_end``."""
         self.unresolved: Damage | None = None
         """The offset range of the transactions whose markers may have been in a damaged range."""
         self.on_damage: Callable[[], None] = lambda: None
@@ -716,11 +722,8 @@ class LogFiles:
         if not lowered:
             return []
         path = f"{self.folder}/{WRITTEN_EPOCH}"
-        return [
-            Write(path, 0, [self._pack_evidence()]),
-            Sync(path),
-            *self._checkpoint_barrier(),
-        ]
+        self.volume.on_truncation()
+        return [Write(path, 0, [self._pack_evidence()]), Sync(path), *self._manifest_barrier()]
 
     def fully_truncated(self, start: int) -> list[Operation]:
         """Reset the state for a log with one empty segment. Return the operations that must precede that on disk."""
@@ -737,14 +740,10 @@ class LogFiles:
         self.recovery_point = self._flush_to = self.written_from = self.epochs_from = 0
         self.cleaned_offset, self.damage, self.unresolved, self.synced_prefix = -1, None, None, None
         if overstated:
-            return self._checkpoint_barrier()
-        # An empty broker does this for each log that it copies, and each checkpoint lists all logs.
-        self.volume.on_start_offset_change()
+            self.volume.on_truncation()
+        else:
+            self.volume.on_start_offset_change()  # Nothing has to wait for this checkpoint.
         return self._manifest_barrier()
-
-    def _checkpoint_barrier(self) -> list[Operation]:
-        """Return operations that update the manifest and checkpoints, which would overstate a truncated log."""
-        return self.volume.checkpoint_barrier() + self._manifest_barrier()
 
     def _manifest_barrier(self) -> list[Operation]:
         return write_barrier([self.manifest.supersede(self._pack_manifest())], self.folder)

@@ -381,10 +381,11 @@ def _report(loaded: PartitionLog, manifest: Manifest, known: CheckpointedState, 
         durable = manifest.segments[-1].end if known.clean else manifest.recovery_point
     # A power loss drops records that were never synced, and their offsets are reused, as in Kafka.
     expected = max(durable, manifest.expected_end, known.high_watermark if recovery.tail_damaged else 0)
-    reached = max(expected, known.high_watermark)
+    reached = loaded.previous_end = max(expected, known.high_watermark)
+    loaded.loss_unbounded = recovery.lost or manifest.expected_end >= 0
     if loaded.end_offset < reached:
         loaded.report_incomplete(f"its end offset was previously {reached}", expected)
-    elif recovery.lost or manifest.expected_end >= 0:
+    elif loaded.loss_unbounded:
         loaded.report_incomplete("records may be missing from its end", expected)
 
 

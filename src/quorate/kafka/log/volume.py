@@ -50,12 +50,13 @@ class Volume:
         "_appenders",
         "_cached",
         "_failed",
-        "checkpoint_barrier",
+        "_held",
         "disk",
         "env",
         "error",
         "indexes",
         "on_start_offset_change",
+        "on_truncation",
         "producer_expiration_ms",
         "tails",
     )
@@ -75,11 +76,13 @@ class Volume:
         """The value of ``producer.id.expiration.ms``, which the directory sets."""
         self.on_start_offset_change: Callable[[], None] = lambda: None
         """The directory's callback for when a log start offset has increased."""
-        self.checkpoint_barrier: Callable[[], list[Operation]] = list
-        """The directory's callback that returns a write barrier with the current checkpoints of all logs.
+        self.on_truncation: Callable[[], None] = lambda: None
+        """The directory's callback for when its checkpoints overstate a log that is being truncated.
 
-        Operations that are submitted after the barrier are not executed before it.
+        Operations that are submitted after the call are not executed before the checkpoints are lowered durably.
         """
+        self._held: list[tuple[Sequence[Operation], Done]] | None = None
+        """The submissions that wait for ``release``, or None if the queue is not held."""
 
     def close(self) -> None:
         """Close the volume. Operations that fail from now on are not reported as a disk failure."""
@@ -106,7 +109,30 @@ class Volume:
     def enqueue(self, operations: Sequence[Operation], done: Done) -> None:
         """Submit operations to the disk, after all appends so far."""
         self.submit_appends()
-        self.disk.submit(operations, done)
+        self._submit(operations, done)
+
+    def _submit(self, operations: Sequence[Operation], done: Done) -> None:
+        if self._held is None:
+            self.disk.submit(operations, done)
+        else:
+            self._held.append((operations, done))
+
+    @property
+    def held(self) -> bool:
+        """Whether submissions wait for ``release``."""
+        return self._held is not None
+
+    def hold(self) -> None:
+        """Keep all further submissions from the disk until ``release``. The queue must not be held already."""
+        self.submit_appends()
+        self._held = []
+
+    def release(self, first: Sequence[Operation]) -> None:
+        """Submit ``first``, and then everything that was submitted since ``hold``."""
+        held, self._held = self._held or [], None
+        self.disk.submit(first, self.check)
+        for operations, done in held:
+            self.disk.submit(operations, done)
 
     def append_soon(self, log: Appender) -> None:
         """Take the writes of ``log`` after the pending events, or before the next other operation."""
@@ -117,10 +143,12 @@ class Volume:
     def submit_appends(self) -> None:
         """Submit the appends so far without waiting for more."""
         if self._appenders:
-            self.disk.submit(*self._take_appends())
+            self._submit(*self._take_appends())
 
     def _execute_appends(self) -> None:
-        if self._appenders:
+        if self._held is not None:
+            self.submit_appends()
+        elif self._appenders:
             self.disk.execute(*self._take_appends())
 
     def _take_appends(self) -> tuple[list[Operation], Done]:

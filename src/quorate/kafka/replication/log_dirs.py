@@ -63,6 +63,17 @@ def _sort_copies(directories: list[LogDirectory], key: Key) -> None:
     directories.sort(key=lambda each: (epochs[each] if known else 0, logs[each].end_offset, logs[each].high_watermark))
 
 
+def _covers(kept: PartitionLog, other: PartitionLog, assigned: bool) -> bool:
+    """Return whether ``kept`` has all records that ``other``, an incomplete log of the same partition, has lost.
+
+    ``assigned`` says whether the metadata names the directory of ``kept``. A shorter log is then the unfinished copy of
+    a move: a finished one was synced up to the end of its source.
+    """
+    if kept.end_offset < other.previous_end or kept.last_epoch < other.written_epoch:
+        return False
+    return not other.loss_unbounded or (assigned and other.end_offset < kept.end_offset)
+
+
 class LogDirManager:
     """Opens, deletes and moves logs in the broker's log directories, and sends AssignReplicasToDirs."""
 
@@ -113,10 +124,16 @@ class LogDirManager:
         if self.is_offline(state) or not self.online() or (failed is not None and not found):
             raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, "its log directory has failed")
         _sort_copies(found, key)
-        expected = [each.logs[key].expected_end for each in found[:-1] if each.logs[key].incomplete]
+        expected: list[int] = []
         for shorter in found[:-1]:
+            other, kept = shorter.logs[key], found[-1]
+            assigned = state.directory_of(self._replicas.broker) == kept.identity.directory_id
             reason = "another log directory has a copy that is at least as recent, as after an interrupted move"
-            shorter.set_aside(shorter.logs[key], reason)
+            if other.incomplete and _covers(kept.logs[key], other, assigned):
+                reason += "; that copy has the records that this one lacks, so none are lost"
+            elif other.incomplete:
+                expected.append(other.expected_end)
+            shorter.set_aside(other, reason)
         lost = [each.missing[key] for each in self.all if each.is_missing(key, topic_id)]
         reached = max(lost, default=0)
         replaced = not self._is_ours(state.directory_of(self._replicas.broker))

@@ -7,6 +7,8 @@ import pytest
 from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.client_requests import batch, create, fetch, produce, values
 
+from quorate.common.disk import Truncate, Write
+from quorate.kafka.log.file_names import LOG, path_of
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.kafka.replication import log_dirs
 
@@ -131,6 +133,37 @@ def test_crash_during_a_move_loses_no_records(seed: int, monkeypatch: pytest.Mon
     assert read_numbers(client) == [*map(str, range(30))]
     assert [0 in rows for rows in describe_log_dirs(client).values()].count(True) == 1
     assert produce(client, "t", numbered(30))["base_offset"] == 30
+
+
+@pytest.mark.parametrize(
+    ("torn", "copied", "lost"),
+    [("copy", 6, False), ("source", 6, False), ("source", 4, True)],
+    ids=["copy", "source with a full copy", "source with a partial copy"],
+)
+def test_power_loss_during_a_move_is_a_loss_only_if_both_logs_lack_records(
+    torn: str, copied: int, lost: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    nodes, client = start_node()
+    data = batch("x" * 2000)
+    for _ in range(6):
+        assert produce(client, "t", data)["error_code"] == 0
+    nodes.advance(6)  # The high watermark is checkpointed.
+    target = other_directory(client)
+    source = next(path for path in DIRECTORIES if path != target)
+    segment = path_of("t-0", 0, LOG)
+    assert move(client, target) == 0
+    nodes.until(lambda: nodes.files(1, target).exists(segment) and nodes.files(1, target).size(segment) > 0)
+    nodes.kill(1)
+    nodes.files(1, target).execute(Truncate(segment, copied * len(data)))
+    if torn == "copy":  # A page in the middle was not written.
+        nodes.files(1, target).execute(Write(segment, 4096, [bytes(4096)]))
+    else:
+        nodes.files(1, source).execute(Truncate(segment, 2 * len(data)))
+    nodes.start(1)
+    nodes.serve()
+    nodes.advance(1)
+    assert len(values(fetch(Client(nodes, 1), "t", 0)["records"])) == copied
+    assert ("no replica has the lost records" in caplog.text) == lost
 
 
 def test_move_can_be_cancelled() -> None:
