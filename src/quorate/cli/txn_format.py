@@ -1,8 +1,9 @@
 """The output of ``quorate txn``, as text tables and as JSON."""
 
+import base64
 import datetime
 from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from quorate.common.text_table import table
 from quorate.transactions.admin.operator import BranchStatus, CompletionReport, TransactionReport
@@ -12,7 +13,12 @@ from quorate.transactions.protocol.participant import Blocking
 from quorate.transactions.protocol.records import DecisionRecord
 from quorate.transactions.protocol.recovery import SweepReport
 
+if TYPE_CHECKING:
+    from quorate.transactions.participants.kafka.entries import Entry
+
 NOTHING = "-"
+_EVENTS_SHOWN = 20
+_KEY_BYTES_SHOWN = 40
 
 
 def age(seconds: float) -> str:
@@ -163,6 +169,7 @@ def examined_text(examined: TransactionReport) -> str:
         rows += [_branch(found) for found in examined.branches]
         parts.append(table(rows))
     parts += [_blocking(found) for found in examined.branches if found.blocking is not None or found.blocking_error]
+    parts += [_entry(found.participant, found.entry) for found in examined.branches if found.entry is not None]
     if examined.unreachable:
         parts.append(_unreachable(examined.unreachable))
     return "\n".join(parts)
@@ -199,6 +206,36 @@ def _blocking(found: BranchStatus) -> str:
     return text + table(rows)
 
 
+def _entry(participant: str, entry: "Entry") -> str:
+    """Describe a Kafka branch. Values are left to the JSON, because they may be large or confidential."""
+    of = "" if entry.producer is None else f", transactional id {entry.producer.transactional_id}"
+    text = f"Kafka transaction at {participant}: {entry.status.value}, attempt {entry.attempt}{of}\n"
+    if entry.events is None:
+        text += (
+            "its events exceeded retain_bytes and were not kept; the token ends with topic:partition:offset of one\n"
+        )
+    elif entry.events:
+        rows = [("event for", "partition", "key", "bytes")]
+        rows += [
+            (event.topic, str(event.partition), _key(event.key), str(event.size))
+            for event in entry.events[:_EVENTS_SHOWN]
+        ]
+        text += table(rows)
+        if len(entry.events) > _EVENTS_SHOWN:
+            text += f"and {len(entry.events) - _EVENTS_SHOWN} more events; --json shows all\n"
+    if entry.offsets:
+        rows = [("offset of group", "topic", "partition", "offset")]
+        rows += [(one.group.id, one.topic, str(one.partition), str(one.offset)) for one in entry.offsets]
+        text += table(rows)
+    return text
+
+
+def _key(key: bytes | None) -> str:
+    if key is None:
+        return NOTHING
+    return repr(key[:_KEY_BYTES_SHOWN])[1:] + ("..." if len(key) > _KEY_BYTES_SHOWN else "")
+
+
 def examined_json(examined: TransactionReport) -> dict[str, Any]:
     return {
         **_times(examined.gtid, examined.time),
@@ -222,6 +259,35 @@ def _branch_json(found: BranchStatus) -> dict[str, Any]:
         "error": found.error or None,
         "blocking": None if found.blocking is None else _blocking_json(found.blocking),
         "blocking_error": found.blocking_error or None,
+        "kafka": None if found.entry is None else _entry_json(found.entry),
+    }
+
+
+def _entry_json(entry: "Entry") -> dict[str, Any]:
+    def encoded(data: bytes | None) -> str | None:
+        return None if data is None else base64.b64encode(data).decode()
+
+    events = [
+        {
+            "topic": event.topic,
+            "partition": event.partition,
+            "timestamp_ms": event.timestamp_ms,
+            "key_base64": encoded(event.key),
+            "value_base64": encoded(event.value),
+            "headers": [{"name": name, "value_base64": encoded(value)} for name, value in event.headers],
+        }
+        for event in entry.events or ()
+    ]
+    return {
+        "status": entry.status.value,
+        "attempt": entry.attempt,
+        "transactional_id": None if entry.producer is None else entry.producer.transactional_id,
+        "producer_id": None if entry.producer is None else entry.producer.producer_id,
+        "events": None if entry.events is None else events,
+        "offsets": [
+            {"group": one.group.id, "topic": one.topic, "partition": one.partition, "offset": one.offset}
+            for one in entry.offsets
+        ],
     }
 
 

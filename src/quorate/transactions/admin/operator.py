@@ -6,7 +6,7 @@ one that has not prepared would lose its work. A stored decision is never change
 """
 
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from quorate.errors import QuorateError, UsageError
 from quorate.transactions.gtid import Gtid, parse
@@ -17,6 +17,9 @@ from quorate.transactions.protocol.flow import Failed, Flow, call_method, gather
 from quorate.transactions.protocol.participant import Blocking, Branch, Listed, Outcome, Prepared
 from quorate.transactions.protocol.records import Decision, DecisionRecord, Resolution
 from quorate.transactions.protocol.recovery import REQUEST_SECONDS, ROUNDS
+
+if TYPE_CHECKING:
+    from quorate.transactions.participants.kafka.entries import Entry
 
 NOT_CONFIGURED = "there is no such participant in the configuration"
 
@@ -30,9 +33,10 @@ class BranchStatus:
         error: The reason why the participant could not be queried, or "".
         blocking: The branch's locks and their waiters, if they were requested.
         blocking_error: The reason why the locks could not be queried, or "".
+        entry: The events and offsets of a Kafka branch that has not committed, if the locks were requested.
     """
 
-    __slots__ = ("blocking", "blocking_error", "branch", "error", "outcome", "participant", "prepared")
+    __slots__ = ("blocking", "blocking_error", "branch", "entry", "error", "outcome", "participant", "prepared")
 
     def __init__(self, participant: str, branch: Branch | None) -> None:
         self.participant = participant
@@ -42,6 +46,7 @@ class BranchStatus:
         self.error = ""
         self.blocking: Blocking | None = None
         self.blocking_error = ""
+        self.entry: Entry | None = None
 
 
 class TransactionReport:
@@ -121,7 +126,7 @@ class Operator:
     # ---- Inspection
 
     def examine(self, gtid: Gtid, locks: bool = False) -> Flow[TransactionReport]:
-        """Return the state of a transaction, and with ``locks`` also its locks.
+        """Return the state of a transaction, and with ``locks`` also its locks and its Kafka events.
 
         Raises QuorateError if the log is unavailable.
         """
@@ -167,6 +172,11 @@ class Operator:
                 found.blocking = yield from call_method(f"{name}: blocking", participant, "blocking", found.branch)
             except QuorateError as error:
                 found.blocking_error = str(error)
+        if locks and found.outcome is not Outcome.COMMITTED and hasattr(participant, "entry_of"):
+            entry = yield from call_method(f"{name}: entry", participant, "entry_of", found.branch)
+            # An entry is emptied when its branch has ended as decided.
+            if entry is not None and (entry.events is None or entry.events or entry.offsets):
+                found.entry = entry
         return found
 
     # ---- Decisions

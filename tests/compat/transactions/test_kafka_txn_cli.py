@@ -1,0 +1,114 @@
+"""`quorate txn` with a Kafka participant, after a program has died between the phases."""
+
+import base64
+import json
+import subprocess
+import sys
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+from tests.compat.transactions.kafka_shop import Shop
+from tests.support.kafka import TIMEOUT_S
+from tests.support.kafka_wire import Wire
+
+from quorate.cli.main import main
+
+Txn = Callable[..., tuple[int, str]]
+
+_PROGRAM = """
+import os, sys
+from quorate.transactions.sync import Coordinator
+
+file, name, last_step = sys.argv[1:]
+tx = Coordinator.from_file(file, sweep_every=None).transaction()
+tx.enlist("orders").execute(f"insert into {name} values ('apples')")
+producer = tx.enlist("events")
+producer.send(name, "apples", key="fruit", headers={"trace": "7"})
+producer.send_offsets({(name, 0): 42}, name + "-readers")
+tx.prepare()
+if last_step == "decide":
+    tx.decide()
+print(tx.gtid, flush=True)
+os._exit(0)
+"""
+
+
+def die_after(shop: Shop, step: str) -> str:
+    command = [sys.executable, "-c", _PROGRAM, str(shop.file), shop.name, step]
+    return subprocess.run(command, check=True, timeout=TIMEOUT_S, stdout=subprocess.PIPE, text=True).stdout.strip()
+
+
+@pytest.fixture
+def txn(shop: Shop, capsys: pytest.CaptureFixture[str]) -> Txn:
+    def run(action: str, *words: str) -> tuple[int, str]:
+        return main(["txn", action, "--config", str(shop.file), *words]), capsys.readouterr().out
+
+    return run
+
+
+def kafka_branch(txn: Txn, gtid: str) -> Any:
+    branches = json.loads(txn("show", gtid, "--json")[1])["branches"]
+    return next(branch for branch in branches if branch["participant"] == "events")
+
+
+def terminate(shop: Shop, transactional_id: str) -> None:
+    """Abort the id's transaction as ``kafka-transactions.sh forceTerminateTransaction`` does."""
+    node = shop.cluster.nodes[0]
+    with Wire(node.host, node.port, TIMEOUT_S) as wire:
+        while wire.request("InitProducerId", 1, transactional_id=transactional_id, transaction_timeout_ms=60_000)[
+            "error_code"
+        ]:
+            """The broker responds with CONCURRENT_TRANSACTIONS until the markers are written."""
+
+
+def sweep_until_finished(txn: Txn) -> None:
+    """A sweep may meet one of Kafka's temporary errors, and the next one continues."""
+    for _ in range(20):
+        txn("sweep")
+        if not any(one["prepared"] for one in json.loads(txn("list", "--json")[1])["transactions"]):
+            return
+    raise AssertionError(txn("list"))
+
+
+def test_prepared_branch_is_shown_and_aborted(shop: Shop, txn: Txn) -> None:
+    gtid = die_after(shop, "prepare")
+    (listed,) = json.loads(txn("list", "--json")[1])["transactions"]
+    assert (listed["gtid"], listed["prepared"]) == (gtid, ["events", "orders"])
+    shown = " ".join(txn("show", gtid)[1].split())
+    assert f"Kafka transaction at events: open, attempt 1, transactional id quorate.{shop.name}.events." in shown
+    assert f"{shop.name} 0 'fruit' 17" in shown
+    assert f"{shop.name}-readers {shop.name} 0 42" in shown
+    (event,) = kafka_branch(txn, gtid)["kafka"]["events"]
+    assert base64.b64decode(event["value_base64"]) == b"apples"
+    assert event["headers"] == [{"name": "trace", "value_base64": "Nw=="}]
+    txn("resolve", gtid, "--abort", "--reason", "its host is gone")
+    sweep_until_finished(txn)
+    assert shop.rows() == shop.events() == []
+
+
+def test_commit_publishes_a_terminated_branch_again(shop: Shop, txn: Txn) -> None:
+    gtid = die_after(shop, "decide")
+    terminate(shop, kafka_branch(txn, gtid)["kafka"]["transactional_id"])
+    txn("resolve", gtid, "--commit")
+    sweep_until_finished(txn)
+    assert shop.rows() == shop.events() == ["apples"]
+    assert kafka_branch(txn, gtid)["outcome"] == "committed"
+
+
+def test_lost_branch_is_shown_until_it_is_acknowledged(shop: Shop, txn: Txn) -> None:
+    shop.configure("retain_bytes = 0")
+    gtid = die_after(shop, "decide")
+    terminate(shop, kafka_branch(txn, gtid)["kafka"]["transactional_id"])
+    txn("resolve", gtid, "--commit")
+    sweep_until_finished(txn)
+    assert (shop.rows(), shop.events()) == (["apples"], [])
+    assert txn("sweep")[0] == 1
+    assert "heuristic: events rolled back" in txn("list")[1]
+    shown = " ".join(txn("show", gtid)[1].split())
+    assert "Kafka transaction at events: lost" in shown
+    assert "exceeded retain_bytes" in shown
+    assert f":{shop.name}:0:0 " in shown
+    assert f"{shop.name}-readers {shop.name} 0 42" in shown
+    assert txn("resolve", gtid, "--acknowledge", "--reason", "published by hand")[0] == 0
+    assert txn("list") == (0, "nothing is unfinished\n")
