@@ -64,6 +64,7 @@ nav:
       - Optimistic locking: optimistic.md
       - Transactions:
           - Overview: transactions.md
+          - transactions/kafka.md
           - transactions/sqlalchemy.md
           - transactions/django.md
           - transactions/fastapi.md

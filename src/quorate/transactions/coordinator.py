@@ -134,6 +134,30 @@ class BaseCoordinator(ABC, Generic[ClientT, ExecutorT]):
 
         return bind(self, engine, participant, timeout=timeout)
 
+    def enlist(self, session: Any, participant: Any) -> Any:
+        """Enlist Kafka in the current transaction of a SQLAlchemy session, which begins if there is none.
+
+        The events commit with the session's rows. Call it again for each transaction of the session.
+
+        Args:
+            session: A ``Session`` or ``AsyncSession`` that has ``twophase=True`` and only bound engines (see ``bind``),
+                or that is enlisted in a transaction of this coordinator.
+            participant: A ``Kafka`` participant, or its name.
+
+        Returns:
+            The producer, as ``Transaction.enlist`` returns it. With the asyncio coordinator, await the result.
+
+        Raises:
+            UsageError: The session is not coordinated by this coordinator, or the participant is not Kafka.
+            AbortedError: The transaction can no longer commit.
+        """
+        from quorate.transactions.sqlalchemy.enlisted import in_greenlet
+        from quorate.transactions.sqlalchemy.listeners import enlist_in
+
+        if self._asynchronous:
+            return in_greenlet(enlist_in, self, session, participant)
+        return enlist_in(self, session, participant)
+
     @abstractmethod
     def begin(self, gtid: Gtid) -> Any:
         """Return a new transaction with an id that was already given to SQLAlchemy."""

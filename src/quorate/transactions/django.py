@@ -10,7 +10,7 @@ Example::
 To Django, the transaction is an outermost ``atomic`` block. A real one is entered when the connection is enlisted, and
 left when the transaction has ended. So Django behaves as it does inside such a block: ``atomic`` creates savepoints,
 ``select_for_update`` works, and ``transaction.commit`` is rejected. The block itself sends nothing to the server,
-because the coordinator owns the branch.
+because the coordinator owns the branch. A rollback to a savepoint also drops the Kafka events that were sent since.
 
 ``participant`` creates the participant for a database in the settings.
 """
@@ -25,6 +25,7 @@ from quorate.transactions.databases import MariaDB, Postgres
 from quorate.transactions.drivers import session as sessions
 from quorate.transactions.drivers.session import Session
 from quorate.transactions.framework_api import BlockingTransactionApi
+from quorate.transactions.savepoints import EventSavepoint
 
 with importing("django", "quorate.transactions.django"):
     from django.db import connections, transaction
@@ -72,6 +73,24 @@ class AtomicBlock:
         except BaseException:
             self.leave(False)
             raise
+        self._watch_savepoints(tx)
+
+    def _watch_savepoints(self, tx: BlockingTransactionApi) -> None:
+        """Extend Django's savepoints to the transaction's events."""
+        wrapper = self.wrapper
+        create, roll_back = wrapper._savepoint, wrapper._savepoint_rollback
+        savepoints: dict[str, EventSavepoint] = {}
+
+        def savepoint(sid: str) -> None:
+            create(sid)
+            savepoints[sid] = EventSavepoint(tx._txn)
+
+        def savepoint_rollback(sid: str) -> None:
+            roll_back(sid)
+            if sid in savepoints:
+                savepoints[sid].roll_back(tx._txn)
+
+        vars(wrapper).update(_savepoint=savepoint, _savepoint_rollback=savepoint_rollback)
 
     @contextmanager
     def _quiet(self) -> Iterator[None]:
@@ -103,6 +122,8 @@ class AtomicBlock:
         wrapper = self.wrapper
         hooks = [hook for _, hook, *_ in wrapper.run_on_commit] if committed else []
         wrapper.run_on_commit = []
+        for name in ("_savepoint", "_savepoint_rollback"):
+            vars(wrapper).pop(name, None)
         # Inner blocks that are still open must find that the transaction has ended.
         wrapper.savepoint_ids, wrapper.atomic_blocks = [], [self._atomic]
         if self._session is None:

@@ -41,6 +41,7 @@ from quorate.transactions.errors import InDoubtError
 from quorate.transactions.participants.database import DatabaseParticipant
 from quorate.transactions.protocol.commit import CommitResult, EnlistedBranch
 from quorate.transactions.protocol.flow import Flow, call, with_timeout
+from quorate.transactions.savepoints import EventSavepoint
 from quorate.transactions.sync import Coordinator, Transaction
 from quorate.transactions.write_set import SyncKv
 
@@ -140,7 +141,7 @@ class DataManager:
         given = self._tx.enlist(what, resource, isolation=isolation, read_only=read_only)
         for part in self._tx._txn.parts[known:]:
             # Rolling back to a savepoint from before the enlistment undoes all of this participant's work.
-            if self._savepoints:
+            if self._savepoints and not part.participant.buffers:
                 undo = self._mark(part)
                 for savepoint in self._savepoints:
                     savepoint.undo.append(undo)
@@ -172,12 +173,14 @@ class DataManager:
         for.
         """
         for part in self._tx._txn.parts:
-            if not isinstance(part.participant, DatabaseParticipant):
+            if not (isinstance(part.participant, DatabaseParticipant) or part.participant.buffers):
                 raise AttributeError(f"{part.name} has no savepoints")
         return self._savepoint
 
     def _savepoint(self) -> "_Savepoint":
-        created = _Savepoint([self._mark(part) for part in self._tx._txn.parts])
+        txn = self._tx._txn
+        created = _Savepoint([self._mark(part) for part in txn.parts if not part.participant.buffers])
+        created.undo.append(partial(EventSavepoint(txn).roll_back, txn))
         if self._tx._kv is not None:
             created.undo.append(self._tx._kv.write_set.mark())
         self._savepoints.append(created)

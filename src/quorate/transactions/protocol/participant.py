@@ -147,6 +147,11 @@ class Participant(ABC):
     name: str
     blocks = False
     """True if the plain methods may block their thread."""
+    buffers = False
+    """True if a branch only buffers its work until ``prepare``, so that a framework's savepoint can undo it.
+
+    The result of ``begin`` then has ``clear()``, and ``mark()``, which returns a function that undoes later work.
+    """
 
     @abstractmethod
     def prepare(self, branch: Branch) -> Any:

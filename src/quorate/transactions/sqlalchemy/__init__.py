@@ -25,7 +25,7 @@ unwrapped: ``AbortedError``, ``InDoubtError``, ``NotYetAppliedError`` and ``Heur
 ``scope``
     The transaction that several connections share, and each connection's enlistment in it.
 ``listeners``
-    The event listeners that group a Session's connections.
+    The event listeners that group a Session's connections, and its Kafka events.
 ``enlisted``
     ``Transaction.enlist`` for SQLAlchemy's objects.
 ``manual_recovery``

@@ -7,6 +7,9 @@ connection that no Session claims is a transaction of its own, which begins with
 
 ``Session.commit`` prepares each connection and then commits each. ``Session.prepare`` also prepares each, for callers
 that commit later. In the first case a single connection can skip the prepare; in the second it cannot.
+
+A Session sends a savepoint only to the connections that it uses afterwards, possibly none. So the savepoint of the
+transaction's Kafka events is set when the Session begins a nested transaction.
 """
 
 import weakref
@@ -17,10 +20,15 @@ from sqlalchemy.engine import Connection
 from sqlalchemy.orm import Session, SessionTransaction
 
 from quorate.errors import UsageError
+from quorate.transactions.framework_api import CoordinatorApi
+from quorate.transactions.savepoints import EventSavepoint
 from quorate.transactions.sqlalchemy.dialect import install
 from quorate.transactions.sqlalchemy.scope import KEY, Enlistment, SessionScope, TransactionScope, enlistment_of
 
 _scopes: "weakref.WeakKeyDictionary[SessionTransaction, SessionScope]" = weakref.WeakKeyDictionary()
+_savepoints: "weakref.WeakKeyDictionary[SessionTransaction, EventSavepoint]" = weakref.WeakKeyDictionary()
+"""The savepoint of each nested transaction that has not committed."""
+_UNBOUND = "the Session uses a connection whose engine is not bound to the coordinator, so events cannot commit with it"
 
 
 @event.listens_for(Session, "after_begin", insert=True)
@@ -34,14 +42,17 @@ def _after_begin(session: Session, transaction: SessionTransaction, connection: 
         elif enlistment.scope is not scope:
             raise UsageError("the connection takes part in another transaction")
         return
-    if enlistment is None or isinstance(enlistment.scope, SessionScope):
-        # The connection is not coordinated, or it is already enlisted and is beginning a savepoint.
-        return
-    binding = connection.dialect.quorate  # type: ignore[attr-defined]  # an enlisted connection's engine is bound
     root = transaction
     while root.parent is not None:
         root = root.parent
     known = _scopes.get(root)
+    binding: Any = getattr(connection.dialect, "quorate", None)
+    if known is not None and known.has_events and (enlistment is None or binding.coordinator is not known.coordinator):
+        known.doom(_UNBOUND)
+        raise UsageError(_UNBOUND)
+    if enlistment is None or isinstance(enlistment.scope, SessionScope):
+        # The connection is not coordinated, or it is already enlisted and is beginning a savepoint.
+        return
     if known is None:
         known = SessionScope(binding.coordinator, binding.new_transaction(binding.gtid(enlistment.xid)))
         _scopes[root] = known
@@ -64,6 +75,9 @@ def _watch(root: SessionTransaction, scope: SessionScope) -> None:
         nonlocal explicit
         explicit = True
         own()
+        if scope.has_events:
+            # The Session may have no connection to prepare.
+            scope.prepare()
 
     def alone() -> bool:
         found = transaction()
@@ -73,12 +87,73 @@ def _watch(root: SessionTransaction, scope: SessionScope) -> None:
     scope.alone = alone
 
 
+def _scope_of(session: Session) -> TransactionScope | None:
+    joined: tuple[TransactionScope, Any] | None = session.info.get(KEY)
+    if joined is not None:
+        return joined[0]
+    root = session.get_transaction()
+    return None if root is None else _scopes.get(root)
+
+
+@event.listens_for(Session, "after_transaction_create", insert=True)
+def _after_transaction_create(session: Session, transaction: SessionTransaction) -> None:
+    if transaction.nested:
+        scope = _scope_of(session)
+        _savepoints[transaction] = EventSavepoint(None if scope is None else scope.transaction._txn)
+
+
+@event.listens_for(Session, "after_commit", insert=True)
+def _after_commit(session: Session) -> None:
+    nested = session.get_nested_transaction()
+    if nested is not None:
+        _savepoints.pop(nested, None)
+    elif isinstance(scope := _scope_of(session), SessionScope):
+        scope.session_committed = True
+
+
 @event.listens_for(Session, "after_transaction_end")
 def _after_transaction_end(session: Session, transaction: SessionTransaction) -> None:
+    savepoint = _savepoints.pop(transaction, None)
+    if savepoint is not None and (enclosing := _scope_of(session)) is not None:
+        savepoint.roll_back(enclosing.transaction._txn)
     scope = _scopes.pop(transaction, None)
-    if scope is not None and scope.deferred_error is not None:
+    if scope is None:
+        return
+    if scope.has_events and not scope.over:
+        scope.end_without_connection()
+    if scope.deferred_error is not None:
         # The Session has now seen the commit, so the deferred error can be raised.
         raise scope.deferred_error
+
+
+def enlist_in(coordinator: CoordinatorApi, session: Any, participant: Any) -> Any:
+    """Enlist Kafka in a Session's transaction, and return the producer. See ``BaseCoordinator.enlist``."""
+    blocking = getattr(session, "sync_session", session)
+    if not isinstance(blocking, Session):
+        raise UsageError(f"{type(session).__qualname__} is not a Session or an AsyncSession")
+    chosen, _ = coordinator.engine.find(participant, None)
+    if chosen is None or not chosen.buffers:
+        raise UsageError("only Kafka can be enlisted in a Session's transaction; a database takes part by its engine")
+    scope = _scope_of(blocking)
+    if scope is not None and scope.coordinator is not coordinator:
+        raise UsageError("the Session takes part in a transaction of another coordinator")
+    if scope is None or isinstance(scope, SessionScope):
+        if not blocking.twophase:
+            raise UsageError(
+                "the Session is not coordinated: create it with twophase=True and bound engines, or enlist it in a "
+                "transaction"
+            )
+        root = blocking.get_transaction() or blocking.begin()
+        if any(enlistment_of(connection) is None for connection in root.connections):
+            raise UsageError(_UNBOUND)
+        if scope is None:
+            coordinator.engine.metrics.begun()
+            scope = _scopes[root] = SessionScope(coordinator, coordinator.begin(coordinator.engine.new_gtid(None)))
+            _watch(root, scope)
+        if not scope.has_events:
+            scope.has_events = True
+            weakref.finalize(root, scope.abandon_events)
+    return scope.enlist(chosen)
 
 
 def join(scope: TransactionScope, connection: Connection, enlistment: Enlistment | None, resource: Any) -> None:

@@ -26,6 +26,7 @@ from quorate.transactions.engine import ABORTED, COMMITTED, COMMITTING, OPEN, PR
 from quorate.transactions.errors import AbortedError, HeuristicOutcomeError, InDoubtError, NotYetAppliedError
 from quorate.transactions.framework_api import CoordinatorApi, TransactionApi
 from quorate.transactions.protocol.commit import EnlistedBranch, abort
+from quorate.transactions.savepoints import EventSavepoint
 
 KEY = "quorate"
 """The key of an enlistment in a pool entry's ``info``, and of a joined scope in a Session's ``info``."""
@@ -36,7 +37,10 @@ _by_connection: "weakref.WeakKeyDictionary[Connection, Enlistment]" = weakref.We
 class Enlistment:
     """One connection's part in a scope. ``scope`` is None until it is known, and ``part`` until the branch begins."""
 
-    __slots__ = ("__weakref__", "_autocommit", "_connection", "_fairy", "finalizer", "part", "scope", "session", "xid")
+    __slots__ = (
+        "__weakref__", "_autocommit", "_connection", "_fairy", "finalizer", "part", "savepoints", "scope", "session",
+        "xid",
+    )  # fmt: skip
 
     def __init__(self, connection: Connection, xid: str) -> None:
         fairy: Any = connection.connection
@@ -47,6 +51,7 @@ class Enlistment:
         self.part: EnlistedBranch | None = None
         self.session: Session | None = None
         self.finalizer: Any = None
+        self.savepoints: dict[str, EventSavepoint] = {}
         self.xid = xid
         _by_connection[connection] = self
         fairy.info[KEY] = self
@@ -206,6 +211,15 @@ class TransactionScope:
             self.doom(f"a connection could not take part: {error}")
             raise
 
+    def enlist(self, participant: Any) -> Any:
+        """Begin the branch of a participant that needs no connection, and return what ``Transaction.enlist`` would."""
+        self.check()
+        txn = self.transaction._txn
+        _, _, part = txn.find(participant, None)
+        if part is None:
+            part = self.wait(self.coordinator.executor.run(txn.begin(participant, None)))
+        return part.given
+
     def prepare(self) -> None:
         """Handle SQLAlchemy's prepare of one connection. Raises AbortedError."""
         raise NotImplementedError
@@ -248,19 +262,37 @@ class ConnectionScope(TransactionScope):
 class SessionScope(ConnectionScope):
     """The two-phase transaction of a Session's connections.
 
-    ``alone`` returns True if the Session has one connection and was not prepared explicitly. The commit then skips the
-    prepare that SQLAlchemy always requests. An error of a committed transaction is deferred until the Session has seen
-    the commit.
+    ``alone`` returns True if the Session has one connection and was not prepared explicitly. Unless there are events,
+    the commit then skips the prepare that SQLAlchemy always requests. An error of a committed transaction is deferred
+    until the Session has seen the commit.
     """
 
     alone: Callable[[], bool] = staticmethod(lambda: False)
+    has_events = False
+    """True if a participant without a connection is enlisted."""
+    session_committed = False
 
     def prepare(self) -> None:
         if self.state == PREPARED:
             return
         self._check_committable()
-        if not self.alone():
+        if self.has_events or not self.alone():
             self.wait(self.transaction.prepare())
+
+    def abandon_events(self) -> None:
+        """Handle a Session that was garbage collected before its transaction ended."""
+        if not self.over:
+            for part in self.transaction._txn.parts:
+                if part.participant.buffers:
+                    _let_go(part)
+
+    def end_without_connection(self) -> None:
+        """End a transaction that has only events, as its Session has ended. Raises the errors of a commit."""
+        if not self.session_committed:
+            self.rollback()
+            return
+        self._check_committable()
+        self.wait(self.transaction.end_by_commit())
 
     def commit(self, enlistment: Enlistment) -> None:
         try:

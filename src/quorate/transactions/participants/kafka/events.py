@@ -137,6 +137,11 @@ class Events:
 
         return undo
 
+    def clear(self) -> None:
+        """Discard all events and offsets that were sent so far."""
+        self._check_open()
+        del self._events[:], self._offsets[:]
+
     def seal(self) -> tuple[list[Event], list[Offset]]:
         """Refuse further calls. Return the events, and the last offset of each group and partition."""
         self._sealed = True

@@ -104,6 +104,8 @@ class KafkaParticipant(LogBackedParticipant):
         UsageError: An argument is invalid.
     """
 
+    buffers = True
+
     def __init__(
         self,
         name: str,
