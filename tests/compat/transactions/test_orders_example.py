@@ -1,0 +1,73 @@
+"""Runs examples/orders as docs/transactions/kafka.md describes: uvicorn, the consumer, and HTTP requests."""
+
+import json
+import shutil
+import sys
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from uuid import uuid4
+
+import httpx
+import pytest
+from tests.compat.transactions.kafka_shop import Shop
+from tests.support.kafka import APACHE, OURS, TIMEOUT_S
+from tests.support.processes import ROOT, ServerProcess, free_ports, wait_until
+
+
+@pytest.mark.parametrize("broker", [OURS, pytest.param(APACHE, marks=pytest.mark.soak)], indirect=True)
+def test_each_order_is_counted_once(shop: Shop, tmp_path: Path) -> None:
+    folder = shutil.copytree(ROOT / "examples" / "orders", tmp_path / "orders")
+    file = folder / "transactions.toml"
+    settings = file.read_text().replace("host=localhost dbname=shop", shop.postgres.conninfo)
+    file.write_text(settings.replace("localhost:9092", shop.cluster.bootstrap))
+    (port,) = free_ports(1)
+    python = ["sh", "-c", 'cd "$0" && exec "$@"', str(folder), sys.executable]
+    service = ServerProcess([*python, "-m", "uvicorn", "service:app", "--port", str(port)], tmp_path / "service.log")
+    consumer = ServerProcess([*python, "consumer.py", shop.cluster.bootstrap], tmp_path / "consumer.log")
+    ids = [str(uuid4()) for _ in range(5)]
+
+    def put(order: str) -> int:
+        assert service.alive, service.output()
+        with suppress(httpx.TransportError):
+            return http.put(f"/orders/{order}", json={"item": "apples", "amount": 3}).status_code
+        return 0
+
+    def place(order: str) -> None:
+        wait_until(lambda: put(order) == 200, TIMEOUT_S, "the order is confirmed")
+
+    def counted(total: int) -> bool:
+        assert consumer.alive, consumer.output()
+        return shop.sql(f"select 1 from {shop.name}.sales where amount >= {total}") != []
+
+    with ExitStack() as ended:
+        http = ended.enter_context(httpx.Client(base_url=f"http://127.0.0.1:{port}", timeout=60, trust_env=False))
+        # The example's tables get a schema of their own in the shared database.
+        shop.sql(f"create schema {shop.name}; set search_path = {shop.name}; {(folder / 'schema.sql').read_text()}")
+        ended.callback(shop.sql, f"drop schema {shop.name} cascade")
+        file.write_text(file.read_text().replace('conninfo = "', f'conninfo = "options=-csearch_path={shop.name} '))
+        for process in (service, consumer):
+            process.start()
+            ended.callback(process.kill)
+
+        # Without its topic, an order is refused, and leaves no row.
+        wait_until(lambda: put(ids[0]) == 503, TIMEOUT_S, "the service responds")
+        assert shop.sql(f"select * from {shop.name}.orders") == []
+        shop.create_topic("orders")
+        for order in (ids[0], ids[1], ids[0], ids[2]):
+            place(order)
+
+        # Without its topic, the consumer's transaction aborts, and it goes back to the same order.
+        wait_until(lambda: "rewinding" in consumer.output() or counted(1), TIMEOUT_S, "the consumer rewinds")
+        assert not counted(1)
+        shop.create_topic("sales")
+        wait_until(lambda: counted(9), TIMEOUT_S, "three orders are counted")
+
+        consumer.kill()
+        consumer.start()
+        place(ids[3])
+        place(ids[4])
+        wait_until(lambda: counted(15), TIMEOUT_S, "five orders are counted")
+        sales = [json.loads(event) for event in shop.events("sales")]
+        assert sales == [{"order": order, "total": 3 * number} for number, order in enumerate(ids, 1)]
+        assert shop.sql(f"select * from {shop.name}.sales") == [("apples", 15)]
+        assert sorted(str(row[0]) for row in shop.sql(f"select id from {shop.name}.orders")) == sorted(ids)
