@@ -492,8 +492,10 @@ class PrepRequestProcessor:
             self._save_for_undo(above)
             self._save_for_undo(path)
         parent.children -= 1
-        parent.pzxid = zxid
-        self._changed(above, parent, zxid)
+        if parent.pzxid != zxid:
+            # Otherwise this transaction has stored the record already, and the digest does not cover the children.
+            parent.pzxid = zxid
+            self._changed(above, parent, zxid)
         self._digest -= change.digest
         change.digest = 0
         change.alive = False

@@ -350,16 +350,14 @@ class DataTree:
             children.discard(name)
             if not children:
                 parent.children = None
-        if zxid > parent.pzxid:
-            parent.pzxid = zxid
         parent.packed_stat = None
-        parent_digest = node_digest(parent_path, parent)
-        digest = self.digest - parent.digest + parent_digest
-        parent.digest = parent_digest
+        if zxid > parent.pzxid:
+            # The digest does not cover the children, so it changes only with a transaction's first deletion here.
+            parent.pzxid = zxid
+            self._changed(parent_path, parent)
         if node is None:
-            self.digest = digest
             return _NO_NODE
-        self.digest = digest - node.digest
+        self.digest -= node.digest
         acl = node.acl
         if acl is not OPEN_ACL:
             self._release(acl)

@@ -35,10 +35,12 @@ from quorate.zookeeper.protocol.txns import (
     Txn,
     unpack_txn,
 )
+from quorate.zookeeper.server import prep_request_processor
 from quorate.zookeeper.server.auth import SUPER, digest_id
 from quorate.zookeeper.server.prep_request_processor import RECORD_SLACK, PrepRequestProcessor
 from quorate.zookeeper.server.request import ServerRequest
 from quorate.zookeeper.server.server import Server
+from quorate.zookeeper.tree import data_tree
 from quorate.zookeeper.tree.data_tree import VERSIONS_SKIPPED, DataTree, TxnResult
 from quorate.zookeeper.tree.digest import node_digest
 
@@ -812,3 +814,16 @@ def test_multi_deletes_node_that_it_created() -> None:
     assert isinstance(record, Multi)
     assert isinstance(record.parts[1], Delete)
     assert "/m" not in leader.tree.nodes
+
+
+def test_closing_a_session_digests_each_parent_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    leader = Leader()
+    leader.do(Op.CREATE, create("/a"))
+    for number in range(20):
+        leader.do(Op.CREATE, create(f"/a/{number}", flags=1))
+    digest = Mock(wraps=node_digest)
+    for module in (prep_request_processor, data_tree):
+        monkeypatch.setattr(module, "node_digest", digest)
+    leader.do(Op.CLOSE_SESSION, b"")
+    assert not leader.tree.ephemerals
+    assert digest.call_count <= 2  # Once to prepare, and once to apply.
