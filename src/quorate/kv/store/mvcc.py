@@ -86,24 +86,34 @@ class MvccStore:
 
     # ---- Changes
 
-    def set(self, item: StoredItem) -> None:
-        """Make ``item`` its key's current item, or delete the key if it is a tombstone."""
+    def set(self, item: StoredItem) -> StoredItem | None:
+        """Make ``item`` its key's current item, and return the one that it replaces.
+
+        A tombstone deletes the key, and is ignored if the key does not exist.
+        """
         key = item.key
-        before = self.current.get(key)
         history = self._history.get(key)
-        if before is not None:
-            if history is None:
+        if item.version:
+            before = self.current.get(key)
+            self.current[key] = item
+            if before is None:
+                if history is None:
+                    self._index.add(key)
+            elif history is None:
                 self._history[key] = [before]
             else:
                 history.append(before)
-        elif history is None:
-            self._index.add(key)
-        if item.version:
-            self.current[key] = item
         else:
-            del self.current[key]
-            self._history[key].append(item)
+            before = self.current.pop(key, None)
+            if before is None:
+                return None
+            if history is None:
+                self._history[key] = [before, item]
+            else:
+                history.append(before)
+                history.append(item)
         self._changes.append(item)
+        return before
 
     def restore(self, item: StoredItem) -> None:
         """Add an item from a snapshot, after ``compacted`` is set. Items must arrive by key, and then oldest first."""

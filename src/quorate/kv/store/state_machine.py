@@ -39,6 +39,7 @@ from quorate.kv.protocol.commands import (
     RANGES,
     RELEASE,
     RESERVED,
+    RESERVED_END,
     REVOKE_LEASES,
     SEQUENCE,
     TIDY,
@@ -119,6 +120,13 @@ class _View:
             merged = {item.key: item for item in found} | inside
             found = [item for _, item in sorted(merged.items()) if item.version]
         return found
+
+    def keys(self, start: bytes, end: bytes) -> list[bytes]:
+        """Return the keys of ``range``. Without pending changes, this reads no item, which saves a cache miss each."""
+        if self.changed:
+            return [item.key for item in self.range(start, end)]
+        current = self._store.current
+        return [key for key in self._store.keys(start, end) if key in current]
 
     def read(self, start: bytes, end: bytes | None) -> list[StoredItem]:
         """Return the items of a range, or of the single key ``start`` if ``end`` is None."""
@@ -481,8 +489,9 @@ class KvStateMachine:
                 if write.kind == DELETE:
                     keys = [write.key] if view.get(write.key) is not None else []
                 else:
-                    keys = [item.key for item in view.range(write.key, write.value)]
-                    if write.kind == DELETE_RANGE:
+                    start, end = write.key, write.value
+                    keys = view.keys(start, end)
+                    if write.kind == DELETE_RANGE and start < RESERVED_END and (not end or end > RESERVED):
                         keys = [key for key in keys if not key.startswith(RESERVED)]
                 for key in keys:
                     view.changed[key] = StoredItem(key, b"", 0, 0, revision)
@@ -504,10 +513,24 @@ class KvStateMachine:
             return
         # Increment even if the changes cancel out, because the results refer to this revision.
         store.revision += 1
+        self._set_all(view.changed)
+
+    def _set_all(self, changed: dict[bytes, StoredItem]) -> None:
+        """Replace the items of the keys, and update the keys and locks of the affected leases."""
+        store, leases = self.store, self.leases
         # The changes of one revision are always in key order.
-        for key, item in sorted(view.changed.items()):
-            if item.version or key in store.current:
-                self._set(item)
+        for key in sorted(changed):
+            item = changed[key]
+            before = store.set(item)
+            if before is not None:
+                if before.lease and before.lease != item.lease:
+                    leases[before.lease].keys.pop(key, None)
+                if before.holder and before.holder != item.holder:
+                    leases[before.holder].locks.pop(key, None)
+            if item.lease:
+                leases[item.lease].keys[key] = None
+            if item.holder:
+                leases[item.holder].locks[key] = None
 
     def _put(self, write: Write, revision: int, before: StoredItem | None) -> StoredItem:
         """Return the key's next item.
@@ -533,21 +556,6 @@ class KvStateMachine:
             elif holder == 0:
                 holder, lock_index = write.lease, lock_index + 1
         return StoredItem(write.key, write.value, version + 1, created, revision, lease, flags, lock_index, holder)
-
-    def _set(self, item: StoredItem) -> None:
-        """Replace a key's item, and update the keys and locks of the affected leases."""
-        key = item.key
-        before = self.store.current.get(key)
-        if before is not None and (before.lease or before.holder):
-            if before.lease and before.lease != item.lease:
-                self.leases[before.lease].keys.pop(key, None)
-            if before.holder and before.holder != item.holder:
-                self.leases[before.holder].locks.pop(key, None)
-        self.store.set(item)
-        if item.lease:
-            self.leases[item.lease].keys[key] = None
-        if item.holder:
-            self.leases[item.holder].locks[key] = None
 
     # ---- Leases
 
@@ -600,8 +608,7 @@ class KvStateMachine:
                 changed[key] = StoredItem(key, b"", 0, 0, revision)
         if gone:
             store.revision = self.lease_revision = revision
-            for key in sorted(changed):
-                self._set(changed[key])
+            self._set_all(changed)
             for id_ in ids:
                 if self.leases.pop(id_, None) is not None:
                     self.timed((LEASE, id_), ENDED)
