@@ -23,11 +23,13 @@ _LARGE_READ: Final = 128 << 10
 Item = TypeVar("Item")
 
 
-def in_steps(env: Environment, items: Sequence[Item], work: Callable[[Item], None], start: int = 0) -> None:
-    """Call ``work`` for each item: for the first few hundred now, and for the others in later loop iterations."""
-    stop = start + _STEP_ITEMS
+def in_steps(
+    env: Environment, items: Sequence[Item], work: Callable[[Item], None], step: int = _STEP_ITEMS, start: int = 0
+) -> None:
+    """Call ``work`` for each item: for the first ``step`` now, and for as many in each later loop iteration."""
+    stop = start + step
     if stop < len(items):
-        env.call_soon(lambda: in_steps(env, items, work, stop))
+        env.call_soon(lambda: in_steps(env, items, work, step, stop))
     for item in items[start:stop]:
         work(item)
 

@@ -151,7 +151,9 @@ def remove(client: Client, arguments: list[bytes]) -> CommandResult:
 
 
 def reset(client: Client, arguments: list[bytes]) -> CommandResult:
-    return client.server.monitor.reset(_text(arguments[0]))
+    deferred = DeferredReply()
+    client.server.monitor.reset(_text(arguments[0]), deferred)
+    return deferred
 
 
 def set_options(client: Client, arguments: list[bytes]) -> CommandResult:

@@ -9,6 +9,7 @@ SDOWN just because no connection has been attempted yet.
 """
 
 from collections.abc import Callable
+from itertools import islice
 from typing import Protocol
 
 from quorate.common.environment import MILLISECOND, Environment
@@ -44,6 +45,8 @@ BATCH_LINKS = 16
 """This many links send their periodic commands at the same instants, which saves wakeups."""
 BATCH_SPACING = 7 * MILLISECOND
 """The time between two batches, so that a sentinel with many masters keeps serving its clients."""
+OPENS_PER_TURN = 16
+"""The number of links that one event loop iteration opens. Their handshakes and first replies then arrive in steps."""
 
 
 class HeartbeatListener(Protocol):
@@ -84,6 +87,10 @@ class Heartbeat:
         self._hellos = hellos
         self._listener = listener
         self._links_created = 0
+        self._opens = 0
+        """The number of links opened in this event loop iteration."""
+        self._queued: dict[InstanceLink, int] = {}
+        """The links that a later iteration opens, in order, each with the time since which it has waited."""
 
     def new_link(self) -> InstanceLink:
         """Create a link. It connects after ``watch``."""
@@ -183,9 +190,15 @@ class Heartbeat:
         now = self._env.now()
         if link.retry_at and now >= link.retry_at:
             link.retry_at = 0
-            link.open()
+            if self._opens < OPENS_PER_TURN:
+                self._open(link)
+            else:
+                self._queued.setdefault(link, now)
         if link.usable:
             self._send(link, now)
+        elif link in self._queued:
+            link.check_deferred = False
+            return  # The link is checked for SDOWN once it has been opened.
         if now - link.timer_at > TIMER_LAG_MAX and not link.check_deferred:
             # Read the replies that arrived during the delay before checking for SDOWN.
             link.check_deferred = True
@@ -195,6 +208,23 @@ class Heartbeat:
         link.check_deferred = False
         self._sdown.check(link, now)
         self.arm(link)
+
+    def _open(self, link: InstanceLink) -> None:
+        if not self._opens:
+            self._env.call_soon(self._open_queued)
+        self._opens += 1
+        link.open()
+
+    def _open_queued(self) -> None:
+        self._opens = 0
+        now = self._env.now()
+        for link in list(islice(self._queued, OPENS_PER_TURN)):
+            waited = now - self._queued.pop(link)
+            if link.ping_since and not link.usable and not link.suspected and link.failures <= 1:
+                # The wait is not downtime, unless earlier attempts have failed.
+                link.ping_since = min(link.ping_since + waited, now)
+            self._open(link)
+            self.arm(link)
 
     # ---- Commands
 

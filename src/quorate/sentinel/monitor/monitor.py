@@ -10,6 +10,7 @@ means success. A method that must save state first calls its ``reply`` callback 
 from collections.abc import Callable, Sequence
 
 from quorate.common.environment import MILLISECOND, Environment
+from quorate.net.time_slicing import in_steps
 from quorate.sentinel.config.debug_parameters import DebugParameters
 from quorate.sentinel.config.model import MasterConfig, SentinelConfig
 from quorate.sentinel.monitor.epochs import Epochs
@@ -17,7 +18,7 @@ from quorate.sentinel.monitor.events import WARNING, Events, Publish, RunScript
 from quorate.sentinel.monitor.eviction import Eviction
 from quorate.sentinel.monitor.failover import SimulatedFailure
 from quorate.sentinel.monitor.failure_detector import SdownDetector
-from quorate.sentinel.monitor.heartbeat import Heartbeat
+from quorate.sentinel.monitor.heartbeat import OPENS_PER_TURN, Heartbeat
 from quorate.sentinel.monitor.hello import HelloPublisher
 from quorate.sentinel.monitor.hello_handler import HelloHandler
 from quorate.sentinel.monitor.info_handler import InfoHandler
@@ -171,16 +172,27 @@ class Monitor:
         self.config.masters.pop(name, None)
         self.flush_config(reply)
 
-    def reset(self, pattern: str) -> int:
-        """Forget the replicas, sentinels and failover of each master that matches the glob. Return their number."""
+    def reset(self, pattern: str, reply: Callable[[int], None]) -> None:
+        """Forget the replicas, sentinels and failover of each master that matches the glob.
+
+        Many masters are reset over several event loop iterations. ``reply`` receives their number after the last one.
+        """
         glob = GlobPattern(pattern.encode("utf-8", "surrogateescape"))
         found = [
             master for name, master in self.masters.items() if glob.matches(name.encode("utf-8", "surrogateescape"))
         ]
-        for master in found:
-            self._machines[master].reset()
-            self.topology.reset(master)
-        return len(found)
+
+        def reset_one(master: Master) -> None:
+            if master in self._machines:  # Another client may have removed it meanwhile.
+                self._machines[master].reset()
+                self.topology.reset(master)
+            if master is found[-1]:
+                reply(len(found))
+
+        if found:
+            in_steps(self.env, found, reset_one, OPENS_PER_TURN)
+        else:
+            reply(0)
 
     def flush_config(self, reply: Callable[[str], None]) -> None:
         """Write the configuration file, even if nothing has changed."""
