@@ -140,6 +140,9 @@ class _PeerNode:
         self._timer = None
         if not self._waiting:
             return
+        if not self._registry.loaded:
+            self._soon(_BATCH_DELAY)  # An instance's status depends on its node, which may still be missing.
+            return
         sent = dict(list(self._waiting.items())[:_BATCH_MAX])
         for place in sent:
             del self._waiting[place]

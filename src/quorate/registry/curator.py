@@ -22,14 +22,16 @@ deletion together with the new znodes of its service.
 import json
 import logging
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from ipaddress import ip_address
+from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.net.time_slicing import in_steps
 from quorate.registry.catalog.catalog import Catalog
+from quorate.registry.catalog.catalog_updater import STEP_RECORDS
 from quorate.registry.catalog.ensemble import Ensemble
 from quorate.registry.catalog.hosts import node_name
 from quorate.registry.catalog.members import Members
@@ -165,13 +167,32 @@ class CuratorBridge:
 
     # ---- importing
 
-    def _found(self, found: list[ChildData], whole: bool) -> None:
-        self._catalog.begin()
-        touched: dict[Key, int] = {}
+    def _found(self, found: list[ChildData], whole: bool) -> Iterator[None]:
+        """Apply one batch from ``TreeCache``: in steps while no client reads the catalog, and otherwise at once."""
         nodes = {node.path: node for node in found if node.path}
         if whole:
             for path in (*self._published, *self._formats):
-                nodes.setdefault(path, ChildData(path, b"", None, 0))
+                if path not in nodes:
+                    nodes[path] = ChildData(path, b"", None, 0)
+                elif self._is_as_published(nodes[path]):
+                    del nodes[path]  # ``settle`` follows the load.
+        shown, left = self._catalog.index, iter(nodes.items())
+        step = STEP_RECORDS if whole and not self._ensemble.loaded else None
+        while True:
+            self._catalog.begin(shown)
+            batch = dict(islice(left, step))
+            self._apply(batch)
+            if len(batch) != step:
+                return
+            yield
+
+    def _is_as_published(self, node: ChildData) -> bool:
+        stat = node.stat
+        known = self._published.get(node.path)
+        return stat is not None and not stat.ephemeral_owner and known == (node.data, stat.version)
+
+    def _apply(self, nodes: dict[str, ChildData]) -> None:
+        touched: dict[Key, int] = {}
         before = {service: self._service_format(service) for service in {_service(path) for path in nodes}}
         for node in nodes.values():
             self._update_znode(node, touched)

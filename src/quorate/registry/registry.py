@@ -13,7 +13,7 @@ The znodes are::
                      /offset                           added to zxids after the ensemble was restored or emptied
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
 
@@ -465,8 +465,8 @@ class Registry:
     def _opened(self) -> None:
         self.members.announce()
 
-    def _found(self, found: list[ChildData], whole: bool) -> None:
-        self._updater.found(found, whole)
+    def _found(self, found: list[ChildData], whole: bool) -> Iterator[None]:
+        yield from self._updater.found(found, whole, hidden=whole and not self.loaded)
         # The guards come last, because a catalog listener may write while other records are still old.
         self._writer.guards.found(found, whole)
 

@@ -238,6 +238,8 @@ class Membership:
         if self._registry.stopped:
             return
         self._env.call_at(self._env.next_period(_REAP_INTERVAL), self._reap)
+        if not self._registry.loaded:
+            return
         live_ids = {node.id for node in self._nodes().values() if node.id and is_alive(node)}
 
         def overdue(node: Node) -> bool:

@@ -178,9 +178,9 @@ class Catalog:
 
     # ---- updates from the ensemble
 
-    def begin(self) -> None:
-        """Start a batch of changes that readers see together."""
-        self._shown = self.index
+    def begin(self, shown: int | None = None) -> None:
+        """Start a batch of changes that readers see together, or resume one that began at the index ``shown``."""
+        self._shown = self.index if shown is None else shown
 
     def shift(self, offset: int, zxid: int) -> None:
         """Set the offset that was written at ``zxid``.

@@ -1,6 +1,8 @@
 """Applies changes of the registry's znodes to the catalog and the member list."""
 
 import logging
+from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Final
 
 from quorate.registry.catalog.catalog import Catalog
@@ -21,7 +23,11 @@ from quorate.zookeeper.client.requests import Stat
 
 log = logging.getLogger(__name__)
 
+STEP_RECORDS: Final = 250
+"""The number of records that one step decodes, or applies to a hidden catalog."""
 _WARNINGS_MAX: Final = 1000
+
+_Change = Callable[[], None]
 
 
 class CatalogUpdater:
@@ -33,34 +39,48 @@ class CatalogUpdater:
         self._members = members
         self._failures: set[str] = set()
 
-    def found(self, found: list[ChildData], whole: bool) -> None:
-        """Apply one batch from ``TreeCache``. With ``whole``, records that the batch lacks are removed."""
+    def found(self, found: list[ChildData], whole: bool, hidden: bool = False) -> Iterator[None]:
+        """Apply one batch from ``TreeCache``, yielding between steps. With ``whole``, other records are removed.
+
+        The znodes are decoded and compared in steps. The changes are then applied in one step, so that readers see
+        them together. If the catalog is still ``hidden`` from readers, they are applied in steps too.
+        """
         catalog = self._catalog
-        catalog.begin()
-        self._offset.found(found, whole)
+        changes: list[_Change | None] = []
         parents = []
         instances: set[Key] = set()
         nodes: set[str] = set()
         members: set[str] = set()
-        for node in found:
+        for count, node in enumerate(found, 1):
             section, _, rest = node.path.partition("/")
             part, _, last = rest.partition("/")
             name = decode_name(part)
             if section == "services" and last:
                 key = Key(name, *split_instance_name(last))
                 instances.add(key)
-                self._instance(key, node)
+                changes.append(self._instance(key, node))
             elif section == "nodes" and name:
                 nodes.add(name)
-                self._node(name, node)
+                changes.append(self._node(name, node))
             elif section == "members" and name:
                 members.add(name)
-                self._member(name, None if node.stat is None else node.data.decode(errors="replace"), node.zxid)
+                address = None if node.stat is None else node.data.decode(errors="replace")
+                changes.append(partial(self._member, name, address, node.zxid))
             elif whole and section in ("services", "nodes", "members"):
                 parents.append((name, node.zxid))
             elif section == "services" and node.stat is not None and node.stat.version:
                 # The removal of a node's record has touched it.
                 parents.append((name, node.stat.mzxid))
+            if not count % STEP_RECORDS:
+                yield
+        shown = catalog.index
+        catalog.begin()
+        self._offset.found(found, whole)
+        for count, change in enumerate(filter(None, changes), 1):
+            change()
+            if hidden and not count % STEP_RECORDS:
+                yield
+                catalog.begin(shown)  # The Curator bridge may have begun a batch meanwhile.
         if whole:
             self._remove_others(instances, nodes, members)
         for service, zxid in parents:
@@ -83,42 +103,44 @@ class CatalogUpdater:
             # The member may have replaced its znode after a restart.
             self._catalog.reached(zxid, "")
 
-    def _instance(self, key: Key, node: ChildData) -> None:
+    def _instance(self, key: Key, node: ChildData) -> _Change | None:
         stat = node.stat
         if stat is None:
-            self._catalog.remove(key, node.zxid)
-            # Clients of other members may have seen a record that was gone before this member could read it.
-            self._catalog.reached(node.zxid, key.service)
-            return
+            return partial(self._instance_deleted, key, node.zxid)
         if _is_unchanged(self._catalog.instance(key), stat):
-            return
+            return None
         try:
             record = unpack_instance(node.data, **_stat_fields(stat))
             if record.key != key:
                 raise InvalidRecordError(f"the record belongs to {record.key}")
         except InvalidRecordError as error:
             self._warn(node.path, error)
-            self._catalog.remove(key, node.zxid)
-            return
-        self._catalog.put(record)
+            return partial(self._catalog.remove, key, node.zxid)
+        return partial(self._catalog.put, record)
 
-    def _node(self, name: str, node: ChildData) -> None:
+    def _instance_deleted(self, key: Key, zxid: int) -> None:
+        self._catalog.remove(key, zxid)
+        # Clients of other members may have seen a record that was gone before this member could read it.
+        self._catalog.reached(zxid, key.service)
+
+    def _node(self, name: str, node: ChildData) -> _Change | None:
         stat = node.stat
         if stat is None:
-            self._catalog.remove_node(name, node.zxid)
-            self._catalog.reached(node.zxid, "")
-            return
+            return partial(self._node_deleted, name, node.zxid)
         if _is_unchanged(self._catalog.nodes().get(name), stat):
-            return
+            return None
         try:
             record = unpack_node(node.data, **_stat_fields(stat))
             if record.name != name:
                 raise InvalidRecordError(f"the record belongs to {record.name}")
         except InvalidRecordError as error:
             self._warn(node.path, error)
-            self._catalog.remove_node(name, node.zxid)
-            return
-        self._catalog.put_node(record)
+            return partial(self._catalog.remove_node, name, node.zxid)
+        return partial(self._catalog.put_node, record)
+
+    def _node_deleted(self, name: str, zxid: int) -> None:
+        self._catalog.remove_node(name, zxid)
+        self._catalog.reached(zxid, "")
 
     def _warn(self, path: str, error: InvalidRecordError) -> None:
         """Log an invalid record, once per znode."""

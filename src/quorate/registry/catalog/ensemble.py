@@ -5,7 +5,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from quorate.common.environment import MILLISECOND, Environment
-from quorate.registry.catalog.tree_cache import ChildData, TreeCache
+from quorate.registry.catalog.tree_cache import BatchListener, TreeCache
 from quorate.zookeeper.client import Client, Reply, UnsentError, WatchedEvent, requests
 from quorate.zookeeper.client.requests import Request
 from quorate.zookeeper.client.session import Done
@@ -74,7 +74,7 @@ class Ensemble:
         """True if the next sync must be a quorum write."""
         self._stopped: Callable[[], None] | None = None
 
-    def follow(self, root: str, listener: Callable[[list[ChildData], bool], None]) -> None:
+    def follow(self, root: str, listener: BatchListener) -> None:
         """Add a ``TreeCache`` for ``root`` that reports to ``listener``. Call this before ``start``."""
         self._caches.append(TreeCache(root, self.client.send, self._env.call_soon, listener, root == self._own))
 

@@ -11,7 +11,7 @@ writes and syncs have been delivered. For the same reason, the result of this cl
 
 import logging
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import NamedTuple
 
 from quorate.zookeeper.client import Reply, UnsentError, requests
@@ -38,6 +38,14 @@ class ChildData(NamedTuple):
     data: bytes
     stat: Stat | None
     zxid: int
+
+
+BatchListener = Callable[[list[ChildData], bool], Iterator[None] | None]
+"""Receives a batch, and True if it is the whole subtree.
+
+A generator continues in the next event loop iteration after each ``yield``, and the round lasts until it ends. If the
+connection is lost meanwhile, the generator is abandoned, and the next batch is the whole subtree.
+"""
 
 
 class _Round:
@@ -69,7 +77,7 @@ class TreeCache:
         root: The path of the subtree.
         submit: Sends a request to the ensemble.
         soon: Schedules a call on the event loop.
-        listener: Receives each batch, and True if the batch is the whole subtree.
+        listener: Receives each batch.
         own: True if a partial view is useless. A round then fails if an ACL hides a znode.
     """
 
@@ -78,7 +86,7 @@ class TreeCache:
         root: str,
         submit: Callable[[Request, Done], None],
         soon: Callable[[Callable[[], None]], None],
-        listener: Callable[[list[ChildData], bool], None],
+        listener: BatchListener,
         own: bool = True,
     ) -> None:
         self.root = root
@@ -282,9 +290,9 @@ class TreeCache:
         return any(path in round.requested or path.rpartition("/")[0] in round.requested for path in self._changed)
 
     def _end(self, round: _Round) -> None:
-        self._round = None
         if round.denied:
             # The next round reads everything, in case access has been granted.
+            self._round = None
             self._needs_full_read = True
             self._fail_waiters()
             return
@@ -297,8 +305,17 @@ class TreeCache:
                 else:
                     found.append(ChildData(path[skip:], *node, max(node[1].mzxid, node[1].pzxid)))
         found.sort(key=lambda node: node.zxid)
+        self._deliver(round, self._listener(found, round.whole))
+
+    def _deliver(self, round: _Round, steps: Iterator[None] | None) -> None:
+        """Run the listener's next step, and end the round after the last one."""
+        if round is not self._round:
+            return
+        for _ in steps or ():
+            self._soon(lambda: self._deliver(round, steps))
+            return
+        self._round = None
         ending, self._ending = self._ending, []
-        self._listener(found, round.whole)
         for done in ending:
             done(True)
         if self._changed or self._waiting:

@@ -158,7 +158,7 @@ class HealthMonitor:
         """Restart the check's TTL."""
         record, check = self._find(heartbeat)
         timeout = _Timeout(_EXPIRY, heartbeat.key, heartbeat.check)
-        if record is not None and check is not None and expires(check) and self._is_monitored(heartbeat.key, check):
+        if record is not None and check is not None and timeout in self._timeouts.get(heartbeat.key, ()):
             self._renew(timeout, record, check)
 
     def vouch(self, heartbeat: CheckMessage) -> bool:
@@ -168,7 +168,7 @@ class HealthMonitor:
         return check is not None and check.status == heartbeat.state and not voted
 
     def members_changed(self) -> None:
-        """Re-evaluate all records, because their owners may have changed."""
+        """Evaluate all records, because the catalog has been loaded or their owners may have changed."""
         self.witnesses.members_changed()
         in_steps(self._env, [*self._catalog.all(), *map(node_key, self._catalog.nodes())], self._reevaluate)
 
@@ -195,6 +195,8 @@ class HealthMonitor:
         self.witnesses.stop()
 
     def _record(self, key: Key) -> Record | None:
+        if not self._ensemble.loaded:
+            return None
         return self._catalog.instance(key) if key.service else self._catalog.nodes().get(key.node)
 
     def _find(self, timeout: _Timeout | CheckMessage) -> tuple[Record | None, Check | None]:
@@ -240,6 +242,8 @@ class HealthMonitor:
         self._probes.set(key, checks if runner == self._members.name else [], "" if local else host)
 
     def _changed(self, key: Key, before: Record | None, after: Record | None) -> None:
+        if not self._ensemble.loaded:
+            return  # The record's node or its owner may still be missing. ``members_changed`` follows the load.
         old = self._timeouts.pop(key, [])
         new: list[_Timeout] = []
         run: list[Check] = []
