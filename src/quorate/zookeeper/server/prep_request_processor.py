@@ -454,13 +454,23 @@ class PrepRequestProcessor:
             else:
                 paths.discard(path)
         ordered = sorted(paths)
+        # A session may own very many nodes. They share one record, because that of a deleted node never changes.
+        deleted = ChangeRecord(None, OPEN_ACL, 0, zxid, 0)
+        deleted.alive = False
+        changes, nodes = self._changes, self._tree.nodes
+        counts: dict[str, int] = {}
         for path in ordered:
-            change_of_path = self._find(path)
+            self._digest -= changes[path].digest if path in changes else nodes[path].digest
+            changes[path] = deleted
+            self._order.append((zxid, path))
             above = parent_path(path)
+            counts[above] = counts.get(above, 0) + 1
+        for above, count in counts.items():
             parent = self._find(above)
-            assert change_of_path is not None, "an ephemeral node must be in the tree or in the outstanding changes"
             assert parent is not None, "every node but the root has a parent"
-            self._deleted(path, change_of_path, above, parent, zxid)
+            parent.children -= count
+            parent.pzxid = zxid
+            self._changed(above, parent, zxid)
         self._closing[session] = zxid
         return CloseSession(ordered)
 
@@ -492,10 +502,8 @@ class PrepRequestProcessor:
             self._save_for_undo(above)
             self._save_for_undo(path)
         parent.children -= 1
-        if parent.pzxid != zxid:
-            # Otherwise this transaction has stored the record already, and the digest does not cover the children.
-            parent.pzxid = zxid
-            self._changed(above, parent, zxid)
+        parent.pzxid = zxid
+        self._changed(above, parent, zxid)
         self._digest -= change.digest
         change.digest = 0
         change.alive = False
