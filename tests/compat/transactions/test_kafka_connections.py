@@ -17,15 +17,18 @@ import pytest
 import trustme
 from cryptography.hazmat.primitives import serialization
 from tests.support.kafka import APACHE, OURS, TIMEOUT_S, Cluster, why_no_apache
+from tests.support.kafka_observer import TRANSACTION_SETTINGS, Observer
 from tests.support.kafka_wire import Wire
 from tests.support.processes import free_ports, wait_until
 
+from quorate import transactions
 from quorate.kafka.protocol import Api, Message
-from quorate.transactions.errors import ConfigurationError, ConnectionBrokenError, StepTimeoutError
+from quorate.transactions.errors import AbortedError, ConfigurationError, ConnectionBrokenError, StepTimeoutError
 from quorate.transactions.executors.aio import AsyncExecutor
 from quorate.transactions.executors.blocking import BlockingExecutor
 from quorate.transactions.kafka import PooledTransport, transport
 from quorate.transactions.protocol.flow import Done, Flow, gather, with_timeout
+from quorate.transactions.sync import Coordinator
 
 HOST = "127.0.0.1"
 PACKAGE = "org.apache.kafka.common.security"
@@ -82,11 +85,10 @@ class Broker:
             "listener.name.short.plain.connections.max.reauth.ms": str(SESSION_MS),
             "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
             "super.users": "User:ANONYMOUS;User:alice",
-            "transaction.state.log.min.isr": "1",
-            "transaction.state.log.num.partitions": "1",
-            "offsets.topic.num.partitions": "1",
+            **TRANSACTION_SETTINGS,
         }
         self.cluster = Cluster(kind, folder, 1, settings)
+        self.observer = Observer(self.cluster)
         (self.node,) = self.cluster.nodes
         self.ports = dict(zip(LISTENERS, [self.node.port, *free_ports(len(LISTENERS) - 1)], strict=True))
         listeners = ",".join(f"{name}://{HOST}:{port}" for name, port in self.ports.items())
@@ -111,6 +113,25 @@ class Broker:
                 return False
 
         wait_until(accepted, TIMEOUT_S, "the broker knows the SCRAM user")
+
+    def allow_bob(self, kind: str, name: str, operation: str) -> None:
+        """Add an ACL for the resources with this prefix, and wait until the broker has it."""
+        resource = {"topic": 2, "group": 3, "transactional id": 5}[kind]
+        acl = {"operation": {"read": 3, "write": 4}[operation], "permission_type": 3}
+        entry = {"resource_type": resource, "resource_name": name, "resource_pattern_type": 4, "host": "*"}
+        self.admin("CreateAcls", 2, creations=[{**acl, **entry, "principal": "User:bob"}])
+        wanted = {"resource_type_filter": resource, "resource_name_filter": name, "pattern_type_filter": 4}
+        anybody = {"principal_filter": None, "host_filter": None}
+        wait_until(lambda: self.admin("DescribeAcls", 2, **acl, **wanted, **anybody)["resources"], TIMEOUT_S, "the ACL")
+
+    def participant(self, listener: str, **changed: Any) -> transactions.Kafka:
+        return transactions.Kafka("events", f"{HOST}:{self.ports[listener]}", **self.settings(listener), **changed)
+
+    def committed(self, topic: str) -> list[bytes]:
+        """Return the values that a read_committed consumer gets. No transaction may be open."""
+        self.observer.wait_for_markers()
+        assert self.observer.unfinished() == {}
+        return [value for _, value in self.observer.read_committed(topic, [0])]
 
     def settings(self, listener: str) -> dict[str, Any]:
         found: dict[str, Any] = {"security_protocol": LISTENERS[listener]}
@@ -168,6 +189,7 @@ def broker(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
     found = Broker(request.param, tmp_path_factory.mktemp("broker"))
     with found.cluster:
         found.add_scram_user()
+        found.observer.create_internal_topics()
         yield found
 
 
@@ -190,6 +212,90 @@ def test_requests_share_a_bounded_number_of_connections(
     ports = [one.value["brokers"][0]["port"] if isinstance(one, Done) else one.error for one in results]
     assert ports == [broker.ports[listener]] * 6
     assert steps.count("events: connect") == 2
+
+
+def test_transactions_commit_over_tls_and_sasl(broker: Broker, tmp_path: Path) -> None:
+    """One coordinator is blocking and has a client certificate. The other is on asyncio, and its token is in a file."""
+    broker.observer.create_topic("secured", 1)
+    events = broker.participant("MUTUAL")
+    with (
+        Coordinator(tmp_path / "decisions", [events], timeout=TIMEOUT_S) as coordinator,
+        coordinator.transaction() as tx,
+    ):
+        tx.enlist(events).send("secured", "certificate")
+    (tmp_path / "token").write_text(f"{token()}\n")
+    (tmp_path / "transactions.toml").write_text(
+        f"""
+        [transactions]
+        space = "default"
+        decisions = "./decisions"
+        timeout = {TIMEOUT_S}
+
+        [[participants]]
+        name = "events"
+        kind = "kafka"
+        bootstrap_servers = "{HOST}:{broker.ports["BOTH"]}"
+        security_protocol = "SASL_SSL"
+        ssl_cafile = "{broker.cafile}"
+        sasl_mechanism = "OAUTHBEARER"
+        sasl_oauth_token_file = "token"
+        sasl_oauth_extensions = {{ logicalCluster = "shop" }}
+        """
+    )
+
+    async def commit() -> None:
+        async with (
+            transactions.Coordinator.from_file(tmp_path / "transactions.toml") as other,
+            other.transaction() as tx,
+        ):
+            (await tx.enlist("events")).send("secured", "token")
+
+    asyncio.run(commit())
+    assert broker.committed("secured") == [b"certificate", b"token"]
+
+
+def test_a_wrong_password_stops_the_coordinator_at_its_start(
+    broker: Broker, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("quorate.transactions.engine.CHECK_SECONDS", TIMEOUT_S)
+    events = broker.participant("BOTH", **login("PLAIN", password="wrong"))
+    with pytest.raises(ConfigurationError, match="SASL PLAIN failed"), Coordinator(tmp_path / "decisions", [events]):
+        pass
+
+
+def test_each_missing_acl_is_a_no_vote(broker: Broker, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The test also shows that these ACLs are enough, for recovery too."""
+    monkeypatch.setattr("quorate.transactions.engine.CHECK_SECONDS", TIMEOUT_S)
+    for topic in ("open", "closed", "input"):
+        broker.observer.create_topic(topic, 1)
+    events = broker.participant("BOTH", **login("PLAIN", "bob"))
+
+    def commit() -> None:
+        with coordinator.transaction() as tx:
+            producer = tx.enlist(events)
+            producer.send("open", "one")
+            producer.send("closed", "other")
+            producer.send_offsets({("input", 0): 7}, "readers")
+
+    with closing(Coordinator(tmp_path / "decisions", [events], space="acls", timeout=TIMEOUT_S)) as coordinator:
+        with pytest.raises(ConfigurationError, match=r"Write on the transactional ids with the prefix quorate\.acls\."):
+            coordinator.start()
+        broker.allow_bob("topic", "open", "write")
+        for error, acl in (
+            ("topic closed: TOPIC_AUTHORIZATION_FAILED", ("topic", "closed", "read")),
+            ("TRANSACTIONAL_ID_AUTHORIZATION_FAILED", ("transactional id", "quorate.acls.events.", "write")),
+            ("topic input: TOPIC_AUTHORIZATION_FAILED", ("topic", "input", "read")),
+            ("readers: GROUP_AUTHORIZATION_FAILED", ("group", "readers", "read")),
+            ("closed-0: TOPIC_AUTHORIZATION_FAILED", ("topic", "closed", "write")),
+        ):
+            with pytest.raises(AbortedError, match=error):
+                commit()
+            broker.allow_bob(*acl)
+        assert (broker.committed("open"), broker.observer.offsets(["readers"], "input")) == ([], [0])
+        commit()
+        assert coordinator.sweep().unreachable == {}
+    assert (broker.committed("open"), broker.committed("closed")) == ([b"one"], [b"other"])
+    assert broker.observer.offsets(["readers"], "input") == [7]
 
 
 def test_a_context_of_the_application_is_used(broker: Broker) -> None:
