@@ -14,6 +14,10 @@ from tests.support.processes import ROOT, ServerProcess, free_ports, wait_until
 
 from benchmarks.kafka.parts import BROKER_JVM_OPTIONS
 
+JVM_OPTIONS = ("-Xms256M", "-Xmx2G", *(option for option in BROKER_JVM_OPTIONS if not option.startswith("-Xm")))
+"""The JVM options of Kafka Connect's start script."""
+WORKERS: dict[str, dict[str, str]] = {"default": {}, "tuned": {"plugin.discovery": "service_load"}}
+"""The worker settings of the outbox's modes. By default, a worker scans all classes, which doubles its memory."""
 TUNINGS = [
     {
         "poll.interval.ms": interval,
@@ -35,10 +39,11 @@ class Connect:
     """A standalone worker. It runs a connector only inside ``relaying``, so it is idle while other modes run.
 
     Args:
-        heap: The JVM's maximum heap size, such as "2G". The other JVM options are those of Kafka's start script.
+        worker_settings: Further entries for the worker's properties.
     """
 
-    def __init__(self, folder: Path, bootstrap: str, postgres: Postgres, heap: str) -> None:
+    def __init__(self, folder: Path, bootstrap: str, postgres: Postgres, worker_settings: Mapping[str, str]) -> None:
+        folder.mkdir()
         script = subprocess.run([ROOT / "scripts" / "debezium"], stdout=subprocess.PIPE, text=True, check=True)
         plugins = script.stdout.strip()
         self.version = plugins.rpartition("debezium-")[2]
@@ -52,14 +57,12 @@ class Connect:
             "value.converter": "org.apache.kafka.connect.storage.StringConverter",
             "offset.storage.file.filename": folder / "offsets",
             "plugin.path": plugins,
-            # The default also scans every class, which takes more time and memory.
-            "plugin.discovery": "service_load",
+            **worker_settings,
         }
         config = folder / "worker.properties"
         config.write_text("".join(f"{name}={value}\n" for name, value in settings.items()))
-        options = [option for option in BROKER_JVM_OPTIONS if not option.startswith("-Xm")]
         main = "org.apache.kafka.connect.cli.ConnectStandalone"
-        command = ["java", "-Xms256M", f"-Xmx{heap}", *options, "-cp", f"{LIBRARY}/*", main, str(config)]
+        command = ["java", *JVM_OPTIONS, "-cp", f"{LIBRARY}/*", main, str(config)]
         self.process = ServerProcess(command, folder / "worker.log")
 
     def _serves(self) -> bool:

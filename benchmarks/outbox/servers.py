@@ -20,10 +20,8 @@ from tests.support.processes import ROOT
 from benchmarks.kafka.parts import BROKER_JVM_OPTIONS
 from benchmarks.outbox.application import TABLES, TOPIC, Commit, Settings, Slice
 from benchmarks.outbox.consumer import Consumer
-from benchmarks.outbox.debezium import Connect
+from benchmarks.outbox.debezium import WORKERS, Connect
 
-OUTBOXES = ("default", "tuned")
-"""The modes that use the outbox. The modes "store" and "file" use Quorate."""
 TRACED = "traced"
 """The mode "store" with the ``watch`` hook. It has its own process, so that the hook does not slow the measurements."""
 _ORDERS_PER_SLICE = 10**9
@@ -51,11 +49,11 @@ def _memory(pid: int) -> Memory:
 class Servers:
     """Starts the servers. Closing ``stack`` stops every process.
 
-    Args:
-        heap: The maximum heap size of Kafka Connect.
+    Attributes:
+        connect: The Connect worker of each mode that uses the outbox. The modes "store" and "file" use Quorate.
     """
 
-    def __init__(self, stack: ExitStack, folder: Path, heap: str) -> None:
+    def __init__(self, stack: ExitStack, folder: Path) -> None:
         self._stack = stack
         self._folder = folder
         self._applications: dict[str, subprocess.Popen[str]] = {}
@@ -66,9 +64,12 @@ class Servers:
             self.postgres_version = pg.info.parameter_status("server_version")
         settings = {"transaction.state.log.min.isr": "1"}
         self._kafka = stack.enter_context(Cluster(APACHE, folder / "kafka", 1, settings, options=BROKER_JVM_OPTIONS))
-        self.connect = Connect(folder, self._kafka.bootstrap, self._postgres, heap)
-        self.connect.process.start()
-        stack.callback(self.connect.process.kill)
+        self.connect = {
+            mode: Connect(folder / mode, self._kafka.bootstrap, self._postgres, own) for mode, own in WORKERS.items()
+        }
+        for worker in self.connect.values():
+            worker.process.start()
+            stack.callback(worker.process.kill)
         self._store = stack.enter_context(KvCluster(folder, 1))
         admin = AdminClient({"bootstrap.servers": self._kafka.bootstrap})
         admin.create_topics([NewTopic(TOPIC, 1, 1)])[TOPIC].result(TIMEOUT_S)
@@ -82,7 +83,7 @@ class Servers:
             settings = Settings(
                 self._postgres.conninfo,
                 self._kafka.bootstrap,
-                "" if mode in OUTBOXES else decisions,
+                "" if mode in WORKERS else decisions,
                 str(self._folder / f"{mode}.jsonl"),
                 mode == TRACED,
             )
@@ -105,9 +106,10 @@ class Servers:
         return [Delivery(commit, self._consumer.arrivals[commit.order]) for commit in commits]
 
     def memory(self) -> dict[str, Memory]:
-        """Return the memory of "Connect", of the store's "member", and of each mode's application process."""
+        """Return the memory of each mode's application process, and of its additional server as "MODE server"."""
         pids = {mode: process.pid for mode, process in self._applications.items()}
-        pids |= {"Connect": self.connect.process.pid, "member": self._store.processes[1].pid}
+        pids |= {f"{mode} server": worker.process.pid for mode, worker in self.connect.items()}
+        pids["store server"] = self._store.processes[1].pid
         return {name: _memory(pid) for name, pid in pids.items()}
 
     def check(self) -> int:

@@ -5,7 +5,8 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
-from benchmarks.outbox.servers import OUTBOXES, Delivery, Memory
+from benchmarks.outbox.debezium import WORKERS
+from benchmarks.outbox.servers import Delivery, Memory
 from benchmarks.transactions.tables import table
 
 NAMES = {
@@ -70,15 +71,13 @@ def speed(samples: Samples) -> list[str]:
 def _extra(mode: str, memory: Mapping[str, Memory]) -> tuple[Memory, Memory]:
     """Return the memory of a mode's additional server, and the growth of its application over the outbox's."""
     nothing = Memory(0.0, 0.0)
-    if mode in OUTBOXES:
-        return memory["Connect"], nothing
     growth = Memory(memory[mode].rss - memory["tuned"].rss, memory[mode].pss - memory["tuned"].pss)
-    return memory["member"] if mode == "store" else nothing, growth
+    return memory.get(f"{mode} server", nothing), nothing if mode in WORKERS else growth
 
 
 def extra_memory(memory: Mapping[str, Memory]) -> list[str]:
     rows = []
-    for mode, name in (("tuned", "outbox"), ("store", NAMES["store"]), ("file", NAMES["file"])):
+    for mode, name in NAMES.items():
         server, growth = _extra(mode, memory)
         figures = (server.rss, growth.rss, server.rss + growth.rss, server.pss + growth.pss)
         rows.append([name, *(f"{figure:.0f}" for figure in figures)])
@@ -93,11 +92,11 @@ def targets(samples: Samples, memory: Mapping[str, Memory]) -> list[str]:
     lines = []
     for mode in ("store", "file"):
         name = NAMES[mode].replace("**", "")
-        for outbox in OUTBOXES:
+        for outbox in WORKERS:
             ratio = latency(samples[mode][PACED]) / latency(samples[outbox][PACED])
             lines.append(line(f"{name}, median latency against the {NAMES[outbox]}", ratio, LATENCY_TARGET))
-        ratio = sum(part.rss for part in _extra(mode, memory)) / memory["Connect"].rss
-        lines.append(line(f"{name}, extra memory (RSS)", ratio, MEMORY_TARGET))
+            ratio = sum(part.rss for part in _extra(mode, memory)) / memory[f"{outbox} server"].rss
+            lines.append(line(f"{name}, extra RSS against the {NAMES[outbox]}", ratio, MEMORY_TARGET))
     return [f"Targets, with {PACED.title}:", "\n".join(lines)]
 
 
