@@ -14,7 +14,7 @@ from quorate.transactions.protocol.records import DecisionRecord
 from quorate.transactions.protocol.recovery import SweepReport
 
 if TYPE_CHECKING:
-    from quorate.transactions.participants.kafka.entries import Entry
+    from quorate.transactions.participants.kafka.entries import IdEntry
 
 NOTHING = "-"
 _EVENTS_SHOWN = 20
@@ -206,7 +206,7 @@ def _blocking(found: BranchStatus) -> str:
     return text + table(rows)
 
 
-def _entry(participant: str, entry: "Entry") -> str:
+def _entry(participant: str, entry: "IdEntry") -> str:
     """Describe a Kafka branch. Values are left to the JSON, because they may be large or confidential."""
     of = "" if entry.producer is None else f", transactional id {entry.producer.transactional_id}"
     text = f"Kafka transaction at {participant}: {entry.status.value}, attempt {entry.attempt}{of}\n"
@@ -263,7 +263,7 @@ def _branch_json(found: BranchStatus) -> dict[str, Any]:
     }
 
 
-def _entry_json(entry: "Entry") -> dict[str, Any]:
+def _entry_json(entry: "IdEntry") -> dict[str, Any]:
     def encoded(data: bytes | None) -> str | None:
         return None if data is None else base64.b64encode(data).decode()
 

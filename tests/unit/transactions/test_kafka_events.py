@@ -9,12 +9,12 @@ from quorate.errors import RemoteProtocolError, UsageError
 from quorate.transactions import gtid as gtids
 from quorate.transactions.participants.kafka import entries
 from quorate.transactions.participants.kafka.client import Position, Producer
-from quorate.transactions.participants.kafka.entries import Entry, Status
+from quorate.transactions.participants.kafka.entries import IdEntry, Status
 from quorate.transactions.participants.kafka.events import Event, Events, Group, Offset
 from quorate.transactions.protocol.decision_log import Register
 
 EVENT = Event("orders", 2, 1234, b"\xff", None, (("a", b""), ("a", None)))
-ENTRY = Entry(
+ENTRY = IdEntry(
     "name",
     7,
     gtids.new("shop", 1e9, 5.0, 1),
@@ -79,7 +79,7 @@ def test_nothing_is_accepted_after_the_end() -> None:
 
 
 @pytest.mark.parametrize("entry", [ENTRY, ENTRY._replace(events=None, position=None)])
-def test_entry_round_trip(entry: Entry) -> None:
+def test_entry_round_trip(entry: IdEntry) -> None:
     assert entries.unpack(Register("name", 7, entry.pack())) == entry
 
 

@@ -19,7 +19,7 @@ from quorate.transactions.protocol.records import Decision, DecisionRecord, Reso
 from quorate.transactions.protocol.recovery import REQUEST_SECONDS, ROUNDS
 
 if TYPE_CHECKING:
-    from quorate.transactions.participants.kafka.entries import Entry
+    from quorate.transactions.participants.kafka.entries import IdEntry
 
 NOT_CONFIGURED = "there is no such participant in the configuration"
 
@@ -46,7 +46,7 @@ class BranchStatus:
         self.error = ""
         self.blocking: Blocking | None = None
         self.blocking_error = ""
-        self.entry: Entry | None = None
+        self.entry: IdEntry | None = None
 
 
 class TransactionReport:

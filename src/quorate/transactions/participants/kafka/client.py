@@ -117,7 +117,7 @@ class Position(NamedTuple):
 
 
 class State(Enum):
-    """What Kafka knows of a transaction."""
+    """The state of a transaction in Kafka."""
 
     OPEN = "open"
     """It has not ended or not begun, as far as the broker knows."""

@@ -49,7 +49,7 @@ class Status(Enum):
     UNKNOWN = "unknown"
 
 
-class Entry(NamedTuple):
+class IdEntry(NamedTuple):
     """The content of one register.
 
     Attributes:
@@ -88,10 +88,10 @@ class Entry(NamedTuple):
             return not self.offsets or time > self.at + REWIND_SECONDS
         return self.status is Status.ABORTED
 
-    def finished(self, status: Status, following: Producer | None) -> "Entry":
+    def finished(self, status: Status, following: Producer | None) -> "IdEntry":
         """Return the entry after its branch has ended as decided. ``following`` is the id's next transaction."""
         offsets = self.offsets if status is Status.COMMITTED and self.attempt > 1 else ()
-        return Entry(self.name, self.version, self.gtid, status, following, self.at, (), offsets)
+        return IdEntry(self.name, self.version, self.gtid, status, following, self.at, (), offsets)
 
     def pack(self) -> bytes:
         found = {
@@ -108,7 +108,7 @@ class Entry(NamedTuple):
         return _JSON.encode(found).encode()
 
 
-def unpack(register: Register) -> Entry:
+def unpack(register: Register) -> IdEntry:
     """Decode a register. Raises RemoteProtocolError if it is invalid."""
     try:
         found = json.loads(register.value)
@@ -117,7 +117,7 @@ def unpack(register: Register) -> Entry:
         gtid = parse(found["gtid"])
         if gtid is None:
             raise ValueError(f"{found['gtid']!r} is not a transaction id")
-        entry = Entry(
+        entry = IdEntry(
             register.name,
             register.version,
             gtid,

@@ -31,7 +31,7 @@ from quorate.transactions.participants.kafka.client import (
     State,
     Transport,
 )
-from quorate.transactions.participants.kafka.entries import Entry, Status
+from quorate.transactions.participants.kafka.entries import IdEntry, Status
 from quorate.transactions.participants.kafka.events import Event, Events, Group, Offset, partition_for
 from quorate.transactions.protocol.decision_log import DecisionLog, Register
 from quorate.transactions.protocol.flow import Flow, call_method, gather_values, now
@@ -63,7 +63,7 @@ _OUTCOMES = {
 class _ChangedError(ParticipantError):
     """Another process has changed the entry since it was read."""
 
-    def __init__(self, entry: Entry) -> None:
+    def __init__(self, entry: IdEntry) -> None:
         super().__init__(f"another process is finishing transaction {entry.gtid}")
 
 
@@ -82,7 +82,7 @@ class _ActiveBranch:
     def __init__(self, events: Events) -> None:
         self.events = events
         self.claimed = False
-        self.entry: Entry | None = None
+        self.entry: IdEntry | None = None
         self.in_order = True
         self.reserved = False
 
@@ -133,7 +133,7 @@ class KafkaParticipant(LogBackedParticipant):
         self._log: DecisionLog | None = None
         self._space = ""
         self._branches: dict[str, _ActiveBranch] = {}
-        self._idle: deque[Entry] = deque()
+        self._idle: deque[IdEntry] = deque()
         """The entries whose branches this process has finished, oldest first. The log may still have them as OPEN."""
         self._in_order: dict[tuple[str, str, int], Group] = {}
         """By ``Offset.key``, the members whose positions are known to follow from their groups' committed offsets."""
@@ -250,9 +250,9 @@ class KafkaParticipant(LogBackedParticipant):
             addressed.append(event._replace(partition=partition, timestamp_ms=stamp))
         return addressed
 
-    def _claim(self, gtid: Gtid, events: Sequence[Event] | None, offsets: Sequence[Offset]) -> Flow[Entry]:
+    def _claim(self, gtid: Gtid, events: Sequence[Event] | None, offsets: Sequence[Offset]) -> Flow[IdEntry]:
         """Write the branch to an entry: one that this process has used, else a free one, else a new one."""
-        free: list[Entry] | None = None
+        free: list[IdEntry] | None = None
         while True:
             time = yield from now()
             previous = self._take_idle(time)
@@ -264,16 +264,16 @@ class KafkaParticipant(LogBackedParticipant):
             producer = (previous and previous.producer) or (yield from self._new_producer(gtid.deadline))
             with suppress(_ChangedError):
                 return (
-                    yield from self._write(Entry(name, version, gtid, Status.OPEN, producer, time, events, offsets))
+                    yield from self._write(IdEntry(name, version, gtid, Status.OPEN, producer, time, events, offsets))
                 )
 
-    def _take_idle(self, time: float) -> Entry | None:
+    def _take_idle(self, time: float) -> IdEntry | None:
         with suppress(IndexError):
             if len(self._idle) > _SPARE_IDS or not 0 <= time - self._idle[0].at < _MARKER_SECONDS:
                 return self._idle.popleft()
         return None
 
-    def _can_take(self, entry: Entry, time: float) -> bool:
+    def _can_take(self, entry: IdEntry, time: float) -> bool:
         return entry.is_free(time) and (entry.producer is None or entry.producer.timeout_ms == self._timeout_ms)
 
     def _new_producer(self, until: float) -> Flow[Producer]:
@@ -283,7 +283,7 @@ class KafkaParticipant(LogBackedParticipant):
         return f"quorate.{self._space}.{self.name}.{suffix}"
 
     def _publish(
-        self, entry: Entry, events: Sequence[Event], offsets: Sequence[Offset], until: float
+        self, entry: IdEntry, events: Sequence[Event], offsets: Sequence[Offset], until: float
     ) -> Flow[Position | None]:
         """Write the events and offsets in the entry's Kafka transaction."""
         producer = _producer(entry)
@@ -298,7 +298,7 @@ class KafkaParticipant(LogBackedParticipant):
     # While a branch is open, Kafka makes a new consumer wait for its offsets. After Kafka's timeout, the consumer gets
     # the old offsets instead, and would process the same records a second time.
 
-    def _republished_offsets(self, offsets: Sequence[Offset]) -> Flow[list[Entry]]:
+    def _republished_offsets(self, offsets: Sequence[Offset]) -> Flow[list[IdEntry]]:
         """Return the entries that have committed offsets of these partitions again, unless the consumer is in order.
 
         Raises VotedNoError if another consumer's branch with such offsets is unfinished.
@@ -322,7 +322,7 @@ class KafkaParticipant(LogBackedParticipant):
                 )
         return republished
 
-    def _demand_rewind(self, republished: Sequence[Entry], offsets: Sequence[Offset]) -> Flow[None]:
+    def _demand_rewind(self, republished: Sequence[IdEntry], offsets: Sequence[Offset]) -> Flow[None]:
         """Remove the offsets from the entries, so that the next transaction passes, and raise VotedNoError."""
         keys = {offset.key for offset in offsets}
         for entry in republished:
@@ -359,7 +359,7 @@ class KafkaParticipant(LogBackedParticipant):
         if (entry is None and (active is None or branch.token)) or (entry and entry.status is Status.COMMITTED):
             raise UnknownBranchError(f"transaction {branch.gtid} has no open Kafka transaction")
 
-    def _end(self, branch: Branch, step: Callable[[Branch, Entry], Flow[Entry]]) -> Flow[Entry | None]:
+    def _end(self, branch: Branch, step: Callable[[Branch, IdEntry], Flow[IdEntry]]) -> Flow[IdEntry | None]:
         """Apply ``step`` until the branch's entry is finished. Return the entry, or None if there is none."""
         active = self._branches.get(branch.gtid.text)
         entry = None
@@ -376,7 +376,7 @@ class KafkaParticipant(LogBackedParticipant):
                     raise
         return entry
 
-    def _commit(self, branch: Branch, entry: Entry) -> Flow[Entry]:
+    def _commit(self, branch: Branch, entry: IdEntry) -> Flow[IdEntry]:
         until = yield from _soon()
         if entry.status is Status.REPUBLISHING:
             return (yield from self._republish(entry, until))
@@ -393,7 +393,7 @@ class KafkaParticipant(LogBackedParticipant):
         following = (yield from self._client.end(_producer(entry), False, until)) if status is Status.LOST else None
         return (yield from self._write(entry._replace(status=status, producer=following)))
 
-    def _investigate(self, branch: Branch, entry: Entry, until: float) -> Flow[State]:
+    def _investigate(self, branch: Branch, entry: IdEntry, until: float) -> Flow[State]:
         """Return how a Kafka transaction has ended that EndTxn could not commit. Raises an error if it may be open."""
         producer = _producer(entry)
         state = yield from self._client.describe(producer, until)
@@ -411,7 +411,7 @@ class KafkaParticipant(LogBackedParticipant):
             raise ParticipantError(f"Kafka refuses to commit {producer.transactional_id}, and shows no outcome yet")
         return state
 
-    def _republish(self, entry: Entry, until: float) -> Flow[Entry]:
+    def _republish(self, entry: IdEntry, until: float) -> Flow[IdEntry]:
         """Write the branch in a new Kafka transaction, and return the entry with which it can be committed."""
         following = yield from self._client.end(_producer(entry), False, until)
         if following is not None and following.epoch >= LAST_EPOCH:
@@ -435,7 +435,7 @@ class KafkaParticipant(LogBackedParticipant):
             ) from error
         return (yield from self._write(entry._replace(status=Status.OPEN, position=position)))
 
-    def _roll_back(self, branch: Branch, entry: Entry) -> Flow[Entry]:
+    def _roll_back(self, branch: Branch, entry: IdEntry) -> Flow[IdEntry]:
         until = yield from _soon()
         producer = _producer(entry)
         following = yield from self._client.end(producer, False, until)
@@ -445,7 +445,7 @@ class KafkaParticipant(LogBackedParticipant):
         status = Status.COMMITTED if state is State.COMMITTED else Status.ABORTED
         return (yield from self._finish(branch, entry, status, following))
 
-    def _finish(self, branch: Branch, entry: Entry, status: Status, following: Producer | None) -> Flow[Entry]:
+    def _finish(self, branch: Branch, entry: IdEntry, status: Status, following: Producer | None) -> Flow[IdEntry]:
         """Record that the branch has ended. If it is this process's own, keep its entry for the next branch."""
         active = self._branches.get(branch.gtid.text)
         finished = entry.finished(status, following)._replace(at=(yield from now()))
@@ -477,13 +477,13 @@ class KafkaParticipant(LogBackedParticipant):
                 listed.append(Prepared(_producer(entry).transactional_id, branch))
         return listed
 
-    def _has_committed(self, entry: Entry) -> Flow[bool]:
+    def _has_committed(self, entry: IdEntry) -> Flow[bool]:
         """Return True if an unfinished entry's branch has committed at the first attempt."""
         if entry.attempt > 1:
             return False
         return (yield from self._client.describe(_producer(entry), (yield from _soon()))) is State.COMMITTED
 
-    def _have_committed(self, unfinished: Sequence[Entry]) -> Flow[list[bool]]:
+    def _have_committed(self, unfinished: Sequence[IdEntry]) -> Flow[list[bool]]:
         results: list[bool] = []
         for at in range(0, len(unfinished), _DESCRIBE_AT_ONCE):
             chunk = unfinished[at : at + _DESCRIBE_AT_ONCE]
@@ -535,7 +535,7 @@ class KafkaParticipant(LogBackedParticipant):
             with suppress(_ChangedError):
                 yield from self._write(entry)
 
-    def entry_of(self, branch: Branch) -> Flow[Entry | None]:
+    def entry_of(self, branch: Branch) -> Flow[IdEntry | None]:
         """Return the entry that names the branch, with its events and offsets, or None."""
         return self._find(branch)
 
@@ -554,7 +554,7 @@ class KafkaParticipant(LogBackedParticipant):
         registers: Sequence[Register] = yield from self._call_log("list the entries", "registers", self.name)
         return registers
 
-    def _entries(self) -> Flow[list[Entry]]:
+    def _entries(self) -> Flow[list[IdEntry]]:
         """Return all valid entries. ``recover`` reports the others."""
         found = []
         for register in (yield from self._registers()):
@@ -562,7 +562,7 @@ class KafkaParticipant(LogBackedParticipant):
                 found.append(entries.unpack(register))
         return found
 
-    def _find(self, branch: Branch) -> Flow[Entry | None]:
+    def _find(self, branch: Branch) -> Flow[IdEntry | None]:
         """Return the entry that names the branch, or None. With a token, None is final."""
         if not branch.token:
             return next((entry for entry in (yield from self._entries()) if entry.gtid == branch.gtid), None)
@@ -573,7 +573,7 @@ class KafkaParticipant(LogBackedParticipant):
         entry = entries.unpack(register)
         return entry if entry.gtid == branch.gtid else None
 
-    def _write(self, entry: Entry) -> Flow[Entry]:
+    def _write(self, entry: IdEntry) -> Flow[IdEntry]:
         """Replace the version that ``entry`` was derived from, and return the new one. Raises _ChangedError."""
         entry = entry._replace(at=(yield from now()))
         arguments = (self.name, entry.name, entry.version, entry.pack())
@@ -586,12 +586,12 @@ def _soon() -> Flow[float]:
     return (yield from now()) + RETRY_SECONDS
 
 
-def _producer(entry: Entry) -> Producer:
+def _producer(entry: IdEntry) -> Producer:
     assert entry.producer is not None
     return entry.producer
 
 
-def _token(entry: Entry, position: Position | None) -> str:
+def _token(entry: IdEntry, position: Position | None) -> str:
     """Return ``register:version``, followed by ``:topic:partition:offset`` if there is a position."""
     return ":".join(str(part) for part in (entry.name, entry.version, *(position or ())))
 
