@@ -2,6 +2,7 @@
 # make test-unit   run the unit tests
 # make test        run the unit, simulation and integration tests (ARGS="tests/unit/kafka -k isr" selects others)
 # make test-all    run every tier but soak: also test-compat, test-faults and test-mutation
+# make test-databases  run the transaction tests on MySQL 8.4, MySQL 9 and PostgreSQL 18; `make soak` ends with it
 # make soak        run random seeds, chaos and fuzzing for an hour (MINUTES=10)
 # make coverage    list the lines, deletions and options that no real process reaches (ARGS=FILE adds to the last run)
 # make lint        check style, types, layers and conventions
@@ -18,6 +19,7 @@ PIP := $(BIN)/python -m pip install --quiet --disable-pip-version-check --no-inp
 ARGS ?=
 MINUTES ?= 60
 COMPILED ?=
+DATABASES ?= mysql-8.4 mysql-9,postgresql-18
 
 ifdef COMPILED
 # The contents of the compiled wheel precede the clone's sources on the path.
@@ -37,7 +39,8 @@ CPUS := $(shell nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
 # The tests of one file share their servers, and they wait for them about half of the time.
 BY_FILE := -n $(shell echo $$((2 * $(CPUS)))) --dist loadfile --no-loadscope-reorder
 CPU_BOUND := -n $(CPUS) --dist worksteal
-TIERS := test-unit test test-compat test-faults test-mutation
+TIERS := test-unit test test-compat test-faults test-mutation test-databases
+TRANSACTIONS := $(foreach tier,integration compat faults faults/chaos,tests/$(tier)/transactions)
 
 # pytest caches its rewritten assertions, even if the environment tells Python not to write bytecode.
 $(TIERS) soak coverage: export PYTHONDONTWRITEBYTECODE =
@@ -71,6 +74,12 @@ test-all: test test-compat test-faults test-mutation
 
 soak:
 	QUORATE_SOAK_MINUTES=$(MINUTES) $(PYTEST) -m "soak or chaos" $(ARGS)
+	$(if $(ARGS),,$(MAKE) test-databases)
+
+test-databases:
+	for servers in $(DATABASES); do \
+		QUORATE_TEST_DATABASES=$$servers $(PYTEST) $(BY_FILE) $(or $(ARGS),$(TRANSACTIONS)) || exit; \
+	done
 
 coverage:
 	@$(BIN)/python -m compileall -q tests/support/measurement

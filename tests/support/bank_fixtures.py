@@ -5,7 +5,9 @@ from pathlib import Path
 
 import pytest
 from tests.support.bank import Bank
-from tests.support.databases import Postgres, XaServer, why_no_mariadb, why_no_postgres, xa_server
+from tests.support.databases import ON_MYSQL, Postgres, XaServer, why_no_mariadb, why_no_postgres, xa_server
+
+only_mariadb = pytest.mark.skipif(ON_MYSQL, reason="MySQL differs here; see tests/faults/transactions/test_mysql.py")
 
 
 @pytest.fixture(scope="session")

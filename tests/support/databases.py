@@ -36,6 +36,8 @@ _CHOSEN = {name.partition("-")[0]: name for name in os.environ.get("QUORATE_TEST
 assert set(_CHOSEN.values()) <= set(VERSIONS), f"QUORATE_TEST_DATABASES: expected some of {', '.join(VERSIONS)}"
 ON_MYSQL = "mysql" in _CHOSEN
 """True if ``xa_server`` returns MySQL."""
+XaDatabase = transactions.MySQL if ON_MYSQL else transactions.MariaDB
+"""The participant class for ``xa_server``."""
 
 
 def _find(name: str, *places: str) -> str:

@@ -24,13 +24,15 @@ def _coordinator(is_async: bool, path: Path) -> Any:
 
 
 def _participant(name: str, engine: Any) -> Any:
+    from tests.support.databases import XaDatabase
+
     from quorate import transactions
 
     url = engine.url
     if engine.dialect.name == "postgresql":
         conninfo = f"host={url.host} port={url.port} user={url.username} dbname={url.database}"
         return transactions.Postgres(name, conninfo)
-    return transactions.MariaDB(name, host=url.host, port=url.port, user=url.username, database=url.database)
+    return XaDatabase(name, host=url.host, port=url.port, user=url.username, database=url.database)
 
 
 def pytest_configure(config: pytest.Config) -> None:

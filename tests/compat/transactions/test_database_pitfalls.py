@@ -15,6 +15,7 @@ import psycopg
 import pymysql
 import pytest
 from tests.support.bank import ACCOUNTS, START, TRANSACTION_TIMEOUT, Bank, until
+from tests.support.bank_fixtures import only_mariadb
 
 from quorate.transactions import AbortedError, Outcome
 from quorate.transactions.errors import ConnectionBrokenError
@@ -132,6 +133,7 @@ def test_mariadb_commit_during_owner_disconnect_is_not_lost(bank: Bank, decision
     stock.pool.close()
 
 
+@only_mariadb
 def test_unknown_xid_does_not_mean_finished(bank: Bank) -> None:
     """The pitfall: while its owner is connected, a prepared branch is listed, but other sessions get XAER_NOTA."""
     (_, stock) = bank.participants()

@@ -16,7 +16,8 @@ from pathlib import Path
 import psycopg
 import pymysql
 import pytest
-from tests.support.databases import MariaDB, Postgres, why_no_mariadb, why_no_postgres
+from tests.support.bank_fixtures import only_mariadb
+from tests.support.databases import Postgres, XaServer, why_no_mariadb, why_no_postgres, xa_server
 from tests.support.processes import ROOT
 
 SUITE = ROOT / ".deps" / "sqlalchemy"
@@ -33,7 +34,7 @@ LONG_TIMEOUT = 240.0
 
 
 @pytest.fixture(scope="module")
-def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Postgres, MariaDB]]:
+def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Postgres, XaServer]]:
     if reason := why_no_postgres() or why_no_mariadb():
         pytest.skip(reason)
     if not (SUITE / "test" / "conftest.py").exists():
@@ -41,7 +42,7 @@ def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Postgres
     folder = tmp_path_factory.mktemp("databases")
     # Waits for the locks of a lost branch should fail quickly. No server is killed here, so none needs to flush.
     settings = {"innodb-lock-wait-timeout": "1", "lock-wait-timeout": "2", "innodb-flush-log-at-trx-commit": "0"}
-    postgres, mariadb = Postgres(folder / "postgres", {"fsync": "off"}), MariaDB(folder / "mariadb", settings)
+    postgres, mariadb = Postgres(folder / "postgres", {"fsync": "off"}), xa_server(folder / "mariadb", settings)
     with postgres, mariadb:
         with psycopg.connect(postgres.conninfo, autocommit=True) as connection:
             for schema in SCHEMAS:
@@ -51,7 +52,7 @@ def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Postgres
         yield postgres, mariadb
 
 
-def run(mariadb: MariaDB, statement: str) -> list[tuple[object, ...]]:
+def run(mariadb: XaServer, statement: str) -> list[tuple[object, ...]]:
     connection = pymysql.connect(host="127.0.0.1", port=mariadb.port, user="tester", autocommit=True)
     try:
         with connection.cursor() as cursor:
@@ -99,7 +100,7 @@ def suite(url: str, folder: Path, decisions: Path | None, only: str = TWO_PHASE)
 
 
 @pytest.mark.parametrize("driver", ["psycopg", "asyncpg"])
-def test_on_postgres(servers: tuple[Postgres, MariaDB], tmp_path: Path, driver: str) -> None:
+def test_on_postgres(servers: tuple[Postgres, XaServer], tmp_path: Path, driver: str) -> None:
     """Eight of the tests are specific to psycopg and do not run with asyncpg."""
     postgres, _ = servers
     url = postgres.url.replace("psycopg", driver)
@@ -111,7 +112,7 @@ def test_on_postgres(servers: tuple[Postgres, MariaDB], tmp_path: Path, driver: 
 
 
 @pytest.mark.parametrize("driver", ["pymysql", "aiomysql"])
-def test_on_mariadb_with_recovery(servers: tuple[Postgres, MariaDB], tmp_path: Path, driver: str) -> None:
+def test_on_mariadb_with_recovery(servers: tuple[Postgres, XaServer], tmp_path: Path, driver: str) -> None:
     _, mariadb = servers
     url = mariadb.url.replace("pymysql", driver)
     counts, bound, printed = suite(url, tmp_path, tmp_path / "decisions")
@@ -121,7 +122,8 @@ def test_on_mariadb_with_recovery(servers: tuple[Postgres, MariaDB], tmp_path: P
     assert run(mariadb, "xa recover") == []
 
 
-def test_recovery_on_mariadb_fails_without_quorate(servers: tuple[Postgres, MariaDB], tmp_path: Path) -> None:
+@only_mariadb
+def test_recovery_on_mariadb_fails_without_quorate(servers: tuple[Postgres, XaServer], tmp_path: Path) -> None:
     """The pitfall: XA RECOVER lists an XID that XA COMMIT rejects, because its owner has not disconnected yet."""
     _, mariadb = servers
     url = mariadb.url.removesuffix("/test") + "/plain"

@@ -14,6 +14,7 @@ import pymysql
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 from tests.support.bank import INNODB_SECONDS, Bank, until
+from tests.support.bank_fixtures import only_mariadb
 from tests.support.console import PAGES, Ui, get
 from tests.support.console import shown as console_page
 from tests.support.kv_cluster import KvCluster
@@ -66,7 +67,7 @@ class TxnCli:
 
             [[participants]]
             name = "stock"
-            kind = "mariadb"
+            kind = "{self.bank.mariadb.kind}"
             port = {mariadb_port or self.bank.mariadb.port}
             user = "tester"
             database = "test"
@@ -119,9 +120,7 @@ class TxnCli:
 
     def _known(self) -> set[str]:
         found = {str(name).rpartition("/")[0] for (name,) in self.bank.pg_run("select gid from pg_prepared_xacts")}
-        for _, size, _, data in self.bank.my_run("xa recover"):
-            found.add(data[: int(size)] if isinstance(data, str) else data[: int(size)].decode())
-        return found
+        return found | {gtrid.decode() for _, gtrid, _ in self.bank.mariadb.xids()}
 
     def wait_for_detach(self) -> None:
         """Wait until MariaDB has detached the branch, because only then can another session end it."""
@@ -259,6 +258,7 @@ def _update_mariadb(bank: Bank) -> None:
     bank.my_run("update accounts set balance = balance - 0 where id = 3")
 
 
+@only_mariadb
 def test_show_omits_waiters_of_other_transactions(cli: TxnCli) -> None:
     mine, other = (cli.crash_transaction("before", "log: decide", account=account, timeout=600) for account in (3, 4))
     thread = threading.Thread(target=_update_postgres, args=(cli.bank,))
@@ -590,6 +590,7 @@ def test_serve_recovers_without_a_coordinator(cli: TxnCli) -> None:
     assert "Traceback" not in stderr
 
 
+@only_mariadb
 def test_branch_missing_from_xa_recover_counts_as_lost(cli: TxnCli, monkeypatch: pytest.MonkeyPatch) -> None:
     gtid = cli.crash_transaction("before", "log: decide", timeout=600)
     cli.wait_for_detach()
@@ -602,6 +603,7 @@ def test_branch_missing_from_xa_recover_counts_as_lost(cli: TxnCli, monkeypatch:
     assert cli.run("resolve", gtid, "--abort", "--reason", "test")[0] == 0
 
 
+@only_mariadb
 def test_recently_ended_branch_does_not_count_as_lost(cli: TxnCli) -> None:
     """InnoDB's cached transaction list shows the branch until the list has not been read for 0.1 s."""
     gtid = cli.crash_transaction("before", "log: decide", timeout=600)
@@ -618,6 +620,7 @@ def test_recently_ended_branch_does_not_count_as_lost(cli: TxnCli) -> None:
     assert cli.run("resolve", gtid, "--abort", "--reason", "test")[0] == 0
 
 
+@only_mariadb
 def test_show_without_process_privilege_omits_only_the_locks(cli: TxnCli) -> None:
     gtid = cli.crash_transaction("before", "log: decide", timeout=600)
     _as_root(cli.bank, "create or replace user plain@'%'", "grant all on test.* to plain@'%'")

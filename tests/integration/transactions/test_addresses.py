@@ -16,10 +16,11 @@ import wrapt
 from dbutils.pooled_db import PooledDB
 from tests.support.bank import TRANSACTION_TIMEOUT, Bank
 from tests.support.databases import Postgres as Server
+from tests.support.databases import XaDatabase
 from tests.support.processes import free_ports
 
 from quorate.errors import UsageError
-from quorate.transactions import MariaDB, Postgres
+from quorate.transactions import Postgres
 from quorate.transactions.aio import Coordinator as AsyncCoordinator
 from quorate.transactions.sync import Coordinator
 
@@ -35,7 +36,7 @@ def other(bank: Bank) -> Iterator[Callable[[], list[Any]]]:
     yield lambda: [
         Postgres("archive", bank.postgres.conninfo.replace("dbname=postgres", "dbname=elsewhere")),
         # a dict of several types
-        MariaDB("returns", **{**bank.mariadb.parameters, "database": "elsewhere"}),  # type: ignore[arg-type]
+        bank.mariadb.participant("returns", database="elsewhere"),
     ]
     bank.pg_run("drop database elsewhere with (force)")
     bank.my_run("drop database elsewhere")
@@ -192,7 +193,7 @@ def test_every_mariadb_address_form_is_matched(
     parameters = PARAMETERS[kind](bank, tmp_path)
 
     def participants() -> list[Any]:
-        return [*other(), MariaDB("stock", database="test", **parameters)]
+        return [*other(), XaDatabase("stock", database="test", **parameters)]
 
     with Coordinator(decisions, participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
         connections = open_connections(bank, parameters)

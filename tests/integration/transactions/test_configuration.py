@@ -14,7 +14,7 @@ import psycopg
 import pymysql
 import pytest
 from tests.support.bank import TRANSACTION_TIMEOUT, Bank
-from tests.support.databases import MariaDB, Postgres
+from tests.support.databases import ON_MYSQL, Postgres, XaServer, xa_server
 
 from quorate import transactions
 from quorate.errors import UsageError
@@ -143,12 +143,12 @@ def test_exhausted_prepared_transaction_slots_abort(bank: Bank, decisions: Path)
 # ---- MariaDB
 
 
-def root(server: MariaDB) -> "pymysql.Connection[Any]":
+def root(server: XaServer) -> "pymysql.Connection[Any]":
     return pymysql.connect(unix_socket=str(server.folder / "socket"), user="root", database="test", autocommit=True)
 
 
-def stock(server: MariaDB, user: str = "tester", **more: Any) -> Any:
-    return transactions.MariaDB("stock", **{**server.parameters, "user": user, **more})
+def stock(server: XaServer, user: str = "tester", **more: Any) -> Any:
+    return server.participant("stock", user=user, **more)
 
 
 @pytest.fixture
@@ -165,7 +165,7 @@ def grants(bank: Bank) -> Iterator[Callable[[str, str], "pymysql.Connection[Any]
     def grant(user: str, *privileges: str) -> "pymysql.Connection[Any]":
         run(f"create user {user}@'%'")
         users.append(user)
-        for privilege in privileges:
+        for privilege in (*privileges, "xa_recover_admin on *.*") if ON_MYSQL else privileges:
             run(f"grant {privilege} to {user}@'%'")
         connection = pymysql.connect(host="127.0.0.1", port=bank.mariadb.port, user=user, autocommit=True)
         opened.append(connection)
@@ -182,6 +182,7 @@ def grants(bank: Bank) -> Iterator[Callable[[str, str], "pymysql.Connection[Any]
 
 
 _ACCOUNT_PRIVILEGES = "select, insert, update on test.accounts"
+_KILL_PRIVILEGE = "CONNECTION_ADMIN" if ON_MYSQL else "CONNECTION ADMIN"
 _WITNESS_PRIVILEGES = "select, insert, delete on test.quorate_txn"
 
 
@@ -209,16 +210,16 @@ def test_application_user_needs_insert_on_the_witness_table(bank: Bank, decision
 def test_recovery_user_needs_connection_admin(bank: Bank, decisions: Path, grants: Any) -> None:
     connection = grants("app", _ACCOUNT_PRIVILEGES, "insert on test.quorate_txn")
     grants("weak", _WITNESS_PRIVILEGES)
-    grants("strong", _WITNESS_PRIVILEGES, "connection admin on *.*")
+    grants("strong", _WITNESS_PRIVILEGES, f"{_KILL_PRIVILEGE} on *.*")
     message = configuration_error(decisions, [stock(bank.mariadb, "weak")], connection, "stock")
-    assert "recovery's is weak@%, who lacks the right CONNECTION ADMIN" in message
+    assert f"recovery's is weak@%, who lacks the right {_KILL_PRIVILEGE}" in message
     assert_enlists(decisions, [stock(bank.mariadb, "strong")], connection, "stock")
 
 
 def test_required_privileges_suffice_for_recovery(bank: Bank, decisions: Path, grants: Any) -> None:
     """One user prepares the branch and stays connected, and the recovery user ends it."""
     connection = grants("app", _ACCOUNT_PRIVILEGES, "insert on test.quorate_txn")
-    grants("strong", _WITNESS_PRIVILEGES, "connection admin on *.*")
+    grants("strong", _WITNESS_PRIVILEGES, f"{_KILL_PRIVILEGE} on *.*")
     participant, recovery = stock(bank.mariadb, "strong"), stock(bank.mariadb, "strong")
     session = session_for(connection)
     branch = Branch(new("unit", time.time(), 5.0, 1), "stock")
@@ -275,16 +276,16 @@ def test_read_only_or_wrong_mariadb_server_is_rejected(
         with administrator.cursor() as cursor:
             cursor.execute("set global read_only = 0")
         administrator.close()
-    with MariaDB(tmp_path / "mariadb", {"log-bin": "binlog", "server-id": "7"}) as other:
-        assert isinstance(other, MariaDB)
-        # a dict of several types
-        with pymysql.connect(**other.parameters, autocommit=True) as connection:  # type: ignore[call-overload]
+    with xa_server(tmp_path / "mariadb", {"log-bin": "binlog", "server-id": "7"}) as other:
+        with other.connect() as connection:
             assert "to another server than recovery's" in configuration_error(
                 decisions, [stock(bank.mariadb)], connection, "stock"
             )
         with caplog.at_level(logging.WARNING, "quorate.transactions"):
             assert_enlists(decisions, [stock(other)], "stock", "stock")
-        assert [record.message for record in caplog.records if "MDEV-32830" in record.message]
+        assert [
+            record.message for record in caplog.records if ("a dump" if ON_MYSQL else "MDEV-32830") in record.message
+        ]
 
 
 def test_excessive_clock_skew_is_rejected(bank: Bank, decisions: Path) -> None:

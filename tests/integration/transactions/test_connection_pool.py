@@ -179,7 +179,7 @@ def test_pooled_connection_is_reset_between_transactions(
     parameters: dict[str, Any] = {**bank.mariadb.parameters, **own}
     participants = [
         Postgres("orders", f"{bank.postgres.conninfo} {options}", max_open=1),
-        MariaDB("stock", **parameters, max_open=1),
+        bank.mariadb.participant("stock", **parameters, max_open=1),
     ]
 
     async def main() -> None:

@@ -11,7 +11,8 @@ from tests.support.bank import Bank
 def test_request_changes_both_databases_or_neither(bank: Bank, decisions: object) -> None:
     bank.pg_run("drop table if exists orders")
     bank.pg_run("create table orders (item text, amount int)")
-    bank.my_run("create or replace table stock (item varchar(20) primary key, amount int not null) engine = InnoDB")
+    bank.my_run("drop table if exists stock")
+    bank.my_run("create table stock (item varchar(20) primary key, amount int not null) engine = InnoDB")
     bank.my_run("insert into stock values ('pears', 10)")
     program = snippets.snippet("transactions/fastapi.md", "FastAPI(")
     orders, stock = bank.participants()

@@ -13,7 +13,8 @@ from quorate.testing import Cluster
 def test_readme_example_commits_in_both_databases_and_the_store(bank: Bank) -> None:
     bank.pg_run("drop table if exists orders")
     bank.pg_run("create table orders (item text, amount int)")
-    bank.my_run("create or replace table stock (item varchar(20) primary key, amount int not null) engine = InnoDB")
+    bank.my_run("drop table if exists stock")
+    bank.my_run("create table stock (item varchar(20) primary key, amount int not null) engine = InnoDB")
     bank.my_run("insert into stock values ('apples', 10)")
     with Cluster(kv=1) as cluster:
         program = (
@@ -21,6 +22,7 @@ def test_readme_example_commits_in_both_databases_and_the_store(bank: Bank) -> N
             .replace("host=db1 dbname=shop user=app", bank.postgres.conninfo)
             .replace('host="db2", database="shop", user="app"', f"**{bank.mariadb.parameters!r}")
             .replace("127.0.0.1:31141,127.0.0.1:31142,127.0.0.1:31143", cluster.kv.hosts)
+            .replace("MariaDB", bank.mariadb.participant_class.__name__)
             .replace("timeout=5", "timeout=60")
         )
         for _ in range(2):

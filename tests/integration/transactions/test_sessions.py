@@ -15,7 +15,7 @@ import pytest
 from psycopg.rows import dict_row
 from tests.support.bank import TRANSACTION_TIMEOUT, Bank
 
-from quorate.transactions import AbortedError, MariaDB, Postgres
+from quorate.transactions import AbortedError, Postgres
 from quorate.transactions.aio import Coordinator as AsyncCoordinator
 from quorate.transactions.drivers import session_for
 from quorate.transactions.errors import ConnectionBrokenError, ParticipantError
@@ -84,7 +84,7 @@ def test_asyncpg_close_during_a_statement_is_not_a_response(bank: Bank, statemen
 def test_connections_use_the_configured_options(bank: Bank, decisions: Path) -> None:
     postgres = Postgres("orders", bank.postgres.conninfo, row_factory=dict_row, prepare_threshold=None)
     # a dict of several types
-    mariadb = MariaDB("stock", **bank.mariadb.parameters, cursorclass=pymysql.cursors.DictCursor)  # type: ignore[arg-type]
+    mariadb = bank.mariadb.participant("stock", cursorclass=pymysql.cursors.DictCursor)
     with (
         Coordinator(decisions, [postgres, mariadb], sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator,
         coordinator.transaction() as tx,

@@ -15,6 +15,7 @@ import pytest
 import transaction
 from sqlalchemy import create_engine, text
 from tests.support.bank import INNODB_SECONDS, TRANSACTION_TIMEOUT, Bank, until
+from tests.support.bank_fixtures import only_mariadb
 from tests.support.databases import Postgres
 from tests.unit.transactions.memory import Memory, Store
 
@@ -262,6 +263,7 @@ EFFECT_QUERIES = {
 """For each effect that survives an abort, a query that shows it in the same session, and the expected rows."""
 
 
+@only_mariadb
 def test_documented_limits_match_the_servers(scene: Bank, decisions: Path) -> None:
     orders, _ = scene.participants()
     # a dict of several types

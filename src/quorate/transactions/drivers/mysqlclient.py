@@ -3,13 +3,18 @@
 from typing import Any
 
 import MySQLdb
+import MySQLdb.cursors
+from MySQLdb.constants import CLIENT
 
 from quorate.transactions.drivers import session as sessions
 from quorate.transactions.drivers import shut_down
 from quorate.transactions.drivers.guard import MYSQL_ENDINGS, allow, refuse
 from quorate.transactions.drivers.pymysql import translated
-from quorate.transactions.drivers.session import StatementResult
+from quorate.transactions.drivers.session import Script, StatementResult
 from quorate.transactions.errors import ConnectionBrokenError
+
+_SEVERAL_ON, _SEVERAL_OFF = 0, 1
+"""The server options that allow and forbid several statements in one packet."""
 
 
 class MysqlclientSession:
@@ -36,7 +41,11 @@ class MysqlclientSession:
         self._in_flight = True
         rows: list[Any] = []
         try:
-            cursor = self.connection.cursor()
+            # The connection's own cursor class may return dicts.
+            cursor = self.connection.cursor(MySQLdb.cursors.Cursor)
+            switches = isinstance(statement, Script) and not self.connection.client_flag & CLIENT.MULTI_STATEMENTS
+            if switches:
+                self.connection.set_server_option(_SEVERAL_ON)
             try:
                 cursor.execute(statement)
                 rows += cursor.fetchall()
@@ -44,6 +53,8 @@ class MysqlclientSession:
                     rows += cursor.fetchall()
             finally:
                 cursor.close()
+                if switches:
+                    self.connection.set_server_option(_SEVERAL_OFF)
         except MySQLdb.Error as error:
             found = translated(error)
             self._in_flight = isinstance(found, ConnectionBrokenError)

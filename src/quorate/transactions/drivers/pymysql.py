@@ -354,3 +354,13 @@ def connect(parameters: Mapping[str, Any], seconds: float, setup: str = "") -> P
         return PyMySQLSession(connection)
     except (pymysql.Error, OSError) as error:
         raise ConnectionBrokenError(str(translated(error))) from error
+
+
+def version_of(parameters: Mapping[str, Any], seconds: float) -> str:
+    """Return the server's VERSION(). A proxy may report another one in its handshake. Raises ConnectionBrokenError."""
+    try:
+        with connect({"read_timeout": seconds, **parameters}, seconds).connection as connection:
+            connection.query("SELECT VERSION()")
+            return str(connection._result.rows[0][0])
+    except (pymysql.Error, OSError) as error:
+        raise ConnectionBrokenError(str(translated(error))) from error

@@ -59,7 +59,7 @@ class MariaDBParticipant(XaParticipant):
         return f"IF {condition} THEN SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = '{message}'; END IF"
 
     def _xids(self) -> Flow[list[tuple[int, bytes, bytes]]]:
-        result = yield from self._on_source("recover", "XA RECOVER")
+        result = yield from self._execute_pooled("XA RECOVER", "recover")
         found = []
         for format_, size, _, data in result.rows:
             raw = data if isinstance(data, bytes) else str(data).encode("utf-8", "surrogateescape")

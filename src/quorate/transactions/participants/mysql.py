@@ -23,7 +23,6 @@ RECOVER = "XA RECOVER CONVERT XID"
 _NO_RECOVER_RIGHT = ("1401", "1227")
 _FAILED_CHECK = re.compile(r"'(.*)'.*uuid_to_bin", re.IGNORECASE)
 _DELETE_ROWS = 500
-"""The number of keys in one DELETE. With many more, the optimizer runs out of memory for ranges and scans the table."""
 
 
 class MySQLSetup(XaSetup):
@@ -73,7 +72,7 @@ class MySQLParticipant(XaParticipant):
             raise SqlError(failed[1], error.code) from None
 
     def _xids(self) -> Flow[list[tuple[int, bytes, bytes]]]:
-        result = yield from self._on_source("recover", RECOVER)
+        result = yield from self._execute_pooled(RECOVER, "recover")
         found = []
         for format_, size, _, data in result.rows:
             raw = from_hex(data)
@@ -91,10 +90,14 @@ class MySQLParticipant(XaParticipant):
         )
         for start in range(0, len(found.rows), _DELETE_ROWS):
             keys = ", ".join(
-                f"({until}, X'{gtrid.hex()}', X'{branch.hex()}')"
+                f"ROW({until}, X'{gtrid.hex()}', X'{branch.hex()}')"
                 for until, gtrid, branch in found.rows[start : start + _DELETE_ROWS]
             )
-            delete = f"DELETE w FROM {self._table} w FORCE INDEX (PRIMARY) WHERE (until, gtrid, branch) IN ({keys})"
+            # With a list of keys after IN, MySQL scans the table even if the index is forced.
+            delete = (
+                f"DELETE w FROM (VALUES {keys}) k (until, gtrid, branch) STRAIGHT_JOIN {self._table} w FORCE INDEX "
+                "(PRIMARY) ON (w.until, w.gtrid, w.branch) = (k.until, k.gtrid, k.branch)"
+            )
             yield from self._on_source("tidy, delete", NO_WAIT, delete, ignore=(LOCK_WAIT,))
 
     # ---- For operators
@@ -105,7 +108,7 @@ class MySQLParticipant(XaParticipant):
         InnoDB shows neither the xid nor the connection of a detached branch, so it is found by the lock on its witness
         row. That lock is listed only after another transaction has tried to get it.
         """
-        key = f"%{branch.gtid.text.encode().hex()}, 0x{branch.participant.encode().hex()}".upper().replace("X", "x")
+        key = ", ".join(["%", *(f"0x{part.encode().hex().upper()}" for part in (branch.gtid.text, branch.participant))])
         found = yield from self._on_source(
             "transaction",
             f"DO (SELECT kind FROM {self._this_witness(branch)} FOR SHARE SKIP LOCKED)",

@@ -49,6 +49,7 @@ _DUPLICATE = "1062"
 LOCK_WAIT = "1205"
 NO_SUCH_TABLE = "1146"
 _IN_TRANSACTION = ("1399", "1400")
+_NOT_UNDERSTOOD = ("1064", "1305", "1370")
 _NO_SUCH_THREAD = "1094"
 STATEMENT_MAX = 200
 FENCE_SECONDS = 5.0
@@ -124,7 +125,7 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
             self._table,
             frozenset(ignore_tables),
             self._execute,
-            self._execute_pooled,
+            super()._execute_pooled,
         )
         self.warnings = self._setup.warnings
         # The variable is a number, or a word since MariaDB 12.
@@ -150,7 +151,7 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
         self, branch: Branch, session: Session, seconds: float, modes: BranchOptions = DEFAULT_OPTIONS
     ) -> Flow[None]:
         self._check_idle(session)
-        yield from self._setup.check(session, lock_name(branch))
+        yield from self._setup.check(session, lock_name(branch), self._execute_pooled)
         session.attach(guard_message(self.name, branch.gtid.text))
         wait = max(1, round(seconds))
         time = round((yield from now()))
@@ -307,7 +308,7 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
 
     def _end_elsewhere(self, branch: Branch, verb: str) -> Flow[None]:
         try:
-            yield from self._on_source(f"xa {verb.lower()} elsewhere", f"XA {verb} {xid(branch)}")
+            yield from self._execute_pooled(f"XA {verb} {xid(branch)}", f"xa {verb.lower()} elsewhere")
         except SqlError as error:
             if error.code == _NO_SUCH_XID:
                 raise UnknownBranchError(str(error), error.code) from error
@@ -431,6 +432,9 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
 
     # ---- Sessions
 
+    def _execute_pooled(self, statement: str, what: str) -> Flow[StatementResult]:
+        return self._on_source(what, statement)
+
     def _on_source(self, what: str, *statements: str, ignore: Sequence[str] = ()) -> Flow[StatementResult]:
         """Execute statements on a pooled session, unless its server is read only.
 
@@ -451,7 +455,13 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
                     session.disconnect()
                 raise
 
-        return (yield from self.pool.use(work))
+        try:
+            return (yield from self.pool.use(work))
+        except SqlError as error:
+            if error.code in _NOT_UNDERSTOOD:
+                # The server may be the other product, which the check reports clearly.
+                yield from self.check_server()
+            raise
 
     def let_go(self, branch: Branch) -> None:
         """Close the connection if it still has the branch, so that other connections can end the branch."""

@@ -19,6 +19,7 @@ from quorate.transactions.protocol.flow import Flow
 _DENIED = ("1142", "1143", "1044")
 _READ_ONLY = "1290"
 _MAY_KILL = ("CONNECTION ADMIN", "CONNECTION_ADMIN", "SUPER", "ALL PRIVILEGES")
+Execute = Callable[[str, str], Flow[StatementResult]]
 
 
 class XaSetup(ABC):
@@ -48,7 +49,7 @@ class XaSetup(ABC):
         table: str,
         ignored: frozenset[str],
         execute: Callable[[Session, str, str], Flow[StatementResult]],
-        execute_pooled: Callable[[str, str], Flow[StatementResult]],
+        execute_pooled: Execute,
     ) -> None:
         self._name = name
         self._database = database
@@ -69,15 +70,18 @@ class XaSetup(ABC):
         """Reset the state in a forked child. See ``runtime.process.fork``."""
         self._checking.forked()
 
-    def check(self, session: Session, lock: str) -> Flow[None]:
-        """Check a connection and its server. ``lock`` is the quoted name of an unused user lock.
+    def check(self, session: Session, lock: str, on_source: Execute) -> Flow[None]:
+        """Check a connection and its server. Raises ConfigurationError.
 
-        Raises ConfigurationError.
+        Args:
+            session: The connection.
+            lock: The quoted name of an unused user lock.
+            on_source: Like ``execute_pooled``, but replaces sessions that a failover has left on a read-only server.
         """
         if session.connection in self._seen:
             return
         yield from self.check_server()
-        yield from self._check_connection(session, lock)
+        yield from self._check_connection(session, lock, on_source)
         self._seen.add(session.connection)
 
     # ---- The server, through recovery's connection
@@ -186,12 +190,12 @@ class XaSetup(ABC):
 
     # ---- The connection
 
-    def _check_connection(self, session: Session, lock: str) -> Flow[None]:
+    def _check_connection(self, session: Session, lock: str, on_source: Execute) -> Flow[None]:
         result = yield from self._execute(
             session, f"SELECT CURRENT_USER(), CONNECTION_ID(), GET_LOCK({lock}, 0)", "check connection"
         )
         ((user, connection, _),) = result.rows
-        found = yield from self._execute_pooled(f"SELECT IS_USED_LOCK({lock})", "check the server")
+        found = yield from on_source(f"SELECT IS_USED_LOCK({lock})", "check the server")
         yield from self._execute(session, f"DO RELEASE_LOCK({lock})", "check connection, done")
         holder = found.rows[0][0]
         if holder is None or int(holder) != int(connection):

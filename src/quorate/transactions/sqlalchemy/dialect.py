@@ -23,6 +23,7 @@ from quorate.errors import UsageError
 from quorate.transactions.drivers.session import MYSQL, POSTGRES
 from quorate.transactions.framework_api import CoordinatorApi, TransactionApi
 from quorate.transactions.gtid import Gtid, parse
+from quorate.transactions.participants import mysql
 from quorate.transactions.participants.database import DatabaseParticipant
 from quorate.transactions.protocol.records import Decision
 from quorate.transactions.savepoints import EventSavepoint
@@ -111,10 +112,15 @@ class Coordinated(DefaultDialect):
 
     def do_recover_twophase(self, connection: Connection) -> list[Any]:
         """Return the prepared xids of this engine's participant, and those that belong to no coordinator."""
-        listed = super().do_recover_twophase(connection)
         binding = self.quorate
         if binding is None:
-            return listed
+            return super().do_recover_twophase(connection)
+        if isinstance(binding.participant, mysql.MySQLParticipant):
+            # SQLAlchemy's own statement fails if any application has a binary xid.
+            rows = connection.exec_driver_sql(mysql.RECOVER)
+            listed = [_text_or_bytes(mysql.from_hex(data)[:size]) for _, size, _, data in rows]
+        else:
+            listed = super().do_recover_twophase(connection)
         texts = [xid.decode("utf-8", "replace") if isinstance(xid, bytes) else str(xid) for xid in listed]
         foreign = [xid for xid, text in zip(listed, texts, strict=True) if parse(text.partition("/")[0]) is None]
         return [*manual_recovery.prepared(binding.coordinator, binding.participant), *foreign]
@@ -207,6 +213,13 @@ class Coordinated(DefaultDialect):
         if enlistment.part is None:
             # No branch was begun, but a raw driver cursor may have begun a transaction.
             self.do_rollback(dbapi_connection)
+
+
+def _text_or_bytes(xid: bytes) -> str | bytes:
+    try:
+        return xid.decode()
+    except UnicodeDecodeError:
+        return xid
 
 
 def _enlistment_at(fairy: Any) -> Enlistment | None:

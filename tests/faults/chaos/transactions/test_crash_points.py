@@ -13,7 +13,7 @@ import pytest
 from tests.faults.chaos.transactions.crash_runner import crash_each
 from tests.faults.chaos.transactions.transfer_worker import AMOUNT, coordinator_of, move, move_by_zope, warm_up
 from tests.support.bank import ACCOUNTS, START, Bank, until
-from tests.support.databases import MariaDB, Postgres, why_no_mariadb, why_no_postgres
+from tests.support.databases import Postgres, why_no_mariadb, why_no_postgres, xa_server
 from tests.support.ensembles import OURS, THEIRS, Ensemble
 from tests.support.kv_cluster import KvCluster
 
@@ -32,7 +32,7 @@ def bank(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Bank]:
         pytest.skip(reason)
     folder = tmp_path_factory.mktemp("databases")
     postgres = Postgres(folder / "postgres", {"max_connections": "300", "max_prepared_transactions": "300"})
-    mariadb = MariaDB(folder / "mariadb", {"max-connections": "300"})
+    mariadb = xa_server(folder / "mariadb", {"max-connections": "300"})
     with postgres, mariadb:
         yield Bank(postgres, mariadb)
 
@@ -224,7 +224,7 @@ def test_database_crash_at_every_point(stage: Setup, victim: str) -> None:
     stage.task["timeout"] = 20.0
     points = stage.points()
     blocked = BlockedTransfers(stage, points)
-    server: Postgres | MariaDB = getattr(stage.bank, victim)
+    server = getattr(stage.bank, victim)
     server.kill()
     blocked.go.set()
     server.start()

@@ -22,7 +22,7 @@ import pytest
 from tests.faults.chaos.transactions.transfer_worker import coordinator_of
 from tests.support import soaking
 from tests.support.bank import ACCOUNTS, START, Bank, until
-from tests.support.databases import MariaDB, Postgres, why_no_mariadb, why_no_postgres
+from tests.support.databases import Postgres, why_no_mariadb, why_no_postgres, xa_server
 from tests.support.kv_cluster import KvCluster
 from tests.support.processes import ROOT
 
@@ -156,8 +156,7 @@ def bank(tmp_path: Path) -> Iterator[Bank]:
     if reason := why_no_postgres() or why_no_mariadb():
         pytest.skip(reason)
     postgres = Postgres(tmp_path / "postgres", {"max_connections": "200", "max_prepared_transactions": "200"})
-    with postgres, MariaDB(tmp_path / "mariadb", {"max-connections": "200"}) as mariadb:
-        assert isinstance(mariadb, MariaDB)
+    with postgres, xa_server(tmp_path / "mariadb", {"max-connections": "200"}) as mariadb:
         made = Bank(postgres, mariadb)
         made.open()
         yield made

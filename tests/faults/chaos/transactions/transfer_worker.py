@@ -21,6 +21,7 @@ from typing import Any
 
 import psycopg
 import pymysql
+from tests.support.databases import XaDatabase
 
 from quorate import transactions
 from quorate.transactions.errors import AbortedError, InDoubtError, NotYetAppliedError, ParticipantError
@@ -32,7 +33,7 @@ AMOUNT = 7
 def coordinator_of(task: dict[str, Any], watch: Callable[[str, str], None] = lambda when, point: None) -> Coordinator:
     participants: list[Any] = [transactions.Postgres("orders", task["postgres"])]
     if "mariadb" in task:
-        participants.append(transactions.MariaDB("stock", **task["mariadb"]))
+        participants.append(XaDatabase("stock", **task["mariadb"]))
     decisions = task["decisions"]
     chosen = Path(decisions) if decisions.startswith("/") else decisions
     return Coordinator(

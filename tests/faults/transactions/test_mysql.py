@@ -1,0 +1,520 @@
+"""MySQL as a participant: the conformance kit, and what differs from MariaDB.
+
+Most tests share one MySQL 9 server. MySQL 8.4 runs the failover and, with PostgreSQL 18, a selection of the kit.
+``make test-databases`` runs all other transaction tests on these servers.
+"""
+
+import asyncio
+import contextlib
+import json
+import threading
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import aiomysql  # type: ignore[import-untyped]  # aiomysql has no type hints
+import asyncmy
+import pymysql
+import pytest
+import sqlalchemy
+from tests.support.bank import INNODB_SECONDS, TRANSACTION_TIMEOUT, until
+from tests.support.database_harnesses import RESTARTS, PostgresHarness, XaHarness
+from tests.support.databases import (
+    MYSQL_LTS,
+    MYSQL_NEWEST,
+    POSTGRES_NEWEST,
+    MariaDB,
+    MySQL,
+    NewestPostgres,
+    XaServer,
+    why_no_mariadb,
+    why_no_mysql,
+    why_not_installed,
+)
+from tests.support.dropping_proxy import DroppingProxy
+
+from quorate import transactions
+from quorate.cli.main import main
+from quorate.transactions import Branch, ConfigurationError, Outcome, ParticipantError, VotedNoError
+from quorate.transactions.conformance import RULES, Conformance, Harness
+from quorate.transactions.drivers import session_for
+from quorate.transactions.errors import StepTimeoutError
+from quorate.transactions.executors.blocking import BlockingExecutor
+from quorate.transactions.gtid import RANDOM_BITS, SPACE_MAX, new
+from quorate.transactions.protocol.flow import with_timeout
+from quorate.transactions.sync import Coordinator
+
+if reason := why_no_mysql() or why_no_mariadb() or why_not_installed(POSTGRES_NEWEST):
+    pytestmark = pytest.mark.skip(reason)
+
+ADD = "update counters set n = n + 1 where id = 1"
+GTIDS = {"gtid-mode": "ON", "enforce-gtid-consistency": "ON"}
+_numbers = iter(range(1 << RANDOM_BITS))
+
+
+@pytest.fixture(scope="module")
+def newest(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MySQL]:
+    with MySQL(tmp_path_factory.mktemp("mysql") / "server", version=MYSQL_NEWEST) as server:
+        yield server
+
+
+@pytest.fixture(scope="module")
+def lts(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MySQL]:
+    with MySQL(tmp_path_factory.mktemp("mysql") / "server", GTIDS, MYSQL_LTS) as server:
+        yield server
+
+
+@pytest.fixture(scope="module")
+def maria(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MariaDB]:
+    with MariaDB(tmp_path_factory.mktemp("mariadb") / "server") as server:
+        yield server
+
+
+@pytest.fixture(scope="module")
+def postgres(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NewestPostgres]:
+    with NewestPostgres(tmp_path_factory.mktemp("postgres") / "server") as server:
+        yield server
+
+
+def with_counters(server: XaServer) -> Iterator[XaServer]:
+    server.query("create table counters (id int primary key, n int not null)")
+    server.query("insert into counters values (1, 0), (2, 0)")
+    yield server
+    left = server.xids()
+    XaHarness(server).end_all()
+    server.query("drop table counters")
+    assert left == []
+
+
+@pytest.fixture
+def mysql(newest: MySQL) -> Iterator[XaServer]:
+    yield from with_counters(newest)
+
+
+@pytest.fixture
+def mariadb(maria: MariaDB) -> Iterator[XaServer]:
+    yield from with_counters(maria)
+
+
+@pytest.fixture(params=["mysql", "mariadb"])
+def either(request: pytest.FixtureRequest) -> Any:
+    return request.getfixturevalue(request.param)
+
+
+def counter(server: XaServer) -> int:
+    return int(server.query("select n from counters where id = 1")[0][0])
+
+
+def execute(connection: Any, *statements: str) -> list[Any]:
+    with connection.cursor() as cursor:
+        for statement in statements:
+            cursor.execute(statement)
+        return list(cursor.fetchall())
+
+
+def run(flow: Any) -> Any:
+    return BlockingExecutor().run(flow)
+
+
+def opened(server: XaServer, name: str = "stock", **changed: Any) -> "contextlib.closing[Any]":
+    return contextlib.closing(server.participant(name, **{"ssl_disabled": True, **changed}))
+
+
+def begun(participant: Any, *statements: str, connection: Any = None) -> Branch:
+    branch = Branch(new("facts", time.time(), 600.0, next(_numbers)), participant.name)
+    session = participant.connect() if connection is None else session_for(connection)
+    run(participant.begin_on(branch, session, TRANSACTION_TIMEOUT))
+    execute(session.connection, *statements)
+    return branch
+
+
+def prepared(participant: Any, *statements: str, connection: Any = None) -> Branch:
+    branch = begun(participant, *statements, connection=connection)
+    run(participant.prepare(branch))
+    return branch
+
+
+def coordinator_of(decisions: Path, *participants: Any) -> Coordinator:
+    return Coordinator(decisions, participants, sweep_every=None, timeout=TRANSACTION_TIMEOUT)
+
+
+def all_but(*rules: str) -> list[str]:
+    assert set(rules) <= {rule.name for rule in RULES}
+    return [rule.name for rule in RULES if rule.name not in rules]
+
+
+# ---- The conformance kit
+
+
+class TestMySQL(Conformance):
+    @pytest.fixture(autouse=True)
+    def _server(self, newest: MySQL) -> None:
+        self.server = newest
+
+    def make(self) -> Harness:
+        return XaHarness(self.server)
+
+
+class TestMySQLAsync(TestMySQL):
+    asynchronous = True
+    without = RESTARTS
+
+
+SELECTION = all_but(
+    "a_prepared_branch_ends_only_by_commit_or_rollback",
+    "another_process_ends_it_when_its_owner_has_died",
+    "recover_lists_what_is_prepared_and_nothing_else",
+    "a_fenced_branch_cannot_prepare",
+    "one_phase_with_a_lost_response_is_not_reported_as_rolled_back",
+    RESTARTS[0],
+)
+
+
+class TestLongTermSupport(Conformance):
+    without = SELECTION
+
+    @pytest.fixture(autouse=True)
+    def _server(self, lts: MySQL) -> None:
+        self.server = lts
+
+    def make(self) -> Harness:
+        return XaHarness(self.server)
+
+
+class TestNewestPostgres(Conformance):
+    without = SELECTION
+
+    @pytest.fixture(autouse=True)
+    def _server(self, postgres: NewestPostgres) -> None:
+        self.server = postgres
+
+    def make(self) -> Harness:
+        return PostgresHarness(self.server)
+
+
+# ---- Configuration
+
+
+def test_one_transaction_spans_both_kinds(mysql: XaServer, mariadb: XaServer, decisions: Path) -> None:
+    """The coordinator finds the participant of each connection, although they share a driver."""
+    with (
+        coordinator_of(decisions, mysql.participant("one"), mariadb.participant("other")) as coordinator,
+        mysql.connect() as one,
+        mariadb.connect() as other,
+        coordinator.transaction() as tx,
+    ):
+        execute(tx.enlist(other), ADD)
+        execute(tx.enlist(one), ADD)
+    assert (counter(mysql), counter(mariadb)) == (1, 1)
+
+
+def test_the_other_kind_of_server_is_named(either: XaServer, decisions: Path) -> None:
+    right = either.participant_class.__name__
+    wrong = transactions.MariaDB if right == "MySQL" else transactions.MySQL
+    message = rf"the server is {right} \d.*, expected {wrong.__name__}; use {right}\(...\), or kind = .{either.kind}"
+    with contextlib.closing(wrong("stock", **either.parameters)) as participant:
+        # Recovery may be the first to connect.
+        for flow in (participant.recover(), participant.check_server()):
+            with pytest.raises(ConfigurationError, match=message):
+                run(flow)
+
+
+def test_the_right_to_recover_is_checked_and_dumps_are_warned_of(mysql: XaServer) -> None:
+    with mysql.connect(unix_socket=str(mysql.folder / "socket"), user="root") as root:
+        execute(root, "create user plain", "grant all on test.* to plain")
+        with opened(mysql, user="plain") as stock, pytest.raises(ConfigurationError, match="grant it XA_RECOVER_ADMIN"):
+            run(stock.check_server())
+        execute(root, "grant xa_recover_admin on *.* to plain")
+    with opened(mysql, user="plain") as stock, opened(mysql, user="plain") as recovery:
+        branch = prepared(stock, ADD)
+        (warning,) = stock.warnings
+        assert "a dump that is taken while a branch is prepared" in warning
+        with pytest.raises(ParticipantError, match="data_locks"):
+            run(recovery.blocking(branch))
+        run(recovery.fence(branch))
+        run(recovery.commit(branch))
+    assert counter(mysql) == 1
+
+
+def test_every_sql_mode_works(either: XaServer) -> None:
+    """Each mode is the server's default, so it applies to recovery's connections too."""
+    modes = ["ANSI", "TRADITIONAL", "NO_BACKSLASH_ESCAPES,HIGH_NOT_PRECEDENCE,PAD_CHAR_TO_FULL_LENGTH"]
+    if either.kind == "mariadb":
+        modes += ["ORACLE", "MSSQL,MAXDB,DB2,POSTGRESQL,EMPTY_STRING_IS_NULL,ONLY_FULL_GROUP_BY"]
+    try:
+        for number, mode in enumerate(modes):
+            either.query(f"set global sql_mode = '{mode},NO_UNSIGNED_SUBTRACTION'")
+            either.query("drop table if exists quorate_txn")
+            with opened(either) as stock, opened(either) as recovery, either.connect() as own:
+                assert run(stock.identity(session_for(own))) == run(recovery.identity())
+                run(stock.commit(prepared(stock, ADD, connection=own)))
+                run(stock.commit_one_phase(begun(stock, ADD, connection=own)))
+                run(stock.rollback(begun(stock, ADD, connection=own)))
+                run(stock.rollback(prepared(stock, ADD, connection=own)))
+                fenced = begun(stock, ADD)
+                run(recovery.fence(fenced))
+                assert run(recovery.outcome(fenced)) is Outcome.ABORTED
+                branch = prepared(stock, ADD)
+                assert [found.branch.gtid for found in run(recovery.recover())] == [branch.gtid]
+                assert run(recovery.blocking(branch)).waiters == []
+                assert run(recovery.measure())["prepared_branches"] == 1
+                run(recovery.tidy(time.time() + 3600, "facts"))
+                run(recovery.commit(branch))
+                assert set(mode.split(",")) <= set(execute(own, "select @@sql_mode")[0][0].split(","))
+            assert counter(either) == 3 * (number + 1), mode
+            # The one-phase commit's row, and that of the branch that was prepared during the cleanup.
+            assert either.query("select kind from quorate_txn order by kind") == [(0,), (2,)]
+    finally:
+        either.query("set global sql_mode = default")
+
+
+# ---- Branches
+
+
+def test_branch_that_changed_no_row_keeps_its_locks(mysql: XaServer) -> None:
+    lock = "select * from counters where id = 1 for update"
+    with mysql.connect() as connection:
+        # The pitfall: MySQL releases them at the prepare.
+        execute(connection, "xa start 'plain'", lock, "xa end 'plain'", "xa prepare 'plain'")
+        assert mysql.query(f"{lock} nowait")
+        execute(connection, "xa commit 'plain'")
+    with opened(mysql) as stock:
+        branch = prepared(stock, lock)
+        with pytest.raises(pymysql.OperationalError, match="3572"):
+            mysql.query(f"{lock} nowait")
+        run(stock.commit(branch))
+
+
+def test_binary_xid_of_another_application_is_listed(mysql: XaServer, decisions: Path) -> None:
+    with mysql.connect() as connection:
+        execute(connection, "xa start X'ff80'", ADD, "xa end X'ff80'", "xa prepare X'ff80'")
+    with coordinator_of(decisions, mysql.participant("stock")) as coordinator:
+        report = coordinator.sweep()
+        assert (len(report.foreign), report.unreachable) == (1, {})
+        engine = coordinator.bind(sqlalchemy.create_engine(mysql.url, poolclass=sqlalchemy.NullPool))
+        with engine.connect() as bound:
+            assert bound.recover_twophase() == [b"\xff\x80"]
+    mysql.roll_back_prepared()
+
+
+@pytest.mark.parametrize("setting", ["xa_detach_on_prepare = off", "autocommit = 0"])
+def test_session_settings_do_not_matter(mysql: XaServer, setting: str) -> None:
+    with opened(mysql) as stock, opened(mysql) as recovery, mysql.connect() as own:
+        execute(own, f"set {setting}")
+        run(stock.commit(prepared(stock, ADD, connection=own)))
+        run(stock.rollback(prepared(stock, ADD, connection=own)))
+        run(recovery.commit(prepared(stock, ADD, connection=own)))
+    assert counter(mysql) == 2
+
+
+def test_deadlock_is_a_no_vote_and_leaves_the_connection_usable(either: XaServer) -> None:
+    other_row = ADD.replace("id = 1", "id = 2")
+    with opened(either) as stock, either.connect() as own, either.connect() as rival:
+        branch = begun(stock, ADD, connection=own)
+        # InnoDB rolls back the transaction that has changed less.
+        execute(
+            rival, "begin", other_row, f"insert into counters values {', '.join(f'({n}, 0)' for n in range(3, 50))}"
+        )
+        waiting = threading.Thread(target=execute, args=(rival, ADD, "rollback"))
+        waiting.start()
+        with pytest.raises(pymysql.OperationalError, match="1213"):
+            execute(own, other_row)
+        waiting.join()
+        with pytest.raises(VotedNoError):
+            run(stock.prepare(branch))
+        run(stock.rollback(branch))
+        run(stock.commit(prepared(stock, ADD, connection=own)))
+    assert counter(either) == 1
+
+
+@pytest.mark.parametrize("tls", [False, True])
+def test_application_cannot_send_several_statements(mysql: XaServer, decisions: Path, tls: bool) -> None:
+    """PyMySQL's protection against injected statements holds during and after a transaction."""
+    with (
+        coordinator_of(decisions, mysql.participant("stock", ssl_disabled=not tls, max_open=1)) as coordinator,
+        mysql.connect(ssl_disabled=not tls) as own,
+    ):
+        for what in ("stock", "stock", own):
+            with coordinator.transaction() as tx:
+                connection = tx.enlist(what)
+                assert bool(execute(connection, "show status like 'Ssl_cipher'")[0][1]) == tls
+                with pytest.raises(pymysql.ProgrammingError, match="1064"):
+                    execute(connection, "do 1; do 2")
+                execute(connection, ADD)
+        with pytest.raises(pymysql.ProgrammingError, match="1064"):
+            execute(own, "do 1; do 2")
+    assert counter(mysql) == 3
+
+
+@pytest.mark.parametrize("tls", [False, True])
+def test_step_that_waits_after_its_first_response_times_out(mysql: XaServer, tls: bool) -> None:
+    """A backup's global read lock holds up the commit, which is not the first statement of its packet."""
+    with opened(mysql, ssl_disabled=not tls) as stock, mysql.connect() as backup:
+        branch = prepared(stock, ADD)
+        execute(backup, "flush tables with read lock")
+        with pytest.raises(StepTimeoutError):
+            run(with_timeout(0.2, stock.commit(branch)))
+        execute(backup, "unlock tables")
+        with contextlib.suppress(transactions.UnknownBranchError):
+            run(stock.commit(branch))
+        assert run(stock.outcome(branch)) is Outcome.COMMITTED
+
+
+def test_longest_names_have_their_locks_shown(mysql: XaServer) -> None:
+    """InnoDB may shorten the key of the witness row, by which the branch is found."""
+    with opened(mysql, "n" * 40) as stock:
+        branch = Branch(new("s" * SPACE_MAX, time.time(), 600.0, 1), stock.name)
+        run(stock.begin_on(branch, stock.connect(), TRANSACTION_TIMEOUT))
+        run(stock.prepare(branch))
+        until(lambda: run(stock.blocking(branch)).locks, "the locks are listed", pause=INNODB_SECONDS)
+        run(stock.rollback(branch))
+
+
+def test_tidy_does_not_wait_for_prepared_branches(mysql: XaServer) -> None:
+    with opened(mysql) as stock:
+        branch = prepared(stock, ADD)
+        rows = ", ".join(f"({n}, 'q.facts.{n}', 'stock', 0)" for n in range(1200))
+        mysql.query(f"insert into quorate_txn values {rows}")
+        run(stock.tidy(time.time() + 3600, "facts"))
+        assert mysql.query("select * from quorate_txn where until < 1200") == []
+        run(stock.commit(branch))
+        assert run(stock.outcome(branch)) is Outcome.COMMITTED
+
+
+def test_show_lists_the_waiters_of_one_branch(
+    mysql: XaServer, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    file = tmp_path / "transactions.toml"
+    file.write_text(
+        '[transactions]\nspace = "facts"\ndecisions = "./decisions"\n'
+        f'[[participants]]\nname = "stock"\nkind = "mysql"\nport = {mysql.port}\nuser = "tester"\ndatabase = "test"\n'
+    )
+    (tmp_path / "decisions").touch()
+
+    def txn(action: str, branch: Branch, *words: str) -> Any:
+        assert main(["txn", action, "--config", str(file), branch.gtid.text, *words, "--json"]) == 0
+        return json.loads(capsys.readouterr().out)
+
+    def blocking(branch: Branch) -> Any:
+        return txn("show", branch)["branches"][0]["blocking"]
+
+    with opened(mysql) as stock:
+        first, second = prepared(stock, ADD), prepared(stock, ADD.replace("id = 1", "id = 2"))
+        stock.let_go(first)
+    waiting = threading.Thread(target=mysql.query, args=(ADD,))
+    waiting.start()
+    try:
+        until(lambda: blocking(first)["waiters"], "the update is blocked", pause=INNODB_SECONDS)
+        (waiter,) = blocking(first)["waiters"]
+        assert (waiter["lock"], waiter["statement"]) == ("`test`.`counters`", ADD)
+        assert (len(blocking(second)["locks"]), blocking(second)["waiters"]) == (1, [])
+    finally:
+        for branch in (first, second):
+            txn("resolve", branch, "--abort", "--reason", "test")
+        waiting.join()
+
+
+# ---- Restarts and failovers
+
+
+def test_first_login_after_a_restart(mysql: XaServer, decisions: Path) -> None:
+    """The server has no password in its cache then, and FLUSH PRIVILEGES has the same effect."""
+    login = {"user": "guarded", "password": "a test password"}
+    with mysql.connect(unix_socket=str(mysql.folder / "socket"), user="root") as root:
+        execute(root, "create user guarded identified by 'a test password'", "grant all on *.* to guarded")
+    with opened(mysql, **login) as stock:
+        branch = prepared(stock, ADD)
+        mysql.kill()
+        mysql.start()
+        stock.let_go(branch)
+        run(stock.commit(branch))
+    mysql.query("flush privileges")
+    with opened(mysql, ssl_disabled=False, **login) as stock:
+        assert run(stock.outcome(branch)) is Outcome.COMMITTED
+
+    async def add() -> None:
+        address = {"host": "127.0.0.1", "port": mysql.port, "db": "test", "autocommit": True, **login}
+        participants = [mysql.participant("stock", **login)]
+        async with transactions.Coordinator(
+            decisions, participants, sweep_every=None, timeout=TRANSACTION_TIMEOUT
+        ) as coordinator:
+            # asyncmy cannot log in first without TLS. The coordinator's check has filled the cache for it.
+            own = [await asyncmy.connect(**address), await aiomysql.connect(**address)]
+            for what in ("stock", *own):
+                mysql.query("flush privileges")
+                async with coordinator.transaction() as tx, (await tx.enlist(what)).cursor() as cursor:
+                    await cursor.execute(ADD)
+            for connection in own:
+                await connection.ensure_closed()
+
+    mysql.query("flush privileges")
+    asyncio.run(add())
+    assert counter(mysql) == 4
+
+
+def test_read_only_server_ends_no_branch(either: XaServer) -> None:
+    """The user is privileged, so the server itself would allow each step."""
+    with opened(either) as stock, opened(either) as recovery:
+        branch, active, alone = prepared(stock, ADD), begun(stock, "do 1"), begun(stock, "do 1")
+        either.query("set global read_only = 1")
+        try:
+            for flow in (stock.prepare(active), stock.commit_one_phase(alone)):
+                with pytest.raises(VotedNoError, match="read only"):
+                    run(flow)
+            steps = (recovery.commit, recovery.rollback, recovery.fence, recovery.outcome, stock.commit)
+            for flow in (recovery.recover(), *(step(branch) for step in steps)):
+                with pytest.raises(ParticipantError, match="the server is read only, expected the writable source"):
+                    run(flow)
+            with pytest.raises(ConfigurationError, match="read only"):
+                run(recovery.check_server())
+        finally:
+            either.query("set global read_only = 0")
+        run(recovery.commit(branch))
+    assert counter(either) == 1
+
+
+def test_branches_are_ended_on_the_promoted_replica(lts: MySQL, tmp_path: Path, decisions: Path) -> None:
+    """The address moves to the replica, while the coordinator's open connections stay on the old source."""
+    executed = "select @@gtid_executed"
+    settings = {**GTIDS, "server-id": "2", "read-only": "ON"}
+    with (
+        contextlib.contextmanager(with_counters)(lts) as source,
+        MySQL(tmp_path / "replica", settings, MYSQL_LTS) as replica,
+        DroppingProxy(("127.0.0.1", source.port)) as address,
+    ):
+        replica.query(
+            f"change replication source to source_host = '127.0.0.1', source_port = {source.port}, "
+            "source_user = 'tester', source_auto_position = 1"
+        )
+        replica.query("start replica")
+
+        def fail_over(when: str, point: str) -> None:
+            if (when, point) != ("after", "log: decide") or replica.query("select @@read_only") == [(0,)]:
+                return
+            source.query("set global read_only = 1")
+            until(lambda: replica.query(executed) == source.query(executed), "the replica has caught up", 60.0)
+            assert len(replica.xids()) == 2
+            with opened(replica, "one") as early, pytest.raises(ParticipantError, match="read only"):
+                run(early.recover())
+            replica.query("stop replica")
+            replica.query("set global read_only = 0")
+            address.target = ("127.0.0.1", replica.port)
+
+        participants = [source.participant(name, port=address.port, ssl_disabled=True) for name in ("one", "other")]
+        try:
+            with Coordinator(
+                decisions, participants, sweep_every=None, timeout=2 * TRANSACTION_TIMEOUT, watch=fail_over
+            ) as coordinator:
+                for _ in range(2):
+                    with coordinator.transaction() as tx:
+                        execute(tx.enlist("one"), ADD)
+                        execute(tx.enlist("other"), ADD.replace("id = 1", "id = 2"))
+                report = coordinator.sweep()
+            assert (report.unreachable, report.heuristic, report.in_doubt) == ({}, [], [])
+            assert (replica.query("select n from counters"), replica.xids()) == ([(2,), (2,)], [])
+            # The old source has no transaction of its own, so it can follow the new one.
+            assert (counter(source), len(source.xids())) == (0, 2)
+        finally:
+            source.query("set global read_only = 0")
+            source.roll_back_prepared()
