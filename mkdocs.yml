@@ -65,6 +65,7 @@ nav:
       - Transactions:
           - Overview: transactions.md
           - transactions/kafka.md
+          - transactions/mysql.md
           - transactions/sqlalchemy.md
           - transactions/django.md
           - transactions/fastapi.md

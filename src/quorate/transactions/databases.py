@@ -157,6 +157,9 @@ class XaDatabase(XaParticipant):
 
         parameters = dict(self.parameters)
         parameters["db"] = parameters.pop("database")
+        # aiomysql lacks this argument, because it uses TLS only if ``ssl`` is set.
+        if parameters.pop("ssl_disabled", False):
+            parameters.pop("ssl", None)
         try:
             connection = await aiomysql.connect(
                 **{"autocommit": True, "connect_timeout": CONNECT_SECONDS, **parameters}

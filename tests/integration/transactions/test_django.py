@@ -24,7 +24,9 @@ from django.test import Client
 from django.urls import path
 from tests.support import snippets
 from tests.support.bank import TRANSACTION_TIMEOUT, Bank
+from tests.support.processes import free_ports
 
+from quorate import transactions
 from quorate.errors import UsageError
 from quorate.transactions import AbortedError
 from quorate.transactions.aio import Coordinator as AsyncCoordinator
@@ -321,3 +323,16 @@ def test_request_handling(shop: tuple[Any, Any], coordinator: Coordinator, monke
     close_old_connections()
     assert connections["default"].connection is None
     assert connections["stock"].connection is kept
+
+
+def test_participant_asks_the_server_for_its_kind_unless_it_is_given(
+    shop: Any, bank: Bank, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert type(participant("stock")) is bank.mariadb.participant_class
+    monkeypatch.setitem(connections["stock"].settings_dict, "PORT", free_ports(1)[0])
+    with pytest.raises(transactions.ConnectionBrokenError, match='pass kind="mariadb" or kind="mysql"'):
+        participant("stock")
+    assert type(participant("stock", kind="mysql")) is transactions.MySQL
+    with pytest.raises(UsageError, match="kind is 'oracle', expected one of mariadb, mysql"):
+        participant("stock", kind="oracle")
+    monkeypatch.undo()
