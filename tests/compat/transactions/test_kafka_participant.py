@@ -393,7 +393,7 @@ def test_consumer_that_started_from_the_old_offsets_must_rewind(shop: Shop) -> N
 
 
 @pytest.mark.soak
-def test_id_outlives_its_epochs(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_id_is_replaced_when_its_epochs_are_used_up(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(participant, "_MARKER_SECONDS", 0.0)
     with shop.coordinator() as coordinator, coordinator.transaction() as tx:
         tx.enlist("events").send(shop.topic, "a")
@@ -412,5 +412,5 @@ def test_id_outlives_its_epochs(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> 
     for _ in range(5):
         with coordinator.transaction() as tx:
             tx.enlist("events").send(shop.topic, "a")
-    assert list(shop.ids()) == [name]
+    assert len(set(shop.ids()) - {name}) == 1
     assert shop.values() == ["a"] * 6

@@ -199,6 +199,9 @@ def _end(
     except Exception as error:
         report.unreachable[part.name] = str(error) or type(error).__name__
         return False
+    if record.reason == TOO_LATE and outcome is Outcome.COMMITTED:
+        # As above, but the participant's first response was out of date.
+        return True
     if outcome is not (Outcome.COMMITTED if record.decision is Decision.COMMIT else Outcome.ABORTED):
         yield from _report_heuristic(record, part.name, outcome.value, known, log, report)
     elif not part.ended_before:

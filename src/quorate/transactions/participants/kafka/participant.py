@@ -34,7 +34,7 @@ from quorate.transactions.participants.kafka.client import (
 from quorate.transactions.participants.kafka.entries import IdEntry, Status
 from quorate.transactions.participants.kafka.events import Event, Events, Group, Offset, partition_for
 from quorate.transactions.protocol.decision_log import DecisionLog, Register
-from quorate.transactions.protocol.flow import Flow, call_method, gather_values, now
+from quorate.transactions.protocol.flow import Flow, call_method, gather_values, now, sleep
 from quorate.transactions.protocol.participant import Branch, LogBackedParticipant, Outcome, Prepared, Vote
 from quorate.transactions.protocol.records import Decision, DecisionRecord
 
@@ -49,6 +49,7 @@ IDLE_SECONDS = 30.0
 """The time after which a sweep takes an unused id from its process, which may have died."""
 _MARKER_SECONDS = 0.02
 """The time that Kafka gets to write a transaction's markers. An id's next write would be made to wait for them."""
+_POLL_SECONDS = 0.001
 _SPARE_IDS = 2
 """The number of ids that a process keeps beyond those in use, to give Kafka that time."""
 _DESCRIBE_AT_ONCE = 16
@@ -74,16 +75,18 @@ class _ActiveBranch:
         claimed: True if an entry may name the branch.
         entry: The entry as this process wrote it, until the first attempt to end the branch takes it.
         in_order: False from the vote until the branch has committed at the first attempt.
+        partitions: The ``Offset.key`` of its offsets, once it is being prepared.
         reserved: True if the branch holds a slot.
     """
 
-    __slots__ = ("claimed", "entry", "events", "in_order", "reserved")
+    __slots__ = ("claimed", "entry", "events", "in_order", "partitions", "reserved")
 
     def __init__(self, events: Events) -> None:
         self.events = events
         self.claimed = False
         self.entry: IdEntry | None = None
         self.in_order = True
+        self.partitions: frozenset[tuple[str, str, int]] = frozenset()
         self.reserved = False
 
 
@@ -187,14 +190,16 @@ class KafkaParticipant(LogBackedParticipant):
         return branch.gtid.text in self._branches
 
     def let_go(self, branch: Branch) -> None:
-        active = self._branches.pop(branch.gtid.text, None)
-        if active is not None:
-            _, offsets = active.events.seal()
-            if not active.in_order:
-                for offset in offsets:
-                    self._in_order.pop(offset.key, None)
-            if active.reserved:
-                self._slots.release()
+        active = self._branches.get(branch.gtid.text)
+        if active is None:
+            return
+        active.events.seal()
+        if not active.in_order:
+            # This comes first, because the consumer's next branch may be waiting in another thread.
+            for key in active.partitions:
+                self._in_order.pop(key, None)
+        if self._branches.pop(branch.gtid.text, None) is active and active.reserved:
+            self._slots.release()
 
     # ---- The first phase
 
@@ -213,6 +218,7 @@ class KafkaParticipant(LogBackedParticipant):
             return Vote.READ_ONLY
         active.in_order = False
         events = yield from self._address(events, gtid)
+        yield from self._await_turn(active, offsets, gtid.deadline)
         republished = yield from self._republished_offsets(offsets)
         active.claimed = True
         kept = events if entries.fit(events, self._retain_bytes) else None
@@ -220,9 +226,8 @@ class KafkaParticipant(LogBackedParticipant):
         try:
             position = yield from self._publish(entry, events, offsets, gtid.deadline)
         except FencedError:
-            # The id has expired, an operator has terminated it, or its epochs are used up.
-            following = yield from self._client.end(_producer(entry), False, gtid.deadline)
-            producer = following or (yield from self._new_producer(gtid.deadline))
+            # The id has expired, an operator has terminated it, or the transaction has timed out.
+            producer = yield from self._start_over(_producer(entry), gtid.deadline)
             entry = active.entry = yield from self._write(entry._replace(producer=producer))
             position = yield from self._publish(entry, events, offsets, gtid.deadline)
         if republished:
@@ -261,7 +266,7 @@ class KafkaParticipant(LogBackedParticipant):
             if previous is None and free:
                 previous = free.pop(zlib.crc32(gtid.text.encode()) % len(free))
             name, version = (self._unique(), 0) if previous is None else (previous.name, previous.version)
-            producer = (previous and previous.producer) or (yield from self._new_producer(gtid.deadline))
+            producer = yield from self._usable(previous and previous.producer, gtid.deadline)
             with suppress(_ChangedError):
                 return (
                     yield from self._write(IdEntry(name, version, gtid, Status.OPEN, producer, time, events, offsets))
@@ -276,8 +281,33 @@ class KafkaParticipant(LogBackedParticipant):
     def _can_take(self, entry: IdEntry, time: float) -> bool:
         return entry.is_free(time) and (entry.producer is None or entry.producer.timeout_ms == self._timeout_ms)
 
-    def _new_producer(self, until: float) -> Flow[Producer]:
-        return self._client.new_producer(lambda: self._transactional_id(self._unique()), self._timeout_ms, until)
+    def _usable(self, producer: Producer | None, until: float) -> Flow[Producer]:
+        """Return ``producer``, or a new id's first transaction if it is None or its epochs are used up.
+
+        An id thus never gets a second producer id, which a deposed coordinator would take for another producer's.
+        """
+        if producer is None or producer.epoch >= LAST_EPOCH:
+            return (yield from self._client.new_producer(self._new_id, self._timeout_ms, until))
+        return producer
+
+    def _new_id(self) -> str:
+        return self._transactional_id(self._unique())
+
+    def _abort(self, producer: Producer, until: float) -> Flow[tuple[State, Producer | None]]:
+        """Abort a Kafka transaction unless it has ended. Return its state, and the id's next transaction if known.
+
+        Raises ParticipantError if it may still be open, as after a deposed coordinator's refusal.
+        """
+        following = yield from self._client.end(producer, False, until)
+        state = State.ABORTED if following is not None else (yield from self._client.describe(producer, until))
+        if state is State.OPEN:
+            raise ParticipantError(f"Kafka refuses to abort {producer.transactional_id}, and shows no outcome yet")
+        return state, following
+
+    def _start_over(self, producer: Producer, until: float) -> Flow[Producer]:
+        """Abort a Kafka transaction, and return an unused one."""
+        _, following = yield from self._abort(producer, until)
+        return (yield from self._usable(following, until))
 
     def _transactional_id(self, suffix: str) -> str:
         return f"quorate.{self._space}.{self.name}.{suffix}"
@@ -287,9 +317,6 @@ class KafkaParticipant(LogBackedParticipant):
     ) -> Flow[Position | None]:
         """Write the events and offsets in the entry's Kafka transaction."""
         producer = _producer(entry)
-        if producer.epoch >= LAST_EPOCH:
-            # The outcome of such a transaction would be stored under another producer id.
-            raise FencedError(f"transactional id {producer.transactional_id}: its epochs are used up")
         yield from self._client.commit_offsets(producer, offsets, until)
         return (yield from self._client.produce(producer, events, until))
 
@@ -298,24 +325,36 @@ class KafkaParticipant(LogBackedParticipant):
     # While a branch is open, Kafka makes a new consumer wait for its offsets. After Kafka's timeout, the consumer gets
     # the old offsets instead, and would process the same records a second time.
 
+    def _await_turn(self, active: _ActiveBranch, offsets: Sequence[Offset], until: float) -> Flow[None]:
+        """Wait until this process has let go of its earlier branches with offsets of these partitions.
+
+        A commit that returns at the decision leaves such a branch. If Kafka aborted it, its offsets would be committed
+        again after this branch's, or the consumer could have gone back to the ones before it.
+        """
+        keys = frozenset(offset.key for offset in offsets)
+        pause = _POLL_SECONDS
+        while keys and any(keys & other.partitions for other in list(self._branches.values())):
+            if (yield from now()) > until:
+                raise VotedNoError("an earlier transaction with offsets of the same partitions has not ended in time")
+            yield from sleep(pause)
+            pause = min(pause * 2, _MARKER_SECONDS)
+        active.partitions = keys
+
     def _republished_offsets(self, offsets: Sequence[Offset]) -> Flow[list[IdEntry]]:
         """Return the entries that have committed offsets of these partitions again, unless the consumer is in order.
 
-        Raises VotedNoError if another consumer's branch with such offsets is unfinished.
+        Raises VotedNoError if a branch with such offsets is unfinished.
         """
-        members = {offset.key: offset.group for offset in offsets if self._in_order.get(offset.key) != offset.group}
-        if not members:
+        keys = {offset.key for offset in offsets if self._in_order.get(offset.key) != offset.group}
+        if not keys:
             return []
         republished = []
         time = yield from now()
         for entry in (yield from self._entries()):
-            shared = [offset for offset in entry.offsets if offset.key in members]
+            shared = [offset for offset in entry.offsets if offset.key in keys]
             if shared and entry.status is Status.COMMITTED and not entry.is_free(time):
                 republished.append(entry)
-            elif shared and entry.is_unfinished:
-                same_consumer = all(offset.group == members[offset.key] for offset in shared)
-                if (same_consumer and entry.gtid.text in self._branches) or (yield from self._has_committed(entry)):
-                    continue
+            elif shared and entry.is_unfinished and not (yield from self._has_committed(entry)):
                 raise VotedNoError(
                     f"transaction {entry.gtid} has offsets of {_partition_text(shared[0])}, and recovery has not "
                     "finished it yet; go back to the committed offsets and try again"
@@ -413,10 +452,7 @@ class KafkaParticipant(LogBackedParticipant):
 
     def _republish(self, entry: IdEntry, until: float) -> Flow[IdEntry]:
         """Write the branch in a new Kafka transaction, and return the entry with which it can be committed."""
-        following = yield from self._client.end(_producer(entry), False, until)
-        if following is not None and following.epoch >= LAST_EPOCH:
-            following = None
-        producer = following or (yield from self._new_producer(until))
+        producer = yield from self._start_over(_producer(entry), until)
         entry = yield from self._write(
             entry._replace(status=Status.REPUBLISHING, producer=producer, attempt=entry.attempt + 1, position=None)
         )
@@ -436,12 +472,7 @@ class KafkaParticipant(LogBackedParticipant):
         return (yield from self._write(entry._replace(status=Status.OPEN, position=position)))
 
     def _roll_back(self, branch: Branch, entry: IdEntry) -> Flow[IdEntry]:
-        until = yield from _soon()
-        producer = _producer(entry)
-        following = yield from self._client.end(producer, False, until)
-        state = State.ABORTED if following is not None else (yield from self._client.describe(producer, until))
-        if state is State.OPEN:
-            raise ParticipantError(f"Kafka refuses to abort {producer.transactional_id}, and shows no outcome yet")
+        state, following = yield from self._abort(_producer(entry), (yield from _soon()))
         status = Status.COMMITTED if state is State.COMMITTED else Status.ABORTED
         return (yield from self._finish(branch, entry, status, following))
 
