@@ -75,7 +75,7 @@ def main(bootstrap_servers: str) -> None:
                     continue
                 try:
                     count(coordinator, consumer, message)
-                except (AbortedError, InDoubtError, ParticipantError, psycopg.OperationalError) as error:
+                except (AbortedError, InDoubtError, ParticipantError, psycopg.Error) as error:
                     # The committed offsets tell whether the order was counted.
                     log.warning("rewinding: %s", error)
                     rewind(consumer)

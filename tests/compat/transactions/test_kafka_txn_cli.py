@@ -11,6 +11,7 @@ import pytest
 from tests.compat.transactions.kafka_shop import Shop
 from tests.support.kafka import TIMEOUT_S
 from tests.support.kafka_wire import Wire
+from tests.support.processes import wait_until
 
 from quorate.cli.main import main
 
@@ -56,19 +57,16 @@ def terminate(shop: Shop, transactional_id: str) -> None:
     """Abort the id's transaction as ``kafka-transactions.sh forceTerminateTransaction`` does."""
     node = shop.cluster.nodes[0]
     with Wire(node.host, node.port, TIMEOUT_S) as wire:
-        while wire.request("InitProducerId", 1, transactional_id=transactional_id, transaction_timeout_ms=60_000)[
-            "error_code"
-        ]:
-            """The broker responds with CONCURRENT_TRANSACTIONS until the markers are written."""
+        fields = {"transactional_id": transactional_id, "transaction_timeout_ms": 60_000}
+        # The broker responds with CONCURRENT_TRANSACTIONS until the markers are written.
+        wait_until(lambda: not wire.request("InitProducerId", 1, **fields)["error_code"], TIMEOUT_S, "it is terminated")
 
 
-def sweep_until_finished(txn: Txn) -> None:
-    """A sweep may meet one of Kafka's temporary errors, and the next one continues."""
-    for _ in range(20):
-        txn("sweep")
-        if not any(one["prepared"] for one in json.loads(txn("list", "--json")[1])["transactions"]):
-            return
-    raise AssertionError(txn("list"))
+def resolve(txn: Txn, gtid: str, *words: str) -> None:
+    """Repeat the command while it meets Kafka's temporary errors."""
+    wait_until(
+        lambda: not json.loads(txn("resolve", gtid, "--json", *words)[1])["waiting"], TIMEOUT_S, "it is resolved"
+    )
 
 
 def test_prepared_branch_is_shown_and_aborted(shop: Shop, txn: Txn) -> None:
@@ -82,16 +80,14 @@ def test_prepared_branch_is_shown_and_aborted(shop: Shop, txn: Txn) -> None:
     (event,) = kafka_branch(txn, gtid)["kafka"]["events"]
     assert base64.b64decode(event["value_base64"]) == b"apples"
     assert event["headers"] == [{"name": "trace", "value_base64": "Nw=="}]
-    txn("resolve", gtid, "--abort", "--reason", "its host is gone")
-    sweep_until_finished(txn)
+    resolve(txn, gtid, "--abort", "--reason", "its host is gone")
     assert shop.rows() == shop.events() == []
 
 
 def test_commit_publishes_a_terminated_branch_again(shop: Shop, txn: Txn) -> None:
     gtid = die_after(shop, "decide")
     terminate(shop, kafka_branch(txn, gtid)["kafka"]["transactional_id"])
-    txn("resolve", gtid, "--commit")
-    sweep_until_finished(txn)
+    resolve(txn, gtid, "--commit")
     assert shop.rows() == shop.events() == ["apples"]
     assert kafka_branch(txn, gtid)["outcome"] == "committed"
 
@@ -100,8 +96,7 @@ def test_lost_branch_is_shown_until_it_is_acknowledged(shop: Shop, txn: Txn) -> 
     shop.configure("retain_bytes = 0")
     gtid = die_after(shop, "decide")
     terminate(shop, kafka_branch(txn, gtid)["kafka"]["transactional_id"])
-    txn("resolve", gtid, "--commit")
-    sweep_until_finished(txn)
+    resolve(txn, gtid, "--commit")
     assert (shop.rows(), shop.events()) == (["apples"], [])
     assert txn("sweep")[0] == 1
     assert "heuristic: events rolled back" in txn("list")[1]
