@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from tests.support.processes import wait_until
 from tests.unit.transactions.local_logs import NOW, decisions, entries, fill, gtid, record
 
 from quorate.errors import CorruptionError, QuorateError, StorageError
@@ -63,14 +64,15 @@ def test_only_one_sweeper_claims_each_interval(path: Path) -> None:
 def test_threads_share_flushes_without_losing_records(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     flushes = 0
     original = syscalls.fdatasync
-    gate = threading.Event()
+    flushing, gate = threading.Event(), threading.Event()
 
     def counted(descriptor: int) -> None:
         nonlocal flushes
         flushes += 1
         if flushes == 1:
             # Block the first flush until all other threads have written.
-            assert gate.wait(10.0)
+            flushing.set()
+            assert gate.wait(120.0)
         original(descriptor)
 
     monkeypatch.setattr(syscalls, "fdatasync", counted)
@@ -81,9 +83,9 @@ def test_threads_share_flushes_without_losing_records(path: Path, monkeypatch: p
 
     with ThreadPoolExecutor(8) as pool:
         first = pool.submit(decide, 0)
+        assert flushing.wait(120.0)
         others = [pool.submit(decide, number) for number in range(1, 8)]
-        while len(log._records) < 8:
-            """The other threads write while the first one flushes."""
+        wait_until(lambda: len(log._records) == 8, 120.0, "the other threads write while the first one flushes")
         gate.set()
         for done in (first, *others):
             done.result()
