@@ -19,7 +19,8 @@ INNODB_SECONDS = 0.15
 
 
 class Bank:
-    def __init__(self, postgres: Postgres, mariadb: XaServer) -> None:
+    def __init__(self, postgres: Postgres, mariadb: XaServer, accounts: int = ACCOUNTS) -> None:
+        self.accounts = accounts
         self.postgres = postgres
         self.mariadb = mariadb
 
@@ -41,10 +42,12 @@ class Bank:
         with self.pg() as connection:
             connection.execute("drop table if exists accounts")
             connection.execute("create table accounts (id int primary key, balance bigint not null)")
-            connection.execute("insert into accounts select n, %s from generate_series(1, %s) n", (START, ACCOUNTS))
+            connection.execute(
+                "insert into accounts select n, %s from generate_series(1, %s) n", (START, self.accounts)
+            )
         self.my_run("drop table if exists accounts")
         self.my_run("create table accounts (id int primary key, balance bigint not null) engine = InnoDB")
-        rows = ", ".join(f"({number}, {START})" for number in range(1, ACCOUNTS + 1))
+        rows = ", ".join(f"({number}, {START})" for number in range(1, self.accounts + 1))
         self.my_run(f"insert into accounts values {rows}")
 
     def my_run(self, statement: str) -> list[tuple[Any, ...]]:
@@ -125,9 +128,9 @@ class Bank:
         until(lambda: not self.prepared(), "nothing is prepared", 5.0)
         self.assert_no_locks()
         pg, my = self.sums()
-        assert pg + my == 2 * ACCOUNTS * START, (pg, my)
+        assert pg + my == 2 * self.accounts * START, (pg, my)
         if moved is not None:
-            assert my - ACCOUNTS * START == moved, (pg, my)
+            assert my - self.accounts * START == moved, (pg, my)
 
 
 def until(condition: Any, what: str, seconds: float = 30.0, pause: float = 0.01) -> None:
