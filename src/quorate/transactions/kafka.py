@@ -151,9 +151,9 @@ def transport(
     most: int,
     /,
     *,
-    client_id: str = "quorate",
+    client_id: object = "quorate",
     security_protocol: str = "PLAINTEXT",
-    ssl_context: ssl.SSLContext | None = None,
+    ssl_context: object = None,
     ssl_cafile: File | None = None,
     ssl_certfile: File | None = None,
     ssl_keyfile: File | None = None,
@@ -219,7 +219,7 @@ def _context(
         _refuse({"ssl_keyfile": keyfile, "ssl_password": password}, "without ssl_certfile")
     if not isinstance(check_hostname, bool | None):
         raise UsageError(f"ssl_check_hostname is {check_hostname!r}, expected True or False")
-    files = {"ssl_cafile": cafile, "ssl_certfile": certfile, "ssl_keyfile": keyfile}
+    files: dict[str, Any] = {"ssl_cafile": cafile, "ssl_certfile": certfile, "ssl_keyfile": keyfile}
     for key, file in files.items():
         # An empty ssl_cafile, as from an unset variable, must not mean that the system's CAs are trusted.
         if file is not None and (not isinstance(file, str | os.PathLike) or not file or "-----" in os.fspath(file)):

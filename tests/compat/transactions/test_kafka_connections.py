@@ -149,7 +149,8 @@ class Broker:
 
     def ask(self, listener: str, host: str = HOST, **changed: Any) -> Message:
         with self.transport(listener, **changed) as through:
-            return run(self.metadata(through, listener, host))
+            response: Message = run(self.metadata(through, listener, host))
+        return response
 
 
 def pkcs8(certificate: trustme.LeafCert, password: str) -> bytes:

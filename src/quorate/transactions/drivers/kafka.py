@@ -48,7 +48,7 @@ class Sasl(NamedTuple):
     exchange: Callable[[str], ClientExchange]
 
 
-def bearer_exchange(provider: Callable[[], str], extensions: Mapping[str, str]) -> ClientExchange:
+def bearer_exchange(provider: Callable[[], object], extensions: Mapping[str, str]) -> ClientExchange:
     """Run the client side of OAUTHBEARER (RFC 7628), with a token from ``provider``."""
     try:
         token = provider()

@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 import pytest
 from confluent_kafka import Producer
@@ -243,8 +243,7 @@ class Stage:
 
 
 def changed_task(task: Task, **changed: Any) -> Task:
-    result: Any = {**task, **changed}
-    return Task(result)
+    return cast(Task, {**task, **changed})
 
 
 @pytest.fixture(scope="module")
