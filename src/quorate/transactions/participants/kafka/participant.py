@@ -382,6 +382,11 @@ class KafkaParticipant(LogBackedParticipant):
             UnknownBranchError: The branch is no longer in an entry, or cannot be committed.
         """
         entry = yield from self._end(branch, self._commit)
+        if entry is not None and entry.status is Status.UNKNOWN:
+            raise UnknownBranchError(
+                f"Kafka has ended transaction {branch.gtid}, and no longer shows whether it was committed; check "
+                "whether its events arrived (quorate txn show)"
+            )
         if entry is None or entry.status is not Status.COMMITTED:
             raise UnknownBranchError(f"transaction {branch.gtid} has no open Kafka transaction")
 
