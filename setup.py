@@ -90,6 +90,7 @@ COMPILED = {
         kv/protocol/results
         kv/server/service
         kv/server/fair_queue
+        kv/server/retention
         kv/server/watches
         kv/protocol/wire
     """,

@@ -20,6 +20,7 @@ from quorate.kv.protocol import commands, validation
 from quorate.kv.protocol.commands import Command
 from quorate.kv.server.expiry import ExpiryTracker
 from quorate.kv.server.fair_queue import FairQueue
+from quorate.kv.server.retention import Retention
 from quorate.kv.server.watches import Watch, Watches
 from quorate.kv.store.snapshot import Restorer, snapshot
 from quorate.kv.store.state_machine import KvStateMachine
@@ -89,7 +90,7 @@ class KvService:
         self.proposed_commands = 0
         """The number of commands that this member has proposed. The next field counts their batches."""
         self.proposed_batches = 0
-        self._history = history
+        self._retention = Retention(history)
         self._flushed = flushed
         self._gathered: list[bytes] = []
         self._commands: list[Command] = []
@@ -376,12 +377,8 @@ class KvService:
         for command in self.expiry.due(now):
             self.submit(command, _ignore_result)
         store = self.machine.store
-        if (
-            self._history
-            and store.revision - store.compacted > 2 * self._history
-            and self._compacting <= store.compacted
-        ):
-            self._compacting = store.revision - self._history
+        if self._compacting <= store.compacted and (revision := self._retention.due(store)):
+            self._compacting = revision
             body = commands.numbers_body([self._compacting])
             self.submit(commands.pack_command(commands.COMPACT, body), _ignore_result)
         self.schedule_timer()
