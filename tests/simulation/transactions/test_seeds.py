@@ -42,6 +42,14 @@ def test_regression_runs_pass_and_still_detect_their_bug() -> None:
         found_again("txn")
 
 
+@pytest.mark.parametrize(
+    "seeds", [range(1, 5), pytest.param(range(5, 500), marks=pytest.mark.soak)], ids=["few", "many"]
+)
+def test_mysql_in_place_of_mariadb(seeds: range) -> None:
+    for seed in seeds:
+        assert not SIMULATION.run(seed, {"mysql": True}).failure, seed
+
+
 def test_same_seed_gives_same_run() -> None:
     first, second = SIMULATION.run(7), SIMULATION.run(7)
     assert (first.digest, first.events, dict(first.probes)) == (second.digest, second.events, dict(second.probes))

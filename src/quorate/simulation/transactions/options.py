@@ -33,6 +33,8 @@ def draw(seed: int) -> dict[str, Any]:
         "strands": stream.between(1, 3),
         "postgres": stream.between(0, 2),
         "mariadb": stream.between(1, 2),
+        # True replaces the MariaDB servers by MySQL.
+        "mysql": False,
         "transactions": stream.between(20, 120),
         "timeout": stream.choice((500, 1000, 3000)) * MILLISECOND,
         "keep": stream.choice((1, 5, 60)) * SECOND,

@@ -14,6 +14,7 @@ from quorate.transactions.engine import finished
 from quorate.transactions.errors import AbortedError, HeuristicOutcomeError, InDoubtError, NotYetAppliedError
 from quorate.transactions.logs.kv import KvLog, KvWrites
 from quorate.transactions.participants.mariadb import MariaDBParticipant
+from quorate.transactions.participants.mysql import MySQLParticipant
 from quorate.transactions.participants.pool import Pool
 from quorate.transactions.participants.postgres import LOST, PostgresParticipant
 from quorate.transactions.protocol.commit import CommitResult, EnlistedBranch, abort, apply, commit
@@ -40,7 +41,8 @@ class CoordinatorProcess:
         self.connections: list[SimSession] = []
         self.participants: dict[str, Any] = {}
         for server in world.servers:
-            kind = PostgresParticipant if isinstance(server, SimPostgres) else MariaDBParticipant
+            xa = MySQLParticipant if world.options["mysql"] else MariaDBParticipant
+            kind = PostgresParticipant if isinstance(server, SimPostgres) else xa
             pool = Pool(server.name, cast(Any, lambda server=server: self._connect(server)))
             participant = kind(server.name, pool, "db")
             self.participants[server.name] = participant

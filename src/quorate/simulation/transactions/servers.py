@@ -461,6 +461,8 @@ _WHERE = re.compile(r"until = (\d+) AND gtrid = X'([0-9a-f]*)' AND branch = X'([
 class SimMariaDB(SimDatabase):
     """The model of MariaDB."""
 
+    version = "10.11.19-MariaDB"
+
     def __init__(
         self, name: str, scheduler: Scheduler, stream: RandomStream, delay: int, observer: BranchObserver
     ) -> None:
@@ -497,7 +499,7 @@ class SimMariaDB(SimDatabase):
         if statement == "fail":
             raise SqlError("duplicate entry (1062)", "1062")
         named = _XID.search(statement)
-        name = "" if named is None else f"{_text(named.group(1))}/{_text(named.group(2))}"
+        name = "" if named is None else xid_name(named.group(1), named.group(2))
         if "GET_LOCK" in statement and "XA START" in statement:
             lock = re.search(r"GET_LOCK\('([^']*)'", statement)
             assert lock is not None
@@ -546,9 +548,9 @@ class SimMariaDB(SimDatabase):
         return StatementResult("")
 
     def _query(self, statement: str) -> StatementResult:
-        tidied = _TIDIED.search(statement)
-        if tidied is not None:
-            self._tidy(int(tidied.group(1)), (self.seconds() - int(tidied.group(2))) * 1000)
+        if _TIDIED.search(statement) is not None:
+            for name in self._expired(statement):
+                del self.witnesses[name]
             return StatementResult("")
         if statement == "XA RECOVER":
             rows = []
@@ -573,21 +575,21 @@ class SimMariaDB(SimDatabase):
             return StatementResult("")
         row = _ROW.search(statement)
         if row is not None:
-            name = f"{_text(row.group(2))}/{_text(row.group(3))}"
+            name = xid_name(row.group(2), row.group(3))
             open_ = self.txns.get(name)
             if name not in self.witnesses and not (open_ is not None and open_.state == PREPARED):
                 self.witnesses[name] = int(row.group(4))
             return StatementResult("")
         where = _WHERE.search(statement)
         if where is not None:
-            name = f"{_text(where.group(2))}/{_text(where.group(3))}"
+            name = xid_name(where.group(2), where.group(3))
             there = self.witnesses.get(name) in (0, 2)
             if "READ UNCOMMITTED" in statement:
                 open_ = self.txns.get(name)
                 there = there or (open_ is not None and open_.state == PREPARED)
             return StatementResult("", [(int(there),)])
         if statement.startswith("SELECT VERSION"):
-            return StatementResult("", [("10.11.19-MariaDB", "0", "0", "0", "app@%", "0")])
+            return StatementResult("", [(self.version, "0", "0", "0", "app@%", "0")])
         if statement.startswith("SELECT COUNT(*) FROM information_schema.TABLES"):
             return StatementResult("", [(1,)])
         if statement.startswith(
@@ -601,13 +603,18 @@ class SimMariaDB(SimDatabase):
     def seconds(self) -> float:
         return EPOCH + self.scheduler.now / SECOND
 
-    def _tidy(self, before: int, alone_before: float) -> None:
-        for name, kind in list(self.witnesses.items()):
+    def _expired(self, statement: str) -> list[str]:
+        """Return the names of the witness rows that the query in ``statement`` selects."""
+        ((before, age),) = _TIDIED.findall(statement)
+        found = []
+        for name, kind in self.witnesses.items():
             gtid = parse(name.partition("/")[0])
             assert gtid is not None
-            if gtid.deadline * 1000 < (alone_before if kind == 2 else before):
-                del self.witnesses[name]
+            if gtid.deadline * 1000 < ((self.seconds() - int(age)) * 1000 if kind == 2 else int(before)):
+                found.append(name)
+        return found
 
 
-def _text(hexadecimal: str) -> str:
-    return bytes.fromhex(hexadecimal).decode()
+def xid_name(gtrid: str, branch: str) -> str:
+    """Return the name of a branch from the hex digits of its xid."""
+    return f"{bytes.fromhex(gtrid).decode()}/{bytes.fromhex(branch).decode()}"

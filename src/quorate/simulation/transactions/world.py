@@ -5,6 +5,7 @@ from typing import Any
 from quorate.simulation.engine import trace as kinds
 from quorate.simulation.engine import world
 from quorate.simulation.engine.scheduler import SECOND, RandomStream
+from quorate.simulation.transactions.mysql import SimMySQL
 from quorate.simulation.transactions.servers import EPOCH, BranchObserver, SimDatabase, SimMariaDB, SimPostgres
 from quorate.simulation.transactions.store import SimStore
 from quorate.transactions.protocol.records import Decision, DecisionRecord, unpack
@@ -25,10 +26,9 @@ class World(world.World):
             postgres = SimPostgres(f"pg{number}", self.scheduler, RandomStream(seed, f"pg{number}"), delay, observer)
             postgres.deferred_failures = options["no_rate"] if "votes_no" in enabled else 0.0
             self.servers.append(postgres)
+        kind = SimMySQL if options["mysql"] else SimMariaDB
         for number in range(options["mariadb"]):
-            self.servers.append(
-                SimMariaDB(f"my{number}", self.scheduler, RandomStream(seed, f"my{number}"), delay, observer)
-            )
+            self.servers.append(kind(f"my{number}", self.scheduler, RandomStream(seed, f"my{number}"), delay, observer))
         for server in self.servers:
             server.resets = options["reset_rate"] if "reset" in enabled else 0.0
             server.slow = options["slow_rate"] if "slow" in enabled else 0.0
