@@ -179,7 +179,7 @@ def test_unresolved_branch_does_not_block_other_transactions(bank: Bank, decisio
     """The branch's witness row is locked, and is either first in the table or among the rows to be cleaned up."""
     bank.my_run("drop table if exists quorate_txn")
     bank.my_run("set global innodb_lock_wait_timeout = 1")
-    bank.my_run(f"set global tx_isolation = '{isolation}'")
+    bank.my_run(f"set global transaction isolation level {isolation.replace('-', ' ')}")
     (_, stock) = bank.participants()
     held = Branch(new("others", time.time() - 3000.0, 5.0, 81), "stock")
     old = [Branch(new("facts", time.time() - 2000.0 + number, 5.0, 81), "stock") for number in range(3)]
@@ -213,7 +213,7 @@ def test_unresolved_branch_does_not_block_other_transactions(bank: Bank, decisio
         stock.let_go(held)
         stock.pool.close()
         bank.my_run("set global innodb_lock_wait_timeout = default")
-        bank.my_run("set global tx_isolation = default")
+        bank.my_run("set global transaction isolation level repeatable read")
     bank.check(moved=7)
 
 

@@ -32,10 +32,9 @@ MY_IN = "update accounts set balance = balance + 7 where id = 1"
 def other(bank: Bank) -> Iterator[Callable[[], list[Any]]]:
     """Yield a factory of participants for a second database on each server, so that matching has several candidates."""
     bank.pg_run("create database elsewhere")
-    bank.my_run("create or replace database elsewhere")
+    bank.my_run("create database if not exists elsewhere")
     yield lambda: [
         Postgres("archive", bank.postgres.conninfo.replace("dbname=postgres", "dbname=elsewhere")),
-        # a dict of several types
         bank.mariadb.participant("returns", database="elsewhere"),
     ]
     bank.pg_run("drop database elsewhere with (force)")

@@ -14,8 +14,8 @@ import psycopg
 import pytest
 from psycopg.rows import dict_row
 from tests.support.bank import Bank
+from tests.support.databases import ON_MYSQL, why_no_postgres
 from tests.support.databases import Postgres as Server
-from tests.support.databases import why_no_postgres
 from tests.support.processes import free_ports
 
 from quorate.errors import UsageError
@@ -146,8 +146,9 @@ SESSION_CHANGES = {
         "set names latin1",
         "set @kept = 8, sql_mode = ''",
         "select get_lock('leftover', 0)",
-        "set max_statement_time = 0",
-        "create temporary table leftover (id int)",
+        "set lock_wait_timeout = 5",
+        # MySQL allows no temporary table in a branch.
+        *(() if ON_MYSQL else ("create temporary table leftover (id int)",)),
         "prepare leftover from 'select 1'",
     ),
 }
@@ -159,13 +160,13 @@ SESSION_STATE_QUERIES = {
     "(select count(*) from pg_cursors where is_holdable), pg_backend_pid()",
     "stock": "select database(), @@character_set_client, @@character_set_results, "
     "@@collation_connection, @@autocommit, @kept, @@sql_mode <> '', "
-    "is_free_lock('leftover'), @@max_statement_time, connection_id()",
+    "is_free_lock('leftover'), @@lock_wait_timeout, connection_id()",
 }
 
 
 @pytest.mark.parametrize(
     ("name", "own"),
-    [("orders", {}), ("stock", {}), ("stock", {"init_command": "set @kept = 7, max_statement_time = 70"})],
+    [("orders", {}), ("stock", {}), ("stock", {"init_command": "set @kept = 7, lock_wait_timeout = 70"})],
 )
 @pytest.mark.parametrize("kind", [Coordinator, aio.Coordinator])
 def test_pooled_connection_is_reset_between_transactions(

@@ -16,7 +16,8 @@ from quorate.transactions.sync import Coordinator
 def test_notify_after_commit(bank: Bank, decisions: Path) -> None:
     bank.pg_run("drop table if exists orders")
     bank.pg_run("create table orders (item text, amount int)")
-    bank.my_run("create or replace table stock (item varchar(20) primary key, amount int not null) engine = InnoDB")
+    bank.my_run("drop table if exists stock")
+    bank.my_run("create table stock (item varchar(20) primary key, amount int not null) engine = InnoDB")
     bank.my_run("insert into stock values ('pears', 10)")
     orders, stock = bank.participants()
     with (
