@@ -361,7 +361,7 @@ def test_only_non_locking_readers_see_a_partial_commit(bank: Bank, decisions: Pa
             with bank.my() as connection, connection.cursor() as cursor:
                 cursor.execute("begin")
                 try:
-                    cursor.execute("select * from accounts where id = 1 lock in share mode nowait")
+                    cursor.execute("select * from accounts where id = 1 for update nowait")
                     blocked.append(False)
                 except pymysql.err.OperationalError:
                     blocked.append(True)
