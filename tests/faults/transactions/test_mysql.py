@@ -459,10 +459,12 @@ def test_read_only_server_ends_no_branch(either: XaServer) -> None:
         branch, active, alone = prepared(stock, ADD), begun(stock, "do 1"), begun(stock, "do 1")
         either.query("set global read_only = 1")
         try:
-            for flow in (stock.prepare(active), stock.commit_one_phase(alone)):
-                with pytest.raises(VotedNoError, match="read only"):
-                    run(flow)
-            steps = (recovery.commit, recovery.rollback, recovery.fence, recovery.outcome, stock.commit)
+            steps = [recovery.commit, recovery.rollback, recovery.fence, recovery.outcome]
+            if either.kind == "mysql":
+                steps.append(stock.commit)
+                for flow in (stock.prepare(active), stock.commit_one_phase(alone)):
+                    with pytest.raises(VotedNoError, match="read only"):
+                        run(flow)
             for flow in (recovery.recover(), *(step(branch) for step in steps)):
                 with pytest.raises(ParticipantError, match="the server is read only, expected the writable source"):
                     run(flow)

@@ -13,7 +13,6 @@ from quorate.transactions.drivers.session import SqlError
 from quorate.transactions.errors import AbortedError, InDoubtError, UnknownBranchError, VotedNoError
 from quorate.transactions.gtid import Gtid
 from quorate.transactions.logs.kv import KvLog, KvWrites
-from quorate.transactions.participants.mariadb import MariaDBParticipant
 from quorate.transactions.participants.postgres import (
     _VOTE_QUERY,
     PostgresBranch,
@@ -21,6 +20,7 @@ from quorate.transactions.participants.postgres import (
     _format_query,
     gid,
 )
+from quorate.transactions.participants.xa import XaParticipant
 from quorate.transactions.protocol import commit as commits
 from quorate.transactions.protocol import recovery
 from quorate.transactions.protocol.commit import EnlistedBranch
@@ -148,17 +148,17 @@ def _undo_without_outcome_check(self: PostgresParticipant, branch: Branch, begun
     return ""
 
 
-def _no_owner(self: MariaDBParticipant, branch: Branch) -> Flow[None]:
+def _no_owner(self: XaParticipant, branch: Branch) -> Flow[None]:
     yield from ()
 
 
-def _end_without_verification(self: MariaDBParticipant, branch: Branch, verb: str) -> Flow[None]:
+def _end_without_verification(self: XaParticipant, branch: Branch, verb: str) -> Flow[None]:
     from quorate.transactions.participants.xa import xid
 
     yield from self._execute_pooled(f"XA {verb} {xid(branch)}", f"xa {verb.lower()} elsewhere")
 
 
-def _committed_if_not_listed(self: MariaDBParticipant, branch: Branch) -> Flow[Outcome]:
+def _committed_if_not_listed(self: XaParticipant, branch: Branch) -> Flow[Outcome]:
     listed = yield from self.recover()
     prepared = any(found.branch is not None and found.branch.gtid == branch.gtid for found in listed)
     return Outcome.PREPARED if prepared else Outcome.COMMITTED
@@ -325,7 +325,7 @@ BUGS: Final = Catalog(
         'A "no such branch" error counts as success.',
         Patch(commits, "finish_once", _unknown_is_done),
         Patch(recovery, "finish_once", _unknown_is_done),
-        Patch(MariaDBParticipant, "_owner_gone", _no_owner),
+        Patch(XaParticipant, "_owner_gone", _no_owner),
         issue="dtm, Narayana JBTM-2939",
         faults=("die", "reset"),
     ),
@@ -347,8 +347,8 @@ BUGS: Final = Catalog(
     _bug(
         "owner-not-waited-for",
         "A branch is ended while the server is still releasing its broken connection.",
-        Patch(MariaDBParticipant, "_owner_gone", _no_owner),
-        Patch(MariaDBParticipant, "_end_elsewhere", _end_without_verification),
+        Patch(XaParticipant, "_owner_gone", _no_owner),
+        Patch(XaParticipant, "_end_elsewhere", _end_without_verification),
         issue="MariaDB, xa.cc",
         faults=("die", "reset"),
         options={"mariadb": 2, "reset_rate": 0.1},
@@ -356,7 +356,7 @@ BUGS: Final = Catalog(
     _bug(
         "not-listed-is-committed",
         "MariaDB's outcome is inferred only from its list of prepared branches.",
-        Patch(MariaDBParticipant, "outcome", _committed_if_not_listed),
+        Patch(XaParticipant, "outcome", _committed_if_not_listed),
         faults=("reset",),
         options={"postgres": 0, "mariadb": 1, "reset_rate": 0.1},
     ),

@@ -50,6 +50,9 @@ class MariaDBSetup(XaSetup):
 class MariaDBParticipant(XaParticipant):
     """The XA protocol for MariaDB."""
 
+    # The checks would add a sixth to the server's CPU time for a small transaction. The server itself refuses these
+    # steps to users without READ_ONLY ADMIN.
+    _guards_own_steps = False
     _setup_class = MariaDBSetup
 
     def _script(self, *statements: str) -> str:

@@ -53,6 +53,7 @@ class MySQLSetup(XaSetup):
 class MySQLParticipant(XaParticipant):
     """The XA protocol for MySQL."""
 
+    _guards_own_steps = True
     _setup_class = MySQLSetup
 
     def _script(self, *statements: str) -> str:

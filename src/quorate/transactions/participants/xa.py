@@ -7,8 +7,8 @@
   which exists if the branch committed. A fence inserts the same row first, so that a late prepare fails.
 - Every branch is prepared, unless it was declared read-only. One that wrote nothing may hold locks that guard what the
   others write. MySQL releases these at XA PREPARE unless a row has changed, so the witness row is needed there too.
-- A replica lists the prepared branches of its source, and lets a privileged user end them. So each step that ends or
-  reports a branch first checks that the server is not read only.
+- A replica lists the prepared branches of its source, and lets a privileged user end them. So each step of recovery
+  first checks that the server is not read only. On MySQL, the steps on the branch's own connection do so too.
 - Each step is one round trip. Statements on the application's connections are valid in every SQL mode.
 
 Sources: "XA Transactions" and "GET_LOCK" in the manuals of MariaDB 10.11 and MySQL 8.4. Names are written as hex
@@ -112,6 +112,8 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
     identifies = "SELECT CONCAT_WS(' ', @@hostname, @@port, @@socket, @@datadir, @@pid_file, DATABASE())"
     bound_to_session = True
     unknown_for_now = True
+    _guards_own_steps: bool
+    """True if the steps on a branch's own connection check that the server is writable."""
     _setup_class: type[XaSetup]
     _setup: XaSetup
 
@@ -130,6 +132,7 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
         self.warnings = self._setup.warnings
         # The variable is a number, or a word since MariaDB 12.
         self._writable = self._fail_if("CONCAT(@@read_only) NOT IN ('0', 'OFF')", _READ_ONLY)
+        self._guard = (self._writable,) if self._guards_own_steps else ()
 
     # ---- What differs between the servers
 
@@ -158,7 +161,7 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
         settings = getattr(session, "settings", "")
         statement = self._script(
             *([f"SET {settings}"] if settings else []),
-            self._writable,
+            *self._guard,
             self._fail_if(
                 f"ABS(UNIX_TIMESTAMP() - {time}) > {CLOCKS_SECONDS}",
                 "the clocks of server and coordinator differ by more than a minute",
@@ -226,7 +229,7 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
         vote = (
             f"XA END {name}"
             if begun.read_only
-            else self._script(self._writable, self._witness(branch, BRANCH_ROW), f"XA END {name}", f"XA PREPARE {name}")
+            else self._script(*self._guard, self._witness(branch, BRANCH_ROW), f"XA END {name}", f"XA PREPARE {name}")
         )
         try:
             yield from self._execute(begun.session, vote, "prepare")
@@ -245,7 +248,7 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
 
     def commit_one_phase(self, branch: Branch) -> Flow[None]:
         session, name = self._begun[branch.gtid.text].session, xid(branch)
-        witness = () if self.reads(branch) else (self._writable, self._witness(branch, ALONE_ROW))
+        witness = () if self.reads(branch) else (*self._guard, self._witness(branch, ALONE_ROW))
         statement = self._script(*witness, f"XA END {name}", f"XA COMMIT {name} ONE PHASE", self._after(branch))
         try:
             yield from self._execute(session, statement, "commit one phase")
@@ -283,13 +286,13 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
             with suppress(SqlError):
                 yield from self._execute(begun.session, self._script(f"XA END {xid(branch)}", *ending), "rollback")
                 return
-        guard = (self._writable,) if begun.voted and not begun.read_only else ()
+        guard = self._guard if begun.voted and not begun.read_only else ()
         yield from self._execute(begun.session, self._script(*guard, *ending), "rollback")
 
     def _finish(self, branch: Branch, verb: str) -> Flow[None]:
         session = self.session_of(branch)
         if session is not None and session.state() != sessions.BROKEN:
-            statement = self._script(self._writable, f"XA {verb} {xid(branch)}", self._after(branch))
+            statement = self._script(*self._guard, f"XA {verb} {xid(branch)}", self._after(branch))
             try:
                 yield from self._execute(session, statement, f"xa {verb.lower()}")
             except SqlError as error:
