@@ -305,17 +305,18 @@ def _none_committed(
         outcome = yield from _outcome(participant, kept or Branch(record.gtid, name))
         if outcome is Outcome.COMMITTED:
             yield from _report_heuristic(record, name, outcome.value, known, log, report)
-        elif outcome is not Outcome.ABORTED and kept is not None and kept.token:
+        elif outcome is None or (outcome is not Outcome.ABORTED and kept is not None and kept.token):
             followed = False
             report.unknown.append((record.gtid.text, name))
     return followed
 
 
-def _outcome(participant: Any, branch: Branch) -> Flow[Outcome]:
+def _outcome(participant: Any, branch: Branch) -> Flow[Outcome | None]:
+    """Return the branch's outcome, or None if the query fails."""
     (result,) = yield from gather(
         [call_method(f"sweep {participant.name}: outcome", participant, "outcome", branch)], REQUEST_SECONDS
     )
-    found: Outcome = result.value if isinstance(result, Done) else Outcome.UNKNOWN
+    found: Outcome | None = result.value if isinstance(result, Done) else None
     return found
 
 
