@@ -25,15 +25,15 @@ Each has its full options and fault schedule, so changes to random draws do not 
 _FRESH_SPAN = 10**9
 
 
-def passed(protocol: str, seeds: Iterable[int], time_budget: float = 0.0) -> Totals:
-    """Run the seeds and assert that none fails."""
+def passed(protocol: str, seeds: Iterable[int], time_budget: float = 0.0, **options: object) -> Totals:
+    """Run the seeds and assert that none fails. ``options`` override those that each seed draws."""
     failures: list[str] = []
 
     def report(summary: RunSummary) -> None:
         failures.append(f"seed {summary.seed}: {summary.failure or summary.crash}")
 
     workers = syscalls.cpu_count()
-    totals = Batch(location(protocol), seeds, workers=workers, time_budget=time_budget).run(report)
+    totals = Batch(location(protocol), seeds, workers=workers, options=options, time_budget=time_budget).run(report)
     assert not failures, "\n".join(failures)
     return totals
 

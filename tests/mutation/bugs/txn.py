@@ -1,10 +1,10 @@
 """Planted bugs in two-phase commit, its participants, its decision log and its recovery."""
 
 from collections.abc import Mapping, Sequence
-from functools import partial
 from typing import Any, Final
 
 from tests.mutation.bugs import Bug, Catalog, Patch
+from tests.mutation.bugs.txn_kafka import KAFKA_BUGS
 
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 from quorate.simulation.transactions.run import SIMULATION
@@ -280,7 +280,9 @@ def _without_limit(seconds: float, flow: Flow[Any]) -> Flow[Any]:
     return (yield from flow)
 
 
-_bug = partial(Bug, SIMULATION)
+def _bug(*arguments: Any, options: Mapping[str, object] | None = None, **named: Any) -> Bug:
+    """Define a bug that needs no Kafka."""
+    return Bug(SIMULATION, *arguments, options={**(options or {}), "kafka": False}, **named)
 
 
 _SHORT: Final = {"timeout": 500 * MILLISECOND, "sweep_every": 500 * MILLISECOND, "faults": 30}
@@ -506,6 +508,7 @@ BUGS: Final = Catalog(
         faults=(),
         options={**_BOTH, "ends_itself": 0.1},
     ),
+    *KAFKA_BUGS,
 )
 
 __getattr__ = BUGS.attribute

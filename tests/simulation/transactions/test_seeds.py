@@ -4,7 +4,9 @@ import pytest
 from tests.mutation.bugs import bugs
 from tests.support.simulation_seeds import found_again, passed
 
+from quorate.simulation.engine.scheduler import SECOND
 from quorate.simulation.transactions.run import SIMULATION
+from quorate.transactions.participants.kafka.entries import Status
 
 FIXED = (*range(1, 51), 65, 72, 73, 112)
 """The last seeds cover rare events."""
@@ -26,11 +28,29 @@ PROBES = (
 )
 """Events that the seeds must reach for the run to be meaningful."""
 
+KAFKA = {"kafka": True, "consumers": True, "transactions": 15, "duration": 5 * SECOND, "faults": 20}
+"""The options of short runs with Kafka."""
+KAFKA_SEEDS = range(1, 13)
+KAFKA_PROBES = (
+    *[f"kafka: entry {status.value}" for status in Status],
+    "kafka: timeout",
+    "kafka: epochs used up",
+    "kafka: response from old state",
+    "kafka: outcome read from the partition",
+    "kafka: input processed",
+    "kafka: rewind",
+)
+
 
 def test_fixed_seeds_are_atomic_and_reach_all_probes() -> None:
-    totals = passed("txn", FIXED)
+    totals = passed("txn", FIXED, kafka=False)
     missing = [probe for probe in PROBES if probe not in totals.probes]
     assert not missing
+
+
+def test_events_and_offsets_follow_the_decision() -> None:
+    totals = passed("txn", KAFKA_SEEDS, 0.0, **KAFKA)
+    assert not [probe for probe in KAFKA_PROBES if probe not in totals.probes]
 
 
 def test_regression_runs_pass_and_still_detect_their_bug() -> None:
@@ -47,11 +67,11 @@ def test_regression_runs_pass_and_still_detect_their_bug() -> None:
 )
 def test_mysql_in_place_of_mariadb(seeds: range) -> None:
     for seed in seeds:
-        assert not SIMULATION.run(seed, {"mysql": True}).failure, seed
+        assert not SIMULATION.run(seed, {"mysql": True, "kafka": False}).failure, seed
 
 
 def test_same_seed_gives_same_run() -> None:
-    first, second = SIMULATION.run(7), SIMULATION.run(7)
+    first, second = SIMULATION.run(7, KAFKA), SIMULATION.run(7, KAFKA)
     assert (first.digest, first.events, dict(first.probes)) == (second.digest, second.events, dict(second.probes))
     scheduled = SIMULATION.run(7, dict(first.options))
     assert scheduled.digest == first.digest

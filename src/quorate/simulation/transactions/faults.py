@@ -1,11 +1,14 @@
-"""The scheduled faults of coordinators, databases and the decision log. ``world`` sets the faults that are rates."""
+"""The scheduled faults of coordinators, servers and the decision log. The models set the faults that are rates."""
 
 from collections.abc import Callable
 from functools import partialmethod
+from typing import Any
 
 from quorate.simulation.engine import trace as kinds
 from quorate.simulation.engine.nemesis import BaseNemesis
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
+from quorate.simulation.transactions.kafka_cluster import BROKERS, SimKafka
+from quorate.simulation.transactions.options import KAFKA_FAULTS
 from quorate.simulation.transactions.processes import CoordinatorProcess
 from quorate.simulation.transactions.world import World
 
@@ -32,6 +35,8 @@ class Nemesis(BaseNemesis):
             server.resets = server.slow = 0.0
             server.up = True
             server.resume()
+        if self._world.kafka is not None:
+            self._cluster.heal()
         for process in self._processes:
             process.armed = None
 
@@ -79,3 +84,57 @@ class Nemesis(BaseNemesis):
 
     def _restore_store(self) -> None:
         self._world.store.unavailable = False
+
+    # ---- Kafka
+
+    @property
+    def _cluster(self) -> SimKafka:
+        assert self._world.kafka is not None
+        return self._world.kafka.cluster
+
+    def _inject(self, kind: str, arguments: list[Any]) -> None:
+        if self._world.kafka is not None or kind not in KAFKA_FAULTS:
+            super()._inject(kind, arguments)
+
+    def _draw_number(self, stream: RandomStream) -> list[int]:
+        return [stream.between(0, 1 << 20)]
+
+    def _draw_broker(self, stream: RandomStream) -> list[int]:
+        return [stream.between(0, len(BROKERS) - 1), stream.log_uniform(50 * MILLISECOND, 10 * SECOND)]
+
+    _draw_leader_change = _draw_terminate = _draw_early_timeout = _draw_expire = _draw_rebalance = _draw_number
+    _draw_deposed = _draw_silent_broker = _draw_broker
+
+    def _leader_change(self, seed: int) -> None:
+        self._cluster.move_leaders(seed)
+
+    def _deposed(self, broker: int, duration: int) -> None:
+        self._cluster.depose(broker, duration)
+
+    def _silent_broker(self, broker: int, duration: int) -> None:
+        self._cluster.freeze(broker, duration)
+
+    def _some_ids(self, seed: int) -> list[str]:
+        stream = RandomStream(seed, "ids")
+        return [name for name in self._cluster.transactions if stream.chance(0.5)]
+
+    def _terminate(self, seed: int) -> None:
+        for name in self._some_ids(seed):
+            self._cluster.terminate(name)
+        self._cluster.terminations = seed % 4
+
+    def _early_timeout(self, number: int) -> None:
+        self._cluster.early_timeouts = 1 + number % 8
+
+    def _expire(self, seed: int) -> None:
+        for name in self._some_ids(seed):
+            self._cluster.expire(name)
+
+    def _draw_retention(self, stream: RandomStream) -> list[int]:
+        return []
+
+    def _retention(self) -> None:
+        self._cluster.delete_records()
+
+    def _rebalance(self, shift: int) -> None:
+        self._cluster.group.rebalance(shift)

@@ -8,7 +8,26 @@ from typing import Any, Final
 
 from quorate.simulation.engine import nemesis, swarm
 from quorate.simulation.engine.scheduler import MICROSECOND, MILLISECOND, SECOND, RandomStream
+from quorate.simulation.transactions.kafka_workload import SMALL_RETAIN_BYTES
+from quorate.transactions.participants.kafka.participant import RETAIN_BYTES
 
+KAFKA_FAULTS: Final = (
+    "kafka_loss",
+    "late_requests",
+    "refused_records",
+    "slow_markers",
+    "no_read_right",
+    "old_epochs",
+    "leader_change",
+    "deposed",
+    "silent_broker",
+    "terminate",
+    "early_timeout",
+    "expire",
+    "retention",
+    "rebalance",
+)
+"""The faults that have an effect only with the option ``kafka``."""
 FAULTS: Final = (
     "die",
     "sleep",
@@ -23,11 +42,13 @@ FAULTS: Final = (
     "by_hand",
     "silent",
     "locked",
+    *KAFKA_FAULTS,
 )
 
 
 def draw(seed: int) -> dict[str, Any]:
     stream = RandomStream(seed, "options")
+    kafka = RandomStream(seed, "kafka options")
     return {
         "processes": stream.between(1, 4),
         "strands": stream.between(1, 3),
@@ -54,6 +75,13 @@ def draw(seed: int) -> dict[str, Any]:
         "skew": stream.choice((100, 1000, 5000)) * MILLISECOND,
         "duration": stream.between(5, 40) * SECOND,
         "faults": stream.between(2, 30),
+        "kafka": kafka.chance(0.5),
+        "kafka_timeout": kafka.choice((200, 1000, 4000, 20_000)) * MILLISECOND,
+        "retain_bytes": kafka.choice((0, SMALL_RETAIN_BYTES, SMALL_RETAIN_BYTES, RETAIN_BYTES)),
+        "max_open": kafka.choice((2, 16)),
+        "large_events": kafka.choice((0.0, 0.1)),
+        "consumers": kafka.chance(0.7),
+        "kafka_loss_rate": kafka.choice((0.005, 0.05)),
         "enabled": nemesis.enabled(seed, FAULTS),
         "schedule": None,
     }
@@ -68,6 +96,9 @@ def smaller(options: Mapping[str, Any]) -> list[tuple[str, dict[str, Any]]]:
     change = reductions.add
     if options["transactions"] > 1:
         change("half the transactions", transactions=options["transactions"] // 2)
+    change("no Kafka", kafka=False)
+    change("no consumers", consumers=False)
+    change("no large events", large_events=0.0)
     change("one process", processes=1)
     change("one task per process", strands=1)
     change("one of each database", postgres=min(1, options["postgres"]), mariadb=1)

@@ -7,6 +7,8 @@ from quorate.kv.client.records import put
 from quorate.simulation.engine import trace as kinds
 from quorate.simulation.engine.scheduler import SECOND, RandomStream
 from quorate.simulation.transactions.executor import PendingResult, VirtualExecutor
+from quorate.simulation.transactions.kafka_cluster import NAME as KAFKA
+from quorate.simulation.transactions.kafka_workload import KafkaWorkload
 from quorate.simulation.transactions.servers import SimDatabase, SimPostgres, SimSession
 from quorate.simulation.transactions.world import SPACE, World
 from quorate.transactions import gtid as gtids
@@ -47,6 +49,9 @@ class CoordinatorProcess:
             participant = kind(server.name, pool, "db")
             self.participants[server.name] = participant
         self.log = KvLog(cast(Any, world.store), SPACE)
+        self.kafka = None if world.kafka is None else KafkaWorkload(world, world.kafka, self.name, self.log)
+        if self.kafka is not None:
+            self.participants[KAFKA] = self.kafka.participant
         skew = world.options["skew"] / SECOND if "skew" in world.options["enabled"] else 0.0
         self.skew = (self.stream.between(0, 2000) / 1000 - 1) * skew
         self.executor = VirtualExecutor(world.scheduler, lambda: world.seconds() + self.skew, self._at_point)
@@ -54,7 +59,8 @@ class CoordinatorProcess:
         """The pending fault: [protocol points until it fires, "die", "sleep" or "silent", duration in nanoseconds]."""
         self.slept = 0
         """The total time for which the process was paused, in nanoseconds."""
-        self.idle = 0
+        self.running = 0
+        """The number of the application's flows that have not ended."""
         self.reports: list[SweepReport] = []
 
     def _connect(self, server: SimDatabase) -> PendingResult:
@@ -111,13 +117,19 @@ class CoordinatorProcess:
     def start(self, strands: int, transactions: int, until: int) -> None:
         for number in range(strands):
             stream = RandomStream(self.world.seed, f"work {self.number} {number}")
-            self.executor.start(self._work(stream, transactions, until), self._on_finished)
-        self.executor.start(self._sweep_periodically(until), self._on_finished)
+            self._spawn(self._work(stream, transactions, until))
+        self._spawn(self._sweep_periodically(until))
+        if self.kafka is not None and self.world.options["consumers"]:
+            self._spawn(self.kafka.consume(self._process_inputs, until))
+
+    def _spawn(self, flow: Flow[None]) -> None:
+        self.running += 1
+        self.executor.start(flow, self._on_finished)
 
     def _on_finished(self, result: Done[Any] | Failed) -> None:
         if isinstance(result, Failed):
             raise result.error
-        self.idle += 1
+        self.running -= 1
 
     def _work(self, stream: RandomStream, transactions: int, until: int) -> Flow[None]:
         options = self.world.options
@@ -125,9 +137,16 @@ class CoordinatorProcess:
             yield from sleep(stream.around(options["think"]) / SECOND)
             if self.world.scheduler.now >= until:
                 return
-            yield from self._transact(stream)
+            yield from self._transact(stream, {}, PendingResult())
 
-    def _transact(self, stream: RandomStream) -> Flow[None]:
+    def _process_inputs(self, inputs: dict[int, range]) -> PendingResult:
+        """Start a transaction of the consumer, which continues while an early acknowledgement is being applied."""
+        outcome = PendingResult()
+        self._spawn(self._transact(self.stream, inputs, outcome))
+        return outcome
+
+    def _transact(self, stream: RandomStream, inputs: dict[int, range], outcome: PendingResult) -> Flow[None]:
+        """Run a transaction that processes ``inputs``. ``outcome`` resolves to what the application is told."""
         world, options = self.world, self.world.options
         moment = world.seconds() + self.skew
         gtid = gtids.new(SPACE, moment, options["timeout"] / SECOND, stream.between(0, (1 << 80) - 1))
@@ -138,7 +157,10 @@ class CoordinatorProcess:
             yield from with_timeout(options["timeout"] / SECOND, self._enlist(stream, gtid, parts, wrote, sessions))
         except QuorateError:
             yield from self._abort(parts, sessions)
+            outcome.resolve(Done("aborted"))
             return
+        if self.kafka is not None:
+            parts.append(self.kafka.enlist(gtid, inputs))
         world.wrote[gtid.text] = wrote
         if "votes_no" in options["enabled"] and stream.chance(options["no_rate"]):
             try:
@@ -150,7 +172,8 @@ class CoordinatorProcess:
             world.with_write_set.add(gtid.text)
             write_set = KvWrites([], [put(f"ride/{gtid.text}", b"")])
         world.note(self.name, f"commit {gtid.text}")
-        yield from self._commit(gtid, parts, write_set, stream.chance(options["early"]))
+        yield from self._commit(gtid, parts, write_set, stream.chance(options["early"]), outcome)
+        world.overdue += world.seconds() + self.skew > gtid.deadline
         for session in sessions:
             session.disconnect()
 
@@ -189,14 +212,19 @@ class CoordinatorProcess:
             session.disconnect()
 
     def _commit(
-        self, gtid: gtids.Gtid, parts: list[EnlistedBranch], write_set: KvWrites | None, early: bool
+        self,
+        gtid: gtids.Gtid,
+        parts: list[EnlistedBranch],
+        write_set: KvWrites | None,
+        early: bool,
+        outcome: PendingResult,
     ) -> Flow[None]:
         world = self.world
         reported = "doubt"
         ended: CommitResult | None = None
         # One of the application's own statements may have waited past the deadline.
         slept, due = self.slept, max(gtid.deadline, world.seconds() + self.skew)
-        sessions = {part.name: part.participant.session_of(part.branch) for part in parts}
+        sessions = {part.name: part.participant.session_of(part.branch) for part in parts if part.name != KAFKA}
         try:
             ended = yield from commit(gtid, parts, self.log, self.name, write_set, early)
             reported = "committed"
@@ -208,7 +236,7 @@ class CoordinatorProcess:
             if LOST in str(error) or ("the time was up before" in str(error) and broken):
                 world.lost.add(gtid.text)
         except HeuristicOutcomeError as error:
-            self._heuristic(gtid.text, str(error))
+            self._heuristic(gtid.text, error.others)
             reported = "heuristic"
         except NotYetAppliedError:
             reported = "committed"
@@ -222,22 +250,32 @@ class CoordinatorProcess:
         world.reported[gtid.text] = reported
         world.probes[f"told {reported}"] += 1
         world.note(self.name, f"told {reported} {gtid.text}")
+        if ended is not None and not ended.applied:
+            outcome.resolve(Done(reported))
         try:
             if ended is not None and ended.decided is not None:
                 if not ended.applied:
                     yield from apply(ended.decided, ended.parts, self.log)
                 yield from call_method("log: amend", self.log, "amend", [finished(ended.decided)])
         except HeuristicOutcomeError as error:
-            self._heuristic(gtid.text, str(error))
+            self._heuristic(gtid.text, error.others)
         except QuorateError:
             world.probes["left to recovery"] += 1
         finally:
             for part in parts:
                 part.participant.let_go(part.branch)
+        outcome.resolve(Done(reported))
 
-    def _heuristic(self, gtid: str, reported: str) -> None:
-        if not self.world.ended_outside_protocol(gtid):
-            self.world.report_violation(f"heuristic: {gtid}: {reported}")
+    def _heuristic(self, gtid: str, outcomes: dict[str, str]) -> None:
+        world = self.world
+        for participant, what in outcomes.items():
+            if participant == KAFKA and world.kafka is not None:
+                world.kafka.alerts.add(gtid)
+                justified = gtid in world.kafka.given_up
+            else:
+                justified = world.ended_outside_protocol(gtid)
+            if not justified:
+                world.report_violation(f"heuristic: {gtid}: {participant} {what}")
 
     # ---- recovery
 
@@ -262,6 +300,8 @@ class CoordinatorProcess:
         self.world.probes["recovery aborted"] += len(report.aborted)
         self.world.probes["forgotten"] += report.forgotten
         for gtid, participant, what in report.heuristic:
-            self._heuristic(gtid, f"{participant} {what}")
+            self._heuristic(gtid, {participant: what})
+        if self.world.kafka is not None:
+            self.world.kafka.alerts.update(gtid for gtid, participant in report.unknown if participant == KAFKA)
         self.reports.append(report)
         return report

@@ -11,6 +11,7 @@ from quorate.simulation.engine.result import Result
 from quorate.simulation.engine.scheduler import SECOND
 from quorate.simulation.transactions import options as swarm
 from quorate.simulation.transactions.faults import Nemesis
+from quorate.simulation.transactions.kafka_cluster import NAME as KAFKA
 from quorate.simulation.transactions.processes import CoordinatorProcess
 from quorate.simulation.transactions.world import World
 from quorate.transactions.protocol.flow import Done, Failed
@@ -38,8 +39,12 @@ class Run(run.Run[World]):
             self._recover()
         if not world.failure:
             world.check_final_state()
+        if world.kafka is not None and not world.failure:
+            world.kafka.check_final_state(world.reported, len(self.processes), world.store.failures + world.overdue)
         world.commits = sum(world.outcomes.values())
         lanes = [*[process.name for process in self.processes], *[server.name for server in world.servers]]
+        if world.kafka is not None:
+            lanes.append(KAFKA)
         return self.result(self.nemesis.schedule, len(world.wrote), lanes)
 
     def _start_process(self) -> None:
@@ -60,7 +65,7 @@ class Run(run.Run[World]):
         while not self._clean and not world.failure:
             if world.scheduler.now > limit:
                 left = [f"{server.name}: {', '.join(server.left())}" for server in world.servers if server.left()]
-                left += world.unfinished()
+                left += world.unfinished() + self._left_in_kafka()
                 left += [f"{process.name} is still working" for process in self.processes if self._is_working(process)]
                 last = fresh.reports[-1].__dict__ if fresh.reports else "no sweep"
                 world.report_violation(f"liveness: recovery does not finish: {'; '.join(left)}; {last}")
@@ -70,7 +75,10 @@ class Run(run.Run[World]):
         self.recovery = world.scheduler.now - healed
 
     def _is_working(self, process: CoordinatorProcess) -> bool:
-        return process.executor.alive and process.idle <= self.options["strands"]
+        return process.executor.alive and process.running > 0
+
+    def _left_in_kafka(self) -> list[str]:
+        return [] if self.world.kafka is None else self.world.kafka.left()
 
     def _swept(self, result: Done[Any] | Failed) -> None:
         if isinstance(result, Failed):
@@ -78,7 +86,8 @@ class Run(run.Run[World]):
         report = result.value
         world = self.world
         working = any(self._is_working(process) for process in self.processes[:-1])
-        clean = not (report.in_doubt or report.unreachable or report.unknown)
+        unknown = [gtid for gtid, _ in report.unknown if not world.is_unknown(gtid)]
+        clean = not (report.in_doubt or report.unreachable or unknown or self._left_in_kafka())
         # Late writes to the store must be swept too.
         self._clean = clean and not world.unfinished() and not working and not world.store.pending_writes
 

@@ -3,7 +3,7 @@
 Replication is simulated separately, in ``paxos``.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from quorate.kv.client.errors import ConflictError, DeadlineExceededError, LockedError
@@ -33,6 +33,10 @@ class SimStore:
         """The probability that a transaction's commit finds its keys locked by another one until its deadline."""
         self.pending_writes = 0
         """The number of writes that timed out but will still be applied."""
+        self.failures = 0
+        """The number of requests that timed out."""
+        self.observer: Callable[[bytes, bytes], None] | None = None
+        """Receives the key and the value of each applied put."""
 
     # ---- the client API
 
@@ -61,6 +65,7 @@ class SimStore:
     def _request(self, work: Any, write: bool = False) -> PendingResult:
         pending = PendingResult()
         if self.unavailable or (self.loss_rate and self._stream.chance(self.loss_rate)):
+            self.failures += 1
             done = write and self._stream.chance(0.5)
             if done:
                 # The client times out, but the write is applied, perhaps much later.
@@ -116,3 +121,5 @@ class SimStore:
                 version = 1 if before is None else before.version + 1
                 created = self.revision if before is None else before.created
                 self.items[write.key] = StoredItem(write.key, write.value, version, created, self.revision)
+                if self.observer is not None:
+                    self.observer(write.key, write.value)

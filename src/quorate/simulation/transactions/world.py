@@ -5,6 +5,7 @@ from typing import Any
 from quorate.simulation.engine import trace as kinds
 from quorate.simulation.engine import world
 from quorate.simulation.engine.scheduler import SECOND, RandomStream
+from quorate.simulation.transactions.kafka_invariants import KafkaInvariants
 from quorate.simulation.transactions.mysql import SimMySQL
 from quorate.simulation.transactions.servers import EPOCH, BranchObserver, SimDatabase, SimMariaDB, SimPostgres
 from quorate.simulation.transactions.store import SimStore
@@ -36,6 +37,11 @@ class World(world.World):
         self.store.loss_rate = options["loss_rate"] if "lost_answers" in enabled else 0.0
         self.store.late = options["late_rate"] if "late_writes" in enabled else 0.0
         self.store.locked = options["no_rate"] if "locked" in enabled else 0.0
+        self.kafka = KafkaInvariants(self, self.record) if options["kafka"] else None
+        if self.kafka is not None:
+            self.store.observer = self.kafka.observe
+        self.overdue = 0
+        """The number of transactions that were not finished by their deadline."""
         self.wrote: dict[str, list[str]] = {}
         """For each transaction, the servers that it wrote to before its commit began."""
         self.reported: dict[str, str] = {}
@@ -178,4 +184,8 @@ class World(world.World):
         A coordinator that records its completion late recreates a deleted record, but as done.
         """
         records = [unpack(item.value) for key, item in self.store.items.items() if b"/d/" in key]
-        return [record.gtid.text for record in records if not record.done]
+        return [record.gtid.text for record in records if not record.done and not self.is_unknown(record.gtid.text)]
+
+    def is_unknown(self, gtid: str) -> bool:
+        """Return whether Kafka can no longer show the transaction's outcome, so that recovery cannot finish it."""
+        return self.kafka is not None and self.kafka.is_unknown(gtid)
