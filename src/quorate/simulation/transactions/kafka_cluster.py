@@ -357,7 +357,7 @@ class SimKafka:
             return {"base_offset": offset}
 
         (topic,) = message["topic_data"]
-        common = {"record_errors": [], "error_message": None}
+        common: Message = {"record_errors": [], "error_message": None}
         rows = [
             {"index": row["index"], **common, **_attempt(partial(append, row["index"], row["records"]))}
             for row in topic["partition_data"]
