@@ -26,6 +26,8 @@ _MIN_TIMEOUT: Final = 3_000 * MILLISECOND
 compute.
 """
 _VERSIONS: Final = {Api.SASL_HANDSHAKE: 1, Api.SASL_AUTHENTICATE: 2}
+_ITERATIONS_MAX: Final = 1_000_000
+"""Bounds the time for which a server can make its client compute. Kafka stores credentials with at most 16,384."""
 _RENEWAL_PERCENT: Final = 80
 """The part of a session's lifetime after which it is renewed. The rest is for requests that are already on the way."""
 
@@ -56,8 +58,10 @@ def _scram(login: Login, hash_name: str, nonce: str) -> ClientExchange:
         combined_nonce = fields["r"]
     except (KeyError, ValueError):
         raise PermissionError(f"SCRAM: invalid server-first message: {challenge[:100]!r}") from None
-    if not combined_nonce.startswith(nonce) or iterations < 1:
-        raise PermissionError("SCRAM: the server nonce does not start with the client nonce, or iterations is below 1")
+    if not combined_nonce.startswith(nonce):
+        raise PermissionError("SCRAM: the server nonce does not start with the client nonce")
+    if not 1 <= iterations <= _ITERATIONS_MAX:
+        raise PermissionError(f"SCRAM: the server asks for {iterations} iterations, expected 1 to {_ITERATIONS_MAX}")
     salted = pbkdf2_hmac(hash_name, login.password.encode(), salt, iterations)
     key = hmac.digest(salted, b"Client Key", hash_name)
     final = f"c=biws,r={combined_nonce}"
