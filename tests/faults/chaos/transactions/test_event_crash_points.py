@@ -34,6 +34,8 @@ from tests.support.kv_cluster import KvCluster
 from quorate.kv.protocol.decisions import GRACE_SECONDS
 
 AT_ONCE = 4
+BATCH = 40
+"""The number of processes for one call of ``crash_each``, which has a time limit."""
 ACCOUNTS = 2000
 ROUNDS = 8
 """The number of attempts to reach a point. On a busy machine, a transaction may time out before it."""
@@ -90,6 +92,8 @@ class Stage:
         self._folder = folder
         self._all_steps = all_steps
         self._files = itertools.count()
+        self._certain: dict[int, int] = {}
+        """The number of transfers of each account whose coordinator has died right before or after its decision."""
         kafka.abort_all()
         bank.roll_back_all()
         bank.open()
@@ -102,7 +106,8 @@ class Stage:
         number = len(self.tasks) + 1
         task = Task(
             postgres=self.bank.postgres.conninfo,
-            mysql=self.bank.mariadb.parameters,
+            # With TLS, PyMySQL loads the system's CAs for each connection, which takes longer than a transfer.
+            mysql=self.bank.mariadb.parameters | {"ssl_disabled": True},
             kafka=self.kafka.cluster.bootstrap,
             decisions=self._decisions,
             space=f"{self.prefix}{number}",
@@ -130,6 +135,7 @@ class Stage:
                 break
             self.short += SHORT
         assert len(ready) == count
+        self._certain |= {task["account"]: int(scenario.crash == DECIDED) for task in ready}
         if scenario.crash == PREPARED:
             # Recovery aborts only a transaction that is overdue.
             time.sleep(self.short + GRACE_SECONDS)
@@ -167,7 +173,8 @@ class Stage:
     def crash(self, tasks: list[Task]) -> list[Task]:
         """Run each task in a process that is killed at its point. Return those that have reached it."""
         tasks = [changed_task(task, struck=str(self._folder / f"struck-{next(self._files)}")) for task in tasks]
-        crash_each(event_worker.__name__, [dict(task) for task in tasks], AT_ONCE)
+        for first in range(0, len(tasks), BATCH):
+            crash_each(event_worker.__name__, [dict(task) for task in tasks[first : first + BATCH]], AT_ONCE)
         return [task for task in tasks if Path(task["struck"]).exists()]
 
     @contextmanager
@@ -224,7 +231,7 @@ class Stage:
         until(lambda: self.kafka.is_stable(EVENTS, PARTITIONS), "no partition has an open transaction", TIMEOUT_S)
         rows = Counter(self.bank.pg_run("select name, account from transfers"))
         assert Counter(self.bank.my_run("select name, account from transfers")) == rows
-        assert set(rows.values()) == {1}
+        assert set(rows.values()) <= {1}
         names = {name for name, _ in rows}
         records = self.kafka.read_committed(EVENTS, range(PARTITIONS))
         events = Counter((partition, value.decode()) for partition, value in records if self.prefix in value.decode())
@@ -238,6 +245,7 @@ class Stage:
 
     def verify_transfers(self) -> None:
         counts = self.verify()
+        assert {account: counts[account] for account in self._certain} == self._certain
         moved = [AMOUNT * counts[account] for account in range(1, ACCOUNTS + 1)]
         assert self.bank.balances() == [(START - amount, START + amount) for amount in moved]
 
@@ -360,7 +368,8 @@ IN_CI = {
 def case(kind: str, size: int, all_steps: bool, *arguments: Any) -> Any:
     names = [getattr(argument, "__name__", str(argument)) for argument in arguments]
     name = "-".join([kind, f"x{size}", *names, *(["all"] if all_steps else [])])
-    return pytest.param((kind, size, all_steps), *arguments, id=name, marks=[pytest.mark.soak] if all_steps else [])
+    marks = [pytest.mark.timeout(900), *([pytest.mark.soak] if all_steps else [])]
+    return pytest.param((kind, size, all_steps), *arguments, id=name, marks=marks)
 
 
 CLUSTERS = [(kind, size) for size in (1, 3) for kind in (OURS, APACHE)]
