@@ -100,8 +100,7 @@ class Servers:
 
     @contextmanager
     def _my(self) -> Iterator[Any]:
-        # mixed value types
-        connection = pymysql.connect(**self.mariadb.parameters, autocommit=True)  # type: ignore[call-overload]
+        connection = pymysql.connect(**self.mariadb.parameters, autocommit=True)
         try:
             with connection.cursor() as cursor:
                 yield cursor
@@ -144,7 +143,7 @@ class Servers:
         for decisions in (self.endpoints.folder / "decisions", ",".join(self.endpoints.kv)):
             participants = [
                 transactions.Postgres("orders", self.postgres.conninfo),
-                transactions.MariaDB("stock", **self.mariadb.parameters),  # type: ignore[arg-type]  # mixed value types
+                transactions.MariaDB("stock", **self.mariadb.parameters),
             ]
             with Coordinator(decisions, participants, space="bench", sweep_every=None, keep=0.0) as coordinator:
                 coordinator.sweep()

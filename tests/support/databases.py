@@ -412,7 +412,7 @@ def _mysql_data(version: str) -> Path:
     """Return a new data directory for servers to copy, because creating one takes seconds."""
     data = Path(_scratch().name) / f"{version}-data"
     options = [f"--{name}={value}" for name, value in _SMALL_MYSQL.items()]
-    command = [INSTALLED / version / "bin/mysqld", "--no-defaults", "--initialize-insecure", f"--datadir={data}"]
+    command = [str(INSTALLED / version / "bin/mysqld"), "--no-defaults", "--initialize-insecure", f"--datadir={data}"]
     done = subprocess.run([*command, *options, "--innodb-flush-method=nosync"], capture_output=True, text=True)
     assert done.returncode == 0, done.stderr[-2000:]
     # Each copy must make its own server UUID.

@@ -166,7 +166,10 @@ class XaDatabase(XaParticipant):
             )
         except (pymysql.Error, OSError) as error:
             raise ConnectionBrokenError(f"{self.name}: {error}") from error
-        return AiomysqlSession(connection)
+        session = AiomysqlSession(connection)
+        # On MySQL, aiomysql's handshake selects another collation than a reset does. All transactions get the latter.
+        session.reset()
+        return session
 
 
 class MariaDB(XaDatabase, MariaDBParticipant):

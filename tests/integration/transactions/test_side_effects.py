@@ -266,8 +266,7 @@ EFFECT_QUERIES = {
 @only_mariadb
 def test_documented_limits_match_the_servers(scene: Bank, decisions: Path) -> None:
     orders, _ = scene.participants()
-    # a dict of several types
-    stock = MariaDB("stock", ignore_tables=["loose"], **scene.mariadb.parameters)  # type: ignore[arg-type]
+    stock = MariaDB("stock", ignore_tables=["loose"], **scene.mariadb.parameters)
     seen: dict[str, int] = {}
     with Coordinator(
         decisions, [orders, stock, no_voter()], sweep_every=None, timeout=TRANSACTION_TIMEOUT
