@@ -82,6 +82,11 @@ class Observer:
         """Wait until consumers can see the outcome of every transaction that has ended."""
         wait_until(lambda: set(self.unfinished().values()) <= {"Ongoing"}, TIMEOUT_S, "the markers are written")
 
+    def prepare_for_crash(self) -> None:
+        """Let Apache Kafka become idle, because version 4.4 was seen to leave a hanging transaction."""
+        if self.cluster.kind == APACHE:
+            self.wait_for_markers()
+
     def abort_all(self) -> None:
         """Abort the open transactions, as an operator does."""
 

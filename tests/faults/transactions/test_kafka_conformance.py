@@ -87,6 +87,7 @@ class KafkaHarness(Harness):
 
     def restart(self) -> None:
         cluster = self.observer.cluster
+        self.observer.prepare_for_crash()
         cluster.close()
         cluster.start()
         cluster.serving()

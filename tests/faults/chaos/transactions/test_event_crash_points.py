@@ -329,6 +329,7 @@ def kafka_coordinator_dies(stage: Stage, tasks: list[Task]) -> list[Task]:
         reached = _server_dies(stage, tasks, victim)
     else:
         with stage.paused(tasks) as (reached, _):
+            stage.kafka.prepare_for_crash()
             victim.kill()
         stage.recover(tasks)
         victim.start()
@@ -338,6 +339,7 @@ def kafka_coordinator_dies(stage: Stage, tasks: list[Task]) -> list[Task]:
 
 def _server_dies(stage: Stage, tasks: list[Task], server: Any) -> list[Task]:
     with stage.paused(tasks) as (reached, resume):
+        stage.kafka.prepare_for_crash()
         server.kill()
         resume.set()
         server.start()
