@@ -371,13 +371,14 @@ def test_longest_names_have_their_locks_shown(mysql: XaServer) -> None:
         run(stock.rollback(branch))
 
 
-def test_tidy_does_not_wait_for_prepared_branches(mysql: XaServer) -> None:
-    with opened(mysql) as stock:
+def test_tidy_does_not_wait_for_locked_rows(mysql: XaServer) -> None:
+    with opened(mysql) as stock, mysql.connect() as other:
         branch = prepared(stock, ADD)
         rows = ", ".join(f"({n}, 'q.facts.{n}', 'stock', 0)" for n in range(1200))
         mysql.query(f"insert into quorate_txn values {rows}")
+        execute(other, "begin", "select * from quorate_txn where until = 7 for update")
         run(stock.tidy(time.time() + 3600, "facts"))
-        assert mysql.query("select * from quorate_txn where until < 1200") == []
+        assert mysql.query("select until from quorate_txn where until < 1200") == [(7,)]
         run(stock.commit(branch))
         assert run(stock.outcome(branch)) is Outcome.COMMITTED
 
@@ -439,8 +440,8 @@ def test_first_login_after_a_restart(mysql: XaServer, decisions: Path) -> None:
         async with transactions.Coordinator(
             decisions, participants, sweep_every=None, timeout=TRANSACTION_TIMEOUT
         ) as coordinator:
-            # asyncmy cannot log in first without TLS. The coordinator's check has filled the cache for it.
-            own = [await asyncmy.connect(**address), await aiomysql.connect(**address)]
+            # Without TLS, asyncmy needs an earlier login of the same user.
+            own = [await aiomysql.connect(**address), await asyncmy.connect(**address)]
             for what in ("stock", *own):
                 mysql.query("flush privileges")
                 async with coordinator.transaction() as tx, (await tx.enlist(what)).cursor() as cursor:

@@ -36,6 +36,8 @@ class SimMySQL(SimMariaDB):
         if "SELECT until, gtrid, branch" in statement:
             names = [name.encode().split(b"/") for name in self._expired(statement)]
             return StatementResult("", [(0, gtrid, branch) for gtrid, branch in names])
+        if statement.endswith("SKIP LOCKED"):
+            return StatementResult("", [(0, *map(bytes.fromhex, key)) for key in _KEY.findall(statement)])
         if "DELETE w FROM" in statement:
             for gtrid, branch in _KEY.findall(statement):
                 self.witnesses.pop(xid_name(gtrid, branch), None)

@@ -8,7 +8,8 @@ Sources: MySQL 8.4, "XA Transactions", "Restrictions on XA Transactions", "Multi
 """
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from typing import Any
 
 from quorate.transactions.drivers.session import Script, Session, SqlError, StatementResult
 from quorate.transactions.errors import ConfigurationError
@@ -81,7 +82,7 @@ class MySQLParticipant(XaParticipant):
         return found
 
     def tidy(self, before: float, space: str) -> Flow[None]:
-        """Delete the witness rows of the space that are no longer needed. A batch with a locked row is skipped."""
+        """Delete the witness rows of the space that are no longer needed. Locked rows are left for later."""
         # In autocommit mode, this level reads only committed rows and locks none.
         found = yield from self._on_source(
             "tidy",
@@ -90,16 +91,21 @@ class MySQLParticipant(XaParticipant):
             ignore=(NO_SUCH_TABLE,),
         )
         for start in range(0, len(found.rows), _DELETE_ROWS):
-            keys = ", ".join(
-                f"ROW({until}, X'{gtrid.hex()}', X'{branch.hex()}')"
-                for until, gtrid, branch in found.rows[start : start + _DELETE_ROWS]
+            batch = self._rows_of(found.rows[start : start + _DELETE_ROWS])
+            free = yield from self._execute_pooled(
+                f"SELECT w.until, w.gtrid, w.branch FROM {batch} FOR UPDATE OF w SKIP LOCKED", "tidy, skip locked"
             )
-            # With a list of keys after IN, MySQL scans the table even if the index is forced.
-            delete = (
-                f"DELETE w FROM (VALUES {keys}) k (until, gtrid, branch) STRAIGHT_JOIN {self._table} w FORCE INDEX "
-                "(PRIMARY) ON (w.until, w.gtrid, w.branch) = (k.until, k.gtrid, k.branch)"
-            )
-            yield from self._on_source("tidy, delete", NO_WAIT, delete, ignore=(LOCK_WAIT,))
+            if free.rows:
+                delete = f"DELETE w FROM {self._rows_of(free.rows)}"
+                yield from self._on_source("tidy, delete", NO_WAIT, delete, ignore=(LOCK_WAIT,))
+
+    def _rows_of(self, keys: Sequence[Sequence[Any]]) -> str:
+        """Return a join that reads only the witness rows with these keys, as ``w``. With IN, MySQL reads them all."""
+        rows = ", ".join(f"ROW({until}, X'{gtrid.hex()}', X'{branch.hex()}')" for until, gtrid, branch in keys)
+        return (
+            f"(VALUES {rows}) k (until, gtrid, branch) STRAIGHT_JOIN {self._table} w FORCE INDEX (PRIMARY) "
+            "ON (w.until, w.gtrid, w.branch) = (k.until, k.gtrid, k.branch)"
+        )
 
     # ---- For operators
 
