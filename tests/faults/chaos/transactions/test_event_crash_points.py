@@ -339,7 +339,11 @@ def kafka_coordinator_dies(stage: Stage, tasks: list[Task]) -> list[Task]:
 
 def _server_dies(stage: Stage, tasks: list[Task], server: Any) -> list[Task]:
     with stage.paused(tasks) as (reached, resume):
-        stage.kafka.prepare_for_crash()
+        if server in stage.kafka.cluster.nodes:
+            if stage.kafka.cluster.kind == APACHE and tasks[0]["kafka_timeout"] < NEVER:
+                # See ``Observer.prepare_for_crash``.
+                stage.wait_for_kafka_timeout()
+            stage.kafka.prepare_for_crash()
         server.kill()
         resume.set()
         server.start()
