@@ -18,6 +18,7 @@ import asyncmy
 import pymysql
 import pytest
 import sqlalchemy
+import uvloop
 from tests.support.bank import INNODB_SECONDS, TRANSACTION_TIMEOUT, until
 from tests.support.database_harnesses import RESTARTS, PostgresHarness, XaHarness
 from tests.support.databases import (
@@ -40,6 +41,7 @@ from quorate.transactions import Branch, ConfigurationError, Outcome, Participan
 from quorate.transactions.conformance import RULES, Conformance, Harness
 from quorate.transactions.drivers import session_for
 from quorate.transactions.errors import StepTimeoutError
+from quorate.transactions.executors.aio import AsyncExecutor
 from quorate.transactions.executors.blocking import BlockingExecutor
 from quorate.transactions.gtid import RANDOM_BITS, SPACE_MAX, new
 from quorate.transactions.protocol.flow import with_timeout
@@ -359,6 +361,12 @@ def test_step_that_waits_after_its_first_response_times_out(mysql: XaServer, tls
         with contextlib.suppress(transactions.UnknownBranchError):
             run(stock.commit(branch))
         assert run(stock.outcome(branch)) is Outcome.COMMITTED
+
+
+def test_response_in_several_parts_is_read_under_uvloop(either: XaServer) -> None:
+    with opened(either) as stock:
+        flow = stock._on_source("parts", "SELECT 1", "DO SLEEP(0.1)")
+        assert uvloop.run(AsyncExecutor().run(flow)).rows == [(1,)]
 
 
 def test_longest_names_have_their_locks_shown(mysql: XaServer) -> None:

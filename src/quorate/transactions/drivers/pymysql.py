@@ -149,6 +149,10 @@ class PyMySQLRequest:
         if self._read_done():
             self.complete = True
             return True
+        sock = self._connection._sock
+        if sock is not None:
+            # uvloop makes the descriptors that it watches non-blocking, and PyMySQL then fails on a late packet.
+            sock.settimeout(sock.gettimeout())
         if self._first:
             self._read_first()
         try:
