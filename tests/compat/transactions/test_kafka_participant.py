@@ -78,7 +78,7 @@ class Shop:
         def served() -> bool:
             with Wire("127.0.0.1", self.cluster.nodes[0].port) as wire:
                 responses.append(wire.request(api, version, **fields))
-            return responses[-1]["error_code"] != 51
+            return bool(responses[-1]["error_code"] != 51)
 
         wait_until(served, TIMEOUT, f"{api} is served")
         assert responses[-1]["error_code"] == 0

@@ -66,7 +66,7 @@ def test_last_offset_of_a_partition_counts() -> None:
 
 def test_mutable_value_is_copied() -> None:
     events, value = Events("events"), bytearray(b"a")
-    events.send("orders", value)
+    events.send("orders", value)  # type: ignore[arg-type]  # callers without type checks pass buffers
     value[0] = 0
     assert events.seal()[0][0].value == b"a"
 
