@@ -1,6 +1,6 @@
 """A tree cache uses the result of its own write only if no other change can have followed."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 import pytest
 
@@ -109,3 +109,32 @@ def test_a_removal_is_delivered_with_the_sibling_whose_zxid_the_parent_shows() -
     while reads:
         reply()
     assert batches == [{"", "removed", "sibling"}]
+
+
+def test_a_listener_that_raises_does_not_stop_the_cache() -> None:
+    reads: list[Done] = []
+    scheduled: list[Callable[[], None]] = []
+    batches: list[bool] = []
+    results: list[bool] = []
+
+    def listener(found: list[ChildData], whole: bool) -> Iterator[None]:
+        batches.append(whole)
+        yield
+        if len(batches) == 1:
+            raise ZeroDivisionError
+
+    def settle() -> None:
+        while scheduled or reads:
+            if reads:
+                reads.pop()(Reply(0, 1, (b"", STAT)))
+            else:
+                scheduled.pop()()
+
+    cache = TreeCache("/tree", lambda request, done: reads.append(done), scheduled.append, listener)
+    cache.open()
+    cache.after(results.append)
+    with pytest.raises(ZeroDivisionError):
+        settle()
+    cache.after(results.append)
+    settle()
+    assert (batches, results) == ([True, True], [False, True])

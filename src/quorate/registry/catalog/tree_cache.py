@@ -289,12 +289,15 @@ class TreeCache:
             return bool(self._changed)
         return any(path in round.requested or path.rpartition("/")[0] in round.requested for path in self._changed)
 
+    def _fail_round(self) -> None:
+        """End the round without a complete batch. The next round reads everything."""
+        self._round = None
+        self._needs_full_read = True
+        self._fail_waiters()
+
     def _end(self, round: _Round) -> None:
         if round.denied:
-            # The next round reads everything, in case access has been granted.
-            self._round = None
-            self._needs_full_read = True
-            self._fail_waiters()
+            self._fail_round()
             return
         skip = len(self.root) + 1
         found = []
@@ -311,9 +314,13 @@ class TreeCache:
         """Run the listener's next step, and end the round after the last one."""
         if round is not self._round:
             return
-        for _ in steps or ():
-            self._soon(lambda: self._deliver(round, steps))
-            return
+        try:
+            for _ in steps or ():
+                self._soon(lambda: self._deliver(round, steps))
+                return
+        except Exception:
+            self._fail_round()  # A round that never ends would keep all later changes from the listener.
+            raise
         self._round = None
         ending, self._ending = self._ending, []
         for done in ending:
