@@ -24,7 +24,7 @@ class DelayedOperation(Protocol):
     """Whether the operation has completed, and no longer needs its timeout."""
 
     def on_expiration(self) -> None:
-        """Handle the timeout. This must set ``completed``."""
+        """Handle the timeout. The purgatory has dropped the operation, which may add itself again."""
 
 
 class Purgatory:
