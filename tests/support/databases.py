@@ -66,19 +66,26 @@ def why_no_mysql() -> str:
 
 @functools.cache
 def _scratch() -> tempfile.TemporaryDirectory[str]:
-    """Return a folder that every account can read, and that is deleted when this process exits."""
-    made = tempfile.TemporaryDirectory(prefix="quorate-")
+    """Return a folder with a short path that every account can read. It is deleted when this process exits."""
+    made = tempfile.TemporaryDirectory(prefix="quorate-", dir="/tmp")
     os.chmod(made.name, 0o755)
     return made
 
 
 @functools.cache
 def _readable(version: str) -> Path:
-    """Return the folder of an installed server. It is copied if the server's account may be unable to reach it."""
+    """Return the folder of an installed PostgreSQL. It is copied if the server's account may be unable to reach it."""
     folder = (INSTALLED / version).resolve()
     if os.geteuid() != 0 or all(parent.stat().st_mode & 0o001 for parent in folder.parents):
         return folder
-    return Path(shutil.copytree(folder, Path(_scratch().name) / version, symlinks=True))
+    copy = Path(shutil.copytree(folder, Path(_scratch().name) / "pg", symlinks=True))
+    # The programs contain the path of their folder. Its replacement must have the same length.
+    old = bytes(folder)
+    new = bytes(copy).ljust(len(old), b"/")
+    assert len(new) == len(old), f"{copy} is longer than {folder}"
+    for program in (copy / "bin/initdb", copy / "bin/postgres"):
+        program.write_bytes(program.read_bytes().replace(old, new))
+    return copy
 
 
 def why_no_pgbouncer() -> str:
