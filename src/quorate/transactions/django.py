@@ -21,10 +21,9 @@ from typing import Any
 
 from quorate.common.extras import importing
 from quorate.errors import UsageError
-from quorate.transactions.databases import CONNECT_SECONDS, Database, MariaDB, MySQL, Postgres
+from quorate.transactions.databases import Database, MariaDB, MySQL, Postgres
 from quorate.transactions.drivers import session as sessions
 from quorate.transactions.drivers.session import Session
-from quorate.transactions.errors import ConnectionBrokenError
 from quorate.transactions.framework_api import BlockingTransactionApi
 from quorate.transactions.savepoints import EventSavepoint
 
@@ -39,17 +38,16 @@ _MYSQL_KEYS = (
 _KINDS: dict[str, type[MariaDB | MySQL]] = {"mariadb": MariaDB, "mysql": MySQL}
 
 
-def participant(alias: str = "default", name: str = "", kind: str = "") -> Database:
-    """Create the coordinator's participant for a database in ``settings.DATABASES``.
+def participant(alias: str = "default", name: str = "", kind: str = "mariadb") -> Database:
+    """Create the coordinator's participant for a database in ``settings.DATABASES``, without connecting to it.
 
     Args:
         alias: The database's alias.
         name: The participant's name, by which recovery finds its branches. The default is the alias.
-        kind: "mariadb" or "mysql", for Django's MySQL backend, which serves both. By default the server is asked.
+        kind: "mariadb" or "mysql", for Django's MySQL backend, which serves both.
 
     Raises:
         UsageError: The database is not PostgreSQL, MariaDB or MySQL, or an argument is invalid.
-        ConnectionBrokenError: The server had to be asked for its kind, and is unreachable.
     """
     wrapper = connections[alias]
     parameters = {key: value for key, value in wrapper.get_connection_params().items() if value not in (None, "")}
@@ -59,25 +57,10 @@ def participant(alias: str = "default", name: str = "", kind: str = "") -> Datab
         return Postgres(name or alias, conninfo_of(parameters))
     if wrapper.vendor == "mysql":
         chosen = {key: value for key, value in parameters.items() if key in _MYSQL_KEYS}
-        kind = kind or _kind_of(alias, chosen)
         if kind not in _KINDS:
             raise UsageError(f"kind is {kind!r}, expected one of {', '.join(_KINDS)}")
         return _KINDS[kind](name or alias, database=wrapper.settings_dict["NAME"], **chosen)
     raise UsageError(f"the database {alias!r} is {wrapper.display_name}, expected PostgreSQL, MariaDB or MySQL")
-
-
-def _kind_of(alias: str, parameters: dict[str, Any]) -> str:
-    """Ask the server for its kind. Django's own connection must not be used while the applications are loading."""
-    with importing("mariadb", f"the database {alias!r}"):
-        from quorate.transactions.drivers.pymysql import version_of
-
-    try:
-        return "mariadb" if "MariaDB" in version_of(parameters, CONNECT_SECONDS) else "mysql"
-    except ConnectionBrokenError as error:
-        raise ConnectionBrokenError(
-            f'the database {alias!r} cannot be asked for its kind: {error}; pass kind="mariadb" or kind="mysql" to '
-            "start without it"
-        ) from error
 
 
 class AtomicBlock:

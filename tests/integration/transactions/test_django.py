@@ -10,6 +10,7 @@ import re
 import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -24,6 +25,7 @@ from django.test import Client
 from django.urls import path
 from tests.support import snippets
 from tests.support.bank import TRANSACTION_TIMEOUT, Bank
+from tests.support.databases import ON_MYSQL
 from tests.support.processes import free_ports
 
 from quorate import transactions
@@ -32,6 +34,8 @@ from quorate.transactions import AbortedError
 from quorate.transactions.aio import Coordinator as AsyncCoordinator
 from quorate.transactions.django import participant
 from quorate.transactions.sync import Coordinator
+
+KIND = "mysql" if ON_MYSQL else "mariadb"
 
 
 @pytest.fixture(scope="module")
@@ -108,11 +112,13 @@ def shop(models_of: tuple[Any, Any], bank: Bank) -> Iterator[tuple[Any, Any]]:
         connections[alias].close()
 
 
+def stock() -> Any:
+    return participant("stock", kind=KIND)
+
+
 @pytest.fixture
 def coordinator(shop: Any, decisions: Path) -> Iterator[Coordinator]:
-    with Coordinator(
-        decisions, [participant(), participant("stock")], sweep_every=None, timeout=TRANSACTION_TIMEOUT
-    ) as made:
+    with Coordinator(decisions, [participant(), stock()], sweep_every=None, timeout=TRANSACTION_TIMEOUT) as made:
         yield made
 
 
@@ -129,6 +135,7 @@ def enlist(tx: Any) -> None:
 
 def test_documentation_example(shop: tuple[Any, Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("quorate.transactions.django.participant", partial(participant, kind=KIND))
     notified: list[str] = []
     names = snippets.run("transactions/django.md", "def sell", Order=shop[0], Item=shop[1], tell=notified.append)
     with names["coordinator"]:
@@ -269,14 +276,14 @@ def test_invalid_enlistments_are_rejected(shop: tuple[Any, Any], coordinator: Co
         coordinator.transaction().enlist(connections["stock"])
     transaction.set_autocommit(True, using="stock")
     with (
-        Coordinator(decisions, [participant("stock")], sweep_every=None, timeout=TRANSACTION_TIMEOUT) as other,
+        Coordinator(decisions, [stock()], sweep_every=None, timeout=TRANSACTION_TIMEOUT) as other,
         pytest.raises(UsageError, match="the coordinator has no participant of that kind"),
     ):
         other.transaction().enlist(connections["default"])
 
     async def main() -> None:
         async with AsyncCoordinator(
-            decisions, [participant("stock")], sweep_every=None, timeout=TRANSACTION_TIMEOUT
+            decisions, [stock()], sweep_every=None, timeout=TRANSACTION_TIMEOUT
         ) as asynchronous:
             with pytest.raises(UsageError, match="connections are blocking"):
                 await asynchronous.transaction().enlist(connections["stock"])
@@ -325,13 +332,9 @@ def test_request_handling(shop: tuple[Any, Any], coordinator: Coordinator, monke
     assert connections["stock"].connection is kept
 
 
-def test_participant_asks_the_server_for_its_kind_unless_it_is_given(
-    shop: Any, bank: Bank, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    assert type(participant("stock")) is bank.mariadb.participant_class
+def test_participant_is_created_while_its_server_is_down(shop: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(connections["stock"].settings_dict, "PORT", free_ports(1)[0])
-    with pytest.raises(transactions.ConnectionBrokenError, match='pass kind="mariadb" or kind="mysql"'):
-        participant("stock")
+    assert type(participant("stock")) is transactions.MariaDB
     assert type(participant("stock", kind="mysql")) is transactions.MySQL
     with pytest.raises(UsageError, match="kind is 'oracle', expected one of mariadb, mysql"):
         participant("stock", kind="oracle")
