@@ -24,8 +24,14 @@ from quorate.transactions.participants.xa import XaParticipant
 CONNECT_SECONDS = 5.0
 MAX_OPEN = 16
 """The default limit on the connections that one coordinator opens for transactions."""
-_RECOVERY_MODE = "SET SESSION sql_mode = 'NO_ENGINE_SUBSTITUTION'"
-"""Makes recovery's statements independent of the SQL mode of the server and of the application."""
+_RECOVERY_SETUP = (
+    "SET SESSION sql_mode = 'NO_ENGINE_SUBSTITUTION'",
+    "SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ",
+)
+"""Makes recovery independent of the defaults of the server and the application.
+
+At this isolation level, a query reads only committed rows and locks none.
+"""
 
 
 def _at_least_one(name: str, max_open: int) -> int:
@@ -129,7 +135,7 @@ class XaDatabase(XaParticipant):
         if not options.keys() & {"host", "unix_socket", "read_default_file", "read_default_group"}:
             options["host"] = "127.0.0.1"
         self.parameters: dict[str, Any] = {"database": database, **options}
-        pool = Pool(name, lambda: connect(self.parameters, CONNECT_SECONDS, _RECOVERY_MODE))
+        pool = Pool(name, lambda: connect(self.parameters, CONNECT_SECONDS, _RECOVERY_SETUP))
         super().__init__(name, pool, database, ignore_tables)
         fork.register(self)
 

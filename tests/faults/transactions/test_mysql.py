@@ -310,6 +310,58 @@ def test_session_settings_do_not_matter(mysql: XaServer, setting: str) -> None:
     assert counter(mysql) == 2
 
 
+@pytest.mark.filterwarnings("ignore:Previous unbuffered result")
+def test_unread_results_of_the_application_do_not_matter(either: XaServer) -> None:
+    """A procedure's rows are followed by a second result, which applications rarely fetch."""
+    either.query(f"create procedure add_one() begin {ADD}; select 1; end")
+    with opened(either) as stock, either.connect() as own:
+        branch = begun(stock, "do 1", connection=own)
+        own.cursor().execute("call add_one()")
+        run(stock.prepare(branch))
+        run(stock.commit(branch))
+        branch = begun(stock, ADD, connection=own)
+        unbuffered = own.cursor(pymysql.cursors.SSCursor)
+        unbuffered.execute("select * from counters")
+        run(stock.commit_one_phase(branch))
+    assert counter(either) == 2
+
+
+def test_asyncmy_without_autocommit_is_enlisted_again(either: XaServer, decisions: Path) -> None:
+    async def add_twice() -> None:
+        async with (
+            transactions.Coordinator(
+                decisions, [either.participant("stock")], sweep_every=None, timeout=TRANSACTION_TIMEOUT
+            ) as coordinator,
+            asyncmy.connect(**either.parameters) as own,
+        ):
+            for _ in range(2):
+                async with coordinator.transaction() as tx, (await tx.enlist(own)).cursor() as cursor:
+                    await cursor.execute(ADD)
+
+    asyncio.run(add_twice())
+    assert counter(either) == 2
+
+
+def test_database_name_is_sent_in_the_character_set_of_the_connection(either: XaServer) -> None:
+    either.query("create database café")
+    with opened(either, database="café", charset="latin1") as stock:
+        branch = prepared(stock, "do 1")
+        run(stock.commit(branch))
+        assert run(stock.outcome(branch)) is Outcome.COMMITTED
+
+
+def test_outcome_is_right_if_the_server_reads_uncommitted_rows_by_default(either: XaServer) -> None:
+    either.query("set global transaction isolation level read uncommitted")
+    try:
+        with opened(either) as stock:
+            branch = prepared(stock, ADD)
+            found = run(stock.outcome(branch))
+            run(stock.rollback(branch))
+    finally:
+        either.query("set global transaction isolation level repeatable read")
+    assert found is Outcome.PREPARED
+
+
 def test_deadlock_is_a_no_vote_and_leaves_the_connection_usable(either: XaServer) -> None:
     other_row = ADD.replace("id = 1", "id = 2")
     with opened(either) as stock, either.connect() as own, either.connect() as rival:
@@ -483,6 +535,19 @@ def test_read_only_server_ends_no_branch(either: XaServer) -> None:
             either.query("set global read_only = 0")
         run(recovery.commit(branch))
     assert counter(either) == 1
+
+
+def test_first_check_during_a_failover_is_repeated_on_the_new_source(lts: MySQL, mysql: XaServer) -> None:
+    with DroppingProxy(("127.0.0.1", lts.port)) as address, opened(mysql, port=address.port) as stock:
+        lts.query("set global read_only = 1")
+        try:
+            with pytest.raises(ConfigurationError, match="read only"):
+                run(stock.check_server())
+            address.target = ("127.0.0.1", mysql.port)
+            run(stock.commit(prepared(stock, ADD)))
+        finally:
+            lts.query("set global read_only = 0")
+    assert counter(mysql) == 1
 
 
 def test_branches_are_ended_on_the_promoted_replica(lts: MySQL, tmp_path: Path, decisions: Path) -> None:

@@ -65,6 +65,9 @@ class AiomysqlSession:
                 self._in_flight = isinstance(found, ConnectionBrokenError)
                 raise found from error
             raise
+        if not result.field_count:
+            # asyncmy ignores the status 0, which means that autocommit is off and no transaction is open.
+            self.connection.server_status = result.server_status
         self._in_flight = False
         return StatementResult("", rows)
 

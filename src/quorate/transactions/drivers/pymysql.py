@@ -134,7 +134,7 @@ class PyMySQLRequest:
         try:
             self._descriptor = connection._sock.fileno() if connection.open else -1
             if first:
-                connection._write_bytes(b"".join([*first, packet(COMMAND.COM_QUERY, statement.encode())]))
+                connection._write_bytes(b"".join([*first, _query(connection, statement)]))
                 connection._next_seq_id = 1
             else:
                 connection._execute_command(COMMAND.COM_QUERY, statement)
@@ -225,7 +225,7 @@ class PyMySQLScript(PyMySQLRequest):
         self._connection = connection
         self._rows = []
         self.complete = False
-        packets = [packet(COMMAND.COM_QUERY, statement.encode())]
+        packets = [_query(connection, statement)]
         if not connection.client_flag & CLIENT.MULTI_STATEMENTS:
             packets = [packet(_SET_OPTION, _SEVERAL_ON), *packets, packet(_SET_OPTION, _SEVERAL_OFF)]
         self._responses = self._read(len(first), len(packets) > 1)
@@ -233,6 +233,7 @@ class PyMySQLScript(PyMySQLRequest):
             if not connection.open:
                 raise ConnectionBrokenError("the connection is lost")
             self._descriptor = connection._sock.fileno()
+            _discard_unread(connection)
             connection._write_bytes(b"".join([*first, *packets]))
         except (pymysql.Error, OSError) as error:
             raise translated(error) from error
@@ -299,6 +300,21 @@ class PyMySQLScript(PyMySQLRequest):
             yield False
 
 
+def _query(connection: Any, statement: str) -> bytes:
+    return packet(COMMAND.COM_QUERY, statement.encode(connection.encoding))
+
+
+def _discard_unread(connection: Any) -> None:
+    """Read the rest of the application's last response, as PyMySQL does before each of its own commands."""
+    while (result := connection._result) is not None:
+        if result.unbuffered_active:
+            result._finish_unbuffered_query()
+        if result.has_next:
+            connection.next_result()
+        else:
+            connection._result = None
+
+
 def _is_readable(sock: socket.socket) -> bool:
     try:
         sock.recv(1, socket.MSG_PEEK)
@@ -345,26 +361,16 @@ def translated(error: Exception) -> SqlError | ConnectionBrokenError:
     return SqlError(f"{message} ({code})", str(code))
 
 
-def connect(parameters: Mapping[str, Any], seconds: float, setup: str = "") -> PyMySQLSession:
-    """Open a session in autocommit mode, and execute the statement ``setup``. Raises ConnectionBrokenError."""
+def connect(parameters: Mapping[str, Any], seconds: float, setup: Sequence[str] = ()) -> PyMySQLSession:
+    """Open a session in autocommit mode, and execute the statements in ``setup``. Raises ConnectionBrokenError."""
     # PyMySQL's connect timeout does not cover the server's handshake, so a read timeout is set too.
     chosen = {"read_timeout": seconds, **parameters, "autocommit": True, "connect_timeout": seconds}
     try:
         connection = pymysql.connect(**chosen)
-        if setup:
-            connection.query(setup)
+        for statement in setup:
+            connection.query(statement)
         # there is no public setter
         connection._read_timeout = parameters.get("read_timeout")  # type: ignore[attr-defined]
         return PyMySQLSession(connection)
-    except (pymysql.Error, OSError) as error:
-        raise ConnectionBrokenError(str(translated(error))) from error
-
-
-def version_of(parameters: Mapping[str, Any], seconds: float) -> str:
-    """Return the server's VERSION(). A proxy may report another one in its handshake. Raises ConnectionBrokenError."""
-    try:
-        with connect({"read_timeout": seconds, **parameters}, seconds).connection as connection:
-            connection.query("SELECT VERSION()")
-            return str(connection._result.rows[0][0])
     except (pymysql.Error, OSError) as error:
         raise ConnectionBrokenError(str(translated(error))) from error

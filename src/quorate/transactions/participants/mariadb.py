@@ -75,8 +75,6 @@ class MariaDBParticipant(XaParticipant):
             yield from self._on_source(
                 "tidy",
                 NO_WAIT,
-                # If the default level is SERIALIZABLE, even the scanned rows would be locked.
-                "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ",
                 "START TRANSACTION",
                 f"BEGIN DECLARE CONTINUE HANDLER FOR {LOCK_WAIT} BEGIN END; "
                 f"FOR old IN ({self._expired(before, space)}) DO "

@@ -83,13 +83,7 @@ class MySQLParticipant(XaParticipant):
 
     def tidy(self, before: float, space: str) -> Flow[None]:
         """Delete the witness rows of the space that are no longer needed. Locked rows are left for later."""
-        # In autocommit mode, this level reads only committed rows and locks none.
-        found = yield from self._on_source(
-            "tidy",
-            "SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ",
-            self._expired(before, space),
-            ignore=(NO_SUCH_TABLE,),
-        )
+        found = yield from self._on_source("tidy", self._expired(before, space), ignore=(NO_SUCH_TABLE,))
         for start in range(0, len(found.rows), _DELETE_ROWS):
             batch = self._rows_of(found.rows[start : start + _DELETE_ROWS])
             free = yield from self._execute_pooled(

@@ -127,7 +127,7 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
             self._table,
             frozenset(ignore_tables),
             self._execute,
-            super()._execute_pooled,
+            pool,
         )
         self.warnings = self._setup.warnings
         # The variable is a number, or a word since MariaDB 12.

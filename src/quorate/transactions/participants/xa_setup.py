@@ -14,6 +14,7 @@ from typing import Any
 from quorate.transactions.drivers.session import Session, SqlError, StatementResult
 from quorate.transactions.errors import ConfigurationError
 from quorate.transactions.executors.semaphore import Semaphore
+from quorate.transactions.participants.pool import Pool
 from quorate.transactions.protocol.flow import Flow
 
 _DENIED = ("1142", "1143", "1044")
@@ -32,7 +33,7 @@ class XaSetup(ABC):
         table: The quoted name of the witness table.
         ignored: The tables that are known to be non-transactional.
         execute: Executes a statement on a given session.
-        execute_pooled: Executes a statement on one of recovery's sessions.
+        pool: Recovery's sessions.
     """
 
     product: str
@@ -49,7 +50,7 @@ class XaSetup(ABC):
         table: str,
         ignored: frozenset[str],
         execute: Callable[[Session, str, str], Flow[StatementResult]],
-        execute_pooled: Execute,
+        pool: Pool,
     ) -> None:
         self._name = name
         self._database = database
@@ -57,7 +58,7 @@ class XaSetup(ABC):
         self._table = table
         self._ignored = ignored
         self._execute = execute
-        self._execute_pooled = execute_pooled
+        self._pool = pool
         self._user = ""
         """Recovery's user, or "" until the server has been checked."""
         self._may_kill = False
@@ -76,7 +77,7 @@ class XaSetup(ABC):
         Args:
             session: The connection.
             lock: The quoted name of an unused user lock.
-            on_source: Like ``execute_pooled``, but replaces sessions that a failover has left on a read-only server.
+            on_source: Executes a statement on one of recovery's sessions whose server is writable.
         """
         if session.connection in self._seen:
             return
@@ -97,9 +98,14 @@ class XaSetup(ABC):
         finally:
             self._checking.release()
 
-    def _check_server(self) -> Flow[None]:
+    def _execute_pooled(self, statement: str, what: str) -> Flow[StatementResult]:
+        return self._pool.use(lambda session: self._execute(session, statement, what))
+
+    def _describe_server(self, session: Session) -> Flow[tuple[str, ...]]:
+        """Return the version, ``log_bin``, the user and ``wsrep_on`` of a writable server of the expected product."""
         # Both servers must understand this query. Only MariaDB executes the comment.
-        result = yield from self._execute_pooled(
+        result = yield from self._execute(
+            session,
             "SELECT VERSION(), @@innodb_read_only, @@read_only, @@log_bin, CURRENT_USER(), COALESCE(/*M! (SELECT "
             "VARIABLE_VALUE FROM information_schema.GLOBAL_VARIABLES WHERE VARIABLE_NAME = 'WSREP_ON'), */ 'OFF')",
             "check",
@@ -109,12 +115,18 @@ class XaSetup(ABC):
         if found != self.product:
             raise ConfigurationError(
                 f"{self._name}: the server is {found} {version}, expected {self.product}; use {found}(...), or "
-                f'kind = "{found.lower()}" in the configuration file'
+                f'kind = "{found.lower()}" in the configuration file or for Django'
             )
         if any(str(value) not in ("0", "OFF") for value in read_only):
+            # After a failover, a new connection leads to the new source.
+            session.disconnect()
             raise ConfigurationError(f"{self._name}: the server is read only, expected the writable source")
-        yield from self._check_product(tuple(map(int, re.findall(r"\d+", str(version))[:3])), str(user))
-        if str(cluster) in ("1", "ON"):
+        return tuple(map(str, (version, binary_log, user, cluster)))
+
+    def _check_server(self) -> Flow[None]:
+        version, binary_log, user, cluster = yield from self._pool.use(self._describe_server)
+        yield from self._check_product(tuple(map(int, re.findall(r"\d+", version)[:3])), user)
+        if cluster in ("1", "ON"):
             raise ConfigurationError(f"{self._name}: the server is part of a Galera Cluster, which has no XA")
         yield from self._check_engines()
         yield from self._check_witness()
@@ -122,9 +134,9 @@ class XaSetup(ABC):
         self._may_kill = any(
             " ON *.* " in f"{grant} " and any(right in str(grant) for right in _MAY_KILL) for (grant,) in grants.rows
         )
-        if str(binary_log) in ("1", "ON"):
+        if binary_log in ("1", "ON"):
             self.warnings.append(f"{self._name}: the server writes a binary log: {self.binary_log_warning}")
-        self._user = str(user)
+        self._user = user
 
     @abstractmethod
     def _check_product(self, version: tuple[int, ...], user: str) -> Flow[None]:
