@@ -12,8 +12,8 @@ from typing import Any
 
 import kafka as kafka_python
 import pytest
-from confluent_kafka import Consumer, Message, Producer, TopicPartition
-from confluent_kafka.admin import AdminClient
+from confluent_kafka import Consumer, KafkaError, Message, Producer, TopicPartition
+from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource
 from confluent_kafka.cimpl import NewTopic
 from tests.support.kafka import APACHE, OURS, Cluster, why_no_apache
 from tests.support.kafka_wire import Wire
@@ -317,6 +317,32 @@ def test_events_are_published_exactly_once_after_kafka_has_ended_the_branch(
     tx.apply(decision)
     assert sweep(shop).heuristic == []
     assert shop.values() == ["a", "b", "c"]
+
+
+def test_events_are_published_again_with_one_new_id_however_often_that_fails(shop: Shop) -> None:
+    def limit(size: int) -> None:
+        entry = ConfigEntry("max.message.bytes", str(size), incremental_operation=AlterConfigOpType.SET)
+        resource = ConfigResource("topic", shop.topic, incremental_configs=[entry])
+        shop.admin.incremental_alter_configs([resource])[resource].result(TIMEOUT)
+
+    def refuses() -> bool:
+        errors = []
+        producer.produce(shop.topic, "b" * 1000, on_delivery=lambda error, _: errors.append(error))
+        producer.flush(TIMEOUT)
+        return any(error and error.code() == KafkaError.MSG_SIZE_TOO_LARGE for error in errors)
+
+    producer = Producer({"bootstrap.servers": shop.cluster.bootstrap})
+    tx, _ = shop.decided("a" * 1000)
+    shop.end(tx, commit=False)
+    limit(500)
+    wait_until(refuses, TIMEOUT, "the topic has the limit")
+    coordinator = shop.coordinator()
+    for _ in range(4):
+        wait_until(lambda: "MESSAGE_TOO_LARGE" in coordinator.sweep().unreachable["events"], TIMEOUT, "a refusal")
+    limit(5000)
+    sweep(shop)
+    assert shop.values().count("a" * 1000) == 1
+    assert len(shop.ids()) == 2
 
 
 def test_loss_of_events_beyond_the_limit_is_a_heuristic_outcome(shop: Shop) -> None:

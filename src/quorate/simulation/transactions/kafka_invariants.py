@@ -48,6 +48,7 @@ class KafkaInvariants:
         self.alerts: set[str] = set()
         self._committed: set[str] = set()
         self._entries: dict[str, IdEntry] = {}
+        self._republished = 0
         self._processed = [0] * INPUT_PARTITIONS
         self._repeatable: set[int] = set()
         """The input partitions whose offsets were in a branch that was given up."""
@@ -67,6 +68,8 @@ class KafkaInvariants:
             text = f"entry {name}: {entry.gtid} {entry.status.value} {entry.producer and entry.producer[:3]}"
             self._world.trace.note(self._world.scheduler.now, kinds.CLIENT, NAME, text=text)
             self._world.probe(f"kafka: entry {entry.status.value}")
+            if entry.status is Status.REPUBLISHING and before is not None and before.status is Status.OPEN:
+                self._check_new_id(before, entry)
             if entry.status in (Status.LOST, Status.UNKNOWN) and before is not None and before.is_unfinished:
                 self._check_given_up(before, entry.status)
 
@@ -79,6 +82,14 @@ class KafkaInvariants:
                 )
             self._processed[index] = max(expected, offsets.stop)
             self._world.probe("kafka: input processed")
+
+    def _check_new_id(self, before: IdEntry, entry: IdEntry) -> None:
+        """Check that a complete attempt is not repeated with its own id. Each process may create one for the next."""
+        assert before.producer is not None
+        assert entry.producer is not None
+        self._republished += 1
+        if entry.producer.transactional_id == before.producer.transactional_id:
+            self._world.report_violation(f"{entry.gtid}: its events are published again with the same id")
 
     def _check_given_up(self, entry: IdEntry, status: Status) -> None:
         """Check that a branch is lost only if it was too large, and unknown only if the evidence is destroyed."""
@@ -131,7 +142,7 @@ class KafkaInvariants:
             offset = cluster.group.committed(index)
             if offset != expected and index not in self._repeatable:
                 violation(f"the group's offset of input {index} is {offset}, expected {expected}")
-        most = _IDS_PER_PROCESS * processes + failures + cluster.disruptions
+        most = (_IDS_PER_PROCESS + self._republished) * processes + failures + cluster.disruptions
         if cluster.ids_created > most:
             violation(f"{cluster.ids_created} transactional ids were created, expected at most {most}")
 

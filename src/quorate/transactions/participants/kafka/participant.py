@@ -456,8 +456,15 @@ class KafkaParticipant(LogBackedParticipant):
         return state
 
     def _republish(self, entry: IdEntry, until: float) -> Flow[IdEntry]:
-        """Write the branch in a new Kafka transaction, and return the entry with which it can be committed."""
-        producer = yield from self._start_over(_producer(entry), until)
+        """Write the branch in a new Kafka transaction, and return the entry with which it can be committed.
+
+        A complete attempt is followed by one with a new id. If a broker has lost the abort's marker, the old id's next
+        commit would publish both. An incomplete attempt keeps its id, because it may fail any number of times.
+        """
+        if entry.status is Status.REPUBLISHING:
+            producer = yield from self._start_over(_producer(entry), until)
+        else:
+            producer = yield from self._client.new_producer(self._new_id, self._timeout_ms, until)
         entry = yield from self._write(
             entry._replace(status=Status.REPUBLISHING, producer=producer, attempt=entry.attempt + 1, position=None)
         )
