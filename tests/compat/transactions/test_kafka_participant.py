@@ -387,6 +387,12 @@ def test_member_that_has_left_its_group_cannot_commit(shop: Shop) -> None:
     tx.enlist("events").send_offsets(offsets, group)
     with pytest.raises(AbortedError, match=r"UNKNOWN_MEMBER_ID|ILLEGAL_GENERATION"):
         tx.commit()
+    # A client that knows that it has left, as after max.poll.interval.ms, no longer names a member.
+    for left in (consumer.group_metadata(), shop.consumer().consumer_group_metadata()):
+        tx = coordinator.transaction()
+        tx.enlist("events").send_offsets({(topic, 0): 0}, left)
+        with pytest.raises(AbortedError, match="not a member of group"):
+            tx.commit()
     assert (shop.values(), shop.committed(topic)) == ([], 1)
 
 

@@ -12,6 +12,8 @@ _INT32_MAX = 2**31 - 1
 _INT64_MAX = 2**63 - 1
 _LIBRDKAFKA_METADATA = re.compile(rb"CGMDv2:(.{4})([^\0]*)\0([^\0]*)\0(?:\x01|\0([^\0]*)\0)\Z", re.DOTALL)
 """The result of confluent-kafka's ``consumer_group_metadata()``: generation, group, member and instance id."""
+NOT_A_MEMBER = -2
+"""The generation of a consumer that is not in its group. Clients report -1, for which Kafka would skip its check."""
 
 
 class Event(NamedTuple):
@@ -110,7 +112,8 @@ class Events:
                 partition) to a number or an ``OffsetAndMetadata``, or confluent-kafka's list of ``TopicPartition``, as
                 ``consumer.position(consumer.assignment())`` returns it. Partitions without a position are skipped.
             group: The result of confluent-kafka's ``consumer_group_metadata()`` or kafka-python's ``group_metadata()``.
-                The transaction then aborts if the consumer has lost its partitions. A plain group id has no such check.
+                The transaction then aborts if the consumer has lost its partitions, or is not in the group. A consumer
+                that uses ``assign`` passes a plain group id, which has no such check.
 
         Raises:
             UsageError: An argument is invalid, or the transaction is no longer active.
@@ -198,11 +201,13 @@ def _group(group: Any) -> Group:
         return Group(group)
     if isinstance(group, bytes) and (match := _LIBRDKAFKA_METADATA.match(group)):
         name, member, instance = (None if part is None else part.decode() for part in match.groups()[1:])
-        return Group(name or "", int.from_bytes(match[1], sys.byteorder, signed=True), member or "", instance)
-    try:
-        return Group(group.group_id, group.generation_id, group.member_id or "", group.group_instance_id)
-    except AttributeError:
-        raise UsageError(f"group is {group!r}, expected a consumer's group metadata or a group id") from None
+        found = Group(name or "", int.from_bytes(match[1], sys.byteorder, signed=True), member or "", instance)
+    else:
+        try:
+            found = Group(group.group_id, group.generation_id, group.member_id or "", group.group_instance_id)
+        except AttributeError:
+            raise UsageError(f"group is {group!r}, expected a consumer's group metadata or a group id") from None
+    return found if found.generation >= 0 and found.member_id else found._replace(generation=NOT_A_MEMBER)
 
 
 def _offset(group: Group, topic: object, partition: object, position: Any) -> Offset:

@@ -32,7 +32,7 @@ from quorate.transactions.participants.kafka.client import (
     Transport,
 )
 from quorate.transactions.participants.kafka.entries import IdEntry, Status
-from quorate.transactions.participants.kafka.events import Event, Events, Group, Offset, partition_for
+from quorate.transactions.participants.kafka.events import NOT_A_MEMBER, Event, Events, Group, Offset, partition_for
 from quorate.transactions.protocol.decision_log import DecisionLog, Register
 from quorate.transactions.protocol.flow import Flow, call_method, gather_values, now, sleep
 from quorate.transactions.protocol.participant import Branch, LogBackedParticipant, Outcome, Prepared, Vote
@@ -216,6 +216,12 @@ class KafkaParticipant(LogBackedParticipant):
         events, offsets = active.events.seal()
         if not events and not offsets:
             return Vote.READ_ONLY
+        for offset in offsets:
+            if offset.group.generation == NOT_A_MEMBER:
+                raise VotedNoError(
+                    f"the consumer is not a member of group {offset.group.id}, so another one may have its partitions; "
+                    "go back to the committed offsets and poll again, or pass the group id if it uses assign()"
+                )
         active.in_order = False
         events = yield from self._address(events, gtid)
         yield from self._await_turn(active, offsets, gtid.deadline)
