@@ -13,6 +13,7 @@ import os
 import re
 import ssl
 from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from inspect import iscoroutinefunction
 from typing import Any, Final
@@ -26,6 +27,7 @@ from quorate.runtime.process import fork
 from quorate.runtime.tls.context import client_context
 from quorate.transactions.drivers.kafka import KafkaConnection, Sasl, bearer_exchange, connect
 from quorate.transactions.errors import ConnectionBrokenError
+from quorate.transactions.executors.semaphore import wait_for
 from quorate.transactions.participants.kafka.participant import (
     MAX_OPEN,
     RETAIN_BYTES,
@@ -39,6 +41,8 @@ PROTOCOLS: Final = ("PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL")
 MECHANISMS: Final = ("PLAIN", *SCRAM_HASHES, "OAUTHBEARER")
 _EXTENSION: Final = re.compile(r"(?!auth=)[A-Za-z]+=[\x20-\x7e\t\r\n]+")
 """A key and value of an OAUTHBEARER extension (RFC 7628, section 3.1)."""
+_CONNECTING_MAX: Final = 4
+"""The number of connections to one broker that are being opened at a time."""
 
 File = str | os.PathLike[str]
 
@@ -102,6 +106,29 @@ class Kafka(KafkaParticipant):
         fork.register(self)
 
 
+class _BrokerPool(Pool):
+    """The connections to one broker. They are opened in its own threads, so a hung broker delays nothing else."""
+
+    def __init__(self, name: str, connect: Callable[[], KafkaConnection], most: int) -> None:
+        super().__init__(name, connect, most)
+        self._threads = ThreadPoolExecutor(_CONNECTING_MAX, "quorate-kafka-connect")
+
+    def _new(self) -> Flow[Any]:
+        if self._closed:
+            raise ConnectionBrokenError(f"{self.name} is closed")
+        future = self._threads.submit(self._connect)
+        try:
+            return (yield from wait_for(f"{self.name}: connect", future))
+        except BaseException:
+            if not future.cancel():
+                future.add_done_callback(lambda done: done.exception() or done.result().close())
+            raise
+
+    def close(self) -> None:
+        super().close()
+        self._threads.shutdown(wait=False)
+
+
 class PooledTransport:
     """Sends each request on a connection of its own, from a pool of at most ``most`` for each broker.
 
@@ -127,7 +154,7 @@ class PooledTransport:
             raise ConnectionBrokenError(f"{self._name} is closed")
         pool = self._pools.get(address)
         if pool is None:
-            pool = self._pools.setdefault(address, Pool(self._name, partial(self._connect, address), self.most))
+            pool = self._pools.setdefault(address, _BrokerPool(self._name, partial(self._connect, address), self.most))
         connection: Any
         connection, _ = yield from pool.take()
         try:

@@ -22,11 +22,13 @@ from tests.support.kafka_wire import Wire
 from tests.support.processes import free_ports, wait_until
 
 from quorate import transactions
+from quorate.errors import UsageError
 from quorate.kafka.protocol import Api, Message
 from quorate.transactions.errors import AbortedError, ConfigurationError, ConnectionBrokenError, StepTimeoutError
 from quorate.transactions.executors.aio import AsyncExecutor
 from quorate.transactions.executors.blocking import BlockingExecutor
 from quorate.transactions.kafka import PooledTransport, transport
+from quorate.transactions.logs.local import LocalLog
 from quorate.transactions.protocol.flow import Done, Flow, gather, with_timeout
 from quorate.transactions.sync import Coordinator
 
@@ -444,3 +446,24 @@ def test_another_kind_of_server_is_an_error(response: bytes, expected: str) -> N
             client.sendall(response)
             with pytest.raises(ConnectionBrokenError, match=expected):
                 result.result()
+
+
+def test_hung_broker_takes_none_of_the_executors_threads() -> None:
+    """Other participants and the decision log need them."""
+    with ThreadPoolExecutor(1) as threads, socket.create_server((HOST, 0)) as server:
+        threads.shutdown()
+        with closing(transport("events", 1)) as through:
+            flow = with_timeout(0.05, through.request("ask", server.getsockname(), Api.METADATA, 12, {}))
+            with pytest.raises(StepTimeoutError):
+                BlockingExecutor(threads=threads).run(flow)
+
+
+def test_participant_belongs_to_one_coordinator(tmp_path: Path) -> None:
+    """With a second one, the first one's branches would be written to a log that its recovery does not read."""
+    events = transactions.Kafka("events", "kafka1:9092")
+    with (
+        closing(Coordinator(tmp_path / "first", [events])),
+        closing(LocalLog(tmp_path / "second")) as second,
+        pytest.raises(UsageError, match="already belongs to a coordinator"),
+    ):
+        Coordinator(second, [events])

@@ -12,9 +12,10 @@ Example::
 import threading
 from collections import deque
 from collections.abc import Callable
+from concurrent.futures import Future
 
 from quorate.runtime.process import syscalls
-from quorate.transactions.protocol.flow import Done, Flow, call
+from quorate.transactions.protocol.flow import Done, Flow, Value, call
 
 
 class Semaphore:
@@ -94,6 +95,22 @@ class Slots(Semaphore):
     def __init__(self, server: str, most: int) -> None:
         super().__init__(most)
         self.server = server
+
+
+def wait_for(point: str, future: "Future[Value]") -> Flow[Value]:
+    """Return the result of a thread's future, without using one of the executor's threads to wait for it."""
+    waiter = _Waiter(1)
+
+    def grant(_: object) -> None:
+        waiter.granted = True
+        waiter.notify()
+
+    future.add_done_callback(grant)
+    try:
+        yield from call(point, lambda: waiter)
+    finally:
+        waiter.close()
+    return future.result()
 
 
 class _Waiter:

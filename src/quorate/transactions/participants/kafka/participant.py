@@ -146,8 +146,9 @@ class KafkaParticipant(LogBackedParticipant):
     def use_log(self, log: DecisionLog, space: str) -> None:
         if not hasattr(log, "write_register"):
             raise UsageError(f"{self.name} needs a decision log with registers, and {type(log).__name__} has none")
+        if self._log is not None:
+            raise UsageError(f"{self.name} already belongs to a coordinator; create one participant for each")
         self._log, self._space = log, space
-        self._idle.clear()
 
     def check_server(self) -> Flow[None]:
         try:
