@@ -261,6 +261,25 @@ def test_ids_are_reused_across_transactions_and_processes(shop: Shop) -> None:
     assert shop.values() == ["a"] * 80
 
 
+@pytest.mark.parametrize("fails", ["before", "after"])
+def test_failed_write_of_an_entry_costs_no_id(shop: Shop, fails: str) -> None:
+    def watch(when: str, point: str) -> None:
+        if (when, point) == (fails, "events: write the entry") and failures:
+            raise failures.pop()
+
+    failures: list[OSError] = []
+    coordinator = shop.coordinator()
+    coordinator.executor.watch = watch
+    for _ in range(8):
+        failures.append(OSError("the disk is full"))
+        with pytest.raises(AbortedError, match="the disk is full"), coordinator.transaction() as tx:
+            tx.enlist("events").send(shop.topic, "aborted")
+    with coordinator.transaction() as tx:
+        tx.enlist("events").send(shop.topic, "a")
+    assert len(shop.ids()) <= 3
+    assert shop.values() == ["a"]
+
+
 def test_sweep_frees_the_ids_of_a_dead_process(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(participant, "IDLE_SECONDS", 0.0)
     for _ in range(4):

@@ -272,12 +272,17 @@ class KafkaParticipant(LogBackedParticipant):
                 free = [entry for entry in (yield from self._entries()) if self._can_take(entry, time)]
             if previous is None and free:
                 previous = free.pop(zlib.crc32(gtid.text.encode()) % len(free))
-            name, version = (self._unique(), 0) if previous is None else (previous.name, previous.version)
-            producer = yield from self._usable(previous and previous.producer, gtid.deadline)
-            with suppress(_ChangedError):
-                return (
-                    yield from self._write(IdEntry(name, version, gtid, Status.OPEN, producer, time, events, offsets))
-                )
+            previous = previous or IdEntry(self._unique(), 0, gtid, Status.ABORTED, None)
+            producer = yield from self._usable(previous.producer, gtid.deadline)
+            entry = IdEntry(previous.name, previous.version, gtid, Status.OPEN, producer, time, events, offsets)
+            try:
+                return (yield from self._write(entry))
+            except _ChangedError:
+                continue
+            except Exception:
+                # Keep the id for the next branch. If this write is applied after all, that branch's write fails.
+                self._idle.appendleft(previous._replace(producer=producer))
+                raise
 
     def _take_idle(self, time: float) -> IdEntry | None:
         with suppress(IndexError):
