@@ -25,12 +25,14 @@ CONNECT_SECONDS = 5.0
 MAX_OPEN = 16
 """The default limit on the connections that one coordinator opens for transactions."""
 _RECOVERY_SETUP = (
-    "SET SESSION sql_mode = 'NO_ENGINE_SUBSTITUTION'",
+    "SET SESSION sql_mode = 'NO_ENGINE_SUBSTITUTION', autocommit = 1, completion_type = 'NO_CHAIN', "
+    "sql_safe_updates = 0, sql_big_selects = 1, sql_select_limit = 18446744073709551615",
     "SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ",
 )
 """Makes recovery independent of the defaults of the server and the application.
 
-At this isolation level, a query reads only committed rows and locks none.
+PyMySQL does not notice if ``init_connect`` turns autocommit off. At this isolation level, a query reads only committed
+rows and locks none.
 """
 
 

@@ -37,6 +37,7 @@ from tests.support.dropping_proxy import DroppingProxy
 
 from quorate import transactions
 from quorate.cli.main import main
+from quorate.errors import UsageError
 from quorate.transactions import Branch, ConfigurationError, Outcome, ParticipantError, VotedNoError
 from quorate.transactions.conformance import RULES, Conformance, Harness
 from quorate.transactions.drivers import session_for
@@ -308,6 +309,83 @@ def test_session_settings_do_not_matter(mysql: XaServer, setting: str) -> None:
         run(stock.rollback(prepared(stock, ADD, connection=own)))
         run(recovery.commit(prepared(stock, ADD, connection=own)))
     assert counter(mysql) == 2
+
+
+@pytest.fixture
+def unprivileged(either: XaServer) -> str:
+    """Return a user to whom ``init_connect`` applies."""
+    with either.connect(unix_socket=str(either.folder / "socket"), user="root") as root:
+        execute(root, "create user if not exists app", "grant all on test.* to app")
+        if either.kind == "mysql":
+            execute(root, "grant xa_recover_admin on *.* to app")
+    return "app"
+
+
+@pytest.mark.parametrize(
+    "setting",
+    ["init_connect = 'set autocommit = 0'", "sql_safe_updates = 1", "completion_type = 2", "max_join_size = 1"],
+)
+def test_server_defaults_do_not_affect_recovery(either: XaServer, unprivileged: str, setting: str) -> None:
+    with either.connect() as admin:
+        execute(admin, "drop table if exists quorate_txn", f"set global {setting}")
+        try:
+            with opened(either, user=unprivileged) as stock, opened(either, user=unprivileged) as recovery:
+                branch, fenced = prepared(stock, ADD), begun(stock, "do 1")
+                assert run(recovery.outcome(branch)) is Outcome.PREPARED
+                run(recovery.commit(branch))
+                run(recovery.fence(fenced))
+                assert execute(admin, "select kind from quorate_txn order by kind") == [(0,), (1,)]
+                run(recovery.tidy(time.time() + 3600, "facts"))
+                assert execute(admin, "select kind from quorate_txn") == []
+        finally:
+            execute(admin, f"set global {setting.split()[0]} = default")
+    assert counter(either) == 1
+
+
+def test_connection_of_another_user_without_autocommit_is_enlisted(either: XaServer, unprivileged: str) -> None:
+    with opened(either) as stock, either.connect(user=unprivileged, autocommit=False) as own:
+        run(stock.commit(prepared(stock, ADD, connection=own)))
+    assert counter(either) == 1
+
+
+@pytest.mark.parametrize("names", [["stock"], ["stock", "other"]])
+def test_branch_that_a_reconnect_lost_is_aborted(either: XaServer, decisions: Path, names: list[str]) -> None:
+    """The reconnect bypasses the guard, as it does inside mysqlclient's C library."""
+    participants = [either.participant(name, ssl_disabled=True) for name in names]
+
+    def add() -> None:
+        with coordinator_of(decisions, *participants) as coordinator, coordinator.transaction() as tx:
+            connection, *_ = [tx.enlist(name) for name in names]
+            execute(connection, ADD)
+            connection.close()
+            pymysql.Connection.connect(connection)
+
+    with pytest.raises(transactions.AbortedError, match="reset or reconnected"):
+        add()
+    assert counter(either) == 0
+
+
+@pytest.mark.parametrize("driver", [aiomysql, asyncmy])
+def test_ping_does_not_reconnect_in_a_transaction(mariadb: XaServer, decisions: Path, driver: Any) -> None:
+    """These drivers reconnect by default. The next statement would be committed by itself."""
+
+    async def add() -> None:
+        participants = [mariadb.participant("stock")]
+        async with (
+            transactions.Coordinator(
+                decisions, participants, sweep_every=None, timeout=TRANSACTION_TIMEOUT
+            ) as coordinator,
+            coordinator.transaction() as tx,
+        ):
+            own = await driver.connect(host="127.0.0.1", port=mariadb.port, user="tester", db="test", autocommit=True)
+            with contextlib.closing(own):
+                session_for(await tx.enlist(own)).disconnect()
+                await own.ping()
+                await own.query(ADD)
+
+    with pytest.raises(UsageError, match=r"connect\(\) was refused"):
+        asyncio.run(add())
+    assert counter(mariadb) == 0
 
 
 @pytest.mark.filterwarnings("ignore:Previous unbuffered result")

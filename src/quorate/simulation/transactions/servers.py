@@ -452,7 +452,7 @@ class SimPostgres(SimDatabase):
 _XID = re.compile(r"X'([0-9a-f]*)',X'([0-9a-f]*)',(\d+)")
 _WRAPPING = re.compile(r"^BEGIN NOT ATOMIC (IF CONCAT\(@@read_only\).*?END IF; )?|; END$")
 """The start and end of a compound statement, with its check for a read-only server."""
-_ROW = re.compile(r"VALUES \((\d+), X'([0-9a-f]*)', X'([0-9a-f]*)', (\d)\)")
+_ROW = re.compile(r"VALUES \((\d+), X'([0-9a-f]*)', X'([0-9a-f]*)', \D*(\d)\)")
 _LOCK = re.compile(r"'(quorate [0-9a-f]+)'")
 _TIDIED = re.compile(r"until < (-?\d+) AND kind <> 2 OR kind = 2 AND until < \(UNIX_TIMESTAMP\(\) - (\d+)\) \* 1000")
 _WHERE = re.compile(r"until = (\d+) AND gtrid = X'([0-9a-f]*)' AND branch = X'([0-9a-f]*)'")

@@ -13,8 +13,11 @@ from typing import Any
 
 from quorate.errors import UsageError
 
-MYSQL_ENDINGS = ("commit", "rollback", "begin")
-"""The guarded methods of PyMySQL and similar drivers. The server rejects the equivalent statements."""
+MYSQL_ENDINGS = ("commit", "rollback", "begin", "connect", "_connect")
+"""The guarded methods of PyMySQL and similar drivers. The server rejects the equivalent statements.
+
+With the last two, ``ping`` replaces a lost connection, and later statements would then run outside the transaction.
+"""
 _WORDS = ("commit", "rollback", "abort", "end", "begin", "start", "prepare")
 _QUOTED = re.compile(
     r"""\b[eE]'(?:[^'\\]|\\.|'')*' | '[^']*' | "[^"]*" | (\$\w*\$).*?\1 | --[^\n]* | /\*.*?\*/""",

@@ -46,6 +46,7 @@ WITNESS = "quorate_txn"
 _NO_SUCH_XID = "1397"
 _ROLLED_BACK = ("1402", "1213", "1614")
 _DUPLICATE = "1062"
+_NULL_VALUE = "1048"
 LOCK_WAIT = "1205"
 NO_SUCH_TABLE = "1146"
 _IN_TRANSACTION = ("1399", "1400")
@@ -197,9 +198,15 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
         self._begun[branch.gtid.text] = XaBranch(session, modes.read_only)
 
     def _witness(self, branch: Branch, kind: int) -> str:
+        """Return the INSERT of a witness row.
+
+        A branch's own row is refused in a session that lacks the variable from ``begin_on``. A reset or a reconnect has
+        rolled the branch back then, and the row would be committed without it.
+        """
+        value = kind if kind == FENCE_ROW else f"IF(@quorate_wait IS NULL, NULL, {kind})"
         return (
             f"INSERT INTO {self._table} VALUES ({_until(branch)}, {literal(branch.gtid.text)}, "
-            f"{literal(branch.participant)}, {kind})"
+            f"{literal(branch.participant)}, {value})"
         )
 
     def _this_witness(self, branch: Branch) -> str:
@@ -242,6 +249,8 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
         if error.code in _ROLLED_BACK:
             return VotedNoError(f"{self._setup.product} rolled the branch back: {error}", error.code)
         # The witness is the only row that a vote inserts.
+        if error.code == _NULL_VALUE:
+            return VotedNoError("the connection was reset or reconnected, which rolled the branch back", error.code)
         return VotedNoError(
             "recovery has fenced the branch off" if error.code == _DUPLICATE else str(error), error.code
         )
@@ -253,7 +262,7 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
         try:
             yield from self._execute(session, statement, "commit one phase")
         except SqlError as error:
-            if error.code in (*_ROLLED_BACK, _DUPLICATE) or _READ_ONLY in str(error):
+            if error.code in (*_ROLLED_BACK, _DUPLICATE, _NULL_VALUE) or _READ_ONLY in str(error):
                 raise self._voted_no(error) from error
             # The error does not say which statement failed. It may be one after the commit.
             raise

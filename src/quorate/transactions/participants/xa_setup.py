@@ -217,12 +217,15 @@ class XaSetup(ABC):
             )
         if str(user) == self._user:
             return
+        # The INSERT is only prepared. Without autocommit, executing it would begin a transaction.
+        insert = f"INSERT INTO {self._table} VALUES (0, '', '', 0)".encode().hex()
         try:
-            yield from self._execute(
-                session,
-                f"INSERT INTO {self._table} SELECT 0, '', '', 0 FROM DUAL WHERE 1 = 0",
-                "check the connection's rights",
-            )
+            for statement in (
+                f"SET @quorate_check = _utf8mb4 X'{insert}'",
+                "PREPARE quorate_check FROM @quorate_check",
+                "DEALLOCATE PREPARE quorate_check",
+            ):
+                yield from self._execute(session, statement, "check the connection's rights")
         except SqlError as error:
             raise self._refused(error, f"the connection's user {user}", "INSERT") from error
         if not self._may_kill:
