@@ -125,7 +125,8 @@ class XaDatabase(XaParticipant):
                 configuration error.
             max_open: The maximum number of connections for transactions. Further transactions wait in order.
             **options: Connection arguments of PyMySQL and aiomysql: ``host`` and ``port``, ``unix_socket`` or
-                ``read_default_file``; ``user``, ``password``, ``ssl`` and others. The default host is 127.0.0.1.
+                ``read_default_file``; ``user``, ``password``, ``ssl`` and others. The default host is 127.0.0.1. The
+                option file and the TLS arguments have PyMySQL's meaning for both drivers.
 
         Raises:
             UsageError: The name or ``max_open`` is invalid.
@@ -158,26 +159,9 @@ class XaDatabase(XaParticipant):
             ConnectionBrokenError: The connection could not be opened.
         """
         with importing(self._extra, f"the participant {self.name!r}"):
-            import aiomysql  # type: ignore[import-untyped]  # aiomysql has no type hints
-        import pymysql
+            from quorate.transactions.drivers.aiomysql import connect
 
-        from quorate.transactions.drivers.aiomysql import AiomysqlSession
-
-        parameters = dict(self.parameters)
-        parameters["db"] = parameters.pop("database")
-        # aiomysql lacks this argument, because it uses TLS only if ``ssl`` is set.
-        if parameters.pop("ssl_disabled", False):
-            parameters.pop("ssl", None)
-        try:
-            connection = await aiomysql.connect(
-                **{"autocommit": True, "connect_timeout": CONNECT_SECONDS, **parameters}
-            )
-        except (pymysql.Error, OSError) as error:
-            raise ConnectionBrokenError(f"{self.name}: {error}") from error
-        session = AiomysqlSession(connection)
-        # On MySQL, aiomysql's handshake selects another collation than a reset does. All transactions get the latter.
-        session.reset()
-        return session
+            return await connect(self.parameters, CONNECT_SECONDS)
 
 
 class MariaDB(XaDatabase, MariaDBParticipant):

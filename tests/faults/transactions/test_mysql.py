@@ -388,6 +388,54 @@ def test_ping_does_not_reconnect_in_a_transaction(mariadb: XaServer, decisions: 
     assert counter(mariadb) == 0
 
 
+def query_with_asyncio(decisions: Path, participant: Any, query: str) -> Any:
+    """Return the first row of a query on a connection that an asyncio coordinator opens."""
+
+    async def ask() -> Any:
+        async with (
+            transactions.Coordinator(
+                decisions, [participant], sweep_every=None, timeout=TRANSACTION_TIMEOUT
+            ) as coordinator,
+            coordinator.transaction() as tx,
+            (await tx.enlist(participant.name)).cursor() as cursor,
+        ):
+            await cursor.execute(query)
+            return await cursor.fetchone()
+
+    return asyncio.run(ask())
+
+
+@pytest.mark.parametrize("form", ["ssl", "ssl_ca", "option file"])
+def test_asyncio_uses_the_tls_settings(mysql: XaServer, decisions: Path, tmp_path: Path, form: str) -> None:
+    ca, file = str(mysql.folder / "data/ca.pem"), tmp_path / "my.cnf"
+    file.write_text("[client]\nssl-cipher=HIGH\n")
+    forms: dict[str, dict[str, Any]] = {
+        "ssl": {"ssl": {"ca": ca, "check_hostname": False}},
+        "ssl_ca": {"ssl_ca": ca, "ssl_verify_cert": True},
+        "option file": {"read_default_file": str(file)},
+    }
+    _, cipher = query_with_asyncio(
+        decisions, mysql.participant("stock", **forms[form]), "show status like 'Ssl_cipher'"
+    )
+    assert cipher
+
+
+def test_asyncio_refuses_a_server_without_tls(mariadb: XaServer) -> None:
+    with (
+        opened(mariadb, ssl_disabled=False, ssl={"check_hostname": False}) as stock,
+        pytest.raises(ParticipantError, match="TLS is configured, but the server lacks it"),
+    ):
+        asyncio.run(stock.connect_async())
+
+
+def test_asyncio_reads_an_option_file_as_recovery_does(mariadb: XaServer, decisions: Path, tmp_path: Path) -> None:
+    """Arguments override the file, values may be quoted, and options need no value."""
+    file = tmp_path / "my.cnf"
+    file.write_text('[client]\ndatabase=mysql\npassword=""\n[mysql]\nno-auto-rehash\n')
+    stock = mariadb.participant("stock", read_default_file=str(file), ssl_disabled=True)
+    assert query_with_asyncio(decisions, stock, "select database()") == ("test",)
+
+
 @pytest.mark.filterwarnings("ignore:Previous unbuffered result")
 def test_unread_results_of_the_application_do_not_matter(either: XaServer) -> None:
     """A procedure's rows are followed by a second result, which applications rarely fetch."""

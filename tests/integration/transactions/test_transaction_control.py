@@ -62,7 +62,8 @@ def _roll_back_savepoint(connection: Any) -> None:
 
 
 def mysql_control_calls(connection: Any) -> dict[str, Callable[[], Any]]:
-    return {"commit()": connection.commit, "rollback()": connection.rollback, "begin()": connection.begin}
+    names = ["commit", "rollback", "begin", *(["change_user"] if hasattr(type(connection), "change_user") else [])]
+    return {f"{name}()": getattr(connection, name) for name in names}
 
 
 @pytest.mark.parametrize("driver", ["psycopg", "PyMySQL", *(["mysqlclient"] if find_spec("MySQLdb") else [])])

@@ -1,6 +1,12 @@
 """The adapter for aiomysql and asyncmy, whose internals follow PyMySQL's."""
 
+import asyncio
+from collections.abc import Mapping
+from functools import partial
 from typing import Any
+
+import pymysql
+from pymysql.constants import CLIENT, CR
 
 from quorate.transactions.drivers import descriptor_of, shut_down
 from quorate.transactions.drivers import session as sessions
@@ -109,6 +115,52 @@ class AiomysqlSession:
     def close(self) -> None:
         self._disconnected = True
         self.connection.close()
+
+
+async def connect(parameters: Mapping[str, Any], seconds: float) -> AiomysqlSession:
+    """Open a session in autocommit mode, with aiomysql. Raises ConnectionBrokenError."""
+    import aiomysql  # type: ignore[import-untyped]  # aiomysql has no type hints
+
+    chosen = {key: value for key, value in parameters.items() if not key.startswith(("ssl", "read_default_"))}
+    try:
+        if parameters.keys() - chosen.keys() - {"ssl_disabled"}:
+            chosen |= await asyncio.to_thread(_resolved, parameters)
+        chosen["db"] = chosen.pop("database")
+        connection = aiomysql.Connection(**{"autocommit": True, "connect_timeout": seconds, **chosen})
+        if chosen.get("ssl"):
+            connection._request_authentication = partial(_log_in_with_tls, connection)
+        await connection._connect()
+    except (pymysql.Error, OSError) as error:
+        raise ConnectionBrokenError(str(translated(error))) from error
+    session = AiomysqlSession(connection)
+    # On MySQL, aiomysql's handshake selects another collation than a reset does. All transactions get the latter.
+    session.reset()
+    return session
+
+
+async def _log_in_with_tls(connection: Any) -> None:
+    """Log in only if the server offers TLS, as PyMySQL does when TLS is configured."""
+    del connection._request_authentication
+    if not connection.server_capabilities & CLIENT.SSL:
+        raise pymysql.OperationalError(CR.CR_SSL_CONNECTION_ERROR, "TLS is configured, but the server lacks it")
+    await connection._request_authentication()
+
+
+def _resolved(parameters: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the arguments for aiomysql that PyMySQL derives from an option file and the TLS arguments.
+
+    Transactions must connect as recovery does. aiomysql itself takes only an ``SSLContext``, ignores the file's TLS
+    options, and lets the file override the arguments.
+    """
+    names = ("host", "port", "unix_socket", "user", "password", "database", "charset", "ssl", "read_default_")
+    found: Any = pymysql.connect(
+        **{key: value for key, value in parameters.items() if key.startswith(names)}, defer_connect=True
+    )
+    return {
+        **{name: getattr(found, name) for name in ("host", "port", "unix_socket", "user", "charset")},
+        "password": found.password.decode("latin1"),
+        "ssl": found.ctx if found.client_flag & CLIENT.SSL else None,
+    }
 
 
 def _is_driver_error(error: Exception) -> bool:

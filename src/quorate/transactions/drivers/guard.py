@@ -13,10 +13,10 @@ from typing import Any
 
 from quorate.errors import UsageError
 
-MYSQL_ENDINGS = ("commit", "rollback", "begin", "connect", "_connect")
+MYSQL_ENDINGS = ("commit", "rollback", "begin", "change_user", "connect", "_connect")
 """The guarded methods of PyMySQL and similar drivers. The server rejects the equivalent statements.
 
-With the last two, ``ping`` replaces a lost connection, and later statements would then run outside the transaction.
+The last three replace the session, so later statements would run outside the transaction. ``ping`` calls the last two.
 """
 _WORDS = ("commit", "rollback", "abort", "end", "begin", "start", "prepare")
 _QUOTED = re.compile(
