@@ -308,6 +308,22 @@ def test_another_coordinator_commits(shop: Shop) -> None:
     assert sweep(shop).heuristic == []
 
 
+def test_unreachable_transaction_coordinator_holds_up_only_its_own_branches(shop: Shop) -> None:
+    def watch(when: str, point: str) -> None:
+        if (when, point) == ("before", "events: DescribeTransactions") and failures:
+            raise failures.pop()
+
+    failures = [OSError("no route to this broker")]
+    shop.decided("a")
+    shop.decided("b")
+    coordinator = shop.coordinator()
+    coordinator.executor.watch = watch
+    report = coordinator.sweep()
+    assert (len(report.committed), report.unreachable) == (1, {"events": "no route to this broker"})
+    sweep(shop)
+    assert shop.values() == ["a", "b"]
+
+
 def test_another_coordinator_aborts_an_undecided_branch(shop: Shop) -> None:
     tx = shop.coordinator().transaction()
     tx.enlist("events").send(shop.topic, "a")

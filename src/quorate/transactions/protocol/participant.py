@@ -23,6 +23,7 @@ from collections.abc import Sequence
 from enum import Enum
 from typing import Any
 
+from quorate.transactions.errors import ParticipantError
 from quorate.transactions.gtid import Gtid
 
 
@@ -93,6 +94,14 @@ class Prepared:
         self.age = age
         self.owner = owner
         self.live = live
+
+
+class IncompleteListError(ParticipantError):
+    """``Participant.recover`` could reach only a part of its system. ``found`` has the branches that it is sure of."""
+
+    def __init__(self, message: str, found: Sequence[Prepared]) -> None:
+        super().__init__(message)
+        self.found = found
 
 
 class Waiter:
@@ -185,6 +194,7 @@ class Participant(ABC):
         """List all prepared branches, including foreign ones (xa_recover).
 
         If the list cannot be determined now, raise an exception. An empty list promises that nothing is prepared.
+        After an ``IncompleteListError``, a sweep still ends the branches that were found.
 
         Returns:
             A sequence of ``Prepared``.

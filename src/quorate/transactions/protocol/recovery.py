@@ -22,7 +22,7 @@ from quorate.transactions.gtid import Gtid
 from quorate.transactions.protocol.commit import EnlistedBranch, against, decide, finish_once
 from quorate.transactions.protocol.decision_log import TOO_LATE, DecisionLog
 from quorate.transactions.protocol.flow import Done, Failed, Flow, call_method, gather, now
-from quorate.transactions.protocol.participant import Branch, Outcome, Prepared
+from quorate.transactions.protocol.participant import Branch, IncompleteListError, Outcome, Prepared
 from quorate.transactions.protocol.records import Decision, DecisionRecord, amended
 
 KEEP_SECONDS = 60.0
@@ -107,8 +107,12 @@ def _sweep_one(
 ) -> Flow[set[Gtid]]:
     """Sweep one participant, and return the transactions that are still prepared there afterwards."""
     name = participant.name
+    incomplete = None
     for again in range(ROUNDS):
-        found: Sequence[Prepared] = yield from call_method(f"sweep {name}: recover", participant, "recover")
+        try:
+            found: Sequence[Prepared] = yield from call_method(f"sweep {name}: recover", participant, "recover")
+        except IncompleteListError as error:
+            found, incomplete = error.found, error
         time = yield from now()
         ended = 0
         left: set[Gtid] = set()
@@ -124,9 +128,11 @@ def _sweep_one(
             else:
                 left.add(branch.gtid)
                 in_doubt.append((branch.gtid.text, name, max(0.0, time - branch.gtid.began)))
-        if not ended:
+        if incomplete or not ended:
             break
     report.in_doubt += in_doubt
+    if incomplete:
+        raise incomplete
     return left
 
 

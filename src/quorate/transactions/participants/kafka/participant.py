@@ -17,7 +17,7 @@ from contextlib import suppress
 from typing import Any
 
 from quorate.errors import RemoteProtocolError, UsageError
-from quorate.transactions.errors import ConfigurationError, ParticipantError, UnknownBranchError, VotedNoError
+from quorate.transactions.errors import ConfigurationError, ParticipantError, UnknownBranchError, VotedNoError, describe
 from quorate.transactions.executors.semaphore import Slots
 from quorate.transactions.gtid import Gtid, check_name
 from quorate.transactions.participants.kafka import entries
@@ -34,8 +34,15 @@ from quorate.transactions.participants.kafka.client import (
 from quorate.transactions.participants.kafka.entries import IdEntry, Status
 from quorate.transactions.participants.kafka.events import NOT_A_MEMBER, Event, Events, Group, Offset, partition_for
 from quorate.transactions.protocol.decision_log import DecisionLog, Register
-from quorate.transactions.protocol.flow import Flow, call_method, gather_values, now, sleep
-from quorate.transactions.protocol.participant import Branch, LogBackedParticipant, Outcome, Prepared, Vote
+from quorate.transactions.protocol.flow import Done, Failed, Flow, call_method, gather, now, sleep
+from quorate.transactions.protocol.participant import (
+    Branch,
+    IncompleteListError,
+    LogBackedParticipant,
+    Outcome,
+    Prepared,
+    Vote,
+)
 from quorate.transactions.protocol.records import Decision, DecisionRecord
 
 TRANSACTION_TIMEOUT = 900.0
@@ -53,6 +60,8 @@ _POLL_SECONDS = 0.001
 _SPARE_IDS = 2
 """The number of ids that a process keeps beyond those in use, to give Kafka that time."""
 _DESCRIBE_AT_ONCE = 16
+_DESCRIBE_SECONDS = 15.0
+"""The time after which a sweep goes on without a hung broker. It has 30 seconds in all."""
 _OUTCOMES = {
     Status.COMMITTED: Outcome.COMMITTED,
     Status.ABORTED: Outcome.ABORTED,
@@ -516,7 +525,10 @@ class KafkaParticipant(LogBackedParticipant):
     # ---- Recovery
 
     def recover(self) -> Flow[Sequence[Prepared]]:
-        """Return the branches that are not known to be finished, including those that are still being prepared."""
+        """Return the branches that are not known to be finished, including those that are still being prepared.
+
+        Raises IncompleteListError if the state of some is unknown. Each id has its own broker as its coordinator.
+        """
         listed, unfinished = [], []
         for register in (yield from self._registers()):
             try:
@@ -526,10 +538,15 @@ class KafkaParticipant(LogBackedParticipant):
                 continue
             if entry.is_unfinished:
                 unfinished.append(entry)
+        error = None
         for entry, committed in zip(unfinished, (yield from self._have_committed(unfinished)), strict=True):
-            if not committed:
+            if isinstance(committed, Failed):
+                error = committed.error
+            elif not committed.value:
                 branch = Branch(entry.gtid, self.name, _token(entry, None))
                 listed.append(Prepared(_producer(entry).transactional_id, branch))
+        if error is not None:
+            raise IncompleteListError(describe([error]), listed) from error
         return listed
 
     def _has_committed(self, entry: IdEntry) -> Flow[bool]:
@@ -538,11 +555,11 @@ class KafkaParticipant(LogBackedParticipant):
             return False
         return (yield from self._client.describe(_producer(entry), (yield from _soon()))) is State.COMMITTED
 
-    def _have_committed(self, unfinished: Sequence[IdEntry]) -> Flow[list[bool]]:
-        results: list[bool] = []
+    def _have_committed(self, unfinished: Sequence[IdEntry]) -> Flow[list[Done[bool] | Failed]]:
+        results: list[Done[bool] | Failed] = []
         for at in range(0, len(unfinished), _DESCRIBE_AT_ONCE):
             chunk = unfinished[at : at + _DESCRIBE_AT_ONCE]
-            results += yield from gather_values([self._has_committed(entry) for entry in chunk])
+            results += yield from gather([self._has_committed(entry) for entry in chunk], _DESCRIBE_SECONDS)
         return results
 
     def fence(self, branch: Branch) -> None:
@@ -578,7 +595,7 @@ class KafkaParticipant(LogBackedParticipant):
         freed = [
             entry.finished(Status.COMMITTED, _producer(entry)._replace(epoch=_producer(entry).epoch + 1))
             for entry, committed in zip(unfinished, (yield from self._have_committed(unfinished)), strict=True)
-            if committed
+            if isinstance(committed, Done) and committed.value
         ]
         for entry in old:
             if entry.status in (Status.LOST, Status.UNKNOWN):
