@@ -6,6 +6,7 @@ import os
 import socket
 import ssl
 import time
+import traceback
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -335,8 +336,9 @@ def test_a_failure_of_the_token_provider_is_temporary_and_not_shown(broker: Brok
     def provider() -> str:
         raise OSError(PASSWORD)
 
-    with pytest.raises(ConnectionBrokenError, match=r"sasl_oauth_token_provider raised OSError$"):
+    with pytest.raises(ConnectionBrokenError, match=r"sasl_oauth_token_provider raised OSError$") as raised:
         broker.ask("SASL", sasl_mechanism="OAUTHBEARER", sasl_oauth_token_provider=provider)
+    assert PASSWORD not in "".join(traceback.format_exception(raised.value))
     with pytest.raises(ConfigurationError, match="returned no bearer token"):
         broker.ask("SASL", sasl_mechanism="OAUTHBEARER", sasl_oauth_token_provider=lambda: None)
 

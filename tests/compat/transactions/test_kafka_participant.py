@@ -12,7 +12,7 @@ from typing import Any
 
 import kafka as kafka_python
 import pytest
-from confluent_kafka import Consumer, KafkaError, Message, Producer, TopicPartition
+from confluent_kafka import OFFSET_END, Consumer, KafkaError, Message, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource
 from confluent_kafka.cimpl import NewTopic
 from tests.support.kafka import APACHE, OURS, Cluster, why_no_apache
@@ -23,6 +23,7 @@ from quorate.transactions import AbortedError, ConfigurationError, HeuristicOutc
 from quorate.transactions import Coordinator as AsyncCoordinator
 from quorate.transactions.admin.operator import Operator
 from quorate.transactions.participants.kafka import client, entries, participant
+from quorate.transactions.protocol.participant import Outcome
 from quorate.transactions.sync import Coordinator, Transaction
 
 TIMEOUT = 120.0
@@ -389,6 +390,24 @@ def test_loss_of_events_beyond_the_limit_is_a_heuristic_outcome(shop: Shop) -> N
         tx.commit()
     assert sweep(shop).unresolved == [(tx.gtid, "events", "rolled back")]
     assert shop.values() == []
+
+
+def test_unknown_outcome_stays_unknown_after_it_is_acknowledged(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(participant, "IDLE_SECONDS", 0.0)
+    tx, _ = shop.decided("a")
+    shop.end(tx, commit=True)
+    shop.terminate()
+    shop.read()
+    ends = [TopicPartition(shop.topic, partition, OFFSET_END) for partition in range(PARTITIONS)]
+    for deleted in shop.admin.delete_records(ends).values():
+        deleted.result(TIMEOUT)
+    sweep(shop)
+    other = shop.coordinator()
+    operator = Operator(other.engine.participants, other.engine.log, shop.topic, "operator")
+    other.executor.run(operator.acknowledge(operator.gtid(tx.gtid), "the event has arrived"))
+    sweep(shop)
+    (branch,) = other.executor.run(operator.examine(operator.gtid(tx.gtid), locks=True)).branches
+    assert (branch.outcome, branch.entry) == (Outcome.UNKNOWN, None)
 
 
 def test_offsets_commit_with_the_events(shop: Shop) -> None:

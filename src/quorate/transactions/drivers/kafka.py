@@ -54,7 +54,7 @@ def bearer_exchange(provider: Callable[[], object], extensions: Mapping[str, str
         token = provider()
     except Exception as error:
         # The message of an HTTP client's error may hold the credentials.
-        raise ConnectionBrokenError(f"sasl_oauth_token_provider raised {type(error).__name__}") from error
+        raise ConnectionBrokenError(f"sasl_oauth_token_provider raised {type(error).__name__}") from None
     if not isinstance(token, str) or not _BEARER_TOKEN.fullmatch(token):
         raise PermissionError("sasl_oauth_token_provider returned no bearer token (RFC 6750), expected one as a str")
     pairs = "".join(f"{key}={value}\x01" for key, value in {"auth": f"Bearer {token}", **extensions}.items())

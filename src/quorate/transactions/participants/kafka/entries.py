@@ -36,7 +36,7 @@ class Status(Enum):
         REPUBLISHING: Kafka has aborted the branch against the decision. The producer's transaction is a new attempt,
             which must not be committed, because it may be incomplete.
         COMMITTED: The branch is committed.
-        ABORTED: The branch is rolled back as decided.
+        ABORTED: The branch is rolled back as decided, or its decision record has an acknowledged heuristic outcome.
         LOST: Kafka has aborted the branch against the decision, and the events were too large to keep.
         UNKNOWN: Kafka can no longer show how the branch ended.
     """

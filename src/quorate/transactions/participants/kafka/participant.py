@@ -64,7 +64,6 @@ _DESCRIBE_SECONDS = 15.0
 """The time after which a sweep goes on without a hung broker. It has 30 seconds in all."""
 _OUTCOMES = {
     Status.COMMITTED: Outcome.COMMITTED,
-    Status.ABORTED: Outcome.ABORTED,
     Status.LOST: Outcome.ABORTED,
     Status.UNKNOWN: Outcome.UNKNOWN,
 }
@@ -573,13 +572,15 @@ class KafkaParticipant(LogBackedParticipant):
                 return Outcome.COMMITTED
             # Its process may have used the id again in the meantime.
             entry = yield from self._find(branch)
-        if entry is not None:
+        if entry is not None and entry.status is not Status.ABORTED:
             return _OUTCOMES.get(entry.status, Outcome.PREPARED)
         record = yield from self._decision(branch.gtid)
+        if record is not None and self.name in record.heuristic:
+            return Outcome(record.heuristic[self.name])
+        if entry is not None:
+            return Outcome.ABORTED
         if record is None:
             return Outcome.UNKNOWN
-        if self.name in record.heuristic:
-            return Outcome(record.heuristic[self.name])
         if record.decision is Decision.ABORT:
             return Outcome.ABORTED
         kept = record.branch(self.name)
