@@ -537,15 +537,15 @@ class KafkaParticipant(LogBackedParticipant):
                 continue
             if entry.is_unfinished:
                 unfinished.append(entry)
-        error = None
+        failure = None
         for entry, committed in zip(unfinished, (yield from self._have_committed(unfinished)), strict=True):
             if isinstance(committed, Failed):
-                error = committed.error
+                failure = committed.error
             elif not committed.value:
                 branch = Branch(entry.gtid, self.name, _token(entry, None))
                 listed.append(Prepared(_producer(entry).transactional_id, branch))
-        if error is not None:
-            raise IncompleteListError(describe([error]), listed) from error
+        if failure is not None:
+            raise IncompleteListError(describe([failure]), listed) from failure
         return listed
 
     def _has_committed(self, entry: IdEntry) -> Flow[bool]:
