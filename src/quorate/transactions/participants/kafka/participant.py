@@ -60,8 +60,8 @@ _POLL_SECONDS = 0.001
 _SPARE_IDS = 2
 """The number of ids that a process keeps beyond those in use, to give Kafka that time."""
 _DESCRIBE_AT_ONCE = 16
-_DESCRIBE_SECONDS = 15.0
-"""The time after which a sweep goes on without a hung broker. It has 30 seconds in all."""
+_HUNG_SECONDS = 10.0
+"""The time beyond ``RETRY_SECONDS`` after which a sweep goes on without a hung broker."""
 _OUTCOMES = {
     Status.COMMITTED: Outcome.COMMITTED,
     Status.LOST: Outcome.ABORTED,
@@ -526,7 +526,7 @@ class KafkaParticipant(LogBackedParticipant):
     def recover(self) -> Flow[Sequence[Prepared]]:
         """Return the branches that are not known to be finished, including those that are still being prepared.
 
-        Raises IncompleteListError if the state of some is unknown. Each id has its own broker as its coordinator.
+        Raises IncompleteListError if there are some, and the coordinators of other ids cannot be reached.
         """
         listed, unfinished = [], []
         for register in (yield from self._registers()):
@@ -545,7 +545,7 @@ class KafkaParticipant(LogBackedParticipant):
                 branch = Branch(entry.gtid, self.name, _token(entry, None))
                 listed.append(Prepared(_producer(entry).transactional_id, branch))
         if failure is not None:
-            raise IncompleteListError(describe([failure]), listed) from failure
+            raise IncompleteListError(describe([failure]), listed) if listed else failure
         return listed
 
     def _has_committed(self, entry: IdEntry) -> Flow[bool]:
@@ -558,7 +558,7 @@ class KafkaParticipant(LogBackedParticipant):
         results: list[Done[bool] | Failed] = []
         for at in range(0, len(unfinished), _DESCRIBE_AT_ONCE):
             chunk = unfinished[at : at + _DESCRIBE_AT_ONCE]
-            results += yield from gather([self._has_committed(entry) for entry in chunk], _DESCRIBE_SECONDS)
+            results += yield from gather([self._has_committed(entry) for entry in chunk], RETRY_SECONDS + _HUNG_SECONDS)
         return results
 
     def fence(self, branch: Branch) -> None:
