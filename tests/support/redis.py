@@ -5,8 +5,9 @@
         old.kill()
         fleet.switched(old)  # every sentinel reports another master
 
-``REDIS`` is Debian's Redis 7.0.15 (scripts/redis), ``VALKEY`` is Valkey 9.1 (scripts/valkey), and ``OURS`` is Quorate,
-which has no data server. The processes use free ports, are awaited by polling a condition, and are killed by PID.
+``REDIS`` is Debian's Redis 7.0.15 (scripts/redis), ``REDIS_8`` is Redis 8.8 (scripts/databases), ``VALKEY`` is
+Valkey 9.1 (scripts/valkey), and ``OURS`` is Quorate, which has no data server. ``Fleet(servers=...)`` chooses the data
+servers. The processes use free ports, are awaited by polling a condition, and are killed by PID.
 """
 
 import contextlib
@@ -26,11 +27,12 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 from tests.support.processes import ROOT, ServerProcess, free_ports, wait_until
 
-REDIS, VALKEY, OURS = "redis", "valkey", "quorate"
+REDIS, REDIS_8, VALKEY, OURS = "redis", "redis-8", "valkey", "quorate"
 SENTINELS = (REDIS, VALKEY, OURS)
 MASTER_NAME = "mymaster"
 TIMEOUT_S = 60.0
 UNPACKED = ROOT / ".deps" / "redis" / "bin"
+REDIS_8_SERVER = ROOT / ".deps" / "databases" / "redis-8" / "bin" / "redis-server"
 
 Address = tuple[str, int]
 
@@ -50,12 +52,16 @@ def why_no(kind: str) -> str:
     """Return the reason why this kind of server or sentinel cannot run here, or an empty string."""
     if kind == REDIS and not program("redis-server"):
         return "Redis is not installed (make test-deps)"
+    if kind == REDIS_8 and not REDIS_8_SERVER.exists():
+        return "Redis 8 is not installed (make test-deps)"
     if kind == VALKEY and not valkey_program():
         return "Valkey is not installed (scripts/valkey)"
     return ""
 
 
 def server_command(kind: str, config: Path) -> list[str]:
+    if kind == REDIS_8:
+        return [str(REDIS_8_SERVER), str(config)]
     return [valkey_program() if kind == VALKEY else program("redis-server"), str(config)]
 
 
