@@ -274,6 +274,12 @@ class PaxosPeer:
         if self.leader is not None:
             self.leader.persisted(self._now)
 
+    def retime(self, heartbeat: int, election_timeout: int) -> None:
+        """Change these two settings of a group without leases. They apply from the next deadline on."""
+        assert not self.settings.lease
+        self.settings.heartbeat = heartbeat
+        self.settings.election_timeout = self._election_timeout = election_timeout
+
     def deadline(self) -> int:
         return self._deadline
 

@@ -5,7 +5,7 @@ The checks run in the order of Redis 7.0, so that a request with several mistake
 
 from collections.abc import Callable
 
-from quorate.sentinel.commands import acl, pubsub, sentinel
+from quorate.sentinel.commands import acl, agreement, pubsub, sentinel
 from quorate.sentinel.commands import client as commands_client
 from quorate.sentinel.commands import server as commands_server
 from quorate.sentinel.commands.replies import client_line
@@ -19,6 +19,7 @@ Handler = Callable[[Client, list[bytes]], CommandResult]
 
 HANDLERS: dict[str, Handler] = {
     **acl.HANDLERS,
+    **agreement.HANDLERS,
     **commands_client.HANDLERS,
     **pubsub.HANDLERS,
     **sentinel.HANDLERS,

@@ -87,6 +87,9 @@ def check_quorum(client: Client, arguments: list[bytes]) -> CommandResult:
     if found is None:
         return NO_SUCH_MASTER
     usable, quorum, majority = client.server.monitor.check_quorum(found)
+    agreement = client.server.monitor.agreements.by_master.get(found)
+    if quorum and majority and agreement is not None and not agreement.leader:
+        return ReplyError(f"NOQUORUM {usable} usable Sentinels. Strict mode has no leader: {agreement.problem()}")
     if quorum and majority:
         return f"OK {usable} usable Sentinels. Quorum and failover authorization can be reached"
     text = f"NOQUORUM {usable} usable Sentinels. "

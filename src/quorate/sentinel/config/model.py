@@ -7,6 +7,8 @@ hold non-UTF-8 bytes as surrogates, and ``encode("utf-8", "surrogateescape")`` r
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from quorate.sentinel.config.agreement_state import AgreementState
+
 PORT = 26379
 DOWN_AFTER_MS = 30_000
 FAILOVER_TIMEOUT_MS = 180_000
@@ -62,6 +64,8 @@ class MasterConfig:
     """The last epoch in which this sentinel voted. The candidate is not saved, since there is no second vote."""
     replicas: list[Address] = field(default_factory=list)
     sentinels: list[KnownSentinel] = field(default_factory=list)
+    agreement: AgreementState | None = None
+    """This sentinel's state as a voter of a strict master."""
 
 
 @dataclass(slots=True)

@@ -10,6 +10,7 @@ from ipaddress import ip_address
 from typing import Any, NamedTuple
 
 from quorate.common.settings import did_you_mean
+from quorate.sentinel.config.agreement_state import AgreementState
 from quorate.sentinel.config.directives import number, parse_bool, port
 from quorate.sentinel.config.model import (
     DOWN_AFTER_MS,
@@ -186,6 +187,7 @@ _PER_MASTER: dict[str, tuple[str, _Reader]] = {
     "forget-sentinels-after-milliseconds": ("forget_sentinels_after_ms", number),
     "config-epoch": ("config_epoch", _epoch),
     "leader-epoch": ("leader_epoch", _epoch),
+    "agreement": ("agreement", AgreementState.decode),
 }
 _SCRIPTS = {
     "notification-script": "Notification script seems non existing or non executable.",
@@ -252,6 +254,8 @@ def master_directives(master: MasterConfig) -> Iterator[SentinelDirective]:
     yield SentinelDirective("consistency", master.name, (mode, master.name), not master.strict)
     yield one("config-epoch", master.config_epoch)
     yield one("leader-epoch", master.leader_epoch)
+    if master.agreement is not None:
+        yield one("agreement", master.agreement.encode())
     for replica in master.replicas:
         yield many("known-replica", *replica)
     for sentinel in master.sentinels:

@@ -58,6 +58,9 @@ class HeartbeatListener(Protocol):
     def info(self, instance: Instance, data: bytes, info_requested_at: int) -> None:
         """Process an INFO reply, given the time of its request."""
 
+    def link_changed(self, link: InstanceLink) -> None:
+        """Handle the opening or the loss of a connection."""
+
     def remove_if_duplicate(self, instance: Instance) -> bool:
         """Handle the first resolution of an instance's host name. Return True if the instance was removed."""
 
@@ -132,6 +135,7 @@ class Heartbeat:
         self._send(link, now)
         if link.users[0].kind == SENTINEL:
             link.send(lambda reply: self._detect_quorate(link, reply), "INFO", "server")
+        self._listener.link_changed(link)
         self.arm(link)
 
     def _detect_quorate(self, link: InstanceLink, reply: Value) -> None:
@@ -149,6 +153,7 @@ class Heartbeat:
         if link.failures <= 1:
             event = "-pubsub-link-reconnection" if link.usable else "-cmd-link-reconnection"
             self._events.emit_for(DEBUG, event, link.users[0], f" #{reason}")
+        self._listener.link_changed(link)
         self.arm(link)
 
     def hello_received(self, link: InstanceLink, payload: bytes) -> None:

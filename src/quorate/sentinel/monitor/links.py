@@ -283,11 +283,11 @@ class Link(Generic[User]):
     def now(self) -> int:
         return self._env.now()
 
-    def send(self, reply: Reply | None, *arguments: str | int) -> bool:
+    def send(self, reply: Reply | None, *arguments: str | bytes | int) -> bool:
         """Send one command, applying ``rename-command``. Return False if there is no connection."""
         return self.send_all(reply, arguments)
 
-    def send_all(self, reply: Reply | None, *commands: tuple[str | int, ...]) -> bool:
+    def send_all(self, reply: Reply | None, *commands: tuple[str | bytes | int, ...]) -> bool:
         """Send several commands in one write. ``reply`` receives the reply to the last one."""
         channel = self._commands
         if channel is None or not channel.opened_at:
@@ -295,7 +295,7 @@ class Link(Generic[User]):
         channel.request(b"".join([self._encoded(arguments) for arguments in commands]), reply, len(commands))
         return True
 
-    def _encoded(self, arguments: tuple[str | int, ...]) -> bytes:
+    def _encoded(self, arguments: tuple[str | bytes | int, ...]) -> bytes:
         user = self.users[0]
         if not user.is_sentinel:
             renamed = user.master_config.renamed_commands

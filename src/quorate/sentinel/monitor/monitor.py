@@ -13,6 +13,7 @@ from quorate.common.environment import MILLISECOND, Environment
 from quorate.net.time_slicing import in_steps
 from quorate.sentinel.config.debug_parameters import DebugParameters
 from quorate.sentinel.config.model import MasterConfig, SentinelConfig
+from quorate.sentinel.monitor.agreement.transport import Agreements
 from quorate.sentinel.monitor.epochs import Epochs
 from quorate.sentinel.monitor.events import WARNING, Events, Publish, RunScript
 from quorate.sentinel.monitor.eviction import Eviction
@@ -26,6 +27,7 @@ from quorate.sentinel.monitor.instances import (
     O_DOWN,
     S_DOWN,
     Instance,
+    InstanceLink,
     Master,
 )
 from quorate.sentinel.monitor.persistence import Persistence, WriteConfig
@@ -83,6 +85,7 @@ class Monitor:
         self.topology = topology = Topology(env, config, events, persistence, resolver, heartbeat)
         self.masters = topology.masters
         """The monitored masters by name, in the order in which they were added."""
+        self.agreements = Agreements(env, config, parameters, persistence, topology)
         self._machines: dict[Master, MasterStateMachine] = {}
         self._services = Services(
             env,
@@ -97,6 +100,7 @@ class Monitor:
             hellos,
             topology,
             self.simulated_failure,
+            self.agreements,
         )
         self._hello_handler = HelloHandler(
             env, config, events, persistence, resolver, epochs, topology, hellos, self._machines
@@ -123,6 +127,7 @@ class Monitor:
 
     def stop(self) -> None:
         """Close all links and cancel all timers."""
+        self.agreements.stop()
         self.tilt.stop()
         self._eviction.stop()
         self.persistence.stop()
@@ -131,6 +136,8 @@ class Monitor:
 
     def _add_master(self, config: MasterConfig, address: Endpoint, delay: int = 0) -> None:
         master = self.topology.add_master(config, address, delay)
+        if not config.strict:
+            self.agreements.leave(master)  # The file may have the state of an earlier strict mode.
         self._machines[master] = MasterStateMachine(master, self._services)
         self.events.emit_for(WARNING, "+monitor", master, f" quorum {config.quorum}")
 
@@ -263,6 +270,9 @@ class Monitor:
 
     def info(self, instance: Instance, data: bytes, info_requested_at: int) -> None:
         self._info_handler.received(instance, data, info_requested_at)
+
+    def link_changed(self, link: InstanceLink) -> None:
+        self.agreements.link_changed(link)
 
     def remove_if_duplicate(self, instance: Instance) -> bool:
         return self.topology.remove_if_duplicate(instance)

@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from quorate.common.environment import Environment
 from quorate.sentinel.config.debug_parameters import DebugParameters
 from quorate.sentinel.config.model import SentinelConfig
+from quorate.sentinel.monitor.agreement.transport import Agreements
 from quorate.sentinel.monitor.election import Election
 from quorate.sentinel.monitor.epochs import Epochs
 from quorate.sentinel.monitor.events import Events
@@ -52,6 +53,7 @@ class Services:
     hellos: HelloPublisher
     topology: Topology
     simulated_failure: SimulatedFailure
+    agreements: Agreements
 
 
 class MasterStateMachine:

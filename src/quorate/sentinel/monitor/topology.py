@@ -266,6 +266,11 @@ class Topology:
             self._sentinel_links[runid].drop()
         return moved
 
+    def sentinel_link(self, runid: str) -> InstanceLink | None:
+        """Return the link to another sentinel, or None if no master knows it."""
+        link = self._sentinel_links.get(runid)
+        return None if link is None or link.ended else link
+
     def peer_links(self) -> list[InstanceLink]:
         """Return the links to all other sentinels."""
         return [link for link in self._sentinel_links.values() if not link.ended]

@@ -271,6 +271,15 @@ sentinel|get-primary-addr-by-name'   3   admin                        -         
 sentinel|is-primary-down-by-addr'    6   admin                        -                8.0.0   1
     ip port<integer> current-epoch<integer> runid
     Alias of SENTINEL IS-MASTER-DOWN-BY-ADDR
+sentinel|paxos'                      -5  admin                        -                8.0.0   N
+    runid master-name packet
+    Deliver messages between the voters of strict masters
+sentinel|voters'                     3   admin                        -                8.0.0   N
+    master-name
+    Show the voters and the leader of a strict master
+sentinel|reset-voters'               3   admin                        -                8.0.0   N
+    master-name
+    Found a new group of voters after a majority of them is lost
 shutdown                             -1  admin noscript loading stale no_multi allow_busy  -                1.0.0   1
     nosave_save<oneof>?(!nosave !save) !now?@7.0.0 !force?@7.0.0 !abort?@7.0.0
     Shut down this sentinel

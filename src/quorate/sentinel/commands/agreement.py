@@ -1,0 +1,67 @@
+"""The handlers of the SENTINEL subcommands for the voters of strict masters. Redis Sentinel has none of them."""
+
+from quorate.sentinel.commands.sentinel import NO_SUCH_MASTER
+from quorate.sentinel.monitor.agreement.group import Agreement
+from quorate.sentinel.protocol.resp import ReplyError, Value
+from quorate.sentinel.server.connection import Client
+from quorate.sentinel.server.responses import CommandResult, DeferredReply, error_reply
+
+
+def _text(word: bytes) -> str:
+    return word.decode("utf-8", "surrogateescape")
+
+
+def _bulks(texts: list[str]) -> list[Value]:
+    return [text.encode("utf-8", "surrogateescape") for text in texts]
+
+
+def _agreement(client: Client, name: bytes) -> Agreement | ReplyError:
+    monitor = client.server.monitor
+    master = monitor.masters.get(_text(name))
+    if master is None:
+        return NO_SUCH_MASTER
+    return monitor.agreements.by_master.get(master) or ReplyError("ERR This master is not in strict mode")
+
+
+def paxos(client: Client, arguments: list[bytes]) -> CommandResult:
+    sender, *words = arguments
+    if len(words) % 2:
+        return ReplyError("ERR wrong number of arguments for 'sentinel|paxos' command")
+    return client.server.monitor.agreements.receive(
+        _text(sender), zip(map(_text, words[::2]), words[1::2], strict=True)
+    )
+
+
+def voters(client: Client, arguments: list[bytes]) -> CommandResult:
+    """Handle SENTINEL VOTERS. The reply is this sentinel's view."""
+    agreement = _agreement(client, arguments[0])
+    if isinstance(agreement, ReplyError):
+        return agreement
+    replica = agreement.replica
+    members = () if replica is None else replica.log.members
+    unreachable = [one for one in members if replica and one != replica.voter and not replica.peer.reaches(one.sid)]
+    group, leader, problem = _bulks([agreement.group, agreement.leader, agreement.problem()])
+    return {
+        b"group": group,
+        b"leader": leader,
+        b"version": agreement.version,
+        b"voters": _bulks(sorted(one.addresses["id"] for one in members)),
+        b"unreachable": _bulks(sorted(one.addresses["id"] for one in unreachable)),
+        b"excluded": _bulks(agreement.refusals()),
+        b"problem": problem,
+    }
+
+
+def reset_voters(client: Client, arguments: list[bytes]) -> CommandResult:
+    agreement = _agreement(client, arguments[0])
+    if isinstance(agreement, ReplyError):
+        return agreement
+    monitor = client.server.monitor
+    if error := monitor.agreements.reset_voters(agreement.master):
+        return error_reply(error)
+    deferred = DeferredReply()
+    monitor.flush_config(deferred.outcome)
+    return deferred
+
+
+HANDLERS = {"sentinel|paxos": paxos, "sentinel|reset-voters": reset_voters, "sentinel|voters": voters}

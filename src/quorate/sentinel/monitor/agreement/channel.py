@@ -1,0 +1,84 @@
+"""A session with another sentinel, for one master. It gives the Paxos core the connection that the core expects.
+
+The two directions use two TCP connections, each sentinel's link to the other, which break independently. The core needs
+messages in order and without gaps, and both ends must notice a loss. So each end names the session with a random nonce,
+and takes a new one after any fault. A session is open once a packet carries the receiver's current nonce.
+"""
+
+from struct import Struct
+from typing import NamedTuple
+
+from quorate.common.environment import Environment
+from quorate.errors import RemoteProtocolError
+
+LEADS = 1
+"""The flag of a sender that is the Paxos leader of its group."""
+ESTABLISHED = 2
+"""The flag of a leader whose group has enough voters to agree on values."""
+ALONE = 4
+"""The flag of the only voter of a group that has no value."""
+
+_HEADER = Struct(">QQBQQQ")
+
+
+class Status(NamedTuple):
+    """The sender's state, which starts every packet. ``group`` and ``token`` are 0 if it is in no group."""
+
+    group: int = 0
+    token: int = 0
+    flags: int = 0
+
+
+def random_id(env: Environment) -> int:
+    """Return a random 64-bit number other than 0."""
+    return int.from_bytes(env.secret(8), "big") or 1
+
+
+class Channel:
+    """One end of the sessions with the sentinel ``peer_id``."""
+
+    __slots__ = ("_env", "_nonce", "_peer_nonce", "_received", "_sent", "open", "peer_id", "refusal", "sid", "status")
+
+    def __init__(self, env: Environment, peer_id: str) -> None:
+        self._env = env
+        self.peer_id = peer_id
+        self.sid = 0
+        """The number under which the core is connected to the peer, or 0."""
+        self.refusal = ""
+        """The reason why the peer refused the last packet, or an empty string."""
+        self._peer_nonce = 0
+        self.reset()
+
+    def reset(self) -> None:
+        """End the session."""
+        self.open = False
+        self.status = Status()
+        """The peer's status in this session."""
+        self._nonce = random_id(self._env)
+        self._sent = self._received = 0
+
+    def pack(self, status: Status, body: bytes = b"") -> bytes:
+        """Return a packet. Only an open session may carry a body."""
+        self._sent += bool(body)
+        return _HEADER.pack(*status, self._nonce, self._peer_nonce, self._sent) + body
+
+    def receive(self, packet: bytes) -> bytes | None:
+        """Return the body of a packet, which may be empty, or None if the packet belongs to no open session.
+
+        A packet that ends a session never opens the next one. Raises RemoteProtocolError.
+        """
+        if len(packet) < _HEADER.size:
+            raise RemoteProtocolError(f"a packet of {len(packet)} bytes is shorter than its header")
+        group, token, flags, nonce, echo, count = _HEADER.unpack_from(packet)
+        body = packet[_HEADER.size :]
+        if self.open and nonce != self._peer_nonce:
+            self.reset()
+        self._peer_nonce = nonce
+        if echo != self._nonce:
+            return None
+        self._received += bool(body)
+        if count != self._received or (self.open and (group, token) != self.status[:2]):
+            self.reset()
+            return None
+        self.open, self.status, self.refusal = True, Status(group, token, flags), ""
+        return body

@@ -1,0 +1,395 @@
+"""The agreement of one strict master: a value with a version, and a leader that alone proposes the next value."""
+
+from collections.abc import Callable
+from logging import getLogger
+from typing import Protocol
+
+from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.errors import RemoteProtocolError, UsageError
+from quorate.sentinel.config.agreement_state import COMMAND, VALUE_MAX, AgreementState, Snapshot
+from quorate.sentinel.config.debug_parameters import DebugParameters
+from quorate.sentinel.monitor.agreement.channel import ALONE, ESTABLISHED, LEADS, Channel, Status, random_id
+from quorate.sentinel.monitor.agreement.replica import Replica, voter_of
+from quorate.sentinel.monitor.agreement.voters import VoterRules
+from quorate.sentinel.monitor.instances import Master
+from quorate.sentinel.monitor.persistence import Persistence
+
+__all__ = ["VALUE_MAX", "Agreement", "AgreementListener"]
+
+log = getLogger(__name__)
+
+PROPOSALS_MAX = 4
+"""The limit on proposals in progress. Their entries must fit into one request."""
+REPORT_AFTER = 10_000 * MILLISECOND
+"""The time without a leader after which the reason is logged."""
+
+
+class AgreementListener(Protocol):
+    """The user of an agreement. It is never called from within one of its own calls."""
+
+    def value_changed(self) -> None:
+        """``version``, ``value`` or ``group`` has changed. Versions can be skipped."""
+
+    def leader_changed(self) -> None:
+        """``leading`` or ``leader`` has changed. Between two terms of this sentinel, ``leading`` is False once."""
+
+
+class Agreement:
+    """This sentinel's part in the agreement of one master."""
+
+    def __init__(
+        self,
+        master: Master,
+        listener: AgreementListener,
+        my_id: str,
+        env: Environment,
+        parameters: DebugParameters,
+        persistence: Persistence,
+        send: Callable[["Agreement", str, bytes], None],
+    ) -> None:
+        """Resume from the state in the master's configuration. ``send`` queues a packet for a sentinel id."""
+        self.master = master
+        self._listener = listener
+        self._my_id = my_id
+        self._env = env
+        self._persistence = persistence
+        self._send = send
+        self.channels: dict[str, Channel] = {}
+        """The channels by sentinel id."""
+        self._rules = VoterRules(master, my_id, env, parameters, self.channels)
+        self.replica: Replica | None = None
+        """The member of the group, or None while this sentinel is in no group."""
+        self.group = ""
+        """The id of the group (16 hex digits), or an empty string."""
+        self.version = 0
+        """The number of values that the group has committed, as far as this sentinel knows."""
+        self.value = b""
+        self.leading = False
+        """True if this sentinel may propose. It then knows every value that earlier leaders committed."""
+        self.leader = ""
+        """The id of the leader, or an empty string."""
+        self._status = Status()
+        self._proposals: dict[int, Callable[[bool], None]] = {}
+        self._leader_seen_at = env.now()
+        self._reported = ""
+        self._timer: Timer | None = None
+        self._timer_at = 0
+        self._drain_scheduled = self._review_due = self._save_failed = self._closed = False
+        state = master.config.agreement
+        if state is not None and state.owner != my_id:
+            log.warning("ignoring `sentinel agreement %s`: sentinel %s saved it", master.name, state.owner)
+            state = None
+        self._become(state)
+        self._publish_value()
+
+    # ---- Calls of the listener
+
+    def propose(self, expected_version: int, value: bytes, done: Callable[[bool], None]) -> None:
+        """Replace the value if its version is ``expected_version``.
+
+        Args:
+            expected_version: The version to replace.
+            value: The new value.
+            done: Called later with True once the value is committed. It gets False if this sentinel is not the leader,
+                the version differs, or the term ends first. In the last case, the value may still be committed.
+
+        Raises:
+            UsageError: The value is longer than ``VALUE_MAX``.
+        """
+        if len(value) > VALUE_MAX:
+            raise UsageError(f"the state of {self.master.name} takes {len(value)} bytes, expected at most {VALUE_MAX}")
+        replica = self.replica
+        if (
+            replica is None
+            or not (self.leading and replica.peer.leading)
+            or expected_version != self.version
+            or len(self._proposals) >= PROPOSALS_MAX
+        ):
+            self._env.call_soon(lambda: None if self._closed else done(False))
+            return
+        number = random_id(self._env)
+        self._proposals[number] = done
+        replica.peer.propose(COMMAND.pack(expected_version, number) + value)
+        self._touch()
+
+    def hand_over(self, sentinel_id: str = "") -> bool:
+        """Pass the leadership to a connected voter: the given one, or else the next in turn. Return False if none."""
+        replica = self.replica
+        if replica is None or not replica.peer.leading:
+            return False
+        sids = [
+            channel.sid
+            for channel in self.channels.values()
+            if channel.sid in replica.log.sids and sentinel_id in ("", channel.peer_id)
+        ]
+        if not sids:
+            return False
+        replica.peer.tick(self._env.now())
+        self._touch()
+        if replica.peer.leading:
+            replica.peer.hand_over(min(sids, key=lambda sid: (sid < replica.voter.sid, sid)))
+        return True
+
+    def problem(self) -> str:
+        """Return the reason why there is no leader, or an empty string."""
+        if self.leader:
+            return ""
+        reason = "this sentinel cannot save its state" if self._save_failed else self._rules.obstacle(self.replica)
+        return "; ".join([reason, *self.refusals()])
+
+    def refusals(self) -> list[str]:
+        """Describe each known sentinel that does not take part."""
+        return [self._refusal(channel) for channel in self.channels.values() if channel.refusal]
+
+    def _refusal(self, channel: Channel) -> str:
+        known = self.master.sentinels.get(channel.peer_id)
+        return f"sentinel {channel.peer_id if known is None else known.address} {channel.refusal}"
+
+    # ---- Lifecycle
+
+    def found(self) -> None:
+        """Give up any state, and found a group without a value, in which this sentinel is the only voter."""
+        token = random_id(self._env)
+        snapshot = Snapshot(0, (voter_of(self._my_id, token),))
+        state = AgreementState(self._my_id, random_id(self._env), token, snapshot)
+        log.info("founding group %016x for %s", state.group, self.master.name)
+        self._become(state)
+
+    def close(self) -> None:
+        """Stop. The listener and the callbacks of proposals are not called any more."""
+        self._closed = True
+        self.leading, self.leader = False, ""
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def _become(self, state: AgreementState | None) -> None:
+        """Replace the member, and end all sessions, because they belong to the old one."""
+        if state != self.master.config.agreement:
+            self.master.config.agreement = state
+            self._persistence.changed()
+        for channel in self.channels.values():
+            channel.reset()
+            channel.sid = 0
+        self.replica = None if state is None else Replica(self._env, state, self.master.config.down_after_ms)
+        if self.replica is not None:
+            self.replica.deposed = True
+        self._status = Status() if state is None else Status(state.group, state.token)
+        self._leader_seen_at = self._env.now()
+        self._save_failed = False
+        self.poll()
+
+    def poll(self) -> None:
+        """Follow the known sentinels and the settings, open missing sessions, and retry a failed save."""
+        known = self.master.sentinels
+        for sentinel_id in [one for one in self.channels if one not in known]:
+            self.disconnect(sentinel_id)
+            del self.channels[sentinel_id]
+        for sentinel_id in known:
+            self.greet(sentinel_id)
+        if self.replica is not None:
+            self.replica.retime(self.master.config.down_after_ms)
+            if self._save_failed:
+                self._await_save(self.replica)
+        self._touch(review=True)
+        self._report()
+
+    def _report(self) -> None:
+        if self.leader or self._env.now() - self._leader_seen_at >= REPORT_AFTER:
+            problem = self.problem()
+            if problem and problem != self._reported:
+                log.warning("strict master %s has no leader and cannot fail over: %s", self.master.name, problem)
+            self._reported = problem
+
+    # ---- Channels
+
+    def _channel(self, sentinel_id: str) -> Channel:
+        channel = self.channels.get(sentinel_id)
+        if channel is None:
+            channel = self.channels[sentinel_id] = Channel(self._env, sentinel_id)
+        return channel
+
+    def greet(self, sentinel_id: str) -> None:
+        """Try to open a session with a known sentinel, unless there is one."""
+        channel = self._channel(sentinel_id)
+        if not channel.open and self.master.sentinels[sentinel_id].link.usable:
+            self._send(self, sentinel_id, channel.pack(self._status))
+
+    def disconnect(self, sentinel_id: str, refusal: str = "") -> None:
+        """End the session with a sentinel, because packets were lost, or were refused for the given reason."""
+        channel = self.channels.get(sentinel_id)
+        if channel is None or self._closed:
+            return
+        if channel.open:
+            channel.reset()
+            self._attach(channel)
+        if refusal and refusal != channel.refusal:
+            channel.refusal = refusal
+            log.warning("%s, so it is no voter of strict master %s", self._refusal(channel), self.master.name)
+
+    def receive(self, sentinel_id: str, packet: bytes) -> None:
+        """Handle a packet from a known sentinel. Raises RemoteProtocolError."""
+        channel = self._channel(sentinel_id)
+        before = channel.open, channel.status
+        try:
+            body = channel.receive(packet)
+            if (channel.open, channel.status) != before:
+                self._attach(channel)
+            if not (channel.open and before[0]):
+                self._send(self, sentinel_id, channel.pack(self._status))
+            if body and channel.sid and self.replica is not None:
+                self._touch()
+                self.replica.peer.tick(self._env.now())
+                self.replica.receive(channel.sid, body)
+        except RemoteProtocolError:
+            self.disconnect(sentinel_id)
+            raise
+
+    def _attach(self, channel: Channel) -> None:
+        """Connect the core to the peer if it is another member of this group, and disconnect it otherwise."""
+        self._touch(review=True)
+        replica = self.replica
+        if replica is None:
+            return
+        replica.peer.tick(self._env.now())
+        voter = voter_of(channel.peer_id, channel.status.token)
+        member = channel.status.group == replica.group and not replica.conflicts(voter)
+        if channel.sid and not member:
+            replica.peer.disconnected(channel.sid)
+            channel.sid = 0
+        elif member and not channel.sid and voter.sid != replica.voter.sid and not replica.peer.reaches(voter.sid):
+            channel.sid = voter.sid
+            replica.peer.outbox.forget(voter.sid)  # These messages predate the session.
+            replica.peer.connected(voter.sid)
+
+    # ---- Driving the core
+
+    def _touch(self, review: bool = False) -> None:
+        """Schedule a drain. With ``review``, it also applies the rules for voters."""
+        self._review_due |= review
+        if not self._drain_scheduled:
+            self._drain_scheduled = True
+            self._env.call_soon(self._drain)
+
+    def _drain(self) -> None:
+        self._drain_scheduled = False
+        if self._closed:
+            return
+        replica = self.replica
+        if replica is not None:
+            self._drain_replica(replica)
+        if self._review_due or (replica is not None and replica.role.ready and not self.leading):
+            self._review_due = False
+            self._review()
+            self._notify()
+        elif replica is not None and replica.peer.learners and self._rules.reconfigure(replica):
+            self._touch()
+
+    def _drain_replica(self, replica: Replica) -> None:
+        role, peer = replica.role, replica.peer
+        bodies, changed = replica.drain()
+        self._review_due |= changed or replica.role is not role
+        if changed:
+            if replica.conflicts(replica.voter):
+                return  # The review gives up this state.
+            for channel in self.channels.values():
+                if channel.sid and replica.conflicts(voter_of(channel.peer_id, channel.status.token)):
+                    self.disconnect(channel.peer_id)
+            self.master.config.agreement = replica.state()
+            self._persistence.changed()
+        for sid, body in bodies:
+            for channel in self.channels.values():
+                if channel.sid == sid:
+                    self._send(self, channel.peer_id, channel.pack(self._status, body))
+        if changed and peer.outbox.issued > peer.outbox.durable:
+            self._await_save(replica)
+        deadline = peer.deadline()
+        if self._timer is None or deadline < self._timer_at:
+            if self._timer is not None:
+                self._timer.cancel()
+            self._timer, self._timer_at = self._env.call_at(deadline, self._tick), deadline
+
+    def _tick(self) -> None:
+        self._timer = None
+        if self.replica is not None:
+            self.replica.peer.tick(self._env.now())
+            self._drain()
+
+    def _await_save(self, replica: Replica) -> None:
+        """Tell the core once the state of the last drain is on disk. Until then, it holds back its responses."""
+        peer = replica.peer
+        token = peer.outbox.issued - len(peer.acceptor.writes)
+
+        def saved(error: str) -> None:
+            if replica is self.replica and not self._closed:
+                self._save_failed = bool(error)
+                if not error and token > peer.outbox.durable:
+                    peer.tick(self._env.now())
+                    peer.persisted(token)
+                    self._touch()
+
+        self._persistence.when_durable(saved)
+
+    def _review(self) -> None:
+        replica, rules, now = self.replica, self._rules, self._env.now()
+        if replica is not None and replica.role.leader:
+            self._leader_seen_at = now
+        leaderless = now - self._leader_seen_at
+        if group := rules.group_to_join(replica, leaderless):
+            log.info("joining group %016x of %s", group, self.master.name)
+            self._become(AgreementState(self._my_id, group, random_id(self._env), Snapshot(0, ())))
+        elif replica is None:
+            if rules.may_found():
+                self.found()
+        elif rules.is_stranded(replica, leaderless):
+            self._become(None)
+        elif rules.reconfigure(replica):
+            self._touch()
+
+    # ---- Results
+
+    def _publish_value(self) -> bool:
+        """Update ``group``, ``version`` and ``value``. Return whether they changed."""
+        replica, before = self.replica, (self.group, self.version)
+        self.group, self.version, self.value = (
+            ("", 0, b"") if replica is None else (f"{replica.group:016x}", replica.version, replica.value)
+        )
+        return (self.group, self.version) != before
+
+    def _notify(self) -> None:
+        """Update the public attributes, and call the listener and the callbacks. Each of them may call ``close``."""
+        replica = self.replica
+        calls: list[Callable[[], None]] = [self._listener.value_changed] if self._publish_value() else []
+        results = []
+        leading, leader, flags = False, "", 0
+        if replica is not None:
+            results = [(self._proposals.pop(key), ok) for key, ok in replica.outcomes if key in self._proposals]
+            replica.outcomes.clear()
+            deposed, replica.deposed = replica.deposed, False
+            if replica.role.ready and deposed and self.leading:
+                self._touch(review=True)  # The next term is announced separately.
+            elif replica.role.ready:
+                leading = self.leading or self._rules.is_established(replica)
+                leader = self._my_id if leading else ""
+            elif replica.role.leader:
+                leaders = [one for one in self.channels.values() if one.sid == replica.role.leader]
+                leader = next((one.peer_id for one in leaders if one.status.flags & ESTABLISHED), "")
+            flags = LEADS * replica.role.ready | ESTABLISHED * leading | ALONE * replica.alone
+        if flags != self._status.flags:
+            self._status = self._status._replace(flags=flags)
+            for channel in self.channels.values():
+                if channel.open:
+                    self._send(self, channel.peer_id, channel.pack(self._status))
+        if (leading, leader) != (self.leading, self.leader):
+            if leader:
+                log.info("sentinel %s leads strict master %s", leader, self.master.name)
+            self.leading, self.leader = leading, leader
+            calls.append(self._listener.leader_changed)
+        if not leading:
+            results += [(done, False) for done in self._proposals.values()]
+            self._proposals.clear()
+        for call in calls:
+            if not self._closed:
+                call()
+        for done, committed in results:
+            if not self._closed:
+                done(committed)

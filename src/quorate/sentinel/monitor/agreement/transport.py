@@ -1,0 +1,176 @@
+"""The agreements of all strict masters, and their transport over the links to the other sentinels.
+
+``SENTINEL PAXOS id name packet [name packet ...]`` carries the packets of all masters for one sentinel. Heartbeats are
+sent at the same instants, so idle masters share one command. The reply has one digit per packet (docs/formats.md).
+"""
+
+from collections.abc import Iterable
+from functools import partial
+from logging import getLogger
+
+from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.errors import RemoteProtocolError
+from quorate.sentinel.config.debug_parameters import DebugParameters
+from quorate.sentinel.config.model import SentinelConfig
+from quorate.sentinel.monitor.agreement.group import Agreement, AgreementListener
+from quorate.sentinel.monitor.agreement.voters import NOT_MONITORING, NOT_QUORATE, NOT_STRICT
+from quorate.sentinel.monitor.instances import S_DOWN, InstanceLink, Master, Sentinel
+from quorate.sentinel.monitor.links import LOST, PENDING_MAX
+from quorate.sentinel.monitor.persistence import Persistence
+from quorate.sentinel.monitor.topology import Topology
+from quorate.sentinel.protocol.resp import ReplyError, Value
+
+log = getLogger(__name__)
+
+POLL_PERIOD = 500 * MILLISECOND
+COMMAND_BYTES = 64 * 1024
+"""The size after which the remaining packets go into another command. A request is limited to 256 KB."""
+
+_TAKEN, _UNKNOWN_MASTER, _DEFAULT_MODE, _INVALID = b"0123"
+_REFUSALS = {_UNKNOWN_MASTER: NOT_MONITORING, _DEFAULT_MODE: NOT_STRICT, _INVALID: "rejects this sentinel's messages"}
+
+
+class Agreements:
+    """Owns one ``Agreement`` per strict master."""
+
+    def __init__(
+        self,
+        env: Environment,
+        config: SentinelConfig,
+        parameters: DebugParameters,
+        persistence: Persistence,
+        topology: Topology,
+    ) -> None:
+        self._env = env
+        self._config = config
+        self._parameters = parameters
+        self._persistence = persistence
+        self._topology = topology
+        self.by_master: dict[Master, Agreement] = {}
+        self._queued: dict[str, list[tuple[Agreement, bytes]]] = {}
+        """The packets to send, by sentinel id."""
+        self._timer: Timer | None = None
+        self._stopped = False
+
+    # ---- Lifecycle
+
+    def join(self, master: Master, listener: AgreementListener) -> Agreement:
+        """Take part in the agreement of a strict master, with the saved state if there is one."""
+        agreement = self.by_master[master] = Agreement(
+            master, listener, self._config.my_id, self._env, self._parameters, self._persistence, self._send
+        )
+        if self._timer is None:
+            self._schedule_poll()
+        return agreement
+
+    def leave(self, master: Master) -> None:
+        """Stop taking part, and delete the saved state. The leader then removes this voter."""
+        agreement = self.by_master.pop(master, None)
+        if agreement is not None:
+            agreement.close()
+        if master.config.agreement is not None and not self._stopped:
+            master.config.agreement = None
+            self._persistence.changed()
+
+    def stop(self) -> None:
+        """Stop all agreements, and keep their state."""
+        self._stopped = True
+        for master in list(self.by_master):
+            self.leave(master)
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def reset_voters(self, master: Master) -> str:
+        """Found a new group for SENTINEL RESET-VOTERS. Return the error reply, or an empty string."""
+        agreement = self.by_master[master]
+        if agreement.leader:
+            return f"ERR The voters of {master.name} have a leader. To remove a lost voter, use SENTINEL RESET"
+        for sentinel in [one for one in master.sentinels.values() if one.flags & S_DOWN]:
+            self._topology.remove_sentinel(sentinel)
+        log.warning("SENTINEL RESET-VOTERS discards the agreed state of %s", master.name)
+        agreement.found()
+        return ""
+
+    def _schedule_poll(self) -> None:
+        self._timer = self._env.call_at(self._env.next_period(POLL_PERIOD), self._poll)
+
+    def _poll(self) -> None:
+        self._timer = None
+        if self.by_master:
+            self._schedule_poll()
+        for agreement in self.by_master.values():
+            agreement.poll()
+
+    def link_changed(self, link: InstanceLink) -> None:
+        """Open or end the sessions on a link to a sentinel, which has just connected or disconnected."""
+        for user in link.users:
+            if isinstance(user, Sentinel) and (agreement := self.by_master.get(user.master)):
+                if link.usable:
+                    agreement.greet(user.runid)
+                else:
+                    agreement.disconnect(user.runid)
+
+    # ---- Receiving
+
+    def receive(self, sender: str, packets: Iterable[tuple[str, bytes]]) -> bytes:
+        """Handle the (master name, packet) pairs of SENTINEL PAXOS, and return the reply."""
+        return bytes([self._receive(sender, name, packet) for name, packet in packets])
+
+    def _receive(self, sender: str, name: str, packet: bytes) -> int:
+        master = self._topology.masters.get(name)
+        if master is None:
+            return _UNKNOWN_MASTER
+        agreement = self.by_master.get(master)
+        if agreement is None:
+            return _DEFAULT_MODE
+        if sender in master.sentinels:  # Otherwise there is no link for the responses until its next hello.
+            try:
+                agreement.receive(sender, packet)
+            except RemoteProtocolError as error:
+                log.warning("invalid SENTINEL PAXOS message from %s for %s: %s", sender, name, error)
+                return _INVALID
+        return _TAKEN
+
+    # ---- Sending
+
+    def _send(self, agreement: Agreement, sentinel_id: str, packet: bytes) -> None:
+        if not self._queued:
+            self._env.call_soon(self._flush)
+        self._queued.setdefault(sentinel_id, []).append((agreement, packet))
+
+    def _flush(self) -> None:
+        queued, self._queued = self._queued, {}
+        for sentinel_id, packets in queued.items():
+            start = size = 0
+            for end, (agreement, packet) in enumerate(packets, 1):
+                size += len(agreement.master.name) + len(packet)
+                if size >= COMMAND_BYTES or end == len(packets):
+                    self._send_command(sentinel_id, packets[start:end])
+                    start, size = end, 0
+
+    def _send_command(self, sentinel_id: str, packets: list[tuple[Agreement, bytes]]) -> None:
+        senders = [agreement for agreement, _ in packets]
+        link = self._topology.sentinel_link(sentinel_id)
+        words = [word for agreement, packet in packets for word in (agreement.master.name, packet)]
+        reply = partial(self._replied, sentinel_id, senders)
+        if (
+            link is None
+            or link.pending >= PENDING_MAX * len(link.users)
+            or not link.send(reply, "SENTINEL", "PAXOS", self._config.my_id, *words)
+        ):
+            for agreement in senders:
+                agreement.disconnect(sentinel_id)
+
+    def _replied(self, sentinel_id: str, senders: list[Agreement], reply: Value) -> None:
+        if reply is LOST:
+            return  # ``link_changed`` ends the sessions.
+        if isinstance(reply, bytes) and len(reply) == len(senders):
+            refusals = [_REFUSALS.get(code, "") for code in reply]
+        elif isinstance(reply, ReplyError) and "unknown" in reply.lower():
+            refusals = [NOT_QUORATE] * len(senders)
+        else:
+            code = reply.code[:20] if isinstance(reply, ReplyError) else "an invalid reply"
+            refusals = [f"answers SENTINEL PAXOS with {code}"] * len(senders)
+        for agreement, refusal in zip(senders, refusals, strict=True):
+            if refusal:
+                agreement.disconnect(sentinel_id, refusal)
