@@ -73,6 +73,7 @@ def test_master_stays_if_the_replica_does_not_catch_up(permissions: str, fault: 
         for sid in REPLICAS:
             scenario.kill(sid)
     scenario.until(lambda: "-failover-abort-slave-timeout" in scenario.event_names(1), SECOND)
+    old.denied.add(b"PSYNC")  # The replicas would reconnect at once.
     old.drop_replicas()
     check_writes(scenario)
     assert scenario.world.leader() == FIRST
@@ -85,8 +86,11 @@ def test_closed_stream_counts_as_complete_only_before_redis_7(version: str, stay
     old.version = version
     assert scenario.monitor(1).failover(master) == ""
     scenario.until(lambda: master.promoted)
+    old.denied.add(b"PSYNC")  # The replicas would reconnect at once.
     old.drop_replicas()
     old.replicated([b"SET", b"last", b"1"])
+    scenario.until(lambda: not master.failover_state, 5 * SECOND)
+    old.denied.remove(b"PSYNC")
     scenario.until(lambda: not scenario.world.disagreement(), 5 * SECOND)
     assert (scenario.world.leader() == FIRST) == stays
 

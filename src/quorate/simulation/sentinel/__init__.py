@@ -2,6 +2,8 @@
 
 ``replication``
     The replication stream of a simulated Redis server: offsets, replication ids and the backlog.
+``acl``, ``persistence``
+    Its users, and what it keeps across a restart.
 ``redis``
     The simulated server, which speaks RESP to sentinels, replicas and clients over the virtual network.
 ``client``

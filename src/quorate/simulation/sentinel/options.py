@@ -52,6 +52,7 @@ def draw(seed: int) -> dict[str, Any]:
         "again": stream.chance(0.5),
         "faults": stream.between(2, 20),
         "residents": RandomStream(seed, "residents").chance(0.5),
+        "sync_loading": 0,
         "hostnames": False,
         "enabled": CALM if stream.chance(0.1) else nemesis.enabled(seed, FAULTS),
         "schedule": None,
@@ -80,7 +81,7 @@ def smaller(options: Mapping[str, Any]) -> list[tuple[str, dict[str, Any]]]:
     change("equal priorities", priorities=False)
     change("a long backlog", backlog=1 << 20)
     change("snapshots at once", sync_delay=0)
-    change("no loading", loading=0)
+    change("no loading", loading=0, sync_loading=0)
     change("no drift", drift_ppm=0)
     change("no split data", split=0.0)
     change("no batching", batching=0.0)

@@ -1,12 +1,13 @@
 """A simulated Redis 7.0 server with the commands that sentinels, replicas and writers use.
 
-The role that CONFIG REWRITE saved survives a restart. So does the data, if the server is persistent (appendfsync
-always). The replication id and offset never do.
+A restart resets the role, the settings and the ACL users to the configuration file, which only CONFIG REWRITE changes.
+A persistent server keeps its data (appendfsync always), unless a fault rolls its disk back.
 """
 
 import json
 from collections import deque
 from collections.abc import Callable
+from copy import deepcopy
 from typing import Any, Final
 
 from quorate.common.environment import Connection, Timer
@@ -14,6 +15,8 @@ from quorate.sentinel.protocol.requests import RequestParser
 from quorate.sentinel.protocol.resp import NULL_ARRAY, ReplyError, Value, command, encode
 from quorate.simulation.engine.machine import SimulatedEnvironment
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
+from quorate.simulation.sentinel.acl import User
+from quorate.simulation.sentinel.persistence import RedisDisk
 from quorate.simulation.sentinel.replication import RedisHandler, ReplicationBacklog
 
 PORT: Final = 6379
@@ -21,15 +24,7 @@ _CONNECT_MS: Final = 5000
 _PING_BEATS: Final = 10
 _NOTHING: Final = "\0no reply"
 _WRITES: Final = frozenset((b"SET", b"PUBLISH"))
-_WHILE_LOADING: Final = frozenset((b"INFO", b"CLIENT", b"SUBSCRIBE", b"CONFIG", b"MULTI", b"EXEC"))
-
-
-class RedisDisk:
-    """The state that survives a restart."""
-
-    def __init__(self, master: tuple[str, int] | None) -> None:
-        self.master = master
-        self.data: dict[bytes, bytes] = {}
+_WHILE_LOADING: Final = frozenset((b"INFO", b"CLIENT", b"SUBSCRIBE", b"CONFIG", b"MULTI", b"EXEC", b"AUTH", b"ACL"))
 
 
 class RedisConnection(RedisHandler):
@@ -38,7 +33,12 @@ class RedisConnection(RedisHandler):
     def __init__(self, server: "RedisServer") -> None:
         super().__init__()
         self.channels: dict[bytes, None] = {}
+        default = server.users[b"default"]
+        self.user = b"default"
+        self.authenticated = default.enabled and default.nopass
         self.replica_port = 0
+        self.is_replica = False
+        """True once the server has accepted its PSYNC."""
         self.online = False
         """True for a replica that receives the replication stream."""
         self.acknowledged = 0
@@ -56,7 +56,7 @@ class RedisConnection(RedisHandler):
 
     @property
     def kind(self) -> bytes:
-        return b"replica" if self.replica_port else b"pubsub" if self.channels else b"normal"
+        return b"replica" if self.is_replica else b"pubsub" if self.channels else b"normal"
 
     def connected(self, connection: Connection) -> None:
         super().connected(connection)
@@ -96,6 +96,7 @@ class MasterLink(RedisHandler):
         self.up = self.was_up = self.over = False
         self._server = server
         self._takeover = takeover
+        self._authenticating = self._loading = False
         self._buffer = b""
         self._snapshot = ("", 0)
         """The replication id and offset of the expected snapshot."""
@@ -109,6 +110,14 @@ class MasterLink(RedisHandler):
             connection.abort()
             return
         super().connected(connection)
+        user, password = self._server.settings[b"masteruser"], self._server.settings[b"masterauth"]
+        if password:
+            self._authenticating = True
+            self.write(command("AUTH", user or b"default", password))
+        else:
+            self._request_sync()
+
+    def _request_sync(self) -> None:
         backlog = self._server.backlog
         known = (backlog.id, backlog.offset + 1) if self._server.resumable else ("?", -1)
         takeover = ("FAILOVER",) if self._takeover else ()
@@ -116,6 +125,8 @@ class MasterLink(RedisHandler):
 
     def tick(self) -> None:
         """Check the timeout and acknowledge the offset. This runs every second."""
+        if self._loading:
+            return
         if self._server.env.now() - self._last_data_at > self._server.options["link_timeout"] + SECOND:
             self.closed("timed out")
         elif self.up:
@@ -128,6 +139,8 @@ class MasterLink(RedisHandler):
         self._last_data_at = self._server.env.now()
         self._buffer += data
         while not self.over and not self.up:
+            if self._loading:
+                return
             line, found, rest = self._buffer.partition(b"\r\n")
             size = int(line[1:]) if found and line[:1] == b"$" else 0
             if not found or len(rest) < size:
@@ -141,8 +154,10 @@ class MasterLink(RedisHandler):
 
     def _on_sync_reply(self, words: list[str], snapshot: bytes) -> None:
         server, backlog = self._server, self._server.backlog
-        if words[0] == "+FULLRESYNC":
-            server.resumable = False
+        if words[0] == "+OK" and self._authenticating:
+            self._authenticating = False
+            self._request_sync()
+        elif words[0] == "+FULLRESYNC":
             self._snapshot = (words[1], int(words[2]))
             server.takeover_over(True)
         elif words[0] == "+CONTINUE":
@@ -152,16 +167,37 @@ class MasterLink(RedisHandler):
             server.takeover_over(True)
             self._begin()
         elif words[0][0] == "$":
-            server.drop_replicas()
-            server.disk.data = {key.encode(): value.encode() for key, value in json.loads(snapshot).items()}
-            backlog.replace(*self._snapshot)
-            self._begin()
+            self._load(snapshot)
         elif words[0] != "+OK":
             self.closed("refused")
             server.takeover_over(False)
 
+    def _load(self, snapshot: bytes) -> None:
+        """Replace the data. The snapshot is on the local disk, so the load completes even if the link breaks."""
+        server, duration = self._server, self._server.options["sync_loading"]
+
+        def loaded() -> None:
+            self._loading, server.resumable = False, True
+            server.disk.data = {key.encode(): value.encode() for key, value in json.loads(snapshot).items()}
+            server.backlog.replace(*self._snapshot)
+            server.backlog.active = True
+            if not self.over:
+                self._begin()
+
+        def resume() -> None:
+            server.loading = False
+            loaded()
+            self.received(b"")
+
+        server.drop_replicas()
+        if duration:
+            self._loading, server.loading, server.resumable = True, True, False
+            server.env.call_at(server.env.now() + duration, resume)
+        else:
+            loaded()
+
     def _begin(self) -> None:
-        self.up = self.was_up = self._server.resumable = True
+        self.up = self.was_up = self._server.backlog.active = True
         self.acknowledge()
 
     def closed(self, reason: str) -> None:
@@ -193,17 +229,20 @@ class RedisServer:
         self.resumable = False
         """True if the server has some master's history, so that it can try a partial resync."""
         self.master = disk.master
+        self.users = deepcopy(disk.users)
+        self.settings = dict(disk.settings)
+        self.loading = options["loading"] > 0
+        """True while the server loads its data, after a start or in a full resync."""
         self.link: MasterLink | None = None
         self.sessions: dict[RedisConnection, None] = {}
         self.version = "7.0.15"
         self.denied: set[bytes] = set()
-        """The commands that the ACL denies, such as ``CONFIG`` or ``CLIENT|PAUSE``."""
+        """The commands that the ACL denies to every user, such as ``CONFIG`` or ``CLIENT|PAUSE``."""
         self.rewrite_error = ""
         """The error that CONFIG REWRITE returns, if it is set."""
         self.priority = priority
         self._published = published
-        self._run_id = self.backlog.id[::-1]
-        self._loaded_at = env.now() + options["loading"]
+        self.run_id = self.backlog.id[::-1]
         self._link_down_at = 0
         self._paused_until = 0
         self._target: tuple[str, int] | None = None
@@ -212,8 +251,16 @@ class RedisServer:
         self._beats = 0
         if not options["keeps_data"]:
             disk.data = {}
+        elif disk.position is not None:
+            self.backlog.replace(*disk.position)
+            self.backlog.active = self.resumable = True
+            if self.master is None:
+                self.backlog.branch()
+        disk.position = None
 
     def begin(self) -> None:
+        if self.loading:
+            self.env.call_at(self.env.now() + self.options["loading"], lambda: setattr(self, "loading", False))
         self.env.listen(self.env.machine.address, self.port, lambda: RedisConnection(self))
         self._tick()
 
@@ -221,13 +268,15 @@ class RedisServer:
         """Run the periodic tasks. This runs every second."""
         now = self.env.now()
         self._beats += 1
+        if not self.loading:
+            self.disk.checkpoint((self.backlog.id, self.backlog.offset) if self.backlog.active else None)
         if self._paused_until and now >= self._paused_until and not self._taking_over:
             self._resume()
         if self.master is None:
             if self._beats % _PING_BEATS == 0:
                 self._feed(command("PING"))
         elif self.link is None:
-            self.link = MasterLink(self, self._taking_over)
+            self._connect()
         else:
             self.link.tick()
         for session in [*self.sessions]:
@@ -237,9 +286,15 @@ class RedisServer:
 
     # ---- Events of the master link
 
+    def _connect(self) -> None:
+        if self.master is not None and self.link is None and not self.loading:
+            self.link = MasterLink(self, self._taking_over)
+
     def link_lost(self, link: MasterLink) -> None:
+        """Reconnect at once if the link was up, and otherwise with the next tick."""
         if link.was_up:
             self._link_down_at = self.env.now()
+            self.env.call_soon(self._connect)
         if self.link is link:
             self.link = None
 
@@ -250,7 +305,7 @@ class RedisServer:
             self.link.acknowledge()
 
     def drop_replicas(self) -> None:
-        for session in [session for session in self.sessions if session.replica_port]:
+        for session in [session for session in self.sessions if session.is_replica]:
             session.close()
 
     def takeover_over(self, accepted: bool) -> None:
@@ -283,8 +338,7 @@ class RedisServer:
         self.master = master
         if self.link is not None:
             self.link.closed("another master")
-        if master is not None:
-            self.link = MasterLink(self, self._taking_over)
+        self._connect()
 
     # ---- Data and replication
 
@@ -319,10 +373,12 @@ class RedisServer:
 
     def execute(self, session: RedisConnection, request: list[bytes]) -> Value:
         name = request[0] = request[0].upper()
-        if self.denied and self.denied & {name, b"|".join(request[:2]).upper()}:
+        if not session.authenticated and name != b"AUTH":
+            return ReplyError("NOAUTH Authentication required.")
+        if name != b"AUTH" and not self._may_run(session.user, request):
             session.refused = session.transaction is not None
             return ReplyError("NOPERM this user has no permissions to run this command")
-        if self.env.now() < self._loaded_at and name not in _WHILE_LOADING:
+        if self.loading and name not in _WHILE_LOADING:
             session.refused = session.transaction is not None
             return ReplyError("LOADING Redis is loading the dataset in memory")
         if session.transaction is not None and name != b"EXEC":
@@ -333,6 +389,33 @@ class RedisServer:
             return ReplyError(f"ERR unknown command '{name.decode('latin-1')}', with args beginning with: ")
         value: Value = method(session, *request[1:])
         return value
+
+    def _may_run(self, user: bytes, request: list[bytes]) -> bool:
+        if self.denied and self.denied & {request[0], b"|".join(request[:2]).upper()}:
+            return False
+        return self.users[user].may_run(request)
+
+    def _on_auth(self, session: RedisConnection, *words: bytes) -> Value:
+        name, password = (b"default", *words)[-2:]
+        if name not in self.users or not self.users[name].accepts(password):
+            return ReplyError("WRONGPASS invalid username-password pair or user is disabled.")
+        session.user, session.authenticated = name, True
+        return "OK"
+
+    def _on_acl(self, session: RedisConnection, what: bytes, name: bytes = b"", *words: bytes) -> Value:
+        what = what.upper()
+        if what == b"USERS":
+            return [*sorted(self.users)]
+        if what == b"GETUSER":
+            return self.users[name].describe() if name in self.users else None
+        if what == b"SETUSER":
+            self.users.setdefault(name, User()).apply(b" ".join(words).decode())
+            return "OK"
+        assert what == b"DRYRUN", f"the simulated Redis does not know ACL {what.decode()}"
+        if name not in self.users:
+            return ReplyError(f"ERR User '{name.decode()}' not found")
+        allowed = self._may_run(name, [words[0].upper(), *words[1:]])
+        return "OK" if allowed else b"This user has no permissions to run the '%b' command" % words[0].lower()
 
     def _on_ping(self, session: RedisConnection) -> Value:
         return [b"pong", b""] if session.channels else "PONG"
@@ -391,24 +474,44 @@ class RedisServer:
         return NULL_ARRAY if requests is None else [self.execute(session, request) for request in requests]
 
     def _on_config(self, session: RedisConnection, what: bytes, *arguments: bytes) -> Value:
-        if what.upper() == b"REWRITE":
+        what = what.upper()
+        if what == b"GET":
+            return [word for name in arguments if name in self.settings for word in (name, self.settings[name])]
+        if what == b"SET":
+            changes = dict(zip(arguments[::2], arguments[1::2], strict=True))
+            if changes.keys() - self.settings.keys():
+                return ReplyError("ERR Unknown option or number of arguments for CONFIG SET")
+            self.settings.update(changes)
+        elif what == b"REWRITE":
             if self.rewrite_error:
                 return ReplyError(self.rewrite_error)
-            self.disk.master = self.master
+            disk = self.disk
+            disk.master, disk.users, disk.settings = self.master, deepcopy(self.users), dict(self.settings)
         return "OK"
 
     def _on_client(self, session: RedisConnection, what: bytes, *arguments: bytes) -> Value:
         what = what.upper()
         if what == b"KILL":
-            found = [other for other in self.sessions if other is not session and other.kind == arguments[1].lower()]
-            for other in found:
-                other.close()
-            return len(found)
+            return self._kill(session, dict(zip(map(bytes.upper, arguments[::2]), arguments[1::2], strict=True)))
         if what == b"PAUSE":
             self._paused_until = max(self._paused_until, self.env.now() + int(arguments[0]) * MILLISECOND)
         elif what == b"UNPAUSE" and self._target is None:
             self._resume()
         return "OK"
+
+    def _kill(self, session: RedisConnection, filters: dict[bytes, bytes]) -> Value:
+        """Close the other connections that match the filters USER and TYPE, and discard their pending requests."""
+        user, kind = filters.get(b"USER"), filters.get(b"TYPE", b"").lower().replace(b"slave", b"replica")
+        if user is not None and user not in self.users:
+            return ReplyError(f"ERR No such user '{user.decode()}'")
+        found = [
+            other
+            for other in self.sessions
+            if other is not session and user in (None, other.user) and kind in (b"", other.kind)
+        ]
+        for other in found:
+            other.close()
+        return len(found)
 
     def _resume(self) -> None:
         """Resume writes, and end any FAILOVER command."""
@@ -443,13 +546,14 @@ class RedisServer:
         if takeover:
             if self.master is None or id_.decode() != self.backlog.id:
                 return ReplyError("ERR PSYNC FAILOVER replid must match my replid.")
-            port, session.replica_port = session.replica_port, 0
             self._become_master()
-            session.replica_port = port
         if self.master is not None and (self.link is None or not self.link.up):
             return ReplyError("NOMASTERLINK Can't SYNC while not connected with my master")
         rest = self.backlog.since(id_.decode(), int(after) - 1)
+        session.is_replica = True
         if rest is None:
+            if not self.backlog.active:
+                self.backlog.activate()
             self.env.call_at(self.env.now() + self.options["sync_delay"], lambda: self._send_all(session))
         else:
             session.online = True
@@ -501,7 +605,8 @@ class RedisServer:
 
     def _on_info(self, session: RedisConnection, *sections: bytes) -> Value:
         backlog, offset = self.backlog, self.backlog.offset
-        lines = [f"redis_version:{self.version}", f"run_id:{self._run_id}"]
+        lines = [f"redis_version:{self.version}", f"run_id:{self.run_id}"]
+        lines.append(f"loading:{int(self.loading)}")
         if self.master is None:
             lines.append("role:master")
         else:

@@ -44,6 +44,8 @@ class ReplicationBacklog:
         self._random = random
         self._capacity = backlog
         self._buffer = bytearray()
+        self.active = False
+        """False until the server has had a replica or a master. Until then, writes do not advance the offset."""
         self.replace(self._new_id(), 0)
 
     def _new_id(self) -> str:
@@ -53,7 +55,14 @@ class ReplicationBacklog:
         self.id, self.offset, self.id2, self.until2 = id_, offset, NO_ID, -1
         self._buffer.clear()
 
+    def activate(self) -> None:
+        """Begin the stream for the first replica. It gets a new id, because the offset omits the earlier writes."""
+        self.replace(self._new_id(), self.offset)
+        self.active = True
+
     def feed(self, data: bytes) -> None:
+        if not self.active:
+            return
         self.offset += len(data)
         self._buffer += data
         if len(self._buffer) > 2 * self._capacity:
@@ -67,6 +76,6 @@ class ReplicationBacklog:
         """Return the bytes after ``offset`` of the stream ``id_``, or None if a partial resync is impossible."""
         missing = self.offset - offset
         known = id_ == self.id or (id_ == self.id2 and offset <= self.until2)
-        if not known or not 0 <= missing <= min(len(self._buffer), self._capacity):
+        if not self.active or not known or not 0 <= missing <= min(len(self._buffer), self._capacity):
             return None
         return bytes(self._buffer[len(self._buffer) - missing :])

@@ -24,6 +24,7 @@ from quorate.simulation.sentinel import byzantine, redis
 from quorate.simulation.sentinel.client import Writer
 from quorate.simulation.sentinel.dns import Dns
 from quorate.simulation.sentinel.invariants import SentinelInvariants
+from quorate.simulation.sentinel.persistence import RedisDisk
 
 PORT: Final = 26379
 FIRST_SERVER: Final = 11
@@ -138,8 +139,8 @@ class World(Cluster[SentinelIncarnation | ServerIncarnation, Volumes]):
         """The real address of each host name."""
         self.dns = Dns({name: [address] for name, address in self.addresses_by_name.items()}, options["delay"])
         first = (address_of(FIRST_SERVER), redis.PORT)
-        self.redis_disks: dict[int, redis.RedisDisk] = {
-            sid: redis.RedisDisk(None if sid == FIRST_SERVER else first) for sid in self.servers
+        self.redis_disks: dict[int, RedisDisk] = {
+            sid: RedisDisk(None if sid == FIRST_SERVER else first) for sid in self.servers
         }
         self.writers: list[Writer] = []
         self.master_name = MASTER
