@@ -47,7 +47,7 @@ def voters(client: Client, arguments: list[bytes]) -> CommandResult:
         b"version": agreement.version,
         b"voters": _bulks(sorted(one.addresses["id"] for one in members)),
         b"unreachable": _bulks(sorted(one.addresses["id"] for one in unreachable)),
-        b"excluded": _bulks(agreement.refusals()),
+        b"excluded": _bulks(agreement.peer_errors()),
         b"problem": problem,
     }
 

@@ -37,14 +37,14 @@ def random_id(env: Environment) -> int:
 class Channel:
     """One end of the sessions with the sentinel ``peer_id``."""
 
-    __slots__ = ("_env", "_nonce", "_peer_nonce", "_received", "_sent", "open", "peer_id", "refusal", "sid", "status")
+    __slots__ = ("_env", "_nonce", "_peer_nonce", "_received", "_sent", "open", "peer_id", "error", "sid", "status")
 
     def __init__(self, env: Environment, peer_id: str) -> None:
         self._env = env
         self.peer_id = peer_id
         self.sid = 0
         """The number under which the core is connected to the peer, or 0."""
-        self.refusal = ""
+        self.error = ""
         """The reason why the peer refused the last packet, or an empty string."""
         self._peer_nonce = 0
         self.reset()
@@ -80,5 +80,5 @@ class Channel:
         if count != self._received or (self.open and (group, token) != self.status[:2]):
             self.reset()
             return None
-        self.open, self.status, self.refusal = True, Status(group, token, flags), ""
+        self.open, self.status, self.error = True, Status(group, token, flags), ""
         return body

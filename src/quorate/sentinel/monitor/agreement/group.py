@@ -28,10 +28,10 @@ class AgreementListener(Protocol):
     """The user of an agreement. It is never called from within one of its own calls."""
 
     def value_changed(self) -> None:
-        """``version``, ``value`` or ``group`` has changed. Versions can be skipped."""
+        """Handle a change of ``version``, ``value`` or ``group``. Versions can be skipped."""
 
     def leader_changed(self) -> None:
-        """``leading`` or ``leader`` has changed. Between two terms of this sentinel, ``leading`` is False once."""
+        """Handle a change of ``leading`` or ``leader``. Between two terms, ``leading`` is False once."""
 
 
 class Agreement:
@@ -135,15 +135,15 @@ class Agreement:
         if self.leader:
             return ""
         reason = "this sentinel cannot save its state" if self._save_failed else self._rules.obstacle(self.replica)
-        return "; ".join([reason, *self.refusals()])
+        return "; ".join([reason, *self.peer_errors()])
 
-    def refusals(self) -> list[str]:
+    def peer_errors(self) -> list[str]:
         """Describe each known sentinel that does not take part."""
-        return [self._refusal(channel) for channel in self.channels.values() if channel.refusal]
+        return [self._describe_error(channel) for channel in self.channels.values() if channel.error]
 
-    def _refusal(self, channel: Channel) -> str:
+    def _describe_error(self, channel: Channel) -> str:
         known = self.master.sentinels.get(channel.peer_id)
-        return f"sentinel {channel.peer_id if known is None else known.address} {channel.refusal}"
+        return f"sentinel {channel.peer_id if known is None else known.address} {channel.error}"
 
     # ---- Lifecycle
 
@@ -214,7 +214,7 @@ class Agreement:
         if not channel.open and self.master.sentinels[sentinel_id].link.usable:
             self._send(self, sentinel_id, channel.pack(self._status))
 
-    def disconnect(self, sentinel_id: str, refusal: str = "") -> None:
+    def disconnect(self, sentinel_id: str, error: str = "") -> None:
         """End the session with a sentinel, because packets were lost, or were refused for the given reason."""
         channel = self.channels.get(sentinel_id)
         if channel is None or self._closed:
@@ -222,9 +222,9 @@ class Agreement:
         if channel.open:
             channel.reset()
             self._attach(channel)
-        if refusal and refusal != channel.refusal:
-            channel.refusal = refusal
-            log.warning("%s, so it is no voter of strict master %s", self._refusal(channel), self.master.name)
+        if error and error != channel.error:
+            channel.error = error
+            log.warning("%s, so it is no voter of strict master %s", self._describe_error(channel), self.master.name)
 
     def receive(self, sentinel_id: str, packet: bytes) -> None:
         """Handle a packet from a known sentinel. Raises RemoteProtocolError."""

@@ -27,7 +27,7 @@ COMMAND_BYTES = 64 * 1024
 """The size after which the remaining packets go into another command. A request is limited to 256 KB."""
 
 _TAKEN, _UNKNOWN_MASTER, _DEFAULT_MODE, _INVALID = b"0123"
-_REFUSALS = {_UNKNOWN_MASTER: NOT_MONITORING, _DEFAULT_MODE: NOT_STRICT, _INVALID: "rejects this sentinel's messages"}
+_ERRORS = {_UNKNOWN_MASTER: NOT_MONITORING, _DEFAULT_MODE: NOT_STRICT, _INVALID: "rejects this sentinel's messages"}
 
 
 class Agreements:
@@ -165,12 +165,12 @@ class Agreements:
         if reply is LOST:
             return  # ``link_changed`` ends the sessions.
         if isinstance(reply, bytes) and len(reply) == len(senders):
-            refusals = [_REFUSALS.get(code, "") for code in reply]
+            errors = [_ERRORS.get(code, "") for code in reply]
         elif isinstance(reply, ReplyError) and "unknown" in reply.lower():
-            refusals = [NOT_QUORATE] * len(senders)
+            errors = [NOT_QUORATE] * len(senders)
         else:
             code = reply.code[:20] if isinstance(reply, ReplyError) else "an invalid reply"
-            refusals = [f"answers SENTINEL PAXOS with {code}"] * len(senders)
-        for agreement, refusal in zip(senders, refusals, strict=True):
-            if refusal:
-                agreement.disconnect(sentinel_id, refusal)
+            errors = [f"answers SENTINEL PAXOS with {code}"] * len(senders)
+        for agreement, error in zip(senders, errors, strict=True):
+            if error:
+                agreement.disconnect(sentinel_id, error)

@@ -28,7 +28,7 @@ NOT_STRICT = "is not in strict mode"
 NOT_MONITORING = "does not monitor this master"
 NOT_QUORATE = "is a redis-sentinel or an older Quorate"
 _DEPARTED = (NOT_STRICT, NOT_MONITORING, NOT_QUORATE)
-"""The refusals which show that a sentinel is no voter any more."""
+"""The errors which show that a sentinel is no voter any more."""
 
 
 class VoterRules:
@@ -150,7 +150,7 @@ class VoterRules:
                 gone = replaceable or now - since >= self._hello_periods(3)
             else:
                 gone = replaceable and bool(known.flags & S_DOWN)
-            if gone or (channel is not None and (channel.open or channel.refusal in _DEPARTED)):
+            if gone or (channel is not None and (channel.open or channel.error in _DEPARTED)):
                 departed.append(voter)
         self._unknown_since = unknown_since
         return tuple(departed)
