@@ -225,6 +225,33 @@ def test_a_minority_founds_no_group_and_the_others_are_reported() -> None:
     group.settled()
 
 
+def test_a_sentinel_that_cannot_save_neither_votes_nor_blocks_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
+    group = Group(members=[])
+    first = group.world.ids[group.ids([1, 2, 3])[0]]
+    monkeypatch.setattr(group.monitor(first).persistence, "_write", lambda done: done("read-only file system"))
+    for sid in (1, 2, 3):
+        group.join(sid)
+    group.until(group.leaders)
+    leader = group.leaders()[0]
+    assert group.commit(leader, b"by two")
+    group.run_for(SECOND)
+    assert group.voter_ids(leader) == group.ids(group.others(first))
+    monkeypatch.undo()
+    group.settled()
+
+
+def test_two_groups_that_are_still_forming_merge() -> None:
+    group = Group(sentinels=4, quorum=3)
+    group.cut([1, 2])
+    for sid in (1, 3):
+        group.within(sid, group.voters[sid].found)
+    group.until(lambda: all(len(group.voter_ids(sid)) == 2 for sid in (1, 2, 3, 4)))
+    group.run_for(SECOND)
+    assert not group.terms
+    group.world.network.heal()
+    group.settled()
+
+
 def test_sentinel_reset_removes_only_a_dead_voter() -> None:
     group = Group(sentinels=4)
     assert group.commit(group.settled(), b"kept")
@@ -286,7 +313,7 @@ def test_malformed_packets_are_refused() -> None:
     assert group.commit(group.settled(), b"still works")
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", [1, *[pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 200)]])
 def test_random_crashes_partitions_and_amnesia(seed: int) -> None:
     random = Random(seed)
     size = random.choice([3, 3, 4, 5])

@@ -64,6 +64,12 @@ class Metrics:
         yield each(
             "sentinels_usable", "Sentinels that are not down, this one included", map(_usable_sentinels, masters)
         )
+        leaders = [
+            ({"master": master.name}, float(bool(agreement.leader)))
+            for master, agreement in self._server.monitor.agreements.by_master.items()
+        ]
+        if leaders:
+            yield _family("master_has_leader", "1 if the voters of a strict master have a leader", "gauge", leaders)
         yield each("config_epoch", "Epoch of the election that chose this master", (m.config_epoch for m in masters))
         yield _one("current_epoch", "The highest epoch seen", "gauge", self._server.config.current_epoch)
         yield _one("tilt", "1 in TILT mode, after a pause or clock jump", "gauge", self._server.monitor.tilt.active)

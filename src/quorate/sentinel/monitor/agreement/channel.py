@@ -15,8 +15,6 @@ LEADS = 1
 """The flag of a sender that is the Paxos leader of its group."""
 ESTABLISHED = 2
 """The flag of a leader whose group has enough voters to agree on values."""
-ALONE = 4
-"""The flag of the only voter of a group that has no value."""
 
 _HEADER = Struct(">QQBQQQ")
 
@@ -37,7 +35,7 @@ def random_id(env: Environment) -> int:
 class Channel:
     """One end of the sessions with the sentinel ``peer_id``."""
 
-    __slots__ = ("_env", "_nonce", "_peer_nonce", "_received", "_sent", "open", "peer_id", "error", "sid", "status")
+    __slots__ = ("_env", "_nonce", "_peer_nonce", "_received", "_sent", "error", "open", "peer_id", "sid", "status")
 
     def __init__(self, env: Environment, peer_id: str) -> None:
         self._env = env

@@ -8,7 +8,7 @@ from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.errors import RemoteProtocolError, UsageError
 from quorate.sentinel.config.agreement_state import COMMAND, VALUE_MAX, AgreementState, Snapshot
 from quorate.sentinel.config.debug_parameters import DebugParameters
-from quorate.sentinel.monitor.agreement.channel import ALONE, ESTABLISHED, LEADS, Channel, Status, random_id
+from quorate.sentinel.monitor.agreement.channel import ESTABLISHED, LEADS, Channel, Status, random_id
 from quorate.sentinel.monitor.agreement.replica import Replica, voter_of
 from quorate.sentinel.monitor.agreement.voters import VoterRules
 from quorate.sentinel.monitor.instances import Master
@@ -139,11 +139,16 @@ class Agreement:
 
     def peer_errors(self) -> list[str]:
         """Describe each known sentinel that does not take part."""
-        return [self._describe_error(channel) for channel in self.channels.values() if channel.error]
+        rivals = [
+            f"{self._name(channel)} leads another group, {channel.status.group:016x}"
+            for channel in self.channels.values()
+            if channel.status.flags & ESTABLISHED and channel.status.group != self._status.group
+        ]
+        return [f"{self._name(one)} {one.error}" for one in self.channels.values() if one.error] + rivals
 
-    def _describe_error(self, channel: Channel) -> str:
+    def _name(self, channel: Channel) -> str:
         known = self.master.sentinels.get(channel.peer_id)
-        return f"sentinel {channel.peer_id if known is None else known.address} {channel.error}"
+        return f"sentinel {channel.peer_id if known is None else known.address}"
 
     # ---- Lifecycle
 
@@ -175,7 +180,8 @@ class Agreement:
             self.replica.deposed = True
         self._status = Status() if state is None else Status(state.group, state.token)
         self._leader_seen_at = self._env.now()
-        self._save_failed = False
+        self._save_failed &= state is None
+        self._touch(review=True)
         self.poll()
 
     def poll(self) -> None:
@@ -186,19 +192,31 @@ class Agreement:
             del self.channels[sentinel_id]
         for sentinel_id in known:
             self.greet(sentinel_id)
-        if self.replica is not None:
-            self.replica.retime(self.master.config.down_after_ms)
+        replica = self.replica
+        if replica is not None:
+            replica.retime(self.master.config.down_after_ms)
             if self._save_failed:
-                self._await_save(self.replica)
-        self._touch(review=True)
+                self._await_save(replica)
+        if replica is None or not self.leader or (self.leading and not self._voters_complete(replica)):
+            self._touch(review=True)
+        else:
+            self._leader_seen_at = self._env.now()
         self._report()
 
+    def _voters_complete(self, replica: Replica) -> bool:
+        """Return whether the voters are exactly this member and those that are connected to it."""
+        return {replica.voter.sid, *[one.sid for one in self.channels.values() if one.sid]} == {*replica.log.sids}
+
     def _report(self) -> None:
-        if self.leader or self._env.now() - self._leader_seen_at >= REPORT_AFTER:
-            problem = self.problem()
-            if problem and problem != self._reported:
-                log.warning("strict master %s has no leader and cannot fail over: %s", self.master.name, problem)
-            self._reported = problem
+        """Log a lasting lack of a leader, or the sentinels that do not take part, whenever the reasons change."""
+        if not self.leader and self._env.now() - self._leader_seen_at >= REPORT_AFTER:
+            report = f"has no leader and cannot fail over: {self.problem()}"
+        else:
+            errors = self.peer_errors()
+            report = f"lacks voters: {'; '.join(errors)}" if errors else ""
+        if report and report != self._reported:
+            log.warning("strict master %s %s", self.master.name, report)
+        self._reported = report
 
     # ---- Channels
 
@@ -222,9 +240,7 @@ class Agreement:
         if channel.open:
             channel.reset()
             self._attach(channel)
-        if error and error != channel.error:
-            channel.error = error
-            log.warning("%s, so it is no voter of strict master %s", self._describe_error(channel), self.master.name)
+        channel.error = error or channel.error
 
     def receive(self, sentinel_id: str, packet: bytes) -> None:
         """Handle a packet from a known sentinel. Raises RemoteProtocolError."""
@@ -340,7 +356,7 @@ class Agreement:
         elif replica is None:
             if rules.may_found():
                 self.found()
-        elif rules.is_stranded(replica, leaderless):
+        elif rules.is_stranded(replica, leaderless, self._save_failed):
             self._become(None)
         elif rules.reconfigure(replica):
             self._touch()
@@ -373,7 +389,7 @@ class Agreement:
             elif replica.role.leader:
                 leaders = [one for one in self.channels.values() if one.sid == replica.role.leader]
                 leader = next((one.peer_id for one in leaders if one.status.flags & ESTABLISHED), "")
-            flags = LEADS * replica.role.ready | ESTABLISHED * leading | ALONE * replica.alone
+            flags = LEADS * replica.role.ready | ESTABLISHED * leading
         if flags != self._status.flags:
             self._status = self._status._replace(flags=flags)
             for channel in self.channels.values():

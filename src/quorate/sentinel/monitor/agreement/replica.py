@@ -72,14 +72,9 @@ class Replica:
         return any(other.sid == voter.sid and other != voter for other in self.log.members)
 
     @property
-    def alone(self) -> bool:
-        """True if this member is the only voter and has never accepted a value, so that the group is dispensable."""
-        log = self.log
-        return (
-            log.sids == (self.voter.sid,)
-            and not self.version
-            and all(entry.kind != Kind.COMMAND for entry in log.after(self._applied))
-        )
+    def blank(self) -> bool:
+        """True if this member has never accepted a value."""
+        return not self.version and all(entry.kind != Kind.COMMAND for entry in self.log.after(self._applied))
 
     def state(self) -> AgreementState:
         """Return the state to save. It is valid directly after ``drain``."""

@@ -15,7 +15,7 @@ from quorate.common.environment import MILLISECOND, Environment
 from quorate.consensus.paxos.members import Members
 from quorate.errors import QuorateError
 from quorate.sentinel.config.debug_parameters import DebugParameters
-from quorate.sentinel.monitor.agreement.channel import ALONE, ESTABLISHED, LEADS, Channel
+from quorate.sentinel.monitor.agreement.channel import ESTABLISHED, LEADS, Channel
 from quorate.sentinel.monitor.agreement.replica import Replica, voter_of
 from quorate.sentinel.monitor.instances import S_DOWN, Master
 
@@ -23,6 +23,8 @@ log = getLogger(__name__)
 
 ABANDON_AFTER = 10_000 * MILLISECOND
 """The time without a leader after which a sentinel leaves its group for one that works."""
+FOUNDING_TURN = 1000 * MILLISECOND
+"""The time for which a sentinel waits for each one with a lower id to found the group."""
 
 NOT_STRICT = "is not in strict mode"
 NOT_MONITORING = "does not monitor this master"
@@ -44,6 +46,8 @@ class VoterRules:
         self._channels = channels
         self._subscribed_at = 0
         """The time since which this sentinel has listened to the hellos on some server, or 0."""
+        self._eligible_at = 0
+        """The time since which this sentinel could have founded the group, or 0."""
         self._unknown_since: dict[int, int] = {}
         """The time since which each voter has been missing from the known sentinels, by sid."""
 
@@ -52,6 +56,10 @@ class VoterRules:
         """The number of voters that a new group needs: the quorum, and a majority of the known sentinels."""
         return max(self._master.config.quorum, (len(self._master.sentinels) + 1) // 2 + 1)
 
+    @property
+    def _subscribed(self) -> bool:
+        return any(server.link.subscribed for server in (self._master, *self._master.replicas.values()))
+
     def _hello_periods(self, count: float) -> int:
         return int(count * self._parameters.publish_period * MILLISECOND)
 
@@ -59,37 +67,48 @@ class VoterRules:
 
     def may_found(self) -> bool:
         """Return whether this sentinel, which is in no group, should found one."""
-        master, now = self._master, self._env.now()
-        if not any(server.link.subscribed for server in (master, *master.replicas.values())):
+        now = self._env.now()
+        if not self._subscribed:
             self._subscribed_at = 0
             return False
         self._subscribed_at = self._subscribed_at or now
         peers = [channel for channel in self._channels.values() if channel.open]
-        return (
-            now - self._subscribed_at >= self._hello_periods(1.25)
-            and len(peers) + 1 >= self.required
-            and all(not peer.status.group and peer.peer_id > self._my_id for peer in peers)
-        )
+        if (
+            now - self._subscribed_at < self._hello_periods(1.25)
+            or len(peers) + 1 < self.required
+            or any(peer.status.group for peer in peers)
+        ):
+            self._eligible_at = 0
+            return False
+        self._eligible_at = self._eligible_at or now
+        if now - self._eligible_at < FOUNDING_TURN * sum(peer.peer_id < self._my_id for peer in peers):
+            return False
+        self._subscribed_at = self._eligible_at = 0  # If this attempt fails, another sentinel comes first.
+        return True
 
     def group_to_join(self, replica: Replica | None, leaderless: int) -> int:
         """Return the group that this sentinel should join, or 0. It has had no leader for ``leaderless`` ns."""
         leaders = [channel.status for channel in self._channels.values() if channel.status.flags & LEADS]
-        for status in sorted(leaders, key=lambda status: not status.flags & ESTABLISHED):
-            if replica is None:
-                return status.group
-            if status.group == replica.group:
-                continue
-            if replica.alone and (not status.flags & ALONE or status.group < replica.group):
-                return status.group
-            if status.flags & ESTABLISHED and leaderless >= ABANDON_AFTER:
-                return status.group
-        return 0
+        if not leaders:
+            return 0
+        best = min(leaders, key=lambda status: (not status.flags & ESTABLISHED, status.group))
+        if replica is None:
+            return best.group
+        if replica.role.ready:
+            # Of two groups that are both still forming, the leader of one gives way.
+            forming = replica.blank and not self.is_established(replica)
+            leave = forming and (bool(best.flags & ESTABLISHED) or best.group < replica.group)
+        else:
+            leave = bool(best.flags & ESTABLISHED) and leaderless >= ABANDON_AFTER
+        return best.group if leave and best.group != replica.group else 0
 
-    def is_stranded(self, replica: Replica, leaderless: int) -> bool:
-        """Return whether this sentinel cannot become a voter with its state, and should start again."""
+    def is_stranded(self, replica: Replica, leaderless: int, save_failed: bool) -> bool:
+        """Return whether this sentinel's state is of no use, so that it should start again without one."""
         if replica.conflicts(replica.voter):
             return True
-        return leaderless >= ABANDON_AFTER and not replica.version and replica.voter not in replica.log.members
+        if replica.log.members == (replica.voter,):
+            return save_failed and replica.blank  # A founder that cannot lead would keep the others waiting.
+        return leaderless >= ABANDON_AFTER and replica.voter not in replica.log.members and replica.blank
 
     # ---- The leader
 
@@ -173,6 +192,6 @@ class VoterRules:
         count = len(replica.log.sids) if replica is not None and replica.role.ready else len(peers) + 1
         if count < self.required:
             return f"a new group needs {self.required} sentinels in strict mode, and has {count}"
-        if replica is None and not self._subscribed_at:
+        if replica is None and not self._subscribed:
             return "no server is reachable, so other sentinels cannot be discovered"
         return "the sentinels are forming their group"
