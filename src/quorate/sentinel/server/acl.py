@@ -1,13 +1,16 @@
 """ACL users: their passwords, and the commands and channels that they may use. The rule syntax is that of Redis 7.
 
+The additions of Redis 8.8 (the category ``@array``) and Valkey 9.1 (database rules) are also accepted.
+
 A user has a root selector (a set of rules), and may have more selectors in parentheses. A command is allowed if one
-selector allows all of it. Key rules are stored and shown, although no sentinel command has keys. Command rules are
-listed as they were given, as in Redis 7.2 and later.
+selector allows all of it. Key and database rules are stored and shown, although no sentinel command uses a key or a
+database. Command rules are listed as they were given, as in Redis 7.2 and later.
 
 Sources: the ACL page on redis.io, and the replies of redis-sentinel 7.0.15.
 """
 
 import copy
+import re
 from collections.abc import Callable
 from hashlib import sha256
 
@@ -25,6 +28,9 @@ _PATTERN_AFTER_WILDCARD = (
 )
 _INVALID_HASH = "The password hash must be exactly 64 characters and contain only lowercase hexadecimal characters"
 _SPACES = frozenset(" \t\n\r\v\f\0")
+_NEWER_CATEGORIES = ("array",)
+"""The categories that ACL CAT of Redis 7.0 does not list. They contain no sentinel command."""
+_DATABASE_MAX = (1 << 31) - 1
 
 
 class RuleError(Exception):
@@ -35,6 +41,11 @@ def _bytes(text: str) -> bytes:
     return text.encode("utf-8", "surrogateescape")
 
 
+def split_rules(text: str) -> list[str]:
+    """Split at ASCII whitespace only. A pattern or password may contain other Unicode spaces."""
+    return re.findall(r"\S+", text, re.ASCII)
+
+
 def password_hash(password: bytes) -> str:
     return sha256(password).hexdigest()
 
@@ -42,7 +53,7 @@ def password_hash(password: bytes) -> str:
 class Selector:
     """One set of rules for commands, keys and channels."""
 
-    __slots__ = ("allowed", "channels", "commands", "first_arguments", "keys")
+    __slots__ = ("allowed", "channels", "commands", "databases", "first_arguments", "keys")
 
     def __init__(self, all_channels: bool = False) -> None:
         self.allowed: set[str] = set()
@@ -54,6 +65,8 @@ class Selector:
         self.keys: dict[str, str] = {}
         """The access mode of each key pattern: ``RW``, ``R`` or ``W``."""
         self.channels: dict[str, GlobPattern] = {}
+        self.databases = ""
+        """The rule ``db=…`` or ``resetdbs``. The default, ``alldbs``, is omitted because Redis cannot read it."""
         if all_channels:
             self.apply("allchannels")
 
@@ -64,6 +77,7 @@ class Selector:
         other.commands = list(self.commands)
         other.keys = dict(self.keys)
         other.channels = dict(self.channels)
+        other.databases = self.databases
         return other
 
     # ---- Permission checks
@@ -96,7 +110,7 @@ class Selector:
         channels = self.channel_rules()
         if "*" not in self.channels:
             channels = f"resetchannels {channels}".rstrip()
-        return " ".join(filter(None, (self.key_rules(), channels, *self.commands)))
+        return " ".join(filter(None, (self.key_rules(), channels, self.databases, *self.commands)))
 
     # ---- Rules
 
@@ -115,6 +129,10 @@ class Selector:
             self.channels = {}
         elif word in ("allchannels", "&*"):
             self.channels = {"*": GlobPattern(b"*")}
+        elif word in ("alldbs", "resetdbs"):
+            self.databases = "" if word == "alldbs" else word
+        elif word.startswith("db="):
+            self._databases(word[3:].split(","))
         elif rule[:1] in ("~", "%"):
             self._key(rule)
         elif rule[:1] == "&":
@@ -126,10 +144,18 @@ class Selector:
         elif rule:
             raise RuleError(_SYNTAX)
 
+    def _databases(self, ids: list[str]) -> None:
+        if not all(re.fullmatch(r"[+-]?[0-9]{1,100}", one) for one in ids):
+            raise RuleError(_SYNTAX)
+        numbers = sorted({int(one) for one in ids})
+        if numbers[0] < 0 or numbers[-1] > _DATABASE_MAX:
+            raise RuleError("The provided database ID is out of range")
+        self.databases = "db=" + ",".join(map(str, numbers))
+
     def _key(self, rule: str) -> None:
-        access, tilde, key = rule[1:].partition("~") if rule[0] == "%" else ("RW", "~", rule[1:])
+        access, _, key = rule[1:].partition("~") if rule[0] == "%" else ("RW", "~", rule[1:])
         marks = set(access.upper())
-        if not tilde or not marks or marks - {"R", "W"}:
+        if not marks or marks - {"R", "W"}:
             raise RuleError(_SYNTAX)
         if self.keys.get("*") == "RW":
             raise RuleError(_PATTERN_AFTER_WILDCARD.format("allkeys", "resetkeys", "patterns"))
@@ -147,7 +173,7 @@ class Selector:
 
     def _category(self, rule: str) -> None:
         category = rule[2:]
-        if category not in CATEGORIES:
+        if category not in CATEGORIES and category not in _NEWER_CATEGORIES:
             raise RuleError(_UNKNOWN)
         members = [name for name, command in ALL.items() if category in command.categories]
         for name in members:
@@ -260,7 +286,7 @@ class User:
         """Return all rules in the syntax of ACL SETUSER and the configuration file."""
         main, *others = self.selectors
         passwords = [f"#{one}" for one in self.passwords]
-        return " ".join([*self.flags(), *passwords, str(main), *(f"({one})" for one in others)]).split()
+        return split_rules(" ".join([*self.flags(), *passwords, str(main), *(f"({one})" for one in others)]))
 
     def __str__(self) -> str:
         return f"user {self.name} {' '.join(self.rules())}"
@@ -300,7 +326,7 @@ class User:
             self._password(rule)
         elif rule[:1] == "(":
             selector = Selector(self.all_channels)
-            for inner in rule[1:-1].split():
+            for inner in split_rules(rule[1:-1]):
                 selector.apply(inner)
             self.selectors.append(selector)
         else:
@@ -320,11 +346,14 @@ class User:
 
 
 def _describe_selector(selector: Selector) -> dict[Value, Value]:
-    return {
+    described: dict[Value, Value] = {
         b"commands": _bytes(" ".join(selector.commands)),
         b"keys": _bytes(selector.key_rules()),
         b"channels": _bytes(selector.channel_rules()),
     }
+    if selector.databases:
+        described[b"databases"] = _bytes(selector.databases.removeprefix("resetdbs"))
+    return described
 
 
 def merge_selectors(rules: list[str]) -> list[str]:

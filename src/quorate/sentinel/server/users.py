@@ -6,7 +6,7 @@ from quorate.common.environment import MILLISECOND
 from quorate.errors import ConfigError
 from quorate.sentinel.config.model import SentinelConfig
 from quorate.sentinel.protocol.resp import Value
-from quorate.sentinel.server.acl import DEFAULT, RuleError, User, merge_selectors, password_hash
+from quorate.sentinel.server.acl import DEFAULT, RuleError, User, merge_selectors, password_hash, split_rules
 
 ACL_LOG_GROUPING = 60_000 * MILLISECOND
 """The time within which equal denials are grouped into one log entry."""
@@ -123,10 +123,10 @@ class Users:
         """Replace all users with those of an ACL file. If a line is invalid, change nothing and return the errors."""
         users: dict[str, User] = {}
         errors = ""
-        for number, line in enumerate(text.splitlines(), 1):
-            words = line.split()
+        for number, line in enumerate(text.split("\n"), 1):
+            words = split_rules(line)
             where = f"{self._config.aclfile}:{number}"
-            if not words:
+            if not words or words[0].startswith("#"):  # Redis 8.8 allows comments.
                 continue
             if words[0] != "user" or len(words) < 2:
                 errors += f"{where} should start with user keyword followed by the username. "

@@ -148,3 +148,31 @@ def test_denials_are_logged_and_repeats_are_counted() -> None:
     (log,) = admin.execute("acl log")
     assert isinstance(log, list)
     assert [entry[b"reason"] for entry in log if isinstance(entry, dict)] == [b"auth", b"command"]
+
+
+@pytest.mark.parametrize(
+    ("rules", "shown"),
+    [
+        ("db=1 ALLDBS", "resetchannels -@all"),
+        ("db=5 db=2,1,2", "resetchannels db=1,2 -@all"),
+        ("resetdbs (db=3)", "resetchannels resetdbs -@all (resetchannels db=3 -@all)"),
+        ("+@array", "resetchannels -@all +@array"),
+    ],
+)
+def test_rules_of_newer_servers_are_kept_and_deny_nothing(rules: str, shown: str) -> None:
+    assert " ".join(user(rules).rules()) == f"off {shown}"
+    assert allowed(user(f"{rules} +ping"), arguments=[]) == {"ping"}
+
+
+@pytest.mark.parametrize("rule", ["db=", "db=1,", "db=x", "db=-1", "db=2147483648"])
+def test_invalid_database_rule(rule: str) -> None:
+    with pytest.raises(RuleError):
+        user(rule)
+
+
+def test_acl_file_with_comments_and_unicode_spaces() -> None:
+    users = Users(SentinelConfig(aclfile="users.acl"))
+    assert users.load("# note\n  # note\nuser u on >a\u00a0b &c\u2028d\n") == ""
+    assert users.load(users.text()) == ""
+    assert users.authenticate("u", "a\u00a0b".encode()) is not None
+    assert "&c\u2028d" in users.by_name["u"].rules()
