@@ -172,6 +172,8 @@ def comparable(words: list[bytes]) -> bool:
     found = ALL.get(name)
     # Redis truncates its messages at a zero byte. With a short down time, the master's state would depend on timing.
     without = {b"help", b"\0", b"down-after-milliseconds"}
+    if name in ("sentinel|set", "sentinel|monitor"):
+        without.add(b"\r\n")  # Redis 8.8 and Quorate refuse control characters here.
     return name not in INCOMPARABLE and (found is None or found.listed) and not without & set(words)
 
 

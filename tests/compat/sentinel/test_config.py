@@ -1,15 +1,18 @@
 """Quorate and redis-sentinel accept and interpret the same configuration files, including each other's rewrites."""
 
+import re
 import subprocess
 import sys
 import time
 from pathlib import Path
 
 import pytest
-from tests.support.redis import REDIS, VALKEY, sentinel_command, why_no
+from tests.support.redis import REDIS, REDIS_8, VALKEY, DataServer, SentinelNode, sentinel_command, why_no
 
 from quorate.errors import ConfigError
+from quorate.sentinel.config import directives
 from quorate.sentinel.config.file import ConfigFile, load
+from quorate.sentinel.server.users import Users
 
 ID = "0123456789abcdef0123456789abcdef01234567"
 MONITOR = "sentinel monitor m 127.0.0.1 9 2"
@@ -25,6 +28,7 @@ ACCEPTED = [
     f"{MONITOR}\nsentinel rename-command m CONFIG guessme\nsentinel notification-script m /bin/true",
     "sentinel announce-ip 10.0.0.1\nsentinel announce-port 5\nsentinel current-epoch 7\nsentinel myid " + ID,
     "sentinel resolve-hostnames yes\nsentinel monitor m localhost 9 1",
+    f"{MONITOR}\nsentinel known-replica m 0:0::01 10\nsentinel known-sentinel m 127.0.0.1 12 {'Z-' * 20}",
     "sentinel deny-scripts-reconfig no\nsentinel announce-hostnames yes",
     'save ""\nmaxmemory 100mb\nappendonly no\nhz 10\nrepl-diskless-sync-delay 0\nenable-debug-command yes',
     "loglevel verbose\ntimeout 5\nmaxclients 100\nprotected-mode no\ntcp-keepalive 0\nBIND 127.0.0.1 -::1",
@@ -56,6 +60,8 @@ REJECTED = [
     f"{MONITOR}\nsentinel down-after-milliseconds m 0",
     f"{MONITOR}\nsentinel notification-script m /nowhere",
     f"{MONITOR}\nsentinel rename-command m A B\nsentinel rename-command m A C",
+    f"{MONITOR}\nsentinel known-replica m localhost 10",
+    f"{MONITOR}\nsentinel known-sentinel m localhost 10 {ID}",
     "sentinel myid abc",
     "sentinel resolve-hostnames maybe",
 ]
@@ -80,7 +86,7 @@ def started(path: Path, kind: str) -> bool:
             process.kill()
 
 
-@pytest.fixture(params=[REDIS, VALKEY])
+@pytest.fixture(params=[REDIS, REDIS_8, VALKEY])
 def kind(request: pytest.FixtureRequest) -> str:
     missing = why_no(request.param)
     if missing:
@@ -106,6 +112,7 @@ def test_both_accept_the_file_and_each_others_rewrite(tmp_path: Path, kind: str,
     theirs = loaded(path)
     assert theirs is not None or text in QUOTED
     for one in (ours, theirs or ours):
+        Users(one.config)
         one.config.my_id = ID
         one.config.directory = ""
         one.config.users.clear()
@@ -126,7 +133,58 @@ def test_both_reject_an_invalid_file(tmp_path: Path, kind: str, text: str) -> No
     path = tmp_path / "sentinel.conf"
     path.write_text(text + "\n")
     assert loaded(path) is None
-    assert not started(path, kind)
+    # Redis 8 takes an unknown directive for the setting of a module, and a sentinel loads no modules.
+    assert started(path, kind) == ((kind, text) == (REDIS_8, "nonsense 1"))
+
+
+def test_every_directive_of_the_original_is_known(tmp_path: Path, kind: str) -> None:
+    server = DataServer(tmp_path / "server", kind)
+    # CONFIG GET shows a hidden directive only by its exact name, so ask for every name-like string of the program.
+    found = re.findall(rb"(?<=\0)[a-z0-9_]++(?:-[a-z0-9_]++)++(?=\0)", Path(server.command()[0]).read_bytes())
+    try:
+        server.start()
+        with server.client() as client:
+            names = client.config_get("*", *{name.decode() for name in found})
+    finally:
+        server.kill()
+    assert len(names) > 150
+    assert set(names) - directives.KNOWN == set()
+
+
+def test_users_mean_the_same_as_in_the_original(tmp_path: Path, kind: str) -> None:
+    """Quorate reads the users that the original saved, and the original then reads those that Quorate saved."""
+    sentinel = SentinelNode(tmp_path / "sentinel", kind)
+
+    def users() -> list[list[str]]:
+        # Redis 7.0 lists the rules of a user in random order.
+        return [sorted(line.split()) for line in sentinel.execute("ACL", "LIST")]
+
+    try:
+        sentinel.start()
+        with sentinel.client() as client:
+            client.response_callbacks.clear()
+            rules = [
+                "on >a ~* &* +@all (+ping &a)",
+                "%R",
+                *(f"+@{category}" for category in client.execute_command("ACL", "CAT")),
+                *(f"+{name}" for name in client.execute_command("COMMAND", "LIST")),
+                *(["alldbs", "+@all resetdbs", "+@all db=2,1 (db=0)"] if kind == VALKEY else []),
+            ]
+            for index, rule in enumerate(rules):
+                client.execute_command("ACL", "SETUSER", f"user{index}", *rule.split())
+            client.execute_command("SENTINEL", "FLUSHCONFIG")
+        sentinel.kill()
+        sentinel.start()  # Redis 7.0 adds a flag to the users that it reads.
+        expected = users()
+        sentinel.kill()
+        file = load(str(sentinel.config))
+        Users(file.config).change("default", [])
+        sentinel.config.write_text(file.render(file.config))
+        assert "alldbs" not in sentinel.config.read_text()
+        sentinel.start()
+        assert users() == expected
+    finally:
+        sentinel.kill()
 
 
 def test_config_error_is_reported_with_file_and_line(tmp_path: Path) -> None:

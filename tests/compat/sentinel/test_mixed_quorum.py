@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from tests.support.processes import wait_until
-from tests.support.redis import MASTER_NAME, OURS, REDIS, TIMEOUT_S, VALKEY, Fleet, why_no
+from tests.support.redis import MASTER_NAME, OURS, REDIS, REDIS_8, TIMEOUT_S, VALKEY, Fleet, why_no
 
 KIND = os.environ.get("QUORATE_TEST_SENTINEL", OURS)
 ONE_OF_OURS = (KIND, REDIS, REDIS)
@@ -20,7 +20,7 @@ ONE_OF_EACH = (KIND, REDIS, VALKEY)
 
 @pytest.fixture(autouse=True)
 def _programs() -> None:
-    if reason := why_no(REDIS) or why_no(VALKEY):
+    if reason := why_no(REDIS) or why_no(REDIS_8) or why_no(VALKEY):
         pytest.skip(reason)
 
 
@@ -112,3 +112,22 @@ def test_valkey_servers(tmp_path: Path) -> None:
         new.kill()
         assert fleet.switched(new).info()["connected_slaves"] <= 1
         wait_for_agreement(fleet)
+
+
+def test_newest_sentinels_with_ids_that_are_not_lower_case_hex(tmp_path: Path) -> None:
+    """The quorum is all three, so the failover needs the vote of each."""
+    ids = {kind: kind.upper().ljust(40, "_") for kind in (OURS, REDIS_8, VALKEY)}
+    with Fleet(
+        tmp_path,
+        list(ids),
+        servers=REDIS_8,
+        quorum=3,
+        down_after_ms=2000,
+        failover_timeout_ms=4000,
+        lines=lambda kind: [f"sentinel myid {ids[kind]}"],
+    ) as fleet:
+        shorten_periods(fleet)
+        old = fleet.ready()
+        assert {one["runid"] for one in fleet.sentinels[0].sentinels()} == {ids[REDIS_8], ids[VALKEY]}
+        old.kill()
+        fleet.switched(old)

@@ -85,12 +85,14 @@ class Bench:
         self.config.masters["m"] = MasterConfig("m", "10.0.0.1", 6379, 2)
         self.saves: list[Callable[[str], None]] = []
         """The callbacks of pending saves. Call one with an empty string to complete it."""
+        self.names: dict[str, list[str]] = {}
+        """The addresses of host names. The lookup of any other name fails."""
         self.channels = Channels()
         self.monitor = Monitor(
             self.env,
             self.config,
             self._save,
-            lambda host, done: done(None),
+            lambda host, done: done(self.names.get(host)),
             lambda event, text, level: (self.channels.publish(event, text), None)[1],
             lambda path, arguments: None,
             lambda: None,

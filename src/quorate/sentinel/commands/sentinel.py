@@ -3,6 +3,8 @@
 These handlers check the syntax of the arguments, and the monitor checks their meaning.
 """
 
+import re
+
 from quorate.sentinel.commands import replies, sentinel_set
 from quorate.sentinel.monitor.instances import Instance, Master, age_ms
 from quorate.sentinel.protocol.resp import NULL_ARRAY, ReplyError, Value, parse_integer
@@ -12,6 +14,7 @@ from quorate.sentinel.server.responses import NOT_AN_INTEGER, CommandResult, Def
 
 NO_SUCH_MASTER = ReplyError("ERR No such master with that name")
 _FAILURES = {"crash-after-election": 1, "crash-after-promotion": 2}
+_CONTROL_CHARACTER = re.compile(rb"[\x00-\x1f\x7f]")
 _CONFIG_USAGE = ReplyError(
     "ERR Only SENTINEL CONFIG GET <param> [<param> <param> ...] / SET <param> <value> [<param> <value> ...] are "
     "supported."
@@ -130,7 +133,19 @@ def is_master_down(client: Client, arguments: list[bytes]) -> CommandResult:
 # ---- Actions
 
 
+def _check_characters(arguments: list[bytes], command: str) -> ReplyError | None:
+    """Refuse control characters in values that are saved and logged, as Valkey 9.1.2 and Redis 8.8 do."""
+    for index, word in enumerate(arguments, 2):
+        if _CONTROL_CHARACTER.search(word):
+            return ReplyError(
+                f"ERR Invalid argument at index {index} for SENTINEL {command}: control characters are not allowed"
+            )
+    return None
+
+
 def monitor(client: Client, arguments: list[bytes]) -> CommandResult:
+    if error := _check_characters(arguments, "MONITOR"):
+        return error
     name, host, port, quorum = arguments
     votes = parse_integer(quorum)
     if votes is None:
@@ -163,6 +178,8 @@ def set_options(client: Client, arguments: list[bytes]) -> CommandResult:
     found = _master(client, arguments[0])
     if found is None:
         return NO_SUCH_MASTER
+    if error := _check_characters(arguments, "SET"):
+        return error
     deferred = DeferredReply()
     options = [_text(word) for word in arguments[1:]]
     sentinel_set.set_options(client.server.monitor, found, options, deferred.outcome)
@@ -192,10 +209,11 @@ def config(client: Client, arguments: list[bytes]) -> CommandResult:
     if action.lower() == "get" and words:
         found = sentinel_set.config_get(client.server.monitor, words)
         return {_bulk(name): _bulk(value) for name, value in found.items()}
-    if action.lower() == "set" and words and not len(words) % 2:
+    if action.lower() == "set" and len(words) >= 2:
+        if error := _check_characters(arguments, "CONFIG SET"):
+            return error
         deferred = DeferredReply()
-        pairs = list(zip(words[::2], words[1::2], strict=True))
-        sentinel_set.config_set(client.server.monitor, pairs, deferred.outcome)
+        sentinel_set.config_set(client.server.monitor, words, deferred.outcome)
         return deferred
     return _CONFIG_USAGE
 

@@ -5,13 +5,13 @@ file is written.
 """
 
 from collections.abc import Callable, Iterable, Sequence
+from itertools import zip_longest
 
-from quorate.common.address import is_address
 from quorate.sentinel.config.debug_parameters import parse_positive
+from quorate.sentinel.config.identifiers import is_host
 from quorate.sentinel.monitor.events import WARNING
 from quorate.sentinel.monitor.instances import Master
 from quorate.sentinel.monitor.monitor import NOT_SAVED, Monitor
-from quorate.sentinel.monitor.resolver import is_name
 from quorate.sentinel.protocol.glob import GlobPattern
 
 _DENIED = (
@@ -123,10 +123,10 @@ def config_get(monitor: Monitor, patterns: Iterable[str]) -> dict[str, str]:
     }
 
 
-def config_set(monitor: Monitor, pairs: Sequence[tuple[str, str]], reply: Callable[[str], None]) -> None:
-    """Handle SENTINEL CONFIG SET. It applies all settings or none."""
+def config_set(monitor: Monitor, words: Sequence[str], reply: Callable[[str], None]) -> None:
+    """Handle SENTINEL CONFIG SET. It applies all settings or none. ``words`` alternates names and values."""
     checked = {}
-    for option, value in pairs:
+    for option, value in zip_longest(words[::2], words[1::2]):
         name = option.lower()
         if name not in _values(monitor):
             reply(f"ERR Invalid argument '{option}' to SENTINEL CONFIG SET")
@@ -134,11 +134,17 @@ def config_set(monitor: Monitor, pairs: Sequence[tuple[str, str]], reply: Callab
         if name in checked:
             reply(f"ERR Duplicate argument '{option}' to SENTINEL CONFIG SET")
             return
+        if value is None:
+            reply(f"ERR Missing argument '{option}' value")
+            return
         parsed = _parsed(name, value)
         if parsed is None:
             reply(f"ERR Invalid value '{value}' to SENTINEL CONFIG SET '{option}'")
             return
         checked[name] = parsed
+    if checked.get("resolve-hostnames") is False and (host := monitor.topology.drop_host_names()):
+        reply(f"ERR resolve-hostnames must stay enabled, because the known host '{host}' has no address yet")
+        return
     for name, parsed in checked.items():
         setattr(monitor.config, name.replace("-", "_"), parsed)
     if "sentinel-user" in checked or "sentinel-pass" in checked:
@@ -155,7 +161,7 @@ def _parsed(name: str, value: str) -> bool | int | str | None:
         port = parse_positive(value, 0)
         return port if port is not None and port <= 65535 else None
     if name == "announce-ip":
-        return value if not value or is_address(value) or is_name(value) else None
+        return value if not value or is_host(value) else None
     if name == "loglevel":
         return value.lower() if value.lower() in ("debug", "verbose", "notice", "warning", "nothing") else None
     return value

@@ -28,7 +28,7 @@ class KnownSentinel(NamedTuple):
     host: str
     port: int
     run_id: str
-    """The run id (40 hex digits)."""
+    """The id, as ``identifiers.is_run_id`` defines it."""
 
 
 @dataclass(slots=True)
@@ -126,7 +126,7 @@ class SentinelConfig:
     tls: TlsConfig = field(default_factory=TlsConfig)
 
     my_id: str = ""
-    """The sentinel's id (40 hex digits). The process generates it before the monitor starts."""
+    """The sentinel's id (40 bytes). If the file has none, the process generates one before the monitor starts."""
     current_epoch: int = 0
     announce_ip: str = ""
     announce_port: int = 0

@@ -6,12 +6,13 @@ Errors use Redis Sentinel's text where it has one, because users search for it. 
 
 import os
 from collections.abc import Callable, Iterator, Sequence
-from ipaddress import ip_address
 from typing import Any, NamedTuple
 
+from quorate.common.address import is_address
 from quorate.common.settings import did_you_mean
 from quorate.sentinel.config.agreement_state import AgreementState
 from quorate.sentinel.config.directives import number, parse_bool, port
+from quorate.sentinel.config.identifiers import ID_LENGTH, canonical_ip, is_host, is_run_id
 from quorate.sentinel.config.model import (
     DOWN_AFTER_MS,
     FAILOVER_TIMEOUT_MS,
@@ -22,7 +23,8 @@ from quorate.sentinel.config.model import (
     SentinelConfig,
 )
 
-_ID_LENGTH = 40
+_NUMBER_MAX = (1 << 63) - 1
+"""The largest quorum or time. The commands accept no more, so every value that they save can be read again."""
 _EPOCH_MAX = (1 << 64) - 1
 _APPLIED_FIRST = ("resolve-hostnames", "announce-hostnames")
 """The directives that ``monitor`` lines depend on."""
@@ -82,12 +84,11 @@ def apply(config: SentinelConfig, name: str, values: Sequence[str], folder: str,
         if name in _SCRIPTS and not os.access(os.path.join(folder, value), os.X_OK):
             raise ValueError(_SCRIPTS[name])
         setattr(found, field, read(value))
-        if name == "config-epoch":
-            config.current_epoch = max(config.current_epoch, found.config_epoch)
+        config.current_epoch = max(config.current_epoch, found.config_epoch, found.leader_epoch)
     elif name == "known-replica":
         master, host, at = _expect_values(values, 3, "NAME HOST PORT")
         replicas = _master(config, master).replicas
-        address = Address(host, port(at))
+        address = Address(canonical_ip(_instance_host(config, host)), port(at))
         if address not in replicas:
             replicas.append(address)
     elif name == "known-sentinel":
@@ -96,7 +97,7 @@ def apply(config: SentinelConfig, name: str, values: Sequence[str], folder: str,
         master, host, at, run_id = _expect_values(values, 4, "NAME HOST PORT ID")
         found = _master(config, master)
         found.sentinels = [one for one in found.sentinels if one.run_id != run_id]
-        found.sentinels.append(KnownSentinel(host, port(at), _id(run_id)))
+        found.sentinels.append(KnownSentinel(_instance_host(config, host), port(at), _id(run_id)))
     elif name == "rename-command":
         master, command, new = _expect_values(values, 3, "NAME COMMAND NEW-NAME")
         renamed = _master(config, master).renamed_commands
@@ -119,26 +120,30 @@ def _monitor(config: SentinelConfig, values: Sequence[str], repeated: bool) -> N
     name, host, at, quorum = values
     if not quorum.isdigit() or int(quorum) < 1:
         raise ValueError("Quorum must be 1 or greater.")
-    if not config.resolve_hostnames and not is_address(host):
-        raise ValueError(
-            f"Can't resolve instance hostname. {host!r} is a name, which needs the line `sentinel resolve-hostnames "
-            "yes`"
-        )
+    host = _instance_host(config, host)
     known = config.masters.get(name)
     if known is None:
-        config.masters[name] = MasterConfig(name, host, port(at), number(quorum))
+        config.masters[name] = MasterConfig(name, host, port(at), _positive(quorum))
     elif repeated:
-        known.host, known.port, known.quorum = host, port(at), number(quorum)
+        known.host, known.port, known.quorum = host, port(at), _positive(quorum)
     else:
         raise ValueError("Duplicate master name.")
 
 
-def is_address(host: str) -> bool:
-    try:
-        ip_address(host)
-    except ValueError:
-        return False
-    return True
+def _host(text: str) -> str:
+    if not is_host(text):
+        raise ValueError(f"expected an IP address or a host name, without brackets or port, found {text!r}")
+    return text
+
+
+def _instance_host(config: SentinelConfig, text: str) -> str:
+    """Check the host of an instance that this sentinel connects to."""
+    if not is_address(_host(text)) and not config.resolve_hostnames:
+        raise ValueError(
+            f"Can't resolve instance hostname. {text!r} is a name, which needs the line `sentinel resolve-hostnames "
+            "yes`"
+        )
+    return text
 
 
 def _master(config: SentinelConfig, name: str) -> MasterConfig:
@@ -148,13 +153,20 @@ def _master(config: SentinelConfig, name: str) -> MasterConfig:
 
 
 def _id(text: str) -> str:
-    if len(text) != _ID_LENGTH:
-        raise ValueError(f"Malformed Sentinel id. Expected {_ID_LENGTH} characters, found {len(text)}")
+    if not is_run_id(text):
+        raise ValueError(
+            f"Malformed Sentinel id. Expected {ID_LENGTH} bytes without spaces, commas, quotes or control "
+            f"characters, found {text!r}"
+        )
     return text
 
 
+def _number(text: str) -> int:
+    return number(text, 0, _NUMBER_MAX)
+
+
 def _positive(text: str) -> int:
-    return number(text, 1)
+    return number(text, 1, _NUMBER_MAX)
 
 
 def _epoch(text: str) -> int:
@@ -167,7 +179,7 @@ _GLOBAL: dict[str, tuple[str, _Reader]] = {
     "deny-scripts-reconfig": ("deny_scripts_reconfig", parse_bool),
     "resolve-hostnames": ("resolve_hostnames", parse_bool),
     "announce-hostnames": ("announce_hostnames", parse_bool),
-    "announce-ip": ("announce_ip", str),
+    "announce-ip": ("announce_ip", lambda text: text and _host(text)),
     "announce-port": ("announce_port", port),
     "sentinel-user": ("sentinel_user", str),
     "sentinel-pass": ("sentinel_pass", str),
@@ -177,14 +189,14 @@ _GLOBAL: dict[str, tuple[str, _Reader]] = {
 _PER_MASTER: dict[str, tuple[str, _Reader]] = {
     "down-after-milliseconds": ("down_after_ms", _positive),
     "failover-timeout": ("failover_timeout_ms", _positive),
-    "parallel-syncs": ("parallel_syncs", number),
+    "parallel-syncs": ("parallel_syncs", _number),
     "notification-script": ("notification_script", str),
     "client-reconfig-script": ("client_reconfig_script", str),
     "auth-pass": ("auth_pass", str),
     "auth-user": ("auth_user", str),
-    "master-reboot-down-after-period": ("reboot_down_after_ms", number),
-    "forget-replicas-after-milliseconds": ("forget_replicas_after_ms", number),
-    "forget-sentinels-after-milliseconds": ("forget_sentinels_after_ms", number),
+    "master-reboot-down-after-period": ("reboot_down_after_ms", _number),
+    "forget-replicas-after-milliseconds": ("forget_replicas_after_ms", _number),
+    "forget-sentinels-after-milliseconds": ("forget_sentinels_after_ms", _number),
     "config-epoch": ("config_epoch", _epoch),
     "leader-epoch": ("leader_epoch", _epoch),
     "agreement": ("agreement", AgreementState.decode),

@@ -5,20 +5,25 @@ configuration file, so they are validated first.
 """
 
 from collections.abc import Mapping
+from logging import getLogger
 
 from quorate.common.address import is_address
-from quorate.common.environment import Environment
+from quorate.common.environment import MILLISECOND, Environment
+from quorate.sentinel.config.identifiers import id_bytes, is_host, is_run_id
 from quorate.sentinel.config.model import SentinelConfig
 from quorate.sentinel.monitor.epochs import Epochs
 from quorate.sentinel.monitor.events import NOTICE, WARNING, Events
 from quorate.sentinel.monitor.hello import HelloPublisher
 from quorate.sentinel.monitor.instances import Master, Sentinel
 from quorate.sentinel.monitor.persistence import Persistence
-from quorate.sentinel.monitor.resolver import HostResolver, is_name
+from quorate.sentinel.monitor.resolver import HostResolver
 from quorate.sentinel.monitor.state_machine import MasterStateMachine
 from quorate.sentinel.monitor.topology import Topology
 
+log = getLogger(__name__)
+
 HELLO_CACHE_MAX = 20_000
+_WARNING_INTERVAL = 60_000 * MILLISECOND
 
 
 class HelloHandler:
@@ -45,30 +50,37 @@ class HelloHandler:
         self._topology = topology
         self._hellos = hellos
         self._machines = machines
+        self._next_warning_at = 0
 
     def process(self, payload: bytes) -> None:
-        """Process a hello. Invalid hellos are ignored."""
+        """Process a hello. An invalid one is ignored with a warning."""
         seen = self._topology.hello_cache.get(payload)
         if seen is not None:
             seen.hello_at = self._env.now()
             return
-        if self._config.my_id.encode() in payload:
+        if id_bytes(self._config.my_id) in payload:
             return  # Every server echoes our own hellos.
         fields = payload.decode("utf-8", "surrogateescape").split(",")
-        if len(fields) != 8:
+        if len(fields) < 8:
+            self._warn_invalid(payload)
             return
-        host, port_text, runid, epoch_text, name, master_host, master_port_text, config_epoch_text = fields
-        master = self._topology.masters.get(name)
+        host, port_text, runid, epoch_text, *name, master_host, master_port_text, config_epoch_text = fields
+        master = self._topology.masters.get(",".join(name))  # Only the name can contain commas.
+        if master is None:
+            return
         numbers = [_number(text) for text in (port_text, master_port_text, epoch_text, config_epoch_text)]
         port, master_port, epoch, config_epoch = numbers
         if (
-            master is None
-            or port > 65535
+            port > 65535
             or not 0 < master_port <= 65535
             or min(port, epoch, config_epoch) < 0
-            or not _is_runid(runid)
-            or not (is_address(host) or is_name(host))
+            or not is_run_id(runid)
+            or not is_host(host)
+            or not is_host(master_host)
         ):
+            self._warn_invalid(payload)
+            return
+        if not self._resolver.allows(host):
             return
         confirms = epoch >= config_epoch
         epoch = max(epoch, config_epoch)  # The next election must outrank this configuration.
@@ -82,6 +94,9 @@ class HelloHandler:
         sentinel.hello_at = self._env.now()
         if config_epoch > master.config_epoch:
             self._adopt_configuration(master, sentinel, master_host, master_port, config_epoch)
+        elif not is_address(master_host) and not self._resolver.same(master.current, master_host, master_port):
+            # This may be another name of the master. The sender uses it in its vote requests, too.
+            self._resolver.find(master_host, master_port, lambda _found: None)
         if not confirms or not self._resolver.same(master.current, master_host, master_port):
             return
         sentinel.config_epoch = max(sentinel.config_epoch, config_epoch)  # Hellos can arrive out of order.
@@ -90,6 +105,12 @@ class HelloHandler:
                 self._topology.hello_cache.clear()
             self._topology.hello_cache[payload] = sentinel
             self._machines[master].configuration_confirmed()
+
+    def _warn_invalid(self, payload: bytes) -> None:
+        now = self._env.now()
+        if now >= self._next_warning_at:
+            self._next_warning_at = now + _WARNING_INTERVAL
+            log.warning("invalid hello %.400r, expected IP,PORT,ID,EPOCH,MASTER-NAME,IP,PORT,EPOCH", payload)
 
     def _sender(self, master: Master, runid: str, host: str, port: int) -> Sentinel | None:
         """Return the sender's record, after creating it or updating its address. Return None if there are too many."""
@@ -142,7 +163,3 @@ class HelloHandler:
 def _number(text: str) -> int:
     """Parse an unsigned decimal number of at most 20 digits. Return -1 if it is invalid."""
     return int(text) if text.isascii() and text.isdigit() and len(text) <= 20 else -1
-
-
-def _is_runid(text: str) -> bool:
-    return len(text) == 40 and all(char in "0123456789abcdef" for char in text)

@@ -5,9 +5,10 @@ enters SDOWN for lack of a connection, and another failover can follow at once. 
 replies about the old master.
 """
 
+from quorate.common.address import is_address
 from quorate.common.environment import Environment
 from quorate.sentinel.config.model import MasterConfig, SentinelConfig
-from quorate.sentinel.monitor.events import NOTICE, WARNING, Events
+from quorate.sentinel.monitor.events import NOTICE, WARNING, Events, master_of
 from quorate.sentinel.monitor.heartbeat import Heartbeat
 from quorate.sentinel.monitor.instances import (
     FAILOVER_IN_PROGRESS,
@@ -56,6 +57,26 @@ class Topology:
         """The links to other sentinels by run id."""
         self._masters_by_address: dict[tuple[str, int], Master] = {}
         """The cache of ``master_at``."""
+
+    def drop_host_names(self) -> str:
+        """Replace every host name with its address, because a file with names needs ``resolve-hostnames yes``.
+
+        Returns:
+            An empty string, or a name that has no address yet. In that case nothing changes.
+        """
+        named = [
+            instance
+            for master in self.masters.values()
+            for instance in (master, *master.replicas.values(), *master.sentinels.values())
+            if not is_address(instance.address.host)
+        ]
+        for instance in named:
+            if not is_address(instance.address.ip):
+                return instance.address.host
+        for instance in named:
+            instance.address.host = instance.address.ip
+            self._persistence.changed(master_of(instance))
+        return ""
 
     # ---- Masters
 

@@ -1,7 +1,7 @@
 """Validation of IP addresses and host names."""
 
 from quorate.common.address import is_address
-from quorate.sentinel.monitor.resolver import is_name
+from quorate.sentinel.config.identifiers import is_name
 
 
 def test_address_and_host_name_syntax() -> None:
