@@ -73,7 +73,6 @@ def test_master_stays_if_the_replica_does_not_catch_up(permissions: str, fault: 
         for sid in REPLICAS:
             scenario.kill(sid)
     scenario.until(lambda: "-failover-abort-slave-timeout" in scenario.event_names(1), SECOND)
-    old.denied.add(b"PSYNC")  # The replicas would reconnect at once.
     old.drop_replicas()
     check_writes(scenario)
     assert scenario.world.leader() == FIRST
