@@ -4,9 +4,12 @@ The tests are written in Tcl and come with the Redis source, which scripts/redis
 five servers on fixed ports, so they run in their own network namespace where possible. redis-sentinel passes all 152
 assertions, and QUORATE_TEST_SENTINEL=redis runs it.
 
-``python -m tests.compat.sentinel.test_redis_suite KIND [UNIT…]`` prints the suite's output and keeps its logs.
+``python -m tests.compat.sentinel.test_redis_suite KIND [UNIT…]`` prints the suite's output and keeps its logs. With
+``--source DIR``, it runs the suite in that source tree of Redis 8 or Valkey 9, without the tests in ``DIFFERENT``. No
+stable package has these sources, so no test runs them. Debian's unstable and experimental archives have recent ones.
 """
 
+import argparse
 import os
 import re
 import shlex
@@ -19,7 +22,7 @@ from pathlib import Path
 
 import pytest
 from tests.support.processes import ROOT, why_no_namespaces
-from tests.support.redis import OURS, REDIS, program, sentinel_command, why_no
+from tests.support.redis import OURS, REDIS, REDIS_8, VALKEY, sentinel_command, server_command, why_no
 
 SUITE = ROOT / ".deps" / "redis" / "suite" / "tests"
 KIND = os.environ.get("QUORATE_TEST_SENTINEL", OURS)
@@ -28,19 +31,34 @@ SHORT_UNITS = ("01-conf", "03-", "05-", "06-", "08-", "09-", "10-", "11-", "13-"
 """The units that take seconds. The others repeatedly wait for down times."""
 SHORT_ASSERTIONS = 95
 SECONDS = 600.0
+DIFFERENT = {
+    "Sentinel command flag infrastructure works correctly": "COMMAND lists only the commands of Redis 7.0",
+}
+"""The tests of the newer suites that fail on purpose, with the reasons. A failure would end the rest of their unit."""
 
 
-def prepare(kind: str, folder: Path) -> None:
-    """Recreate the parts of the Redis source tree that the tests use."""
-    shutil.copytree(SUITE, folder / "tests")
+def prepare(kind: str, folder: Path, suite: Path) -> None:
+    """Recreate the parts of the source tree that the tests in ``suite`` use."""
+    shutil.copytree(suite, folder / "tests")
+    servers = REDIS
+    if suite != SUITE:
+        servers = VALKEY if (suite / "support" / "valkey.tcl").exists() else REDIS_8
+        for unit in (folder / "tests" / "sentinel" / "tests").glob("*.tcl"):
+            for name in DIFFERENT:
+                unit.write_text(unit.read_text().replace(f'test "{name}"', f'list "{name}"'))
+    server = Path(server_command(servers, Path())[0])
+    if servers == VALKEY:
+        server = server.resolve()  # The client is next to the link's target.
+    product = VALKEY if servers == VALKEY else REDIS
     programs = folder / "src"
     programs.mkdir()
-    for name in ("redis-server", "redis-cli"):
-        (programs / name).symlink_to(program(name))
+    for name in (f"{product}-server", f"{product}-cli"):
+        (programs / name).symlink_to(server.with_name(name))
     command = shlex.join(sentinel_command(kind, Path("CONFIG"))).replace("CONFIG", '"$1"')
     # The tests signal the process that they started, so the shell must exec the sentinel.
-    (programs / "redis-sentinel").write_text(f"#!/bin/sh\nexport PYTHONPATH={ROOT / 'src'}\nexec {command}\n")
-    (programs / "redis-sentinel").chmod(0o755)
+    sentinel = programs / f"{product}-sentinel"
+    sentinel.write_text(f"#!/bin/sh\nexport PYTHONPATH={ROOT / 'src'}\nexec {command}\n")
+    sentinel.chmod(0o755)
 
 
 def command(units: Sequence[str]) -> list[str]:
@@ -52,9 +70,9 @@ def command(units: Sequence[str]) -> list[str]:
     return ["unshare", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh", *words]
 
 
-def run(kind: str, folder: Path, units: Sequence[str] = ()) -> tuple[int, int, str]:
+def run(kind: str, folder: Path, units: Sequence[str] = (), suite: Path = SUITE) -> tuple[int, int, str]:
     """Run the suite, and return the number of passed assertions, the exit status and the output."""
-    prepare(kind, folder)
+    prepare(kind, folder, suite)
     printed = folder / "printed"
     with printed.open("w") as out:
         done = subprocess.run(
@@ -88,7 +106,12 @@ def test_all_units(tmp_path: Path) -> None:
 
 
 if __name__ == "__main__":
+    parser = argparse.ArgumentParser()
+    parser.add_argument("kind", choices=[OURS, REDIS, REDIS_8, VALKEY])
+    parser.add_argument("units", nargs="*")
+    parser.add_argument("--source", type=Path, default=SUITE.parent)
+    arguments = parser.parse_args()
     suite_folder = Path(tempfile.mkdtemp(prefix="quorate-suite-")) / "suite"
-    found, result, output = run(sys.argv[1], suite_folder, sys.argv[2:])
+    found, result, output = run(arguments.kind, suite_folder, arguments.units, arguments.source / "tests")
     print(f"{output}\n{found} assertions passed; see {suite_folder}/tests/sentinel/tmp")  # noqa: T201
     sys.exit(result)

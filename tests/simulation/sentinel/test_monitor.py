@@ -51,3 +51,21 @@ def test_malformed_hello_is_ignored() -> None:
     assert scenario.master(1).sentinels == known
     monitor.hello(f"10.0.0.9,26379,{id_},0,mymaster,10.0.0.{FIRST},6379,0".encode())
     assert set(scenario.master(1).sentinels) == {*known, id_}
+
+
+def test_reset_ends_the_abstention_after_a_switch() -> None:
+    scenario = Scenario()
+    scenario.kill(FIRST)
+    scenario.until_switched(FIRST)
+    monitor, address = scenario.monitor(1), scenario.master(1).address
+
+    def vote(epoch: int) -> str:
+        leaders: list[str] = []
+        monitor.is_master_down(address.ip, address.port, epoch, "a" * 40, lambda _, leader, __: leaders.append(leader))
+        scenario.until(lambda: leaders)
+        return leaders[0]
+
+    scenario.until(lambda: all(not scenario.master(sid).failover_state for sid in scenario.world.sentinels))
+    assert vote(50) == "*"
+    monitor.reset("*", lambda _count: None)
+    assert vote(51) == "a" * 40

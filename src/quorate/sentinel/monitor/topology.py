@@ -136,6 +136,7 @@ class Topology:
         self.forget_all(master)
         self._reset_address_state(master)
         master.runid = ""
+        master.switched_at = 0
         master.link.drop()
         self._persistence.changed(master)
         self._events.emit_for(WARNING, "+reset-master", master)
