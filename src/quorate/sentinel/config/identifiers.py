@@ -10,18 +10,13 @@ from ipaddress import IPv6Address
 from quorate.common.address import is_address
 
 ID_LENGTH = 40
-"""The length of a sentinel's id, in bytes."""
 _WORD = re.compile(r"""[^\x00-\x20\x7f,"']+""")
 """Text that needs no quotes in sentinel.conf, and is one field of a hello."""
 
 
-def id_bytes(run_id: str) -> bytes:
-    return run_id.encode("utf-8", "surrogateescape")
-
-
 def is_run_id(text: str) -> bool:
     """Return whether ``text`` can identify a sentinel. Only generated ids are always hexadecimal."""
-    return len(id_bytes(text)) == ID_LENGTH and _WORD.fullmatch(text) is not None
+    return len(text) == ID_LENGTH and text.isascii() and _WORD.fullmatch(text) is not None
 
 
 def is_name(host: str) -> bool:

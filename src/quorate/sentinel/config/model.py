@@ -126,7 +126,7 @@ class SentinelConfig:
     tls: TlsConfig = field(default_factory=TlsConfig)
 
     my_id: str = ""
-    """The sentinel's id (40 bytes). If the file has none, the process generates one before the monitor starts."""
+    """The sentinel's id (40 characters). If the file has none, the process generates one before the monitor starts."""
     current_epoch: int = 0
     announce_ip: str = ""
     announce_port: int = 0

@@ -155,8 +155,8 @@ def _master(config: SentinelConfig, name: str) -> MasterConfig:
 def _id(text: str) -> str:
     if not is_run_id(text):
         raise ValueError(
-            f"Malformed Sentinel id. Expected {ID_LENGTH} bytes without spaces, commas, quotes or control "
-            f"characters, found {text!r}"
+            f"Malformed Sentinel id. Expected {ID_LENGTH} printable ASCII characters without spaces, commas or "
+            f"quotes, found {text!r}"
         )
     return text
 

@@ -26,7 +26,6 @@ from zlib import crc32
 
 from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.sentinel.config.debug_parameters import DebugParameters
-from quorate.sentinel.config.identifiers import id_bytes
 from quorate.sentinel.config.model import SentinelConfig
 from quorate.sentinel.monitor.epochs import Epochs
 from quorate.sentinel.monitor.events import WARNING, Events
@@ -136,12 +135,12 @@ class Election:
         Each master has its own order, so that no single sentinel leads all failovers.
         """
         salt = crc32(self._master.name.encode("utf-8", "surrogateescape"))
-        mine = crc32(id_bytes(self._config.my_id), salt)
+        mine = crc32(self._config.my_id.encode(), salt)
         return sum(
             [
                 1
                 for sentinel in self._master.sentinels.values()
-                if sentinel.link.usable and crc32(id_bytes(sentinel.runid), salt) < mine
+                if sentinel.link.usable and crc32(sentinel.runid.encode(), salt) < mine
             ]
         )
 

@@ -9,7 +9,7 @@ from logging import getLogger
 
 from quorate.common.address import is_address
 from quorate.common.environment import MILLISECOND, Environment
-from quorate.sentinel.config.identifiers import id_bytes, is_host, is_run_id
+from quorate.sentinel.config.identifiers import is_host, is_run_id
 from quorate.sentinel.config.model import SentinelConfig
 from quorate.sentinel.monitor.epochs import Epochs
 from quorate.sentinel.monitor.events import NOTICE, WARNING, Events
@@ -58,7 +58,7 @@ class HelloHandler:
         if seen is not None:
             seen.hello_at = self._env.now()
             return
-        if id_bytes(self._config.my_id) in payload:
+        if self._config.my_id.encode() in payload:
             return  # Every server echoes our own hellos.
         fields = payload.decode("utf-8", "surrogateescape").split(",")
         if len(fields) < 8:

@@ -174,7 +174,7 @@ class OdownDetector:
             sentinel.flags |= MASTER_DOWN
         else:
             sentinel.flags &= ~MASTER_DOWN
-        voted = "" if leader == b"*" else leader.decode("utf-8", "surrogateescape")
+        voted = "" if leader == b"*" else leader.decode("ascii", "replace")
         if voted or epoch:
             sentinel.leader = voted
             sentinel.leader_epoch = leader_epoch

@@ -56,8 +56,11 @@ def votes(bench: Bench, host: str = "10.0.0.1", run_id: str = ID) -> bool:
 @pytest.mark.parametrize(
     ("run_id", "valid"),
     [
-        *((one, True) for one in ("A" * 40, "sentinel-1".ljust(40, "_"), "é" * 20, "\udc80" * 40)),
-        *((one, False) for one in ("a" * 39, "é" * 40, *(char + "a" * 39 for char in ", \"'\n"))),
+        *((one, True) for one in ("A" * 40, "sentinel-1".ljust(40, "_"), "#=\\" + "a" * 37)),
+        *(
+            (one, False)
+            for one in ("a" * 39, "é" * 20, "é" * 40, "\udc80" * 40, *(char + "a" * 39 for char in ", \"'\n"))
+        ),
     ],
     ids=ascii,
 )
