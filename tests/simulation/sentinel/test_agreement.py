@@ -240,6 +240,15 @@ def test_a_sentinel_that_cannot_save_neither_votes_nor_blocks_the_others(monkeyp
     group.settled()
 
 
+def test_only_one_sentinel_founds_a_group(caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level("INFO")
+    group = Group(members=[], delay=20 * MILLISECOND)
+    for sid in (1, 2, 3):
+        group.join(sid)
+    group.settled()
+    assert caplog.text.count("founding group") == 1
+
+
 def test_two_groups_that_are_still_forming_merge() -> None:
     group = Group(sentinels=4, quorum=3)
     group.cut([1, 2])

@@ -81,7 +81,14 @@ class VoterRules:
             self._eligible_at = 0
             return False
         self._eligible_at = self._eligible_at or now
-        if now - self._eligible_at < FOUNDING_TURN * sum(peer.peer_id < self._my_id for peer in peers):
+        # Closed sessions count, too: a sentinel that founds a group ends its sessions.
+        ahead = [
+            sentinel
+            for sentinel in self._master.sentinels.values()
+            if sentinel.runid < self._my_id and not sentinel.flags & S_DOWN
+            if (channel := self._channels.get(sentinel.runid)) is None or not channel.error
+        ]
+        if now - self._eligible_at < FOUNDING_TURN * len(ahead):
             return False
         self._subscribed_at = self._eligible_at = 0  # If this attempt fails, another sentinel comes first.
         return True
@@ -98,6 +105,8 @@ class VoterRules:
             # Of two groups that are both still forming, the leader of one gives way.
             forming = replica.blank and not self.is_established(replica)
             leave = forming and (bool(best.flags & ESTABLISHED) or best.group < replica.group)
+        elif replica.blank and replica.voter not in replica.log.members:
+            leave = True  # This sentinel is not bound yet.
         else:
             leave = bool(best.flags & ESTABLISHED) and leaderless >= ABANDON_AFTER
         return best.group if leave and best.group != replica.group else 0
