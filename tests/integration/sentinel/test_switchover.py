@@ -44,7 +44,7 @@ def test_master_stays_if_the_replica_stalls(kind: str, tmp_path: Path) -> None:
         old = fleet.ready()
         fleet.servers[1].pause()
         assert old.execute("INCR", "count") == 1
-        assert fleet.sentinels[0].execute("SENTINEL", "FAILOVER", MASTER_NAME) == "OK"
+        assert fleet.sentinels[0].execute("SENTINEL", "FAILOVER", MASTER_NAME, "COORDINATED") == "OK"
         events.wait_for("-failover-abort-slave-timeout")
         fleet.servers[1].resume()
         wait_until(lambda: old.info().get("role") == "master", TIMEOUT_S, "the old master takes writes again")

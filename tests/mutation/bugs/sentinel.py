@@ -107,6 +107,10 @@ def _promote_without_waiting(self: Failover) -> None:
     self.promoted(master.promoted)
 
 
+def _without_handover(self: Switchover) -> None:
+    self._promote()
+
+
 def _for_ever(self: Tilt) -> bool:
     if self.active:
         self.at = self._env.now()
@@ -283,7 +287,7 @@ BUGS: Final = Catalog(
     _bug(
         "no-pause",
         "The old master accepts writes until the new one is ready.",
-        Patch(Switchover, "possible", _never),
+        Patch(Switchover, "begin", _without_handover),
         options={"enabled": ["switchover"], "again": False, "think": 20 * MILLISECOND},
     ),
     _bug(

@@ -67,7 +67,7 @@ def test_master_stays_if_the_replica_does_not_catch_up(permissions: str, fault: 
             session.online = False  # The connection stays open, but the stream stalls.
         scenario.run_for(200 * MILLISECOND)
     master = scenario.master(1)
-    assert scenario.monitor(1).failover(master) == ""
+    assert scenario.monitor(1).failover(master, coordinated=fault == "lags") == ""
     scenario.until(lambda: master.handover)
     if fault == "dies":
         for sid in REPLICAS:
@@ -78,8 +78,8 @@ def test_master_stays_if_the_replica_does_not_catch_up(permissions: str, fault: 
     assert scenario.world.leader() == FIRST
 
 
-@pytest.mark.parametrize(("version", "stays"), [("7.0.15", True), ("6.2.14", False)])
-def test_closed_stream_counts_as_complete_only_before_redis_7(version: str, stays: bool) -> None:
+@pytest.mark.parametrize(("version", "forced"), [("7.0.15", True), ("6.2.14", False)])
+def test_closed_stream_counts_as_complete_only_before_redis_7(version: str, forced: bool) -> None:
     scenario = without("CLIENT|PAUSE")
     old, master = scenario.server(FIRST), scenario.master(1)
     old.version = version
@@ -91,12 +91,12 @@ def test_closed_stream_counts_as_complete_only_before_redis_7(version: str, stay
     scenario.until(lambda: not master.failover_state, 5 * SECOND)
     old.denied.remove(b"PSYNC")
     scenario.until(lambda: not scenario.world.disagreement(), 5 * SECOND)
-    assert (scenario.world.leader() == FIRST) == stays
+    assert ("+failover-forced" in scenario.event_names(1)) == forced
 
 
 def test_master_stays_if_it_can_neither_pause_nor_be_demoted(caplog: pytest.LogCaptureFixture) -> None:
     scenario = without("CLIENT|PAUSE SLAVEOF")
-    assert scenario.monitor(1).failover(scenario.master(1)) == ""
+    assert scenario.monitor(1).failover(scenario.master(1), coordinated=True) == ""
     scenario.until(lambda: not scenario.world.disagreement(), SECOND)
     assert "stays the master of mymaster: it rejected SLAVEOF" in caplog.text
     check_writes(scenario)

@@ -26,6 +26,7 @@ from quorate.sentinel.monitor.failover_state import FailoverState
 from quorate.sentinel.monitor.heartbeat import Heartbeat
 from quorate.sentinel.monitor.hello import HelloPublisher
 from quorate.sentinel.monitor.instances import (
+    FORCE_FAILOVER,
     NO_FAILOVER,
     PROMOTED,
     RECONF,
@@ -54,6 +55,8 @@ INFO_REFRESH_TIMEOUT = 200
 POLL_MIN, POLL_MAX = 10, 1000
 """The range of the INFO interval while a change is expected, in milliseconds."""
 ANNOUNCE_WITHIN = 50 * MILLISECOND
+MANUAL_PROMOTION_TIMEOUT = 8000 * MILLISECOND
+"""The time from the selection to the promotion in SENTINEL FAILOVER, during which the old master may refuse writes."""
 RETRY_FIRST_MS = 1000
 CRASH_AFTER_ELECTION, CRASH_AFTER_PROMOTION = 1, 2
 
@@ -102,7 +105,17 @@ class Failover:
         self._simulated_failure = simulated_failure
         self._strict = StrictSelection(master, state, env, config, resolver, heartbeat, self.choose, self.abort)
         self._switchover = Switchover(
-            master, state, env, config, events, persistence, resolver, heartbeat, self.promote, self.abort
+            master,
+            state,
+            env,
+            config,
+            events,
+            persistence,
+            resolver,
+            heartbeat,
+            self.promote,
+            self._reselect,
+            self.abort,
         )
 
     def poll(self, replica: RedisReplica, action: Callable[[], None]) -> None:
@@ -129,7 +142,7 @@ class Failover:
             self.refresh(self._select)
 
     def refresh(self, then: Callable[[], None]) -> None:
-        """Request INFO from all replicas, and call ``then`` when all have replied or the timeout has expired."""
+        """Request INFO from the servers, and call ``then`` when all have replied or the timeout has expired."""
         waiting = 0
 
         def on_info(_received: bool) -> None:
@@ -142,8 +155,9 @@ class Failover:
         self._state.step_at(self._env.now() + INFO_REFRESH_TIMEOUT * MILLISECOND, then)
         timer = self._state.timer
         waiting = 1  # The extra count prevents completion before all requests are sent.
-        for replica in self._master.replicas.values():
-            if not replica.flags & S_DOWN and self._heartbeat.request_info(replica, on_info):
+        master = self._master
+        for server in (*master.replicas.values(), *([master] if self._switchover.possible() else [])):
+            if not server.flags & S_DOWN and self._heartbeat.request_info(server, on_info):
                 waiting += 1
         on_info(True)
 
@@ -151,12 +165,38 @@ class Failover:
         if self._master.config.strict and not self._switchover.possible():
             self._strict.begin()  # The master failed while the replicas were replying.
             return
+        if self._master.flags & FORCE_FAILOVER and not self._switchover.possible():
+            self._switchover.give_up("it is down")
+            return
         found = candidates(self._master, self._parameters, self._env.now())
         best = self._switchover.prefer(found) if self._switchover.possible() else found[0] if found else None
         if best is None:
             self.abort("-failover-abort-no-good-slave")
         else:
             self.choose(best)
+
+    def _reselect(self) -> None:
+        """Select a replica for a forced failover. The offsets have changed, and the first choice may have failed."""
+        master, started_at = self._master, self._env.now()
+        first, failed = master.promoted, master.promotion_ordered
+        if first is not None:
+            first.flags &= ~PROMOTED
+        master.promoted = None
+        self._state.enter(SELECT_SLAVE)
+
+        def select() -> None:
+            found = candidates(master, self._parameters, self._env.now())
+            found.sort(key=lambda one: (one.info_at < started_at, failed and one is first))
+            if master.handover:
+                # The master works, so it is not given up for a server that is detached or has just failed to reply.
+                found = [one for one in found if self._switchover.attached(one)]
+                found = [one for one in found if one is not first or one.info_at >= started_at]
+            if found:
+                self.choose(found[0])
+            else:
+                self._switchover.give_up("no replica can take over")
+
+        self.refresh(select)
 
     def choose(self, replica: RedisReplica) -> None:
         """Select ``replica`` as the next master, and start the handover or the promotion."""
@@ -182,12 +222,11 @@ class Failover:
         assert replica is not None
         link = replica.link
         if master.handover and not link.connected_since(replica.info_at):
-            self.abort("-failover-abort-slave-timeout")  # The replica may have lost the data that was compared.
+            # The replica may have lost the data that was compared.
+            self._switchover.give_up(f"the connection to {replica.address} is lost")
             return
         if not link.usable:
-            if self._state.timed_out():
-                self.abort("-failover-abort-slave-timeout")
-            else:
+            if not self._expired(replica):
                 self._state.step_at(self._env.now() + POLL_MIN * MILLISECOND, self.promote)
             return
         link.hold()
@@ -202,10 +241,23 @@ class Failover:
 
     def await_promotion(self) -> None:
         """Keep polling the selected replica until the timeout. ``info_handler`` detects the promotion."""
-        if self._state.timed_out() or self._master.promoted is None:
-            self.abort("-failover-abort-slave-timeout")
+        replica = self._master.promoted
+        assert replica is not None
+        if not self._expired(replica):
+            self.poll(replica, self.await_promotion)
+
+    def _expired(self, replica: RedisReplica) -> bool:
+        """Give up on ``replica`` if its promotion is overdue, and return True in that case."""
+        master = self._master
+        manual = master.flags & FORCE_FAILOVER and not master.config.strict
+        age = self._env.now() - master.failover_state_changed_at
+        if not self._state.timed_out() and not (manual and age > MANUAL_PROMOTION_TIMEOUT):
+            return False
+        if manual:
+            self._switchover.give_up(f"{replica.address} did not become a master")
         else:
-            self.poll(self._master.promoted, self.await_promotion)
+            self.abort("-failover-abort-slave-timeout")
+        return True
 
     def promoted(self, replica: RedisReplica) -> None:
         """Handle the selected replica's report of the master role. The failover can no longer be aborted."""
@@ -219,7 +271,9 @@ class Failover:
             return
         self._events.emit_for(WARNING, "+failover-state-reconf-slaves", master)
         self._events.reconfigure_clients(master, "leader", master.address, replica.address)
-        if master.handover:
+        if master.forced:
+            master.forced_at = self._env.now()  # ``info_handler`` demotes the old master when it responds.
+        elif master.handover:
             self._switchover.release(replica)
         self._hellos.send_all(master)
         self.proceed()

@@ -57,7 +57,8 @@ class FailoverState:
         master = self._master
         self.enter(NO_FAILOVER)
         master.flags &= ~(FAILOVER_IN_PROGRESS | FORCE_FAILOVER)
-        master.requesting_votes = master.switched = False
+        master.requesting_votes = master.switched = master.coordinated = master.forced = False
+        master.promotion_ordered = False
         master.handover = ""
         if master.promoted is not None:
             master.promoted.flags &= ~PROMOTED

@@ -306,6 +306,8 @@ class Heartbeat:
             if isinstance(reply, bytes) and received:
                 # After a switch, the link belongs to another record of the same server.
                 self._listener.info(link.users[0], reply, info_requested_at)
+            elif isinstance(reply, str) and reply.startswith("BUSY"):
+                self.request_info_in(instance, INFO_PERIOD_FAST)
             if done is not None:
                 done(received)
 

@@ -12,12 +12,11 @@ from quorate.common.environment import MILLISECOND, Environment
 from quorate.sentinel.config.model import SentinelConfig
 from quorate.sentinel.monitor.events import master_of
 from quorate.sentinel.monitor.instances import Instance, Master
-from quorate.sentinel.monitor.links import CHANNEL, LOST
 from quorate.sentinel.monitor.persistence import Persistence
 from quorate.sentinel.protocol.resp import ReplyError, Value
 
 RETRY_DELAY = 200 * MILLISECOND
-"""The delay before the next hello after a server rejected one, for example while loading its data."""
+"""The delay before the next hello after one was lost or rejected, for example by a server that is loading its data."""
 
 
 class HelloPublisher:
@@ -37,8 +36,6 @@ class HelloPublisher:
         """Publish a hello with the epochs that the save covered. Newer epochs may have arrived during the save."""
         config = self._config
         link = instance.link
-        if link.muted:
-            return
         master = master_of(instance)
         if master.config_epoch != config_epoch:
             self.send(instance)
@@ -53,10 +50,10 @@ class HelloPublisher:
         )
 
         def on_reply(reply: Value) -> None:
-            if isinstance(reply, ReplyError) and reply is not LOST:
+            if isinstance(reply, ReplyError):
                 link.hello_due = min(link.hello_due, self._env.now() + RETRY_DELAY)
 
-        link.send(on_reply, "PUBLISH", CHANNEL, text)
+        link.publish(on_reply, text)
 
     def send_all(self, master: Master) -> None:
         """Send a hello to all instances of ``master``, sentinels first, after a configuration change."""

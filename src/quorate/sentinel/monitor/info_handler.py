@@ -10,7 +10,8 @@ all of these conditions hold:
 * This process saw the switch away from that address.
 * The server has not been a replica since.
 * The new master is healthy.
-* A majority of the sentinels has confirmed the configuration in hellos since the returning server connected.
+* A majority of the sentinels has confirmed the configuration in hellos since the returning server connected. The
+  leader of a forced failover does not wait for this right after the promotion.
 """
 
 from collections.abc import Mapping
@@ -21,7 +22,7 @@ from quorate.sentinel.config.debug_parameters import DebugParameters
 from quorate.sentinel.config.model import SentinelConfig
 from quorate.sentinel.monitor import replicaof, replication_ids
 from quorate.sentinel.monitor.events import NOTICE, VERBOSE, Events
-from quorate.sentinel.monitor.heartbeat import Heartbeat
+from quorate.sentinel.monitor.heartbeat import INFO_PERIOD_FAST, Heartbeat
 from quorate.sentinel.monitor.instances import (
     FAILOVER_IN_PROGRESS,
     MASTER,
@@ -89,7 +90,7 @@ class InfoHandler:
         text = data.decode("utf-8", "surrogateescape")
         info = ParsedInfo(text)
         now = self._env.now()
-        instance.info = text
+        instance.info, instance.report = text, info
         instance.info_at, instance.info_requested_at = now, info_requested_at
         instance.version = info.version
         replication_ids.record_info(instance, info)
@@ -101,6 +102,8 @@ class InfoHandler:
             self._add_unknown(instance, info)
         elif isinstance(instance, RedisReplica):
             _update(instance, info, now)
+            if info.link_down:
+                self._heartbeat.request_info_in(instance, INFO_PERIOD_FAST)
             if instance.address == instance.master.former_address:
                 # These replicas followed the old master, and the failover did not know of them.
                 self._add_unknown(instance.master, info)
@@ -173,9 +176,10 @@ class InfoHandler:
         wait = CONVERT_AFTER * self._parameters.publish_period * MILLISECOND
         waited = now - replica.role_reported_at > wait and _up_for(replica, now) > wait
         current = not master.config.strict or self._fences.current(master)
-        if (waited and current) or (replica.is_former_master and self._confirmed(master, replica)):
+        replaced = replica.is_former_master and (_just_replaced(replica, now) or self._confirmed(master, replica))
+        if (waited and current) or replaced:
             self._convert(replica)
-            self._heartbeat.request_info_in(replica, 100)
+            self._heartbeat.request_info_in(replica, 1000 if replica.report.failing_over else 100)
         elif replica.is_former_master:
             self._heartbeat.request_info_in(replica, 100)
 
@@ -201,7 +205,12 @@ class InfoHandler:
         following = replica.master_link_up and replica.follows(master.address, self._resolver)
         if following or (replica.replid and replica.replid == master.replid):
             replica.has_master_data = True
-        if replica.flags & RECONF:
+        if replica.link.paused and replica.follows(master.address, self._resolver):
+            replica.link.paused = not replica.link.send(None, "CLIENT", "UNPAUSE")  # Its handover was not completed.
+        if _just_replaced(replica, now) and not replica.follows(master.address, self._resolver):
+            replicaof.follow(self._config, replica, master.address)
+            self._heartbeat.request_info_in(replica, 100)
+        elif replica.flags & RECONF:
             self._machines[master].replica_reported(replica)
         elif not replica.follows(master.address, self._resolver) and self._master_looks_sane(master, now):
             wait = master.config.failover_timeout_ms * MILLISECOND
@@ -240,6 +249,12 @@ class InfoHandler:
             and not master.flags & (S_DOWN | O_DOWN)
             and now - master.info_at < 2 * self._parameters.info_period * MILLISECOND
         )
+
+
+def _just_replaced(replica: RedisReplica, now: int) -> bool:
+    """Return whether this sentinel has just replaced ``replica`` as the master in a forced failover."""
+    master = replica.master
+    return replica.address == master.former_address and 0 < master.forced_at > now - SWITCH_WINDOW
 
 
 def _log_divergence(replica: RedisReplica, last: ParsedInfo) -> None:

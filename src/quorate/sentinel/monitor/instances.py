@@ -9,6 +9,7 @@ from quorate.common.environment import MILLISECOND
 from quorate.sentinel.config.model import MasterConfig
 from quorate.sentinel.monitor.links import Link
 from quorate.sentinel.monitor.resolver import Endpoint, HostResolver
+from quorate.sentinel.protocol.info_parser import ParsedInfo
 
 MASTER, SLAVE, SENTINEL = "master", "slave", "sentinel"
 """The kinds of instances, as flags and events spell them."""
@@ -51,6 +52,8 @@ FAILOVER_STATES = (
 )
 """The failover states in their order."""
 
+NO_REPORT = ParsedInfo("")
+
 
 class Instance:
     """The fields that masters, replicas and sentinels have in common."""
@@ -71,6 +74,7 @@ class Instance:
         "o_down_at",
         "offset",
         "replid",
+        "report",
         "restarted",
         "role_reported",
         "role_reported_at",
@@ -98,6 +102,8 @@ class Instance:
         self.o_down_at = 0
         self.info = ""
         """The full text of the last INFO, for SENTINEL INFO-CACHE."""
+        self.report = NO_REPORT
+        """The fields of the last INFO."""
         self.info_at = 0
         """The time at which the last INFO reply arrived."""
         self.info_requested_at = 0
@@ -267,10 +273,13 @@ class Master(Instance):
         "attempts",
         "config",
         "config_epoch",
+        "coordinated",
         "failover_epoch",
         "failover_start_at",
         "failover_state",
         "failover_state_changed_at",
+        "forced",
+        "forced_at",
         "former_address",
         "handover",
         "leader",
@@ -331,6 +340,12 @@ class Master(Instance):
         """True once SLAVEOF NO ONE was sent to the selected replica. A switchover sends it after the handover."""
         self.handover = ""
         """The way in which the old master stops its writes in a switchover. ``switchover`` defines the values."""
+        self.coordinated = False
+        """True if the failover in progress is COORDINATED: it loses no write, or is aborted."""
+        self.forced = False
+        """True once the SENTINEL FAILOVER in progress continues without the old master."""
+        self.forced_at = 0
+        """The time at which this sentinel last promoted a replica in that way."""
         self.switched_at = 0
         """The time at which this process last saw the master's address change."""
         self.former_address: Endpoint | None = None

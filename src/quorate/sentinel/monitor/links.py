@@ -1,9 +1,11 @@
 """The connections to one monitored instance (``instanceLink`` in Redis).
 
-A link has a command connection. A link to a Redis server also has a subscription to ``__sentinel__:hello``. The link
-opens missing connections, authenticates, sets the same client names as Redis Sentinel, and matches replies to requests.
-When a connection closes, every pending request gets ``LOST``. ``heartbeat`` schedules the periodic commands and the
-reconnections.
+A link has a command connection. A link to a Redis server also has a subscription to ``__sentinel__:hello``, and a
+connection for publishing hellos. A server whose writes are paused blocks PUBLISH, and all commands behind it.
+
+The link opens missing connections, authenticates, sets the same client names as Redis Sentinel, and matches replies to
+requests. When a connection closes, every pending request gets ``LOST``. ``heartbeat`` schedules the periodic commands
+and the reconnections.
 
 All masters share one link to each other sentinel, so a thousand masters do not need a thousand connections.
 """
@@ -23,6 +25,8 @@ from quorate.sentinel.protocol.resp import ReplyError, ReplyParser, Value, comma
 CHANNEL = "__sentinel__:hello"
 PENDING_MAX = 100
 """The limit on pending requests per user of a link. Beyond it, periodic commands are skipped."""
+HELLOS_PENDING_MAX = 3
+"""The number of hellos without a reply beyond which their connection is replaced."""
 UNSENT_MAX = 1 << 20
 """The limit on bytes that the peer leaves unread. Beyond it, the connection is aborted."""
 
@@ -165,6 +169,8 @@ class Link(Generic[User]):
         "_commands",
         "_config",
         "_env",
+        "_first_hello",
+        "_hellos",
         "_owner",
         "_parameters",
         "_resolver",
@@ -179,7 +185,7 @@ class Link(Generic[User]):
         "last_message_at",
         "last_ok_at",
         "last_pong_at",
-        "muted",
+        "paused",
         "phase",
         "ping_due",
         "ping_since",
@@ -208,6 +214,10 @@ class Link(Generic[User]):
         self._owner = owner
         self._commands: LinkConnection[User] | None = None
         self._subscription: LinkConnection[User] | None = None
+        self._hellos: LinkConnection[User] | None = None
+        """The connection for PUBLISH. It is opened on demand, and its state does not affect the link's."""
+        self._first_hello: tuple[bytes, Reply] | None = None
+        """The request that waits for that connection, and its callback."""
         self._resolving: Endpoint | None = None
         """The address whose host name is being resolved."""
         self.unresolved = False
@@ -238,8 +248,8 @@ class Link(Generic[User]):
         self.timer_at = 0
         self.suspected = False
         """True if one of the users is in SDOWN."""
-        self.muted = False
-        """True while hellos are suspended because the server has paused writes."""
+        self.paused = False
+        """True if this sentinel has paused the server's writes, and has yet to end the pause."""
         self.is_quorate = False
         """True if the peer is a Quorate sentinel, which reports when it leads a failover."""
         self.check_deferred = False
@@ -294,6 +304,22 @@ class Link(Generic[User]):
             return False
         channel.request(b"".join([self._encoded(arguments) for arguments in commands]), reply, len(commands))
         return True
+
+    def publish(self, reply: Reply, hello: str) -> None:
+        """Send a hello, unless the instance is unreachable. It replaces one that still waits for a connection."""
+        if self.users[0].is_sentinel or not self.usable:
+            self.send(reply, "PUBLISH", CHANNEL, hello)
+            return
+        request = self._encoded(("PUBLISH", CHANNEL, hello))
+        if self._hellos is not None and len(self._hellos.waiting) > HELLOS_PENDING_MAX:
+            self._drop_hellos()
+        if self._hellos is not None and self._hellos.opened_at:
+            self._hellos.request(request, reply)
+            return
+        self._first_hello = request, reply
+        if self._hellos is None:
+            self._hellos = LinkConnection(self, False)
+            self._dial(self._hellos)
 
     def _encoded(self, arguments: tuple[str | bytes | int, ...]) -> bytes:
         user = self.users[0]
@@ -368,24 +394,26 @@ class Link(Generic[User]):
         self._owner.arm(self)
 
     def _connect(self) -> None:
-        address = self.users[0].address
-        if not is_address(address.ip):
+        if not is_address(self.users[0].address.ip):
             return
-        env = self._env
-        timeout = min(max(self.users[0].down_after_ms, 1000), 5000)
         if self._commands is None:
             self._commands = LinkConnection(self, False)
-            env.connect(address.ip, address.port, self._commands, timeout)
+            self._dial(self._commands)
         if self._subscription is None and not self.users[0].is_sentinel:
             self._subscription = LinkConnection(self, True)
-            env.connect(address.ip, address.port, self._subscription, timeout)
+            self._dial(self._subscription)
+
+    def _dial(self, channel: LinkConnection[User]) -> None:
+        user = self.users[0]
+        self._env.connect(user.address.ip, user.address.port, channel, min(max(user.down_after_ms, 1000), 5000))
 
     def authenticate(self, channel: LinkConnection[User], subscribing: bool) -> bool:
         """Authenticate and name a new connection. Return False if it is no longer needed."""
-        if self.ended or channel not in (self._commands, self._subscription):
+        if self.ended or channel not in (self._commands, self._subscription, self._hellos):
             return False
         login = self._login()
-        name = f"sentinel-{self._config.my_id[:8]}-{'pubsub' if subscribing else 'cmd'}"
+        purpose = "pubsub" if subscribing else "hello" if channel is self._hellos else "cmd"
+        name = f"sentinel-{self._config.my_id[:8]}-{purpose}"
         first = [login] if login else []
         first.append(("CLIENT", "SETNAME", name))
         reply: Reply | None = None
@@ -393,8 +421,11 @@ class Link(Generic[User]):
             first.append(("SUBSCRIBE", CHANNEL))
             reply = self._subscribed
         channel.request(b"".join([self._encoded(arguments) for arguments in first]), reply, len(first))
-        if not subscribing:
+        if channel is self._commands:
             self._owner.opened(self)
+        elif channel is self._hellos and self._first_hello is not None:
+            channel.request(*self._first_hello)
+            self._first_hello = None
         return True
 
     def _login(self) -> tuple[str | int, ...]:
@@ -433,21 +464,25 @@ class Link(Generic[User]):
         was_stable = channel.opened_at and self.now() - channel.opened_at >= STABLE_AFTER
         if channel is self._commands:
             self._commands = None
+            self._drop_hellos()
             if not self.ping_since:
                 self.ping_since = self.now()
         elif channel is self._subscription:
             self._subscription = None
             self.subscribed = False
         else:
+            if channel is self._hellos:
+                self._hellos = None
             return
         self.failures = 0 if was_stable else 1 if channel.healthy else self.failures + 1
         if not self.ended:
             self._owner.lost(self, reason)
 
     def drop(self) -> None:
-        """Close both connections so that they are reopened, for example after a password change."""
+        """Close all connections so that they are reopened, for example after a password change."""
         self.drop_commands()
         self.drop_subscription()
+        self._drop_hellos()
 
     def drop_commands(self) -> None:
         if self._commands is not None:
@@ -456,6 +491,11 @@ class Link(Generic[User]):
     def drop_subscription(self) -> None:
         if self._subscription is not None:
             self._drop(self._subscription)
+
+    def _drop_hellos(self) -> None:
+        channel, self._hellos = self._hellos, None
+        if channel is not None:
+            channel.abort()
 
     def _drop(self, channel: LinkConnection[User]) -> None:
         if channel.opened_at:

@@ -237,11 +237,8 @@ class Monitor:
         return error
 
     def failover(self, master: Master, coordinated: bool = False) -> str:
-        """Start the failover for SENTINEL FAILOVER. Return the error, or an empty string.
-
-        ``coordinated`` has no effect, because the old master always hands over gracefully if it can.
-        """
-        return self._machines[master].force_failover()
+        """Start the failover for SENTINEL FAILOVER [COORDINATED]. Return the error, or an empty string."""
+        return self._machines[master].force_failover(coordinated)
 
     def is_master_down(
         self, ip: str, port: int, epoch: int, runid: str, reply: Callable[[int, str, int], None]

@@ -4,6 +4,9 @@ The transaction sets the role, runs CONFIG REWRITE so that the role survives a r
 connections so that clients look up the master again. If the sentinel's user may not run one of these commands, the
 server rejects the whole transaction. SLAVEOF is then sent alone.
 
+A server rejects SLAVEOF while its own FAILOVER command is unfinished, so that is aborted first. FAILOVER ABORT is sent
+only then, and outside the transaction, because the user may lack the permission and old servers lack the command.
+
 Strict mode depends on CONFIG REWRITE. It therefore also sends it after a lone SLAVEOF, and logs each failure.
 """
 
@@ -20,6 +23,7 @@ log = getLogger(__name__)
 
 KILL_CLIENTS = (("CLIENT", "KILL", "TYPE", "normal"), ("CLIENT", "KILL", "TYPE", "pubsub"))
 REWRITE = ("CONFIG", "REWRITE")
+ABORT_FAILOVER = ("FAILOVER", "ABORT")
 PERMANENT_REWRITE_ERRORS = (
     "without a config file",
     "permission denied",
@@ -74,7 +78,24 @@ def follow(
     strict = instance.master_config.strict
     role = ("SLAVEOF", "NO", "ONE") if master is None else ("SLAVEOF", master.announced_host(config), str(master.port))
 
+    aborted = False
+
+    def send(abort: bool) -> bool:
+        nonlocal aborted
+        aborted = abort
+        # One write, so that no client's write runs between the end of the FAILOVER's pause and the change of role.
+        first = [ABORT_FAILOVER] if abort else []
+        return instance.link.send_all(on_exec, *first, ("MULTI",), role, REWRITE, *KILL_CLIENTS, ("EXEC",))
+
     def on_slaveof(reply: Value) -> None:
+        if isinstance(reply, ReplyError) and "while failing over" in reply:
+            if not aborted and send(True):
+                return
+            log.warning(
+                "%s has an unfinished FAILOVER that this sentinel could not abort: run FAILOVER ABORT there, or grant "
+                "+failover to the sentinel's user",
+                instance.address,
+            )
         if isinstance(reply, ReplyError):
             log.warning("%s rejected %s: %s", instance.address, " ".join(role), reply)
         if done is not None:
@@ -99,4 +120,4 @@ def follow(
         elif done is not None:
             done(LOST)
 
-    return instance.link.send_all(on_exec, ("MULTI",), role, REWRITE, *KILL_CLIENTS, ("EXEC",))
+    return send(instance.report.failing_over)

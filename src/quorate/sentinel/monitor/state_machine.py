@@ -114,13 +114,16 @@ class MasterStateMachine:
 
     # ---- Input from commands
 
-    def force_failover(self) -> str:
+    def force_failover(self, coordinated: bool) -> str:
         """Start a failover for SENTINEL FAILOVER. Return the error reply, or an empty string."""
         master = self._master
         if master.failover_state != NO_FAILOVER or master.flags & FAILOVER_IN_PROGRESS:
             return "INPROG Failover already in progress"
         if not candidates(master, self._services.parameters, self._services.env.now()):
             return "NOGOODSLAVE No suitable replica to promote"
+        if coordinated and master.flags & S_DOWN:
+            return "NOGOODPRIMARY The master is down and cannot take part in a coordinated failover"
+        master.coordinated = coordinated
         self._election.start(forced=True)
         return ""
 

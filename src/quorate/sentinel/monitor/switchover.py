@@ -9,12 +9,15 @@ promotion, in one of two ways:
 * **Demote first**, which needs only SLAVEOF. The old master is fenced as in ``strict``, and rejects writes. It follows
   the replica only after the promotion, because a full resync from a lagging replica would replace its data.
 
-In strict mode, a paused master is also demoted before the promotion, because a pause ends on a timeout or a restart. If
-the replica does not catch up in time, the old master accepts writes again.
+With ``COORDINATED`` and in strict mode, a paused master is also demoted before the promotion, because a pause ends on a
+timeout or a restart. Both ways take about ten milliseconds. The remaining steps and events are those of any failover.
 
-Both ways take about ten milliseconds. Valkey 9 uses Redis's FAILOVER command for ``COORDINATED``. That pauses writes
-for up to a second, because replicas acknowledge once a second, and it needs permissions that minimal ACLs lack.
-``COORDINATED`` therefore changes nothing here. The remaining steps and all events are those of any failover.
+Every step has a deadline. If the master or the replica misses it, the failover is **forced**: it continues without the
+master, as in Redis Sentinel, and emits ``+failover-forced``. With ``COORDINATED`` and in strict mode, it is aborted
+instead, and the old master accepts writes again.
+
+Valkey 9 uses Redis's FAILOVER command for ``COORDINATED``. That pauses writes for up to a second, because replicas
+acknowledge once a second, and it needs permissions that minimal ACLs lack.
 """
 
 from collections.abc import Callable
@@ -23,19 +26,21 @@ from logging import getLogger
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.sentinel.config.model import SentinelConfig
 from quorate.sentinel.monitor import replicaof
-from quorate.sentinel.monitor.events import NOTICE, Events
+from quorate.sentinel.monitor.events import NOTICE, WARNING, Events
 from quorate.sentinel.monitor.failover_state import FailoverState
 from quorate.sentinel.monitor.heartbeat import Heartbeat
 from quorate.sentinel.monitor.instances import (
     FORCE_FAILOVER,
+    NO_FAILOVER,
     S_DOWN,
     SLAVE,
     WAIT_PROMOTION,
+    Instance,
     InstanceLink,
     Master,
     RedisReplica,
 )
-from quorate.sentinel.monitor.links import LOST
+from quorate.sentinel.monitor.links import LOST, Reply
 from quorate.sentinel.monitor.persistence import Persistence
 from quorate.sentinel.monitor.resolver import HostResolver
 from quorate.sentinel.monitor.strict import FENCE_ADDRESS
@@ -48,10 +53,11 @@ PAUSED, DEMOTED = "with its writes paused", "after it was made a replica"
 FENCED = "with its writes paused, and after it was made a replica"
 """The ways of handing over, as the log describes them."""
 PAUSE_MAX_MS = 5000
-"""The longest wait of writes for a lagging replica.
-
-Half of down-after-milliseconds applies if that is shorter, because a paused server does not reply to hellos.
-"""
+"""The longest wait of writes for a lagging replica. Half of down-after-milliseconds applies if that is shorter."""
+REPLY_TIMEOUT_MS = 2000
+"""The longest wait for one reply. It is also the shortest wait for a lagging replica before a failover is forced."""
+RECONNECT_TIMEOUT = 200 * MILLISECOND
+"""The longest wait for a connection that closed during the handover."""
 HELLO_PROPAGATION = 5 * MILLISECOND
 """The delay before the old master's clients are closed. The other sentinels know the new master by then."""
 POLL_INTERVAL = 2 * MILLISECOND
@@ -72,6 +78,7 @@ class Switchover:
         resolver: HostResolver,
         heartbeat: Heartbeat,
         promote: Callable[[], None],
+        reselect: Callable[[], None],
         abort: Callable[[str], None],
     ) -> None:
         self._master = master
@@ -83,27 +90,36 @@ class Switchover:
         self._resolver = resolver
         self._heartbeat = heartbeat
         self._promote = promote
+        self._reselect = reselect
         self._abort = abort
 
     def possible(self) -> bool:
         """Return whether the failover was requested by SENTINEL FAILOVER and the old master can take part."""
         master = self._master
-        return bool(master.flags & FORCE_FAILOVER) and not master.flags & S_DOWN and master.link.usable
+        reachable = not master.flags & S_DOWN and (master.link.usable or not master.config.strict)
+        return bool(master.flags & FORCE_FAILOVER) and not master.forced and reachable
+
+    @property
+    def _lossless(self) -> bool:
+        """True if the failover must be aborted rather than forced."""
+        return self._master.coordinated or self._master.config.strict
+
+    def attached(self, replica: RedisReplica) -> bool:
+        """Return whether the server is configured as a replica of the master. Any other server has other data."""
+        return replica.role_reported == SLAVE and replica.follows(self._master.address, self._resolver)
 
     def prefer(self, found: list[RedisReplica]) -> RedisReplica | None:
-        """Return the best candidate that is connected to the master.
+        """Return the best candidate that is connected to the master, or else one that a forced failover can use.
 
         Among equal priorities, it is the one whose RDB format most other servers can load. The offset does not matter,
         because the replica will catch up.
         """
-        connected = [
-            replica
-            for replica in found
-            # A promoted server keeps its last link status, and a replica of another master has other data.
-            if replica.role_reported == SLAVE
-            and replica.master_link_up
-            and replica.follows(self._master.address, self._resolver)
-        ]
+        master = self._master
+        attached = [replica for replica in found if self.attached(replica)]
+        connected = [replica for replica in attached if replica.master_link_up]
+        if not connected and not self._lossless:
+            working = master.link.usable and master.role_reported != SLAVE
+            return next(iter(attached if working else found), None)
         same_priority = [replica for replica in connected if replica.priority == connected[0].priority]
         return min(same_priority, key=lambda replica: len(self._incompatible(replica)), default=None)
 
@@ -133,122 +149,195 @@ class Switchover:
         assert replica is not None
         self._state.enter(WAIT_PROMOTION)
         self._events.emit_for(NOTICE, "+failover-state-wait-promotion", replica)
-        epoch = master.failover_epoch
+        self._resume()
+
+    # ---- Requests with a deadline
+
+    def _pause_limit_ms(self) -> int:
+        master = self._master
+        wanted = max(master.down_after_ms // 2, 0 if self._lossless else REPLY_TIMEOUT_MS)
+        return min(PAUSE_MAX_MS, wanted, master.config.failover_timeout_ms)
+
+    def _deadline(self) -> int:
+        return self._master.failover_state_changed_at + self._pause_limit_ms() * MILLISECOND
+
+    def _expect(self, server: Instance, then: Reply) -> Reply:
+        """Return the callback for a reply of ``server``. It calls ``then`` only if the reply arrives in time."""
+        state, env = self._state, self._env
+        name = "it" if server is self._master else server.address
+        late = "it does not respond" if server is self._master else f"{name} lags too far behind"
+        due = min(self._deadline(), env.now() + REPLY_TIMEOUT_MS * MILLISECOND)
+        state.step_at(max(due, env.now()), lambda: self.give_up(late))
+        timer = state.timer
 
         def on_reply(reply: Value) -> None:
-            if master.failover_epoch != epoch or master.failover_state != WAIT_PROMOTION:
+            if state.timer is not timer:
                 return
-            if reply is LOST:
-                self._abort("-failover-abort-slave-timeout")
-            elif isinstance(reply, ReplyError):
+            state.cancel_step()
+            if reply is not LOST:
+                then(reply)
+            elif env.now() < min(self._deadline(), server.link.ping_since + RECONNECT_TIMEOUT):
+                state.step_at(env.now() + POLL_INTERVAL, self._resume)
+            else:
+                self.give_up(f"the connection to {name} is lost")
+
+        return on_reply
+
+    def _command(self, then: Reply, *words: str | int) -> None:
+        """Send a command to the old master."""
+        on_reply = self._expect(self._master, then)
+        if not self._master.link.send(on_reply, *words):
+            on_reply(LOST)
+
+    def _info(self, server: Instance, then: Callable[[], None]) -> None:
+        """Request INFO, and call ``then`` once the record of ``server`` is up to date."""
+        on_reply = self._expect(server, lambda ok: then() if ok else self.give_up(f"{server.address} rejects INFO"))
+        if not self._heartbeat.request_info(server, lambda ok: on_reply(int(ok) if server.link.usable else LOST)):
+            on_reply(LOST)
+
+    # ---- Steps
+
+    def _resume(self) -> None:
+        """Stop the old master's writes. This is repeated after a lost connection, because it may have restarted."""
+        if self._master.handover in (DEMOTED, FENCED):
+            self._demote(self._master.handover)
+        else:
+            self._info(self._master, self._inspect)
+
+    def _inspect(self) -> None:
+        master = self._master
+
+        def on_abort(reply: Value) -> None:
+            if isinstance(reply, ReplyError) and not reply.startswith("ERR No failover"):
+                self.give_up(f"its own FAILOVER cannot be aborted ({reply})")
+            else:
+                self._resume()
+
+        if master.report.failing_over:
+            self._command(on_abort, *replicaof.ABORT_FAILOVER)
+        elif master.report.loading:
+            self.give_up("it is loading its data")
+        elif master.role_reported == SLAVE and not self._lossless:
+            self.give_up("it is a replica")
+        else:
+            self._pause()
+
+    def _pause(self) -> None:
+        master = self._master
+
+        def on_reply(reply: Value) -> None:
+            if isinstance(reply, ReplyError):
                 log.info("%s cannot pause its writes (%s); demoting it first", master.address, reply)
+                master.link.paused = False
                 self._demote(DEMOTED)
             else:
                 master.handover = PAUSED
-                self._heartbeat.request_info(master, lambda _received: self._catch_up())
+                self._info(master, self._catch_up)
 
-        master.link.muted = True  # A hello would block until the pause ends, and so would all commands after it.
-        master.link.send(on_reply, "CLIENT", "PAUSE", 2 * self._pause_limit_ms(), "WRITE")
-
-    def _pause_limit_ms(self) -> int:
-        return min(PAUSE_MAX_MS, self._master.down_after_ms // 2, self._master.config.failover_timeout_ms)
-
-    def _timed_out(self) -> bool:
-        return self._env.now() - self._master.failover_state_changed_at > self._pause_limit_ms() * MILLISECOND
+        master.link.paused = True
+        self._command(on_reply, "CLIENT", "PAUSE", 2 * self._pause_limit_ms(), "WRITE")
 
     def _demote(self, handover: str) -> None:
         master = self._master
-        epoch, strict = master.failover_epoch, master.config.strict
 
         def on_reply(reply: Value) -> None:
-            if master.failover_epoch != epoch or master.failover_state != WAIT_PROMOTION:
-                return
-            if isinstance(reply, ReplyError) and reply is not LOST:
+            if isinstance(reply, ReplyError):
                 master.handover = PAUSED if handover == FENCED else ""
-                self._give_up(f"it rejected SLAVEOF ({reply})")
-            elif not strict and not self._heartbeat.request_info(master, lambda _received: self._catch_up()):
-                self._catch_up()
+                self.give_up(f"it rejected SLAVEOF ({reply})")
+            else:
+                self._info(master, self._save_fence if master.config.strict else self._catch_up)
 
         master.handover = handover
-        master.link.muted = handover == FENCED
-        if not master.link.send(on_reply, "SLAVEOF", FENCE_ADDRESS.host, FENCE_ADDRESS.port):
-            self._give_up("its connection is lost")
-        elif strict:
-            self._save_fence()
+        self._command(on_reply, "SLAVEOF", FENCE_ADDRESS.host, FENCE_ADDRESS.port)
 
     def _save_fence(self) -> None:
         """Run CONFIG REWRITE. Without the fence in its file, the old master would restart as a master."""
-        master = self._master
-        epoch = master.failover_epoch
 
         def on_reply(reply: Value) -> None:
-            if master.failover_epoch != epoch or master.failover_state != WAIT_PROMOTION:
-                return
-            if reply is LOST and not self._timed_out():
-                self._state.step_at(self._env.now() + POLL_INTERVAL, self._save_fence)
-            elif error := replicaof.write_error(master, reply):
-                self._give_up(f"it cannot save its fence ({error})")
-            elif master.role_reported != SLAVE:
-                self._give_up("it did not become a replica")
+            if error := replicaof.write_error(self._master, reply):
+                self.give_up(f"it cannot save its fence ({error})")
             else:
                 self._catch_up()
 
-        self._heartbeat.request_info(master)  # This shows the role that is written to the file.
-        if not master.link.send(on_reply, *replicaof.REWRITE):
-            on_reply(LOST)
+        self._command(on_reply, *replicaof.REWRITE)
 
     def _catch_up(self) -> None:
         """Promote the replica once it has caught up with the old master, which no longer accepts writes."""
         master = self._master
         replica = master.promoted
-        if replica is None or master.failover_state != WAIT_PROMOTION:
-            return
+        assert replica is not None
         demoted = master.handover != PAUSED
-        final = not demoted or master.role_reported == SLAVE  # True if the master's offset can no longer grow.
         # A restarted master counts from zero, under another replication id.
-        comparable = final and replica.replid == master.replid and not master.restarted
+        comparable = replica.replid == master.replid and not master.restarted
         fresh = comparable and (master.handover == FENCED or replica.info_at > master.info_at)
-        drained = not replica.master_link_up and drops_replicas(master.version) and not master.config.strict
-        if fresh and demoted and (replica.offset >= master.offset or drained):
+        drained = not replica.master_link_up and drops_replicas(master.version) and not self._lossless
+        if demoted and master.role_reported != SLAVE:
+            self.give_up("it did not become a replica")
+        elif fresh and demoted and (replica.offset >= master.offset or drained):
             self._promote()
         elif fresh and not demoted and replica.offset >= master.offset:
-            if master.config.strict:
+            if self._lossless:
                 self._demote(FENCED)
             else:
                 self._confirm(master.replid, master.offset)
-        elif self._timed_out():
-            self._give_up(f"{replica.address} lags too far behind" if final else "it did not become a replica")
+        elif self._env.now() >= self._deadline():
+            self.give_up(f"{replica.address} lags too far behind")
         else:
-            self._heartbeat.request_info(replica if final else master)
-            self._state.step_at(self._env.now() + POLL_INTERVAL, self._catch_up)
+            delay = POLL_INTERVAL if replica.info_at > master.info_at else 0
+            self._state.step_at(self._env.now() + delay, lambda: self._info(replica, self._catch_up))
 
     def _confirm(self, replid: str, offset: int) -> None:
         """Check that nothing was written since ``offset``, because any client can end a pause."""
         master = self._master
+        self._info(
+            master, lambda: self._promote() if (master.replid, master.offset) == (replid, offset) else self._pause()
+        )
 
-        def on_info(received: bool) -> None:
-            if master.failover_state != WAIT_PROMOTION:
-                return
-            if received and (master.replid, master.offset) == (replid, offset):
-                self._promote()
-            else:
-                self._catch_up()
+    # ---- Outcomes
 
-        if not self._heartbeat.request_info(master, on_info):
-            self._give_up("its connection is lost")
-
-    def _give_up(self, reason: str) -> None:
-        log.warning("%s stays the master of %s: %s", self._master.address, self._master.name, reason)
-        self._abort("-failover-abort-slave-timeout")
+    def give_up(self, reason: str) -> None:
+        """End the handover. Force the failover if that is allowed and has not been tried, and abort it otherwise."""
+        master = self._master
+        if self._lossless or master.forced:
+            log.warning("%s stays the master of %s: %s", master.address, master.name, reason)
+            self._abort("-failover-abort-slave-timeout")
+            return
+        master.forced = True
+        log.warning(
+            "%s cannot hand %s over: %s; forcing the failover, which loses the writes that the new master lacks",
+            master.address,
+            master.name,
+            reason,
+        )
+        self._events.emit_for(WARNING, "+failover-forced", master)
+        self._reselect()
 
     def cancel(self) -> None:
         """Restore the old master, because the failover is aborted before the promotion."""
         master = self._master
-        master.link.muted = False
         if master.handover in (DEMOTED, FENCED):
-            replicaof.follow(self._config, master, None, lambda _error: self._refresh_master())
-        if master.handover in (PAUSED, FENCED):
+            # In strict mode, a lost connection can mean that another leader has fenced the server.
+            self._restore(master.link, 0 if master.config.strict else RELEASE_TRIES)
+        if master.link.paused:
+            master.link.paused = False
             master.link.send(None, "CLIENT", "UNPAUSE")
+
+    def _restore(self, link: InstanceLink, tries: int) -> None:
+        """Make the old master a master again. If the link is down, retry on the next connection."""
+        master, env = self._master, self._env
+
+        def retry() -> None:
+            if master.link is link and not link.ended and master.failover_state == NO_FAILOVER:
+                self._restore(link, tries - 1)
+
+        def done(error: str) -> None:
+            if error is LOST and tries:
+                env.call_at(env.now() + HELLO_PROPAGATION, retry)
+            else:
+                self._refresh_master()
+
+        if not replicaof.follow(self._config, master, None, done):
+            done(LOST)
 
     def _refresh_master(self) -> None:
         """Request INFO, so that the next attempt does not use the role and offset that this one saw."""
@@ -258,7 +347,8 @@ class Switchover:
         """Point the old master at the promoted replica, and close its clients once the other sentinels know."""
         master = self._master
         log.info("%s handed %s over to %s %s", master.address, master.name, replica.address, master.handover)
-        link, paused = master.link, master.handover != DEMOTED
+        link, paused = master.link, master.link.paused
+        link.paused = False
         # This is not a transaction, because the server would reject all of it if our user may not run CONFIG REWRITE.
         role = ("SLAVEOF", replica.address.announced_host(self._config), replica.address.port)
         link.send_all(None, role, replicaof.REWRITE)
@@ -273,7 +363,6 @@ class Switchover:
                 link.send_all(None, ("MULTI",), *replicaof.KILL_CLIENTS, ("EXEC",))
                 if paused:
                     link.send(None, "CLIENT", "UNPAUSE")
-                link.muted = False
             elif tries and not link.ended:
                 self._close_clients(link, paused, tries - 1)
 

@@ -14,6 +14,7 @@ from quorate.sentinel.monitor.instances import (
     FAILOVER_IN_PROGRESS,
     MASTER,
     MASTER_DOWN,
+    NO_REPORT,
     PROMOTED,
     RECONF,
     RECONF_DONE,
@@ -213,10 +214,11 @@ class Topology:
             master.link = self._heartbeat.new_link()
             master.runid = master.info = master.version = master.replid = ""
             master.info_at = master.offset = 0
+            master.report = NO_REPORT
         else:
             master.link = promoted.link
             master.runid, master.version = promoted.runid, promoted.version
-            master.info, master.info_at = promoted.info, promoted.info_at
+            master.info, master.info_at, master.report = promoted.info, promoted.info_at, promoted.report
             master.offset = promoted.offset
             master.replid = promoted.replid if promoted.role_reported == MASTER else ""
             promoted.flags &= ~PROMOTED

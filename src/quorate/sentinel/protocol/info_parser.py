@@ -9,6 +9,8 @@ class ParsedInfo:
     __slots__ = (
         "announced",
         "branched_at",
+        "failing_over",
+        "link_down",
         "link_down_ms",
         "link_up",
         "loading",
@@ -49,6 +51,7 @@ class ParsedInfo:
         self.master_host = get("master_host", "")
         self.master_port = parse_number(get("master_port", "0"))
         self.link_up = get("master_link_status", "") == "up"
+        self.link_down = self.role == "slave" and not self.link_up
         self.priority = parse_number(get("slave_priority", "100"))
         self.offset = parse_number(get("slave_repl_offset" if self.role == "slave" else "master_repl_offset", "0"))
         """The replication offset."""
@@ -59,6 +62,8 @@ class ParsedInfo:
         """The first offset after this history branched from ``replid2``."""
         self.announced = get("replica_announced", "1") != "0"
         self.loading = get("loading", "0") != "0"
+        self.failing_over = get("master_failover_state", "no-failover") != "no-failover"
+        """True if the server's own FAILOVER command is unfinished. The server then rejects SLAVEOF."""
         name = "valkey" if "valkey_version" in fields else "redis"
         self.version = f"{name} {get(f'{name}_version', '')}".strip()
 

@@ -240,11 +240,14 @@ class RedisServer:
         """The commands that the ACL denies to every user, such as ``CONFIG`` or ``CLIENT|PAUSE``."""
         self.rewrite_error = ""
         """The error that CONFIG REWRITE returns, if it is set."""
+        self.busy = False
+        """True while a script has run for longer than busy-reply-threshold."""
         self.priority = priority
         self._published = published
         self.run_id = self.backlog.id[::-1]
         self._link_down_at = 0
         self._paused_until = 0
+        self._paused_all = False
         self._target: tuple[str, int] | None = None
         """The target of a FAILOVER command in progress."""
         self._taking_over = False
@@ -367,7 +370,9 @@ class RedisServer:
     # ---- Commands
 
     def is_paused_for(self, session: RedisConnection, request: list[bytes]) -> bool:
-        """Return whether the request is a write while writes are paused."""
+        """Return whether the request must wait for the end of a pause."""
+        if self._paused_all and not session.replica_port:
+            return True
         requests = session.transaction if request[0].upper() == b"EXEC" and session.transaction else [request]
         return self._paused_until > 0 and any(other[0].upper() in _WRITES for other in requests)
 
@@ -381,6 +386,9 @@ class RedisServer:
         if self.loading and name not in _WHILE_LOADING:
             session.refused = session.transaction is not None
             return ReplyError("LOADING Redis is loading the dataset in memory")
+        if self.busy and name not in (b"MULTI", b"EXEC", b"REPLCONF"):
+            session.refused = session.transaction is not None
+            return ReplyError("BUSY Redis is busy running a script.")
         if session.transaction is not None and name != b"EXEC":
             session.transaction.append(request)
             return "QUEUED"
@@ -495,6 +503,7 @@ class RedisServer:
             return self._kill(session, dict(zip(map(bytes.upper, arguments[::2]), arguments[1::2], strict=True)))
         if what == b"PAUSE":
             self._paused_until = max(self._paused_until, self.env.now() + int(arguments[0]) * MILLISECOND)
+            self._paused_all |= arguments[-1].upper() != b"WRITE"
         elif what == b"UNPAUSE" and self._target is None:
             self._resume()
         return "OK"
@@ -516,7 +525,7 @@ class RedisServer:
     def _resume(self) -> None:
         """Resume writes, and end any FAILOVER command."""
         self._target = None
-        self._paused_until = 0
+        self._paused_until, self._paused_all = 0, False
         for session in self.sessions:
             self.env.call_soon(session.process_requests)
 
@@ -571,6 +580,8 @@ class RedisServer:
 
     def _on_failover(self, session: RedisConnection, what: bytes, *words: bytes) -> Value:
         if what.upper() == b"ABORT":
+            if self._target is None:
+                return ReplyError("ERR No failover in progress.")
             self.takeover_over(False)
             self._resume()
             return "OK"

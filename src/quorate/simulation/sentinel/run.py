@@ -110,7 +110,7 @@ class Run(run.Run[World]):
             lost = [key.decode() for key in writer.acknowledged if key not in data]
             if lost:
                 world.probe("lost what was acknowledged")
-                if options["enabled"] == swarm.CALM and not options["again"]:
+                if options["enabled"] == swarm.CALM and not options["again"] and not world.forced:
                     world.report_violation(f"loss: {len(lost)} writes in planned failovers, the first is {lost[0]}")
 
 

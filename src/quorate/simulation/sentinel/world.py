@@ -106,6 +106,7 @@ class SentinelIncarnation:
         world.note(kinds.ROLE, self.sid, f"{event} {text}")
         if trigger := world.event_triggers.pop(event, None):
             trigger(self.sid)
+        world.forced |= event == "+failover-forced"
         if event == "+elected-leader":
             assert self.monitor is not None
             master = self.monitor.masters[MASTER]
@@ -148,6 +149,8 @@ class World(Cluster[SentinelIncarnation | ServerIncarnation, Volumes]):
         """True if a leader did not know one of the replicas. Strict mode guarantees nothing then."""
         self.event_triggers: dict[str, Callable[[int], None]] = {}
         """The callback to run for the next sentinel that emits each event."""
+        self.forced = False
+        """True if a sentinel has announced that it forces a failover, which may lose writes."""
         self.manually_reconfigured = False
         """True if an operator has sent REPLICAOF. Strict mode does not cover a master that was promoted that way."""
         for sid in self.member_ids:

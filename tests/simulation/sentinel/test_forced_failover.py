@@ -1,0 +1,195 @@
+"""SENTINEL FAILOVER with a master that cannot take part: it is forced, unless it is COORDINATED."""
+
+from collections.abc import Callable
+
+import pytest
+from tests.simulation.sentinel.scenario import FIRST, Scenario
+from tests.simulation.sentinel.test_switchover import check_writes
+
+from quorate.sentinel.protocol.resp import command
+from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
+from quorate.simulation.sentinel.client import RedisCall
+
+STALL_MS = 5000
+
+
+def patient(replicas: int = 1) -> Scenario:
+    """Return a deployment in which no server is marked down during a test."""
+    return Scenario(down_after=60 * SECOND, failover_timeout=60 * SECOND, replicas=replicas, think=100 * MILLISECOND)
+
+
+def send(scenario: Scenario, sid: int, *words: str | int) -> None:
+    call = RedisCall(scenario.world.operator, scenario.world.address(sid), SECOND)
+    call.request([command(*words)], lambda _replies: call.close())
+    scenario.run_for(5 * MILLISECOND)
+
+
+def hang(scenario: Scenario, sid: int = FIRST) -> None:
+    scenario.world.machines[sid].pause(scenario.now + STALL_MS * MILLISECOND)
+
+
+def pause_all(scenario: Scenario) -> None:
+    send(scenario, FIRST, "CLIENT", "PAUSE", STALL_MS, "ALL")
+
+
+def run_script(scenario: Scenario) -> None:
+    server = scenario.server(FIRST)
+    server.busy = True
+    scenario.world.scheduler.after(STALL_MS * MILLISECOND, setattr, server, "busy", False)
+
+
+def crash(scenario: Scenario) -> None:
+    scenario.kill(FIRST)
+    scenario.world.scheduler.after(STALL_MS * MILLISECOND, scenario.world.start, FIRST)
+
+
+def reload(scenario: Scenario) -> None:
+    scenario.kill(FIRST)
+    scenario.world.options["loading"] = STALL_MS * MILLISECOND
+    scenario.world.start(FIRST)
+    scenario.until(lambda: scenario.master(1).link.usable)
+
+
+def stall_stream(scenario: Scenario) -> None:
+    for session in scenario.server(FIRST).sessions:
+        session.online = False
+    scenario.run_for(200 * MILLISECOND)
+
+
+def start_own_failover(scenario: Scenario) -> None:
+    """Leave the master waiting for a replica that has the stream, but whose acknowledgements never match."""
+    scenario.server(FIRST)._hand_over = lambda: None  # type: ignore[method-assign]
+    send(scenario, FIRST, "FAILOVER", "TO", f"10.0.0.{FIRST + 1}", 6379, "TIMEOUT", 3_600_000)
+
+
+def fail_over(scenario: Scenario, *words: str) -> None:
+    assert scenario.execute(1, "SENTINEL", "FAILOVER", "mymaster", *words) == "OK"
+
+
+def check_forced(scenario: Scenario, within: int = 3 * SECOND) -> None:
+    scenario.until(lambda: scenario.world.leader() != FIRST, within)
+    assert "+failover-forced" in scenario.event_names(1)
+    scenario.until(lambda: not scenario.world.disagreement(), 10 * SECOND)
+    scenario.until(lambda: not scenario.server(FIRST)._paused_until, 200 * MILLISECOND)
+
+
+def check_refused(scenario: Scenario) -> None:
+    scenario.until(lambda: not scenario.master(1).failover_state, 6 * SECOND)
+    scenario.run_for(STALL_MS * MILLISECOND)
+    check_writes(scenario)
+    assert scenario.world.leader() == FIRST
+
+
+@pytest.mark.parametrize("fault", [hang, pause_all, run_script, crash, reload])
+@pytest.mark.parametrize("coordinated", [False, True])
+def test_master_that_cannot_take_part(fault: Callable[[Scenario], None], coordinated: bool) -> None:
+    scenario = patient()
+    fault(scenario)
+    fail_over(scenario, *["COORDINATED"] * coordinated)
+    (check_refused if coordinated else check_forced)(scenario)
+
+
+@pytest.mark.parametrize("coordinated", [False, True])
+def test_master_with_paused_writes_hands_over(coordinated: bool) -> None:
+    scenario = patient()
+    send(scenario, FIRST, "CLIENT", "PAUSE", 60_000, "WRITE")
+    scenario.run_for(2300 * MILLISECOND)  # A hello now waits at the master.
+    fail_over(scenario, *["COORDINATED"] * coordinated)
+    scenario.until(lambda: scenario.world.leader() != FIRST and not scenario.world.disagreement(), SECOND)
+    assert "+failover-forced" not in scenario.event_names(1)
+    check_writes(scenario)
+
+
+@pytest.mark.parametrize("round_trips", range(6))
+@pytest.mark.parametrize("denied", [set(), {b"CLIENT|PAUSE"}], ids=["pause", "demote"])
+def test_master_that_hangs_at_any_step_is_replaced(round_trips: int, denied: set[bytes]) -> None:
+    scenario = patient()
+    scenario.server(FIRST).denied = denied
+    fail_over(scenario)
+    scenario.until(lambda: scenario.master(1).promoted)
+    scenario.run_for(round_trips * 2 * scenario.world.options["delay"])
+    hang(scenario)
+    scenario.until(lambda: scenario.world.leader() != FIRST, 3 * SECOND)
+    scenario.until(lambda: not scenario.world.disagreement(), 10 * SECOND)
+
+
+@pytest.mark.parametrize("round_trips", range(5))
+def test_closed_connection_does_not_force_the_failover(round_trips: int) -> None:
+    scenario = patient()
+    fail_over(scenario)
+    scenario.until(lambda: scenario.master(1).promoted)
+    scenario.run_for(round_trips * 2 * scenario.world.options["delay"])
+    scenario.master(1).link.drop_commands()
+    scenario.until(lambda: scenario.world.leader() != FIRST, SECOND)
+    assert "+failover-forced" not in scenario.event_names(1)
+    check_writes(scenario)
+
+
+@pytest.mark.parametrize("denied", [set(), {b"CLIENT|PAUSE"}], ids=["pause", "demote"])
+def test_lagging_replica_is_promoted_and_the_master_is_demoted_at_once(denied: set[bytes]) -> None:
+    scenario = patient()
+    scenario.server(FIRST).denied = denied
+    stall_stream(scenario)
+    fail_over(scenario)
+    scenario.until(lambda: scenario.world.leader() != FIRST, 6 * SECOND)
+    scenario.until(lambda: scenario.server(FIRST).master == scenario.world.address(FIRST + 1), 200 * MILLISECOND)
+    check_forced(scenario)
+
+
+def test_another_replica_is_promoted_if_the_selected_one_hangs() -> None:
+    scenario = patient(replicas=2)
+    scenario.server(FIRST + 1).priority = 1
+    scenario.run_for(10 * SECOND)
+    hang(scenario, FIRST + 1)
+    fail_over(scenario)
+    check_forced(scenario)
+    assert scenario.world.leader() == FIRST + 2
+
+
+def test_coordinated_failover_loses_nothing_if_the_pause_ends_before_the_promotion() -> None:
+    scenario = patient()
+    fail_over(scenario, "COORDINATED")
+    scenario.until(lambda: scenario.master(1).promotion_ordered)
+    scenario.world.machines[FIRST + 1].pause(scenario.now + SECOND)
+    send(scenario, FIRST, "CLIENT", "UNPAUSE")
+    scenario.until_switched(FIRST)
+    check_writes(scenario)
+
+
+def test_master_that_is_marked_down_refuses_only_a_coordinated_failover() -> None:
+    scenario = Scenario(quorum=3, writers=0)
+    scenario.kill(3)
+    hang(scenario)
+    scenario.until(lambda: "s_down" in scenario.master(1).flag_names())
+    assert str(scenario.execute(1, "SENTINEL", "FAILOVER", "mymaster", "COORDINATED")).startswith("NOGOODPRIMARY ")
+    fail_over(scenario)
+    scenario.until(lambda: scenario.world.leader() != FIRST, SECOND)
+    assert "+failover-forced" in scenario.event_names(1)
+
+
+def test_masters_own_failover_is_aborted_before_the_handover() -> None:
+    scenario = patient()
+    start_own_failover(scenario)
+    fail_over(scenario, "COORDINATED")
+    scenario.until(lambda: scenario.world.leader() != FIRST and not scenario.world.disagreement(), SECOND)
+    check_writes(scenario)
+
+
+def test_own_failover_of_a_returning_master_is_aborted() -> None:
+    scenario = Scenario(writers=0)
+    start_own_failover(scenario)
+    hang(scenario)
+    scenario.until_switched(FIRST)
+    scenario.until(lambda: not scenario.world.disagreement(), 10 * SECOND)
+
+
+def test_own_failover_that_cannot_be_aborted_is_reported(caplog: pytest.LogCaptureFixture) -> None:
+    scenario = patient()
+    start_own_failover(scenario)
+    scenario.server(FIRST).denied = {b"FAILOVER"}
+    fail_over(scenario)
+    scenario.until(lambda: scenario.world.leader() != FIRST, SECOND)
+    scenario.until(lambda: "run FAILOVER ABORT there" in caplog.text, SECOND)
+    scenario.server(FIRST).denied = set()
+    send(scenario, FIRST, "FAILOVER", "ABORT")
+    check_forced(scenario)
