@@ -53,7 +53,8 @@ def replicas(client: Client, arguments: list[bytes]) -> CommandResult:
     found = _master(client, arguments[0])
     if found is None:
         return NO_SUCH_MASTER
-    return [_describe_instance(client, replica) for replica in found.replicas.values() if replica.announced]
+    shown = [replica for replica in found.replicas.values() if replica.announced and not replica.stranger]
+    return [_describe_instance(client, replica) for replica in shown]
 
 
 def sentinels(client: Client, arguments: list[bytes]) -> CommandResult:

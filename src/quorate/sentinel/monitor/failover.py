@@ -21,6 +21,7 @@ from quorate.common.environment import MILLISECOND, Environment
 from quorate.sentinel.config.debug_parameters import DebugParameters
 from quorate.sentinel.config.model import SentinelConfig
 from quorate.sentinel.monitor import replicaof
+from quorate.sentinel.monitor.data_guard import promotable, would_lose_data
 from quorate.sentinel.monitor.events import NOTICE, WARNING, Events
 from quorate.sentinel.monitor.failover_state import FailoverState
 from quorate.sentinel.monitor.heartbeat import Heartbeat
@@ -225,9 +226,12 @@ class Failover:
             # The replica may have lost the data that was compared.
             self._switchover.give_up(f"the connection to {replica.address} is lost")
             return
-        if not link.usable:
+        if not link.connected_since(replica.info_at):  # It may have restarted. A new connection starts with INFO.
             if not self._expired(replica):
                 self._state.step_at(self._env.now() + POLL_MIN * MILLISECOND, self.promote)
+            return
+        if not master.config.strict and not promotable(replica):
+            self.abort("-failover-abort-no-good-slave")
             return
         link.hold()
         master.promotion_ordered = True
@@ -306,6 +310,8 @@ class Failover:
         if master.config.strict and not master.confirmed():
             return False  # The other sentinels might never learn of the writes that the replica would acknowledge.
         link = replica.link
+        if self._spared(replica) or not link.connected_since(replica.info_at):
+            return False  # On a new connection, only INFO shows which server has the address.
         link.hold()
         sent = replicaof.follow(self._config, replica, master.current)
         if sent:
@@ -316,6 +322,10 @@ class Failover:
             self._heartbeat.request_info(replica)
         link.flush()
         return sent
+
+    def _spared(self, replica: RedisReplica) -> bool:
+        """Return whether the server must keep its data. ``info_handler`` reports it."""
+        return bool(replica.stranger) or would_lose_data(replica, self._master.promoted or self._master)
 
     def _skip_slow_replicas(self, now: int) -> None:
         """Skip replicas that ignore SLAVEOF, so that they do not block the others.
@@ -345,7 +355,7 @@ class Failover:
         left = [
             replica
             for replica in master.replicas.values()
-            if not replica.flags & (PROMOTED | RECONF_DONE) and not replica.flags & S_DOWN
+            if not replica.flags & (PROMOTED | RECONF_DONE | S_DOWN) and not self._spared(replica)
         ]
         if not left:
             self.finish()

@@ -21,6 +21,7 @@ from quorate.common.environment import MILLISECOND, Environment
 from quorate.sentinel.config.debug_parameters import DebugParameters
 from quorate.sentinel.config.model import SentinelConfig
 from quorate.sentinel.monitor import replicaof, replication_ids
+from quorate.sentinel.monitor.data_guard import DataGuard, promotable
 from quorate.sentinel.monitor.events import NOTICE, VERBOSE, Events
 from quorate.sentinel.monitor.heartbeat import INFO_PERIOD_FAST, Heartbeat
 from quorate.sentinel.monitor.instances import (
@@ -84,6 +85,7 @@ class InfoHandler:
         self._topology = topology
         self._fences = fences
         self._machines = machines
+        self._guard = DataGuard(events, resolver)
 
     def received(self, instance: Instance, data: bytes, info_requested_at: int) -> None:
         """Process an INFO reply."""
@@ -94,6 +96,7 @@ class InfoHandler:
         instance.info_at, instance.info_requested_at = now, info_requested_at
         instance.version = info.version
         replication_ids.record_info(instance, info)
+        self._guard.record(instance)
         self._check_reboot(instance, info, now)
         if info.no_config_file and not instance.link.warned_no_config_file and instance.master_config.strict:
             instance.link.warned_no_config_file = True
@@ -103,8 +106,10 @@ class InfoHandler:
         elif isinstance(instance, RedisReplica):
             _update(instance, info, now)
             if info.link_down:
-                self._heartbeat.request_info_in(instance, INFO_PERIOD_FAST)
-            if instance.address == instance.master.former_address:
+                # SENTINEL FAILOVER is refused until this sentinel sees the end of a first sync.
+                syncing = not promotable(instance) and not instance.master.flags & S_DOWN
+                self._heartbeat.request_info_in(instance, LOADING_INFO_PERIOD if syncing else INFO_PERIOD_FAST)
+            if instance.address == instance.master.former_address and not instance.stranger:
                 # These replicas followed the old master, and the failover did not know of them.
                 self._add_unknown(instance.master, info)
         if info.role and info.role != instance.role_reported:
@@ -118,7 +123,7 @@ class InfoHandler:
             return
         if info.loading:
             self._heartbeat.request_info_in(instance, LOADING_INFO_PERIOD)  # A loading server rejects SLAVEOF.
-        elif isinstance(instance, RedisReplica):
+        elif isinstance(instance, RedisReplica) and not instance.stranger:
             if info.role == MASTER:
                 self._claims_to_be_master(instance, now)
             elif info.role == SLAVE:
@@ -154,6 +159,7 @@ class InfoHandler:
             return
         replica = self._topology.add_replica(master, address)
         if replica is not None:
+            replica.joining = True
             self._events.emit_for(NOTICE, "+slave", replica)
             self._persistence.changed(master)
 
@@ -171,7 +177,7 @@ class InfoHandler:
                 self._machines[master].replica_promoted(replica)
             return
         replica.has_master_data = False
-        if not self._master_looks_sane(master, now):
+        if not self._master_looks_sane(master, now) or not self._guard.may_reconfigure(replica):
             return
         wait = CONVERT_AFTER * self._parameters.publish_period * MILLISECOND
         waited = now - replica.role_reported_at > wait and _up_for(replica, now) > wait
@@ -208,11 +214,14 @@ class InfoHandler:
         if replica.link.paused and replica.follows(master.address, self._resolver):
             replica.link.paused = not replica.link.send(None, "CLIENT", "UNPAUSE")  # Its handover was not completed.
         if _just_replaced(replica, now) and not replica.follows(master.address, self._resolver):
-            replicaof.follow(self._config, replica, master.address)
+            if self._guard.may_reconfigure(replica):
+                replicaof.follow(self._config, replica, master.address)
             self._heartbeat.request_info_in(replica, 100)
         elif replica.flags & RECONF:
             self._machines[master].replica_reported(replica)
         elif not replica.follows(master.address, self._resolver) and self._master_looks_sane(master, now):
+            if not self._guard.may_reconfigure(replica):
+                return
             wait = master.config.failover_timeout_ms * MILLISECOND
             waited = now - replica.conf_changed_at > wait and _up_for(replica, now) > wait
             left_behind = self._missed_failover(master, replica, now) or self._left_fenced(replica, now)

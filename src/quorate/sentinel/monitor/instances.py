@@ -70,6 +70,7 @@ class Instance:
         "is_sentinel",
         "kind",
         "link",
+        "member_report",
         "name",
         "o_down_at",
         "offset",
@@ -104,6 +105,8 @@ class Instance:
         """The full text of the last INFO, for SENTINEL INFO-CACHE."""
         self.report = NO_REPORT
         """The fields of the last INFO."""
+        self.member_report = NO_REPORT
+        """The last INFO from this address that showed a server of this master, and not a possible stranger."""
         self.info_at = 0
         """The time at which the last INFO reply arrived."""
         self.info_requested_at = 0
@@ -124,6 +127,11 @@ class Instance:
         """True if the server restarted as a replica, and is not known to have regained its previous offset."""
         self.version = ""
         """The server name and version from INFO, such as ``redis 7.0.15``."""
+
+    @property
+    def carries_hellos(self) -> bool:
+        """False if the instance may be a stranger, whose sentinels must not mix with ours."""
+        return True
 
     @property
     def master_config(self) -> MasterConfig:
@@ -167,9 +175,12 @@ class RedisReplica(Instance):
         "acknowledged_bound",
         "announced",
         "conf_changed_at",
+        "has_conflict",
         "has_followed",
+        "has_lost_data",
         "has_master_data",
         "history_at",
+        "joining",
         "master",
         "master_host",
         "master_link_down_ms",
@@ -179,6 +190,8 @@ class RedisReplica(Instance):
         "priority",
         "reconf_sent_at",
         "replid_as_master",
+        "restarted_empty",
+        "stranger",
     )
 
     def __init__(self, master: "Master", address: Endpoint, link: "InstanceLink", now: int) -> None:
@@ -213,10 +226,24 @@ class RedisReplica(Instance):
         """The number of extra INFO requests since the last REPLICAOF."""
         self.has_followed = False
         """True if the server has reported the replica role since the last switch."""
+        self.joining = False
+        """True if this process discovered the replica, and has not yet seen it with the master's data."""
+        self.stranger = ""
+        """The run id of the server at this address if it belongs to another deployment (``data_guard``)."""
+        self.restarted_empty = False
+        """True if the server restarted without data, and has not synchronized since."""
+        self.has_lost_data = False
+        """True if the master has lost its data, and this server has not synchronized since. It may still have it."""
+        self.has_conflict = False
+        """True while the server is not reconfigured because that would destroy its data."""
 
     @property
     def master_config(self) -> MasterConfig:
         return self.master.config
+
+    @property
+    def carries_hellos(self) -> bool:
+        return not self.stranger and self.link.connected_since(self.info_at)
 
     def follows(self, address: Endpoint, resolver: HostResolver) -> bool:
         """Return whether the last INFO of this replica named ``address`` as its master."""
@@ -282,6 +309,7 @@ class Master(Instance):
         "forced_at",
         "former_address",
         "handover",
+        "histories",
         "leader",
         "leader_epoch",
         "lost_votes",
@@ -340,6 +368,8 @@ class Master(Instance):
         """True once SLAVEOF NO ONE was sent to the selected replica. A switchover sends it after the handover."""
         self.handover = ""
         """The way in which the old master stops its writes in a switchover. ``switchover`` defines the values."""
+        self.histories: tuple[str, ...] = ()
+        """The latest replication ids that this master and its predecessors have had."""
         self.coordinated = False
         """True if the failover in progress is COORDINATED: it loses no write, or is aborted."""
         self.forced = False

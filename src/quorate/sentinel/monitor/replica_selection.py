@@ -5,7 +5,8 @@ A replica is excluded if:
 1. it is down or disconnected, or has not replied to PING for five ping-periods;
 2. it has priority 0;
 3. its last INFO is older than five ping-periods if the master is down, or three info-periods otherwise;
-4. it lost its master more than ten times down-after-milliseconds before the master entered SDOWN.
+4. it lost its master more than ten times down-after-milliseconds before the master entered SDOWN;
+5. it is loading, has not finished its first sync, or is a stranger (``data_guard``). Redis Sentinel lacks this rule.
 
 Replicas that have never been seen with the master's data, such as a returning old master, rank last. The further order
 is that of Redis Sentinel: lowest priority number, highest offset, smallest run id. ``strict`` uses a different order.
@@ -13,6 +14,7 @@ is that of Redis Sentinel: lowest priority number, highest offset, smallest run 
 
 from quorate.common.environment import MILLISECOND
 from quorate.sentinel.config.debug_parameters import DebugParameters
+from quorate.sentinel.monitor.data_guard import promotable
 from quorate.sentinel.monitor.instances import O_DOWN, S_DOWN, Master, RedisReplica
 
 
@@ -31,6 +33,7 @@ def candidates(master: Master, parameters: DebugParameters, now: int) -> list[Re
         and replica.info_at
         and now - replica.info_at <= info_age
         and replica.master_link_down_ms <= separated_ms
+        and promotable(replica)
     ]
     return sorted(found, key=_preference)
 

@@ -210,6 +210,7 @@ class Topology:
         old_address, old_link, old_replid = master.address, master.link, master.replid
         promoted = self.find_replica(master, address.host, address.port)
         others = [replica for replica in master.replicas.values() if replica is not promoted]
+        old_report, master.member_report = master.member_report, NO_REPORT
         if promoted is None:
             master.link = self._heartbeat.new_link()
             master.runid = master.info = master.version = master.replid = ""
@@ -239,10 +240,13 @@ class Topology:
             replica.s_down_at = 0
             replica.conf_changed_at = now
             replica.has_followed = False
+            if promoted is not None and promoted.has_lost_data:
+                replica.has_lost_data = False  # The new master has that data, too.
         old_master = self._attach_replica(master, old_address, old_link)
         old_master.flags = 0 if finished else RECONF_DONE
         old_master.has_master_data = False
         old_master.replid_as_master = old_replid
+        old_master.member_report = old_report
         for replica in master.replicas.values():
             self._events.emit_for(NOTICE, "+slave", replica)
         self._persistence.changed(master)

@@ -1,6 +1,8 @@
 """The parser for the INFO fields that a sentinel needs from a Redis or Valkey server."""
 
 ROLES = {"master": "master", "slave": "slave", "replica": "slave"}
+NO_OFFSET = 1
+"""The offset that a replica reports if it has no position in any replication stream."""
 
 
 class ParsedInfo:
@@ -9,10 +11,15 @@ class ParsedInfo:
     __slots__ = (
         "announced",
         "branched_at",
+        "config_file",
         "failing_over",
+        "from_snapshot",
+        "has_keys",
+        "histories",
         "link_down",
         "link_down_ms",
         "link_up",
+        "link_was_up",
         "loading",
         "master_host",
         "master_port",
@@ -24,6 +31,7 @@ class ParsedInfo:
         "replid2",
         "role",
         "runid",
+        "started_empty",
         "version",
     )
 
@@ -52,6 +60,8 @@ class ParsedInfo:
         self.master_port = parse_number(get("master_port", "0"))
         self.link_up = get("master_link_status", "") == "up"
         self.link_down = self.role == "slave" and not self.link_up
+        self.link_was_up = self.link_down and get("master_link_down_since_seconds") != "-1"
+        """True if the server is a replica that has lost a working link."""
         self.priority = parse_number(get("slave_priority", "100"))
         self.offset = parse_number(get("slave_repl_offset" if self.role == "slave" else "master_repl_offset", "0"))
         """The replication offset."""
@@ -60,6 +70,17 @@ class ParsedInfo:
         self.replid2 = get("master_replid2", "")
         self.branched_at = parse_number(get("second_repl_offset", "-1"))
         """The first offset after this history branched from ``replid2``."""
+        self.histories = tuple([replid for replid in (self.replid, self.replid2) if replid.strip("0")])
+        """The replication ids that the server has."""
+        self.config_file = get("config_file", "")
+        self.has_keys = "# Keyspace" not in text or "\ndb" in text.rpartition("# Keyspace")[2]
+        """False only if the server reports that all its databases are empty."""
+        # Redis 7.0 added the count. An append-only file can hold keys that it does not include.
+        loaded = get("rdb_last_load_keys_loaded") if get("aof_enabled") == "0" else None
+        self.from_snapshot = loaded not in (None, "0")
+        """True if the server is known to have loaded its keys from an RDB file."""
+        self.started_empty = loaded == "0" or not self.has_keys
+        """True if the server is known to have no key from before its start or its last full sync."""
         self.announced = get("replica_announced", "1") != "0"
         self.loading = get("loading", "0") != "0"
         self.failing_over = get("master_failover_state", "no-failover") != "no-failover"

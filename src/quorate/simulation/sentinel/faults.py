@@ -37,11 +37,44 @@ class Nemesis(nemesis.Nemesis):
     def _draw_switchover(self, stream: RandomStream) -> list[int]:
         return [stream.choice(self._world.sentinels)]
 
-    def _switchover(self, sentinel: int) -> None:
+    def _switchover(self, sentinel: int, *options: str) -> None:
         """Send SENTINEL FAILOVER once the sentinel knows the others. Until then it is a majority alone, as in Redis."""
         monitor = self._world.monitor(sentinel)
         if monitor is not None and len(monitor.masters[MASTER].sentinels) >= len(self._world.sentinels) - 1:
-            self._send(sentinel, "SENTINEL", "FAILOVER", MASTER)
+            self._send(sentinel, "SENTINEL", "FAILOVER", MASTER, *options)
+
+    def _draw_handover(self, stream: RandomStream) -> list[Any]:
+        world = self._world
+        obstacle = stream.choice(("WRITE", "ALL", "hang", "none"))
+        duration, delay = stream.between(10, 8000), stream.log_uniform(world.options["delay"], SECOND)
+        return [world.leader(), obstacle, duration, delay, stream.choice(world.sentinels), stream.between(0, 3)]
+
+    def _handover(self, master: int, obstacle: str, duration_ms: int, delay: int, sentinel: int, variant: int) -> None:
+        """Stall the master and request a failover. Odd variants are COORDINATED, and 2 and 3 stall the master last."""
+        world = self._world
+
+        def stall() -> None:
+            if obstacle == "hang":
+                self._replay([0, "pause", master, duration_ms * MILLISECOND])
+            elif obstacle in ("WRITE", "ALL"):
+                self._send(master, "CLIENT", "PAUSE", duration_ms, obstacle)
+
+        def request() -> None:
+            self._switchover(sentinel, *["COORDINATED"] * (variant % 2))
+
+        first, second = (stall, request) if variant < 2 else (request, stall)
+        first()
+        world.scheduler.after(delay, lambda: second() if self._active else None)
+
+    def discard_conflicting_data(self) -> None:
+        """Act as the operator whom a sentinel asks to decide about a server's data: point it at the master."""
+        world = self._world
+        for monitor in filter(None, map(world.monitor, world.sentinels)):
+            for replica in monitor.masters[MASTER].replicas.values():
+                sid = int(replica.address.ip.rpartition(".")[2]) if replica.has_conflict else 0
+                server = world.server(sid)
+                if server is not None and sid != world.leader() and server.master != world.address(world.leader()):
+                    self._send(sid, "REPLICAOF", *world.address(world.leader()))
 
     def _draw_lagging(self, stream: RandomStream) -> list[int]:
         duration, down = stream.log_uniform(50 * MILLISECOND, 5 * SECOND), self._downtime(stream)

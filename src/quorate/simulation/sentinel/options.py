@@ -17,6 +17,7 @@ FAULTS: Final = (
     "stranger",
     "liar",
     "resolver",
+    "handover",
 )
 CALM: Final = ["switchover"]
 """The faults of a calm run, in which no write may be lost, with or without WAIT."""

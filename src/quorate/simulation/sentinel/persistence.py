@@ -23,6 +23,7 @@ class RedisDisk:
 
     def __init__(self, master: tuple[str, int] | None, users: Mapping[str, str] = _OPEN_ACCESS) -> None:
         self.master = master
+        self.config_file = "redis.conf"
         self.users = {name.encode(): User(rules) for name, rules in users.items()}
         self.settings = {
             b"masteruser": b"",

@@ -179,6 +179,7 @@ class MasterLink(RedisHandler):
         def loaded() -> None:
             self._loading, server.resumable = False, True
             server.disk.data = {key.encode(): value.encode() for key, value in json.loads(snapshot).items()}
+            server.keys_loaded = len(server.disk.data)
             server.backlog.replace(*self._snapshot)
             server.backlog.active = True
             if not self.over:
@@ -252,6 +253,7 @@ class RedisServer:
         """The target of a FAILOVER command in progress."""
         self._taking_over = False
         self._beats = 0
+        self._append_only = options["keeps_data"] and disk.position is None
         if not options["keeps_data"]:
             disk.data = {}
         elif disk.position is not None:
@@ -260,6 +262,7 @@ class RedisServer:
             if self.master is None:
                 self.backlog.branch()
         disk.position = None
+        self.keys_loaded = len(disk.data)
 
     def begin(self) -> None:
         if self.loading:
@@ -617,7 +620,8 @@ class RedisServer:
     def _on_info(self, session: RedisConnection, *sections: bytes) -> Value:
         backlog, offset = self.backlog, self.backlog.offset
         lines = [f"redis_version:{self.version}", f"run_id:{self.run_id}"]
-        lines.append(f"loading:{int(self.loading)}")
+        lines += [f"config_file:{self.disk.config_file}", f"loading:{int(self.loading)}"]
+        lines += [f"rdb_last_load_keys_loaded:{self.keys_loaded}", f"aof_enabled:{int(self._append_only)}"]
         if self.master is None:
             lines.append("role:master")
         else:
@@ -638,4 +642,5 @@ class RedisServer:
         lines += [f"master_failover_state:{'no-failover' if self._target is None else 'failover-in-progress'}"]
         lines += [f"master_replid:{backlog.id}", f"master_replid2:{backlog.id2}", f"master_repl_offset:{offset}"]
         lines.append(f"second_repl_offset:{backlog.until2 + 1 if backlog.until2 >= 0 else -1}")
+        lines += ["# Keyspace", f"db0:keys={len(self.disk.data)}"] if self.disk.data else ["# Keyspace"]
         return "".join([f"{line}\r\n" for line in lines]).encode()

@@ -72,9 +72,12 @@ class Run(run.Run[World]):
 
     def _until(self, wrong: Callable[[], str], what: str) -> None:
         """Wait until ``wrong``, which describes what is still wrong, returns an empty string."""
-        self.wait_until(
-            lambda: not wrong(), self.world.recovery_timeout(), 20 * MILLISECOND, lambda: f"{what}: {wrong()}"
-        )
+
+        def settled() -> bool:
+            self.nemesis.discard_conflicting_data()
+            return not wrong()
+
+        self.wait_until(settled, self.world.recovery_timeout(), 20 * MILLISECOND, lambda: f"{what}: {wrong()}")
 
     def _kill_master_again(self) -> None:
         """Crash the master while all other processes are healthy and known to be."""

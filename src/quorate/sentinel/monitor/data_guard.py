@@ -1,0 +1,141 @@
+"""The rules that keep a sentinel from destroying data, which Redis Sentinel lacks.
+
+A server that is pointed at a master loses everything that this master does not have. Therefore:
+
+* A replica that has not finished its first sync is never promoted.
+* A **stranger**, a server of another deployment at a known address, is neither promoted nor reconfigured.
+* A server with data is not pointed at a master that has lost that data.
+
+All evidence comes from INFO and is kept in memory. A restart from an append-only file changes the run id and the
+replication id, so an unknown id alone proves nothing. A server is a stranger only if a restart cannot explain it.
+"""
+
+from logging import getLogger
+
+from quorate.sentinel.monitor.events import WARNING, Events
+from quorate.sentinel.monitor.instances import MASTER, NO_REPORT, SLAVE, Instance, Master, RedisReplica
+from quorate.sentinel.monitor.resolver import HostResolver
+from quorate.sentinel.protocol.info_parser import NO_OFFSET, ParsedInfo
+
+log = getLogger(__name__)
+
+HISTORIES_MAX = 64
+"""The number of replication ids that are remembered per master."""
+
+
+def promotable(replica: RedisReplica) -> bool:
+    """Return whether the server has a complete copy of the master's data, however old."""
+    info = replica.report
+    if replica.stranger or info.loading:
+        return False
+    if info.link_up:
+        return True
+    replicated = _related(info, replica.master) or info.link_was_up
+    if info.has_keys:
+        return replicated or not replica.joining
+    return replicated and info.offset != NO_OFFSET  # The master's data may be empty, too.
+
+
+def would_lose_data(replica: RedisReplica, target: Instance) -> bool:
+    """Return whether following ``target`` would replace the server's data by that of a master that has lost it."""
+    info = replica.report
+    if not info.has_keys or replica.restarted_empty or not set(info.histories).isdisjoint(target.report.histories):
+        return False
+    recovered = isinstance(target, RedisReplica) and target.has_lost_data
+    return not target.report.has_keys or (replica.has_lost_data and not recovered)
+
+
+def _related(info: ParsedInfo, master: Master) -> bool:
+    return any(replid in master.histories for replid in info.histories)
+
+
+def _remember(info: ParsedInfo, master: Master) -> None:
+    new = [replid for replid in info.histories if replid not in master.histories]
+    if new:
+        master.histories = (*master.histories, *new)[-HISTORIES_MAX:]
+
+
+class DataGuard:
+    """Tracks where each server's data comes from, and reports the servers that are left alone."""
+
+    def __init__(self, events: Events, resolver: HostResolver) -> None:
+        self._events = events
+        self._resolver = resolver
+
+    def record(self, server: Instance) -> None:
+        """Process the INFO that has just arrived from ``server``."""
+        info = server.report
+        if info.loading:
+            return
+        if isinstance(server, RedisReplica):
+            self._record_replica(server, info)
+        elif isinstance(server, Master):
+            other_process = info.runid != server.member_report.runid
+            if other_process and server.histories and info.started_empty and not _related(info, server):
+                for replica in server.replicas.values():
+                    replica.has_lost_data = True
+            server.member_report = info
+            _remember(info, server)
+
+    def _record_replica(self, replica: RedisReplica, info: ParsedInfo) -> None:
+        master, before = replica.master, replica.member_report
+        same_process = info.runid == before.runid
+        attached = info.link_up and self._resolver.same(master.address, info.master_host, info.master_port)
+        if attached:
+            _remember(info, master)
+            replica.restarted_empty = replica.has_conflict = False
+            if info.replid == master.replid:
+                replica.has_lost_data = False
+        if attached or same_process or _related(info, master):
+            replica.member_report, replica.stranger, replica.joining = info, "", False
+            return
+        replica.restarted_empty = before is not NO_REPORT and info.started_empty
+        if not info.has_keys:
+            replica.stranger = ""
+        elif replica.stranger != info.runid:
+            evidence = self._evidence(master, before, info) if master.histories else ""
+            replica.stranger = info.runid if evidence else ""
+            if evidence:
+                self._events.emit_for(WARNING, "+stranger", replica)
+                log.warning(
+                    "%s is not a server of %s: it has unrelated data, and %s. It is left alone. Run SENTINEL RESET to "
+                    "forget it, or REPLICAOF on it to discard its data",
+                    replica.address,
+                    master.name,
+                    evidence,
+                )
+
+    def _evidence(self, master: Master, before: ParsedInfo, info: ParsedInfo) -> str:
+        """Return why a server with unrelated data cannot be the restarted server ``before``, or an empty string."""
+        if info.role == SLAVE:
+            foreign = info.link_up and not self._known(master, info.master_host, info.master_port)
+            return f"it replicates {info.master_host}:{info.master_port}" if foreign else ""
+        if info.replicas and not any(self._known(master, *address) for address in info.replicas):
+            return "it has its own replicas"
+        if before is NO_REPORT:
+            return ""
+        if info.config_file != before.config_file:
+            return "it has another configuration file"
+        if info.from_snapshot and len(info.histories) > 1:
+            return "it started from another master's snapshot"
+        # Clients that missed a failover do write to an old master that restarts empty.
+        return "clients write to it" if info.started_empty and before.role != MASTER else ""
+
+    def _known(self, master: Master, host: str, port: int) -> bool:
+        return any(self._resolver.same(one.address, host, port) for one in (master, *master.replicas.values()))
+
+    def may_reconfigure(self, replica: RedisReplica) -> bool:
+        """Return whether the server may be pointed at its master. A refusal is reported once."""
+        master = replica.master
+        conflict = would_lose_data(replica, master)
+        if conflict and not replica.has_conflict:
+            self._events.emit_for(WARNING, "+data-conflict", replica)
+            log.warning(
+                "%s is not made a replica of %s: that master of %s is empty or has restarted empty, and this server "
+                "may have the only copy of the data. Run REPLICAOF on it to discard its data, or monitor it instead",
+                replica.address,
+                master.address,
+                master.name,
+            )
+        replica.has_conflict = conflict
+        return not conflict

@@ -1,0 +1,111 @@
+"""Forced failovers and the protection of data, on real servers. tests/simulation/sentinel has more cases of both."""
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from tests.support.processes import wait_until
+from tests.support.redis import MASTER_NAME, OURS, REDIS, TIMEOUT_S, VALKEY, DataServer, Fleet, why_no
+
+
+@pytest.fixture(params=[REDIS, pytest.param(VALKEY, marks=pytest.mark.soak)])
+def fleet(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Fleet]:
+    """A master with one key, a replica, and a sentinel that marks no server down."""
+    if reason := why_no(request.param):
+        pytest.skip(reason)
+    fleet = Fleet(tmp_path, [OURS], 1, request.param, down_after_ms=600_000, failover_timeout_ms=600_000)
+    with fleet:
+        fleet.sentinels[0].execute("SENTINEL", "DEBUG", "INFO-PERIOD", 200, "PUBLISH-PERIOD", 200, "TILT-PERIOD", 100)
+        fleet.ready().execute("SET", "ours", 1)
+        wait_until(lambda: fleet.servers[1].try_execute("GET", "ours") == "1", TIMEOUT_S, "the replica has the key")
+        yield fleet
+
+
+def fail_over(fleet: Fleet) -> DataServer:
+    sentinel = fleet.sentinels[0]
+    wait_until(lambda: sentinel.try_execute("SENTINEL", "FAILOVER", MASTER_NAME) == "OK", TIMEOUT_S, "it begins")
+    return fleet.switched(fleet.servers[0])
+
+
+def logged(fleet: Fleet, text: str) -> None:
+    wait_until(lambda: text in fleet.sentinels[0].log(), TIMEOUT_S, f"the sentinel logs {text}")
+
+
+def test_master_with_paused_writes_hands_over(fleet: Fleet) -> None:
+    old = fleet.servers[0]
+    old.execute("CLIENT", "PAUSE", 600_000, "WRITE")
+    wait_until(lambda: bool(old.info("clients").get("blocked_clients")), TIMEOUT_S, "a hello is blocked")
+    new = fail_over(fleet)
+    wait_until(lambda: old.follows(new.address), TIMEOUT_S, "the old master follows")
+
+
+def test_hung_master_is_replaced_and_its_own_failover_is_aborted(fleet: Fleet) -> None:
+    old, replica = fleet.servers
+    replica.pause()
+    old.execute("SET", "unacknowledged", 1)
+    old.execute("FAILOVER", "TO", *replica.address)
+    old.pause()
+    replica.resume()
+    fail_over(fleet)
+    logged(fleet, "+failover-forced")
+    old.resume()
+    wait_until(lambda: old.follows(replica.address), TIMEOUT_S, "the old master follows")
+
+
+def test_own_failover_that_waits_for_a_dead_replica_is_aborted(fleet: Fleet, tmp_path: Path) -> None:
+    old = fleet.servers[0]
+    target = DataServer(tmp_path / "target", old.kind, settings={"replica-priority": "0"}, master=old.address)
+    fleet.servers.append(target)
+    target.start()
+    fleet.ready()
+    wait_until(lambda: str(old.info()).count("online") == 2, TIMEOUT_S, "both replicas are online")
+    target.pause()
+    old.execute("SET", "unacknowledged", 1)
+    old.execute("FAILOVER", "TO", *target.address)
+    new = fail_over(fleet)
+    wait_until(lambda: old.follows(new.address), TIMEOUT_S, "the old master follows")
+
+
+def test_replica_that_restarted_is_promoted_only_with_its_data(fleet: Fleet) -> None:
+    old, replica = fleet.servers
+    replica.execute("SAVE")
+    old.kill()
+    replica.kill()
+    snapshot = (replica.folder / "dump.rdb").rename(replica.folder / "kept.rdb")
+    replica.start()
+    logged(fleet, "+reboot")
+    with pytest.raises(Exception, match="NOGOODSLAVE"):
+        fleet.sentinels[0].execute("SENTINEL", "FAILOVER", MASTER_NAME)
+    replica.kill()
+    snapshot.rename(replica.folder / "dump.rdb")
+    replica.start()
+    assert fail_over(fleet).execute("GET", "ours") == "1"
+
+
+def test_stranger_is_left_alone(fleet: Fleet, tmp_path: Path) -> None:
+    master, replica = fleet.servers
+    stranger = DataServer(tmp_path / "stranger", master.kind)
+    fleet.servers.append(stranger)
+    stranger.start()
+    stranger.execute("SET", "foreign", 1)
+    replica.kill()
+    stranger.execute("CONFIG", "SET", "port", replica.port)
+    stranger.port = replica.port
+    logged(fleet, "+stranger")
+    assert fleet.sentinels[0].replicas() == []
+    assert stranger.execute("GET", "foreign") == "1"
+
+
+def test_returning_master_is_not_wiped_for_an_empty_one(fleet: Fleet) -> None:
+    old = fleet.servers[0]
+    old.execute("SAVE")
+    old.kill()
+    new = fail_over(fleet)
+    wait_until(lambda: "replicaof" not in new.config.read_text(), TIMEOUT_S, "the new master has saved its role")
+    new.kill()
+    (new.folder / "dump.rdb").unlink(missing_ok=True)
+    new.start()
+    logged(fleet, "+reboot master")
+    old.start()
+    logged(fleet, "+data-conflict")
+    assert old.execute("GET", "ours") == "1"

@@ -1,0 +1,134 @@
+"""Sentinels do not promote a server without data, and do not destroy the data of strangers and returning masters."""
+
+import pytest
+from tests.simulation.sentinel.scenario import FIRST, Scenario
+from tests.simulation.sentinel.test_forced_failover import send
+
+from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
+from quorate.simulation.sentinel.persistence import RedisDisk
+
+SECOND_SERVER, THIRD_SERVER = FIRST + 1, FIRST + 2
+FOREIGN = {b"foreign": b"1"}
+
+
+def filled(replicas: int) -> Scenario:
+    """Return a deployment with data and without writers."""
+    scenario = Scenario(replicas=replicas, writers=0, down_after=2 * SECOND, failover_timeout=2 * SECOND)
+    send(scenario, FIRST, "SET", "ours", 1)
+    return scenario
+
+
+def events(scenario: Scenario) -> set[str]:
+    return {text.split()[0] for _, _, text in scenario.events}
+
+
+def restart(scenario: Scenario, sid: int, disk: RedisDisk | None = None) -> None:
+    scenario.kill(sid)
+    if disk is not None:
+        scenario.world.redis_disks[sid] = disk
+    scenario.world.start(sid)
+
+
+def foreign_disk(master: tuple[str, int] | None = None, config_file: str = "redis.conf") -> RedisDisk:
+    disk = RedisDisk(master)
+    disk.data, disk.config_file = dict(FOREIGN), config_file
+    return disk
+
+
+def test_replica_in_its_first_sync_is_not_promoted() -> None:
+    scenario = filled(1)
+    scenario.world.options["sync_delay"] = 60 * SECOND
+    restart(scenario, SECOND_SERVER, RedisDisk(scenario.world.address(FIRST)))
+    scenario.run_for(SECOND)
+    assert str(scenario.execute(1, "SENTINEL", "FAILOVER", "mymaster")).startswith("NOGOODSLAVE")
+    scenario.kill(FIRST)
+    scenario.until(lambda: "-failover-abort-no-good-slave" in events(scenario), 5 * SECOND)
+    assert scenario.world.leader() == FIRST
+
+
+def test_replica_that_restarts_empty_after_its_selection_is_not_promoted() -> None:
+    scenario = filled(1)
+    scenario.kill(FIRST)
+
+    def lose_replica(leader: int) -> None:
+        scenario.master(leader).replicas[f"10.0.0.{SECOND_SERVER}:6379"].link.drop()
+        empty = RedisDisk(scenario.world.address(FIRST))
+        scenario.world.scheduler.after(0, restart, scenario, SECOND_SERVER, empty)
+
+    scenario.world.event_triggers["+failover-state-select-slave"] = lose_replica
+    scenario.run_for(5 * SECOND)
+    assert scenario.world.leader() == FIRST
+
+
+@pytest.mark.parametrize("snapshot", [False, True])
+def test_servers_that_restart_with_their_data_are_promoted_and_demoted(snapshot: bool) -> None:
+    scenario = filled(1)
+    scenario.run_for(2 * SECOND)
+    for sid in (FIRST, SECOND_SERVER):
+        scenario.kill(sid)
+        scenario.world.redis_disks[sid].roll_back(1, snapshot)
+    scenario.world.start(SECOND_SERVER)
+    scenario.until_switched(FIRST)
+    scenario.world.start(FIRST)
+    scenario.until(lambda: not scenario.world.disagreement(), 5 * SECOND)
+    assert not events(scenario) & {"+stranger", "+data-conflict"}
+
+
+def test_empty_server_at_a_known_address_becomes_a_replica() -> None:
+    scenario = filled(1)
+    disk = RedisDisk(None)
+    disk.config_file = "other.conf"
+    restart(scenario, SECOND_SERVER, disk)
+    scenario.until(lambda: b"ours" in disk.data, 25 * SECOND)
+
+
+@pytest.mark.parametrize("evidence", ["file", "snapshot", "writes"])
+def test_stranger_is_neither_reconfigured_nor_promoted(evidence: str) -> None:
+    scenario = filled(2)
+    disk = foreign_disk(config_file="other.conf" if evidence == "file" else "redis.conf")
+    disk.position = ("f" * 40, 1 << 30) if evidence == "snapshot" else None
+    scenario.world.options["keeps_data"] = evidence != "writes"
+    restart(scenario, THIRD_SERVER, disk)
+    send(scenario, THIRD_SERVER, "SET", "foreign", 1)
+    scenario.run_for(11 * SECOND)
+    assert "+stranger" in events(scenario)
+    listed = scenario.execute(1, "SENTINEL", "REPLICAS", "mymaster")
+    assert isinstance(listed, list)
+    assert len(listed) == 1
+    scenario.kill(FIRST)
+    scenario.until(lambda: "+failover-end" in events(scenario), 3 * SECOND)
+    scenario.run_for(100 * MILLISECOND)
+    assert (scenario.world.leader(), scenario.server(THIRD_SERVER).master, disk.data) == (SECOND_SERVER, None, FOREIGN)
+
+
+def test_strangers_with_their_own_replication_are_left_alone() -> None:
+    """Each of the two is a stranger to one sentinel, which does not know the other's address."""
+    scenario = filled(3)
+    their_master, their_replica = THIRD_SERVER, THIRD_SERVER + 1
+    for sentinel, sid in ((1, their_master), (2, their_replica)):
+        known = scenario.master(sentinel).replicas[f"10.0.0.{sid}:6379"]
+        scenario.monitor(sentinel).topology.remove_replica(known)
+    scenario.kill(3)
+    restart(scenario, their_master, foreign_disk())
+    restart(scenario, their_replica, foreign_disk(scenario.world.address(their_master)))
+    scenario.run_for(22 * SECOND)
+    assert all("+stranger" in scenario.event_names(sentinel) for sentinel in (1, 2))
+    assert [scenario.world.redis_disks[sid].data for sid in (their_master, their_replica)] == [FOREIGN, FOREIGN]
+
+
+@pytest.mark.parametrize("written", [False, True])
+def test_returning_master_keeps_its_data_if_the_new_one_restarted_empty(written: bool) -> None:
+    scenario = filled(1)
+    scenario.kill(FIRST)
+    scenario.until_switched(FIRST)
+    restart(scenario, SECOND_SERVER, RedisDisk(None))
+    scenario.run_for(SECOND)
+    if written:
+        send(scenario, SECOND_SERVER, "SET", "new", 1)
+        scenario.run_for(10 * SECOND)
+    scenario.world.start(FIRST)
+    scenario.run_for(11 * SECOND)
+    assert scenario.event_names(1).count("+data-conflict") == 1
+    assert b"ours" in scenario.world.redis_disks[FIRST].data
+    send(scenario, FIRST, "REPLICAOF", *scenario.world.address(SECOND_SERVER))
+    scenario.until(lambda: not scenario.world.disagreement(), SECOND)
