@@ -29,9 +29,9 @@ def watching(folder: Path, master: DataServer, prefix: list[str]) -> SentinelNod
 def wait_connected(master: DataServer) -> None:
     def connected() -> bool:
         with master.client() as client:
-            return len([found for found in client.client_list() if found["name"].startswith("sentinel-")]) == 2
+            return len([found for found in client.client_list() if found["name"].endswith(("-cmd", "-pubsub"))]) == 2
 
-    wait_until(connected, TIMEOUT, "the sentinel has both its connections")
+    wait_until(connected, TIMEOUT, "the sentinel has its command connection and its subscription")
 
 
 def drop_clients(master: DataServer) -> None:

@@ -156,6 +156,16 @@ def test_coordinated_failover_loses_nothing_if_the_pause_ends_before_the_promoti
     check_writes(scenario)
 
 
+def test_reset_during_a_handover_restores_the_master() -> None:
+    scenario = patient()
+    scenario.server(FIRST).denied = {b"CLIENT|PAUSE"}
+    stall_stream(scenario)
+    fail_over(scenario, "COORDINATED")
+    scenario.until(lambda: scenario.server(FIRST).master)
+    assert scenario.execute(1, "SENTINEL", "RESET", "mymaster") == 1
+    scenario.until(lambda: scenario.server(FIRST).master is None, SECOND)
+
+
 def test_master_that_is_marked_down_refuses_only_a_coordinated_failover() -> None:
     scenario = Scenario(quorum=3, writers=0)
     scenario.kill(3)

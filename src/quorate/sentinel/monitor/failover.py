@@ -189,9 +189,9 @@ class Failover:
             found = candidates(master, self._parameters, self._env.now())
             found.sort(key=lambda one: (one.info_at < started_at, failed and one is first))
             if master.handover:
-                # The master works, so it is not given up for a server that is detached or has just failed to reply.
-                found = [one for one in found if self._switchover.attached(one)]
-                found = [one for one in found if one is not first or one.info_at >= started_at]
+                # The master works, so it is not given up for a server that is detached or does not reply.
+                recent = started_at - POLL_MAX * MILLISECOND
+                found = [one for one in found if self._switchover.attached(one) and one.info_at >= recent]
             if found:
                 self.choose(found[0])
             else:
@@ -406,6 +406,12 @@ class Failover:
         self._topology.switch(self._master, address)
 
     # ---- Abort
+
+    def drop(self) -> None:
+        """End any failover without an event. A master that is in the middle of a handover accepts writes again."""
+        if self._master.failover_state not in (RECONF_SLAVES, UPDATE_CONFIG):
+            self._switchover.cancel()
+        self._state.clear()
 
     def abort(self, event: str, retry_ms: int | None = None) -> None:
         """Abort the failover before the promotion.

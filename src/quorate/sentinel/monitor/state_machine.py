@@ -65,7 +65,7 @@ class MasterStateMachine:
         persistence = services.persistence
         self._master = master
         self._services = services
-        self._state = state = FailoverState(master, env, tilt)
+        state = FailoverState(master, env, tilt)
         self._odown = OdownDetector(
             master, topology.masters, env, config, parameters, events, tilt, epochs, heartbeat, self
         )
@@ -140,7 +140,7 @@ class MasterStateMachine:
 
     def reset(self) -> None:
         """Drop any election or failover in progress, and cancel all timers."""
-        self._state.clear()
+        self._failover.drop()
         self._odown.stop()
         self._election.stop()
 

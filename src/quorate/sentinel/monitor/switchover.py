@@ -118,7 +118,7 @@ class Switchover:
         attached = [replica for replica in found if self.attached(replica)]
         connected = [replica for replica in attached if replica.master_link_up]
         if not connected and not self._lossless:
-            working = master.link.usable and master.role_reported != SLAVE
+            working = master.info_at >= master.failover_start_at and master.role_reported != SLAVE
             return next(iter(attached if working else found), None)
         same_priority = [replica for replica in connected if replica.priority == connected[0].priority]
         return min(same_priority, key=lambda replica: len(self._incompatible(replica)), default=None)
