@@ -17,7 +17,7 @@ These modules of ``monitor`` turn a failure into a new master:
    once ``quorum`` sentinels agree.
 4. ``election`` increments the epoch, and requests votes with the same command. Each sentinel has one vote per epoch,
    and saves it before it replies. The winner needs a majority of all known sentinels, and at least ``quorum`` votes.
-5. ``failover`` promotes the replica that ``replica_selection`` picks, and reconfigures the others, ``parallel-syncs``
+5. ``failover`` promotes the replica that ``replicas.selection`` picks, and reconfigures the others, ``parallel-syncs``
    at a time. ``strict`` adds a mode that loses no write that WAIT acknowledged. ``switchover`` handles a planned
    failover, which loses no write at all.
 6. The new configuration carries the epoch of the election. Hellos spread it, the highest epoch wins everywhere, and

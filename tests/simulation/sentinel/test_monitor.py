@@ -3,7 +3,7 @@
 from tests.simulation.sentinel.scenario import FIRST, Scenario
 
 from quorate.sentinel.commands.sentinel_set import set_options
-from quorate.sentinel.monitor.replica_selection import candidates
+from quorate.sentinel.monitor.replicas.selection import candidates
 
 
 def test_replicas_are_ranked_by_priority_then_offset() -> None:

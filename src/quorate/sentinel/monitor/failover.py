@@ -21,7 +21,6 @@ from quorate.common.environment import MILLISECOND, Environment
 from quorate.sentinel.config.debug_parameters import DebugParameters
 from quorate.sentinel.config.model import SentinelConfig
 from quorate.sentinel.monitor import replicaof
-from quorate.sentinel.monitor.data_guard import promotable, would_lose_data
 from quorate.sentinel.monitor.events import NOTICE, WARNING, Events
 from quorate.sentinel.monitor.failover_state import FailoverState
 from quorate.sentinel.monitor.heartbeat import Heartbeat
@@ -44,7 +43,8 @@ from quorate.sentinel.monitor.instances import (
     RedisReplica,
 )
 from quorate.sentinel.monitor.persistence import Persistence
-from quorate.sentinel.monitor.replica_selection import candidates
+from quorate.sentinel.monitor.replicas.data_guard import promotable, would_lose_data
+from quorate.sentinel.monitor.replicas.selection import candidates
 from quorate.sentinel.monitor.resolver import Endpoint, HostResolver
 from quorate.sentinel.monitor.strict import StrictSelection
 from quorate.sentinel.monitor.switchover import Switchover

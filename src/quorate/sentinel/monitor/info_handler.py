@@ -21,7 +21,6 @@ from quorate.common.environment import MILLISECOND, Environment
 from quorate.sentinel.config.debug_parameters import DebugParameters
 from quorate.sentinel.config.model import SentinelConfig
 from quorate.sentinel.monitor import replicaof, replication_ids
-from quorate.sentinel.monitor.data_guard import DataGuard, promotable
 from quorate.sentinel.monitor.events import NOTICE, VERBOSE, Events
 from quorate.sentinel.monitor.heartbeat import INFO_PERIOD_FAST, Heartbeat
 from quorate.sentinel.monitor.instances import (
@@ -39,6 +38,7 @@ from quorate.sentinel.monitor.instances import (
     RedisReplica,
 )
 from quorate.sentinel.monitor.persistence import Persistence
+from quorate.sentinel.monitor.replicas.data_guard import DataGuard, promotable
 from quorate.sentinel.monitor.resolver import Endpoint, HostResolver
 from quorate.sentinel.monitor.state_machine import MasterStateMachine
 from quorate.sentinel.monitor.strict import FENCE_ADDRESS, FENCE_DURATION_MAX, FenceGuard

@@ -29,7 +29,7 @@ from quorate.sentinel.monitor.hello import HelloPublisher
 from quorate.sentinel.monitor.instances import FAILOVER_IN_PROGRESS, NO_FAILOVER, S_DOWN, Master, RedisReplica
 from quorate.sentinel.monitor.objective_down import OdownDetector
 from quorate.sentinel.monitor.persistence import Persistence
-from quorate.sentinel.monitor.replica_selection import candidates
+from quorate.sentinel.monitor.replicas.selection import candidates
 from quorate.sentinel.monitor.resolver import Endpoint, HostResolver
 from quorate.sentinel.monitor.tilt import Tilt
 from quorate.sentinel.monitor.topology import Topology

@@ -14,8 +14,8 @@ is that of Redis Sentinel: lowest priority number, highest offset, smallest run 
 
 from quorate.common.environment import MILLISECOND
 from quorate.sentinel.config.debug_parameters import DebugParameters
-from quorate.sentinel.monitor.data_guard import promotable
 from quorate.sentinel.monitor.instances import O_DOWN, S_DOWN, Master, RedisReplica
+from quorate.sentinel.monitor.replicas.data_guard import promotable
 
 
 def candidates(master: Master, parameters: DebugParameters, now: int) -> list[RedisReplica]:
