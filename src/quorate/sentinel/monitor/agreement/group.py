@@ -4,7 +4,7 @@ from collections.abc import Callable
 from logging import getLogger
 from typing import Protocol
 
-from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.common.environment import MILLISECOND, Environment
 from quorate.errors import RemoteProtocolError, UsageError
 from quorate.sentinel.config.agreement_state import COMMAND, VALUE_MAX, AgreementState, Snapshot
 from quorate.sentinel.config.debug_parameters import DebugParameters
@@ -34,6 +34,16 @@ class AgreementListener(Protocol):
         """Handle a change of ``leading`` or ``leader``. Between two terms, ``leading`` is False once."""
 
 
+class Transport(Protocol):
+    """The services that the agreements of all masters share."""
+
+    def send(self, agreement: "Agreement", sentinel_id: str, packet: bytes) -> None:
+        """Queue a packet."""
+
+    def tick_at(self, deadline: int, agreement: "Agreement") -> None:
+        """Call ``agreement.tick(deadline)`` at that time."""
+
+
 class Agreement:
     """This sentinel's part in the agreement of one master."""
 
@@ -45,15 +55,16 @@ class Agreement:
         env: Environment,
         parameters: DebugParameters,
         persistence: Persistence,
-        send: Callable[["Agreement", str, bytes], None],
+        transport: Transport,
     ) -> None:
-        """Resume from the state in the master's configuration. ``send`` queues a packet for a sentinel id."""
+        """Resume from the state in the master's configuration."""
         self.master = master
         self._listener = listener
         self._my_id = my_id
         self._env = env
         self._persistence = persistence
-        self._send = send
+        self._send = transport.send
+        self._tick_at = transport.tick_at
         self.channels: dict[str, Channel] = {}
         """The channels by sentinel id."""
         self._rules = VoterRules(master, my_id, env, parameters, self.channels)
@@ -72,8 +83,7 @@ class Agreement:
         self._proposals: dict[int, Callable[[bool], None]] = {}
         self._leader_seen_at = env.now()
         self._reported = ""
-        self._timer: Timer | None = None
-        self._timer_at = 0
+        self._deadline: int | None = None
         self._drain_scheduled = self._review_due = self._save_failed = self._closed = False
         state = master.config.agreement
         if state is not None and state.owner != my_id:
@@ -164,8 +174,7 @@ class Agreement:
         """Stop. The listener and the callbacks of proposals are not called any more."""
         self._closed = True
         self.leading, self.leader = False, ""
-        if self._timer is not None:
-            self._timer.cancel()
+        self._deadline = None
 
     def _become(self, state: AgreementState | None) -> None:
         """Replace the member, and end all sessions, because they belong to the old one."""
@@ -319,16 +328,17 @@ class Agreement:
         if changed and peer.outbox.issued > peer.outbox.durable:
             self._await_save(replica)
         deadline = peer.deadline()
-        if self._timer is None or deadline < self._timer_at:
-            if self._timer is not None:
-                self._timer.cancel()
-            self._timer, self._timer_at = self._env.call_at(deadline, self._tick), deadline
+        if self._deadline is None or deadline < self._deadline:
+            self._deadline = deadline
+            self._tick_at(deadline, self)
 
-    def _tick(self) -> None:
-        self._timer = None
-        if self.replica is not None:
-            self.replica.peer.tick(self._env.now())
-            self._drain()
+    def tick(self, deadline: int) -> None:
+        """Handle the end of a timer, unless another one has replaced it."""
+        if deadline == self._deadline:
+            self._deadline = None
+            if self.replica is not None:
+                self.replica.peer.tick(self._env.now())
+                self._drain()
 
     def _await_save(self, replica: Replica) -> None:
         """Tell the core once the state of the last drain is on disk. Until then, it holds back its responses."""

@@ -49,6 +49,8 @@ class Agreements:
         self.by_master: dict[Master, Agreement] = {}
         self._queued: dict[str, list[tuple[Agreement, bytes]]] = {}
         """The packets to send, by sentinel id."""
+        self._due: dict[int, list[Agreement]] = {}
+        """The agreements that wait for each instant. One timer serves them all, so that their packets are batched."""
         self._timer: Timer | None = None
         self._stopped = False
 
@@ -57,7 +59,7 @@ class Agreements:
     def join(self, master: Master, listener: AgreementListener) -> Agreement:
         """Take part in the agreement of a strict master, with the saved state if there is one."""
         agreement = self.by_master[master] = Agreement(
-            master, listener, self._config.my_id, self._env, self._parameters, self._persistence, self._send
+            master, listener, self._config.my_id, self._env, self._parameters, self._persistence, self
         )
         if self._timer is None:
             self._schedule_poll()
@@ -101,6 +103,15 @@ class Agreements:
         for agreement in self.by_master.values():
             agreement.poll()
 
+    def tick_at(self, deadline: int, agreement: Agreement) -> None:
+        if deadline not in self._due:
+            self._env.call_at(deadline, partial(self._tick, deadline))
+        self._due.setdefault(deadline, []).append(agreement)
+
+    def _tick(self, deadline: int) -> None:
+        for agreement in self._due.pop(deadline):
+            agreement.tick(deadline)
+
     def link_changed(self, link: InstanceLink) -> None:
         """Open or end the sessions on a link to a sentinel, which has just connected or disconnected."""
         for user in link.users:
@@ -133,7 +144,7 @@ class Agreements:
 
     # ---- Sending
 
-    def _send(self, agreement: Agreement, sentinel_id: str, packet: bytes) -> None:
+    def send(self, agreement: Agreement, sentinel_id: str, packet: bytes) -> None:
         if not self._queued:
             self._env.call_soon(self._flush)
         self._queued.setdefault(sentinel_id, []).append((agreement, packet))
