@@ -208,7 +208,16 @@ BUGS: Final = Catalog(
         Patch(Election, "_is_settling", _never),
         Patch(Election, "_rank", _at_once),
         issue="redis#2370",
-        options={"again": True},
+        options={
+            "again": True,
+            "strict": False,
+            "enabled": [],
+            "duration": 5 * SECOND,
+            "sentinels": 5,
+            "quorum": 3,
+            "think": 400 * MILLISECOND,
+            "residents": False,
+        },
     ),
     _bug(
         "old-master-stays",

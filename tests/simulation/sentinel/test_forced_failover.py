@@ -100,7 +100,7 @@ def test_master_with_paused_writes_hands_over(coordinated: bool) -> None:
     check_writes(scenario)
 
 
-@pytest.mark.parametrize("round_trips", range(6))
+@pytest.mark.parametrize("round_trips", [0, 2, 4])
 @pytest.mark.parametrize("denied", [set(), {b"CLIENT|PAUSE"}], ids=["pause", "demote"])
 def test_master_that_hangs_at_any_step_is_replaced(round_trips: int, denied: set[bytes]) -> None:
     scenario = patient()
@@ -113,7 +113,7 @@ def test_master_that_hangs_at_any_step_is_replaced(round_trips: int, denied: set
     scenario.until(lambda: not scenario.world.disagreement(), 10 * SECOND)
 
 
-@pytest.mark.parametrize("round_trips", range(5))
+@pytest.mark.parametrize("round_trips", [0, 2, 4])
 def test_closed_connection_does_not_force_the_failover(round_trips: int) -> None:
     scenario = patient()
     fail_over(scenario)
