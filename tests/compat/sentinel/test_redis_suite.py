@@ -33,6 +33,8 @@ SHORT_ASSERTIONS = 95
 SECONDS = 600.0
 DIFFERENT = {
     "Sentinel command flag infrastructure works correctly": "COMMAND lists only the commands of Redis 7.0",
+    "Failover fails and times out": "a coordinated failover does not need PSYNC at the replica, so it succeeds",
+    "Coordinated failover tolerates old primary command link disconnect": "the failover ends before the test cuts it",
 }
 """The tests of the newer suites that fail on purpose, with the reasons. A failure would end the rest of their unit."""
 
