@@ -1,9 +1,10 @@
-"""The TLA+ specifications in spec/: Zab, and changes of the list of Consul servers.
+"""The TLA+ specifications in spec/: Zab, changes of the list of Consul servers, and Sentinel's strict mode.
 
 TLC finds no violation in them and detects planted bugs. It accepts the traces of simulated members as behaviours of
 Zab, and rejects tampered traces.
 """
 
+import re
 import shutil
 from collections.abc import Sequence
 from functools import cache
@@ -141,6 +142,107 @@ def test_planted_server_list_bug_loses_a_write(tmp_path: Path, old: str, new: st
     (tmp_path / "ServerList.tla").write_text(text.replace(old, new))
     (tmp_path / "ServerList.cfg").write_text(config[: config.index("INVARIANTS")] + "INVARIANT Durability\n")
     assert tlc.run(tmp_path / "ServerList.tla", tmp_path / "ServerList.cfg").violated == "Durability"
+
+
+# ---- Sentinel's strict mode
+
+
+def explore_in_sync_set(folder: Path, tasks: str, bounds: str, old: str = "", new: str = "") -> tlc.TlcResult:
+    """Run TLC on InSyncSet.tla with ``old`` replaced. With a replacement, only a lost write counts as a violation.
+
+    ``bounds`` has the number of servers (2 or 3), and the limits on epochs, writes, restarts and tasks.
+    """
+    text, config = ((SPEC / f"InSyncSet.{extension}").read_text() for extension in ("tla", "cfg"))
+    if old:
+        assert text.count(old) == 1, f"{old!r} is not in the specification once"
+        text, config = text.replace(old, new), config.replace("    OnlyMembers\n", "")
+    servers, *limits = bounds.split()
+    if servers == "2":
+        config = config.replace(", c}", "}").replace("SYMMETRY Symmetry\n", "")
+    for name, bound in zip(("Epoch", "Writes", "Restarts", "Tasks"), limits, strict=True):
+        config = re.sub(rf"Max{name} = \d+", f"Max{name} = {bound}", config)
+    names = ", ".join(f'"{task}"' for task in tasks.split())
+    (folder / "InSyncSet.tla").write_text(text)
+    (folder / "InSyncSet.cfg").write_text(re.sub(r" Tasks = \{.*\}", f" Tasks = {{{names}}}", config))
+    return tlc.run(folder / "InSyncSet.tla", folder / "InSyncSet.cfg", timeout=3600)
+
+
+ALL_TASKS = "join leave failover handover"
+
+
+@pytest.mark.parametrize(
+    "bounds",
+    [
+        "3 1 1 0 2",
+        pytest.param("3 1 1 1 2", marks=pytest.mark.soak),
+        pytest.param("3 2 1 0 2", marks=pytest.mark.soak),
+        pytest.param("2 2 1 1 2", marks=pytest.mark.soak),
+        pytest.param("2 1 2 1 3", marks=pytest.mark.soak),
+        pytest.param("2 3 1 0 1", marks=pytest.mark.soak),
+        pytest.param("3 1 2 0 3", marks=pytest.mark.soak),
+    ],
+)
+def test_in_sync_set_keeps_acknowledged_writes(tmp_path: Path, bounds: str) -> None:
+    outcome = explore_in_sync_set(tmp_path, ALL_TASKS, bounds)
+    assert outcome.violated == ""
+    assert outcome.distinct > 1000
+
+
+IN_SYNC_SET_BUGS = {
+    "a failover fences only some replicas": ("failover", "3 1 1 0 1", "l.view.replicas = DOMAIN l.fenced", "TRUE"),
+    "a leader ignores a higher epoch": ("failover", "3 2 1 0 1", "redis[s].epoch <= e", "TRUE"),
+    "a failover ignores the floor": ("failover", "3 1 1 0 2", "l.fenced[m], l.view.floor)", "l.fenced[m], 0)"),
+    "a restarted server stays a member": ("failover", "3 1 1 1 1", ".claimed /\\ Alive(m)", ".claimed"),
+    "a replica leaves with its link": (
+        "leave failover",
+        "3 1 1 0 2",
+        "IF closing THEN Unlinked(redis, s) ELSE redis",
+        "redis",
+    ),
+    "a replica leaves with the password": ("leave failover", "3 1 1 0 2", ", ![e].password = NewPassword(e)]", "]"),
+    "a replica leaves without a floor": ("leave failover", "3 1 1 0 2", ", !.floor = offset]", "]"),
+    "a failover promotes a lower offset": (
+        "failover",
+        "3 1 1 0 1",
+        "~Reached(n, l.fenced[n], l.fenced[m].offset + 1)",
+        "TRUE",
+    ),
+    "a handover does not wait": (
+        "handover",
+        "3 1 1 0 1",
+        "Reached(m, Position(m.server), l.fenced[old].offset)",
+        "TRUE",
+    ),
+    "a claim keeps earlier claims": ("failover", "3 2 1 0 1", ".claimed = {e}]", ".claimed = @ \\cup {e}]"),
+    "a deposed leader commits": ("failover", "3 2 1 0 1", "leader[e].view = agreed", "TRUE"),
+    "a restart keeps the password": (
+        "failover",
+        "3 1 1 1 1",
+        "accepts |-> NoPassword, sends",
+        "accepts |-> @.accepts, sends",
+    ),
+    "a new master keeps the password": (
+        "handover failover",
+        "3 1 1 0 3",
+        "           NewPassword(e))",
+        "leader[e].password)",
+    ),
+    "a server joins before the promotion": (
+        "join failover",
+        "3 1 2 0 3",
+        "redis[master.server].upstream = IsMaster",
+        "TRUE",
+    ),
+    "offsets of another history count": ("join failover", "3 1 2 0 3", "position.id # m.foreign /\\ ", ""),
+}
+"""The tasks, the bounds and the replacement of each bug. The first four also run outside ``make soak``."""
+
+
+@pytest.mark.parametrize(
+    "bug", [pytest.param(bug, marks=pytest.mark.soak if n >= 4 else ()) for n, bug in enumerate(IN_SYNC_SET_BUGS)]
+)
+def test_planted_in_sync_set_bug_loses_a_write(tmp_path: Path, bug: str) -> None:
+    assert explore_in_sync_set(tmp_path, *IN_SYNC_SET_BUGS[bug]).violated in ("OnMember", "OnMaster")
 
 
 # ---- Traces
