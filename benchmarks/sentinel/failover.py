@@ -73,13 +73,17 @@ def _round(fleet: Fleet, events: Sequence[Events], writer: Writer) -> Round:
 
 
 def _rejoin(fleet: Fleet, old: DataServer) -> None:
-    """Make ``old`` a replica. Redis Sentinel would take ten seconds to do so, and may fail over again meanwhile."""
+    """Make ``old`` a replica. Redis Sentinel would take ten seconds to do so, and may fail over again meanwhile.
+
+    In strict mode, only the sentinels can attach a replica.
+    """
     target: Address | None = None
 
     def condition() -> bool:
         nonlocal target
         master = fleet.master()
-        if master is not old and master.address != target and old.try_execute("REPLICAOF", *master.address):
+        misplaced = not fleet.strict and master is not old and master.address != target
+        if misplaced and old.try_execute("REPLICAOF", *master.address):
             target = master.address
         return master is old or old.follows(master.address)
 

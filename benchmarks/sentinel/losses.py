@@ -8,9 +8,9 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from tests.faults.chaos.sentinel.scenarios import CASES, SENTINELS, SERVERS, STRICT, Result, run
+from tests.faults.chaos.sentinel.scenarios import CASES, Result, processes, run
 from tests.support.namespaces import Network
-from tests.support.redis import OURS, REDIS
+from tests.support.redis import OURS, REDIS, STRICT
 
 KINDS = (REDIS, OURS, STRICT)
 TITLES = {REDIS: "redis-sentinel", OURS: "Quorate", STRICT: "Quorate, strict"}
@@ -26,7 +26,7 @@ def measure(rounds: int, folder: Path, cases: Sequence[str] = ()) -> Results:
             for wait in WAITS:
                 for kind in KINDS:
                     directory = folder / f"{number}-{case.replace(' ', '-')}-{wait}-{kind}"
-                    with Network(SERVERS + SENTINELS) as network:
+                    with Network(processes(case)) as network:
                         result = run(case, kind, wait, directory, network)
                     all_results.setdefault((case, kind, wait), []).append(result)
                     print(f"# {result}", file=sys.stderr, flush=True)

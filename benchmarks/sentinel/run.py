@@ -12,12 +12,13 @@ import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
-from tests.support.redis import OURS, REDIS, why_no
+from tests.support.redis import OURS, REDIS, STRICT, why_no
 
 from benchmarks import report
 from benchmarks.sentinel import failover, footprint, losses
 
 KINDS = (OURS, REDIS)
+FAILOVER_KINDS = (OURS, STRICT, REDIS)
 DOWN_AFTER_MS = (200, 500, 1000)
 MASTERS = (1, 100, 1000)
 
@@ -52,12 +53,12 @@ def main() -> int:
 
 
 def _failover(rounds: int, down_after_ms: list[int], folder: Path) -> tuple[str, report.Plot]:
-    """Run two alternating batches per implementation, so that background load affects both equally."""
+    """Run two alternating batches per implementation, so that background load affects all equally."""
     results: dict[int, dict[str, list[failover.Round]]] = {}
     for milliseconds in down_after_ms:
-        kinds = results[milliseconds] = {kind: [] for kind in KINDS}
+        kinds = results[milliseconds] = {kind: [] for kind in FAILOVER_KINDS}
         for batch, count in enumerate((rounds - rounds // 2, rounds // 2)):
-            for kind in KINDS:
+            for kind in FAILOVER_KINDS:
                 if count:
                     directory = folder / f"{milliseconds}-{batch}-{kind}"
                     failover.measure(kind, milliseconds, count, directory, kinds[kind])

@@ -6,8 +6,9 @@
         fleet.switched(old)  # every sentinel reports another master
 
 ``REDIS`` is Debian's Redis 7.0.15 (scripts/redis), ``REDIS_8`` is Redis 8.8 (scripts/databases), ``VALKEY`` is
-Valkey 9.1 (scripts/valkey), and ``OURS`` is Quorate, which has no data server. ``Fleet(servers=...)`` chooses the data
-servers. The processes use free ports, are awaited by polling a condition, and are killed by PID.
+Valkey 9.1 (scripts/valkey), and ``OURS`` is Quorate, which has no data server. ``STRICT`` is Quorate in strict mode,
+with servers that are set up for it. ``Fleet(servers=...)`` chooses the data servers. The processes use free ports, are
+awaited by polling a condition, and are killed by PID.
 """
 
 import contextlib
@@ -27,7 +28,10 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 from tests.support.processes import ROOT, ServerProcess, free_ports, wait_until
 
+from quorate.simulation.sentinel.persistence import SENTINEL_PASSWORD, STRICT_USERS
+
 REDIS, REDIS_8, VALKEY, OURS = "redis", "redis-8", "valkey", "quorate"
+STRICT = "quorate-strict"
 SENTINELS = (REDIS, VALKEY, OURS)
 MASTER_NAME = "mymaster"
 TIMEOUT_S = 60.0
@@ -66,7 +70,7 @@ def server_command(kind: str, config: Path) -> list[str]:
 
 
 def sentinel_command(kind: str, config: Path) -> list[str]:
-    if kind == OURS:
+    if kind in (OURS, STRICT):
         return [sys.executable, "-m", "quorate", "sentinel", str(config)]
     return [*server_command(kind, config), "--sentinel"]
 
@@ -322,6 +326,9 @@ class Fleet:
             lines: Returns additional sentinel.conf lines for a kind of sentinel.
             place: Returns the host and command prefix of process N (data servers first), for network namespaces.
         """
+        self.strict = STRICT in sentinels
+        if self.strict:
+            settings = {**{f"user {name}": rules for name, rules in STRICT_USERS.items()}, **(settings or {})}
         self.servers: list[DataServer] = []
         for index in range(1 + replicas):
             host, prefix = place(index)
@@ -333,6 +340,13 @@ class Fleet:
             f"sentinel down-after-milliseconds {MASTER_NAME} {down_after_ms}",
             f"sentinel failover-timeout {MASTER_NAME} {failover_timeout_ms}",
         ]
+        if self.strict:
+            watched += [
+                f"sentinel consistency strict {MASTER_NAME}",
+                f"sentinel auth-user {MASTER_NAME} quorate-sentinel",
+                f"sentinel auth-pass {MASTER_NAME} {SENTINEL_PASSWORD}",
+                *[f"sentinel known-replica {MASTER_NAME} {one.host} {one.port}" for one in self.servers[1:]],
+            ]
         self.sentinels: list[SentinelNode] = []
         for index, kind in enumerate(sentinels):
             host, prefix = place(len(self.servers) + index)

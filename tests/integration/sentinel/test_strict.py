@@ -1,57 +1,51 @@
-"""``consistency strict`` with real servers whose CONFIG REWRITE fails. tests/simulation/sentinel has more cases."""
+"""Strict mode with real servers: its set-up check, and SENTINEL RECOVER. tests/faults/chaos has the failovers."""
 
-import shutil
 from pathlib import Path
 
 import pytest
+import redis
 from tests.support.processes import wait_until
-from tests.support.redis import MASTER_NAME, OURS, REDIS, TIMEOUT_S, VALKEY, Fleet, server_command, why_no
+from tests.support.redis import MASTER_NAME, REDIS, REDIS_8, STRICT, TIMEOUT_S, VALKEY, Fleet, why_no
 
-pytestmark = pytest.mark.parametrize("kind", [REDIS, pytest.param(VALKEY, marks=pytest.mark.soak)])
+pytestmark = pytest.mark.parametrize(
+    "kind", [REDIS, pytest.param(REDIS_8, marks=pytest.mark.soak), pytest.param(VALKEY, marks=pytest.mark.soak)]
+)
 
 
-def strict(folder: Path, kind: str) -> Fleet:
+def strict(folder: Path, kind: str, settings: dict[str, str]) -> Fleet:
     if reason := why_no(kind):
         pytest.skip(reason)
-    return Fleet(folder, [OURS], 1, kind, lines=lambda _kind: [f"sentinel consistency strict {MASTER_NAME}"])
+    return Fleet(folder, [STRICT], 1, kind, settings=settings)
 
 
-def written(fleet: Fleet) -> None:
-    with fleet.ready().client(single_connection_client=True) as connection:
-        connection.set("key", "value")
-        assert connection.wait(1, 4000) == 1
+def test_server_that_any_client_can_replicate_is_reported(kind: str, tmp_path: Path) -> None:
+    with strict(tmp_path, kind, {"user default": "on nopass ~* &* +@all"}) as fleet:
+        expected = "the rules of its user 'default' must end with -psync -sync -config|rewrite -acl|save"
+        wait_until(lambda: expected in fleet.sentinels[0].log(), TIMEOUT_S, "the sentinel reports the user")
+        assert fleet.servers[0].execute("ACL", "GETUSER", "quorate-replica")[2:4] == ["passwords", []]
 
 
-def test_write_error_blocks_the_failover(kind: str, tmp_path: Path) -> None:
-    fleet = strict(tmp_path, kind)
-    (old, replica), (sentinel,) = fleet.servers, fleet.sentinels
-    folder = tmp_path / "etc"
-    folder.mkdir()
-    replica.process.command = server_command(kind, replica.config.rename(folder / "server.conf"))
-    with fleet:
-        written(fleet)
-        shutil.rmtree(folder)  # This causes a write error even for root.
-        old.kill()
-        wait_until(
-            lambda: "cannot save its fence" in sentinel.log() or sentinel.master_address() != old.address,
-            TIMEOUT_S,
-            "the sentinel decides",
-        )
+def test_data_outlasts_a_restart_of_all_servers_until_the_operator_names_a_master(kind: str, tmp_path: Path) -> None:
+    with strict(tmp_path, kind, {}) as fleet:
+        (old, replica), (sentinel,) = fleet.servers, fleet.sentinels
+        with fleet.ready().client(single_connection_client=True, socket_timeout=None) as connection:
+            connection.set("key", "value")
+            assert connection.wait(1, int(TIMEOUT_S * 1000)) == 1
+            with pytest.raises(redis.exceptions.NoPermissionError):
+                connection.config_rewrite()  # It would save the password.
+        replica.execute("SAVE")
+        sentinel.pause()
+        for server in fleet.servers:
+            server.kill()
+            server.start()
+        sentinel.resume()
+        wait_until(lambda: "SENTINEL RECOVER" in sentinel.log(), TIMEOUT_S, "the sentinel refuses to fail over")
         assert sentinel.master_address() == old.address
-        folder.mkdir()
-        assert fleet.switched(old).execute("GET", "key") == "value"
-
-
-def test_server_without_a_config_file_is_promoted_with_an_early_warning(kind: str, tmp_path: Path) -> None:
-    fleet = strict(tmp_path, kind)
-    (old, replica), (sentinel,) = fleet.servers, fleet.sentinels
-    settings = f"--port {replica.port} --bind {replica.host} --replicaof {old.host} {old.port}"
-    replica.process.command = [replica.command()[0], *settings.split(), "--dir", str(replica.folder)]
-    warning = "cannot save its role (it has no config file)"
-    with fleet:
-        written(fleet)
-        assert f"{replica.host}:{replica.port} {warning}" in sentinel.log()
-        old.kill()
-        assert fleet.switched(old).execute("GET", "key") == "value"
-        assert sentinel.log().count(f"{replica.port} {warning}") == 1
-        assert f"{old.port} {warning}" not in sentinel.log()
+        assert (old.execute("GET", "key"), replica.execute("GET", "key")) == (None, "value")
+        wait_until(
+            lambda: sentinel.try_execute("SENTINEL", "RECOVER", MASTER_NAME, *replica.address) == "OK",
+            TIMEOUT_S,
+            "the sentinel accepts SENTINEL RECOVER",
+        )
+        assert fleet.switched(old) is fleet.ready() is replica
+        assert old.execute("GET", "key") == "value"

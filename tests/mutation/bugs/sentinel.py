@@ -1,24 +1,29 @@
 """Planted bugs in Sentinel."""
 
 from collections.abc import Callable
-from functools import partial
 from typing import Any, Final
 
 from tests.mutation.bugs import Bug, Catalog, Patch
 
 from quorate.common.environment import MILLISECOND
-from quorate.sentinel.monitor import persistence, replication_ids
+from quorate.sentinel.monitor import persistence
 from quorate.sentinel.monitor.election import Election
 from quorate.sentinel.monitor.epochs import Epochs
 from quorate.sentinel.monitor.failover import Failover
 from quorate.sentinel.monitor.hello_handler import HelloHandler
 from quorate.sentinel.monitor.info_handler import InfoHandler
-from quorate.sentinel.monitor.instances import MASTER, Instance, Master, RedisReplica
+from quorate.sentinel.monitor.instances import MASTER, Master, RedisReplica
 from quorate.sentinel.monitor.persistence import Persistence
-from quorate.sentinel.monitor.strict import FenceGuard, StrictSelection
+from quorate.sentinel.monitor.strict import orders
+from quorate.sentinel.monitor.strict.in_sync_set import InSyncSet, SetMember
+from quorate.sentinel.monitor.strict.leader import Leader
+from quorate.sentinel.monitor.strict.servers import Servers
+from quorate.sentinel.monitor.strict.session import Session
 from quorate.sentinel.monitor.switchover import Switchover
 from quorate.sentinel.monitor.tilt import Tilt
+from quorate.sentinel.protocol.info_parser import ParsedInfo
 from quorate.simulation.engine.scheduler import SECOND
+from quorate.simulation.sentinel.options import REPLICA_GONE
 from quorate.simulation.sentinel.run import SIMULATION
 
 _record = persistence.record
@@ -26,6 +31,9 @@ _heard = HelloHandler.process
 _claims = InfoHandler._claims_to_be_master
 _beat = Tilt.beat
 _count = Election.count
+_successor = Leader._successor
+_commit = Leader._commit
+_claim = orders.claim
 
 
 def _reply_before_saved(self: Persistence, done: Callable[[str], None]) -> None:
@@ -77,24 +85,53 @@ def _only_the_promoted(self: InfoHandler, replica: RedisReplica, now: int) -> No
         _claims(self, replica, now)
 
 
-def _by_priority(self: StrictSelection) -> None:
-    failover = self._abort.__self__  # type: ignore[attr-defined]
-    failover.refresh(failover._select)
+def _same_password(self: Leader) -> str:
+    return "unchanged"
 
 
-def _all_are_there(self: StrictSelection, reached: list[RedisReplica]) -> str:
-    return ""
+def _without_fences(self: Leader) -> None:
+    successor = self._successor()
+    if isinstance(successor, str):
+        self._abort("-failover-abort-no-good-slave")
+    else:
+        self._succeed(successor[0], self._view.without(successor[0]), successor[1].info.offset)
 
 
-def _any_history(server: Instance, replid: str) -> int:
-    return server.offset
+def _among_the_reachable(self: Leader) -> tuple[SetMember, Session] | str:
+    view = self._view
+    self._view = view._replace(replicas=tuple(filter(self._servers.replica, view.replicas)))
+    found = _successor(self)
+    self._view = view
+    return found
 
 
-def _without_the_absent(self: StrictSelection, reached: list[RedisReplica]) -> str:
-    """Count only the replicas that were connected to the master in its last INFO."""
-    master = self._master
-    absent = [one for one in master.replicas.values() if one not in reached and f"ip={one.address.ip}," in master.info]
-    return ", ".join([str(replica.address) for replica in absent])
+def _by_priority(self: Leader) -> tuple[SetMember, Session] | str:
+    found = _successor(self)
+    if isinstance(found, str):
+        return found
+    replicas = [(member, session) for member in self._view.replicas if (session := self._servers.replica(member))]
+    return min(replicas, key=lambda one: one[1].info.priority)
+
+
+def _without_floor(self: Leader, value: InSyncSet, then: Callable[[], None] | None = None) -> None:
+    _commit(self, value._replace(floor=0), then)
+
+
+def _in_any_history(self: SetMember, info: ParsedInfo, offset: int) -> bool:
+    return info.intact and info.offset >= offset
+
+
+def _by_address(self: Servers, member: SetMember) -> Session | None:
+    session = self.at(member.host, member.port)
+    return session if session is not None and session.claimed else None
+
+
+def _closes_no_connection(group: str, epoch: int) -> orders.Order:
+    return tuple([words for words in _claim(group, epoch) if words[0] != "CLIENT"])
+
+
+def _only_if_lost(self: Leader, member: SetMember) -> bool:
+    return self._servers.lost(member)
 
 
 def _promote_without_waiting(self: Failover) -> None:
@@ -136,19 +173,32 @@ def _never(*arguments: Any) -> bool:
     return False
 
 
-_bug = partial(Bug, SIMULATION, without=("liar",))
+def _bug(name: str, description: str, *patches: Patch, options: dict[str, Any] | None = None, **more: Any) -> Bug:
+    """Define a bug, which is in the default mode unless ``options`` say otherwise."""
+    options = {"strict": False, **(options or {})}
+    return Bug(SIMULATION, name, description, *patches, without=("liar",), options=options, **more)
+
+
+def _strict(*enabled: str, **options: Any) -> dict[str, Any]:
+    """Return the options of a small strict deployment that meets only the given faults, and meets them often."""
+    return {
+        "strict": True,
+        "sentinels": 3,
+        "quorum": 2,
+        "replicas": 2,
+        "down_after": 500 * MILLISECOND,
+        "failover_timeout": 2 * SECOND,
+        "duration": 25 * SECOND,
+        "writers": 1,
+        "think": 100 * MILLISECOND,
+        "again": False,
+        "faults": 40,
+        "enabled": list(enabled),
+        **options,
+    }
+
 
 _CRASHES: Final = ("crash", "power", "blackout", "isolated")
-_STRICT: Final = {"strict": True, "keeps_data": True, "replicas": 2, "think": 20 * MILLISECOND, "faults": 20}
-_AMBUSH: Final = {
-    **_STRICT,
-    "enabled": ["ambush"],
-    "think": 200 * MILLISECOND,
-    "faults": 24,
-    "again": False,
-    "duration": 25 * SECOND,
-    "down_after": 200 * MILLISECOND,
-}
 _SHORT_TIMEOUTS: Final = {"down_after": 200 * MILLISECOND, "duration": 20 * SECOND, "faults": 15}
 
 BUGS: Final = Catalog(
@@ -232,45 +282,67 @@ BUGS: Final = Catalog(
         faults=("misled",),
     ),
     _bug(
-        "strict-by-priority",
-        "Strict mode selects by priority and does not fence.",
-        Patch(StrictSelection, "begin", _by_priority),
-        faults=("lagging",),
-        options={**_STRICT, "priorities": True},
+        "strict-same-password",
+        "The password does not change when a replica leaves the in-sync set.",
+        Patch(Leader, "_new_password", _same_password),
+        options=_strict("absence"),
+    ),
+    _bug(
+        "strict-link-stays",
+        "A replica that leaves the in-sync set keeps its link to the master.",
+        Patch(orders, "CLOSE_LINKS", ()),
+        options=_strict("absence"),
+    ),
+    _bug(
+        "strict-no-fence",
+        "A failover does not detach the replicas before it compares their offsets.",
+        Patch(Leader, "_fail_over", _without_fences),
+        options=_strict("unseen", delay=5 * MILLISECOND, think=5 * MILLISECOND, residents=True),
     ),
     _bug(
         "strict-without-some",
-        "Strict mode promotes although a missing replica may have more data.",
-        Patch(StrictSelection, "_missing", _all_are_there),
-        faults=("lagging",),
-        options={**_STRICT, "down_after": 200 * MILLISECOND},
+        "A failover proceeds although a missing member may have more data.",
+        Patch(Leader, "_successor", _among_the_reachable),
+        options=_strict("lagging"),
     ),
     _bug(
-        "strict-without-the-absent",
-        "Strict mode promotes without a replica that has disconnected from the master.",
-        Patch(StrictSelection, "_missing", _without_the_absent),
-        options={**_STRICT, "enabled": ["reunion"], "think": 100 * MILLISECOND, "again": False},
+        "strict-by-priority",
+        "A failover selects by priority instead of offset.",
+        Patch(Leader, "_successor", _by_priority),
+        options=_strict("lagging", priorities=True),
     ),
     _bug(
-        "fences-undone",
-        "Fences are removed although another server may have been promoted.",
-        Patch(FenceGuard, "may_follow", _always),
-        options=_AMBUSH,
+        "strict-no-floor",
+        "A member is promoted that lacks the writes which former members acknowledged.",
+        Patch(Leader, "_commit", _without_floor),
+        options=_strict("lagging", backlog=100, sync_delay=3 * SECOND, faults=80),
     ),
     _bug(
         "any-history",
         "Strict mode compares the offsets of different replication histories.",
-        Patch(replication_ids, "offset_in", _any_history),
-        options={
-            **_STRICT,
-            "enabled": ["lagging"],
-            "faults": 10,
-            "sync_delay": 3 * SECOND,
-            "sentinels": 3,
-            "quorum": 2,
-            "failover_timeout": 2 * SECOND,
-            "again": True,
-        },
+        Patch(SetMember, "has_reached", _in_any_history),
+        options=_strict(
+            "isolated", residents=True, sync_delay=3 * SECOND, wait=5 * MILLISECOND, delay=MILLISECOND // 5, faults=80
+        ),
+    ),
+    _bug(
+        "strict-restart-unnoticed",
+        "Members are identified by address, so a master that restarts with older data stays the master.",
+        Patch(Servers, "of", _by_address),
+        Patch(Servers, "restarted", _never),
+        options=_strict("rollback"),
+    ),
+    _bug(
+        "strict-stale-orders",
+        "A new leader does not close the connections of the old one, whose orders then run late.",
+        Patch(orders, "claim", _closes_no_connection),
+        options=_strict("late_order", "unseen", "switchover", residents=False, think=SECOND, faults=100),
+    ),
+    _bug(
+        "strict-absent-stays",
+        "A replica that is gone stays in the in-sync set, and blocks the failover.",
+        Patch(Leader, "_should_leave", _only_if_lost),
+        options=_strict(again=True, ending=REPLICA_GONE, duration=5 * SECOND, down_after=3 * SECOND, think=SECOND),
     ),
     _bug(
         "promotion-not-awaited",

@@ -25,6 +25,7 @@ FAULT_FREE = {
     "backlog": 1 << 20,
     "sync_delay": 0,
     "loading": 0,
+    "sync_loading": 0,
     "delay": 200 * MICROSECOND,
     "disk_latency": 500 * MICROSECOND,
     "split": 0.0,

@@ -7,6 +7,7 @@ import re
 
 from quorate.sentinel.commands import replies, sentinel_set
 from quorate.sentinel.monitor.instances import Instance, Master, age_ms
+from quorate.sentinel.monitor.monitor import NOT_STRICT
 from quorate.sentinel.protocol.resp import NULL_ARRAY, ReplyError, Value, parse_integer
 from quorate.sentinel.server.command_table import COMMANDS
 from quorate.sentinel.server.connection import Client
@@ -195,8 +196,42 @@ def failover(client: Client, arguments: list[bytes]) -> CommandResult:
     found = _master(client, arguments[0])
     if found is None:
         return NO_SUCH_MASTER
+    if strict := client.server.monitor.strict(found):
+        deferred = DeferredReply()
+        strict.failover(coordinated, not _is_sentinel(client), deferred.outcome)
+        return deferred
     error = client.server.monitor.failover(found, coordinated)
     return error_reply(error) if error else "OK"
+
+
+def _is_sentinel(client: Client) -> bool:
+    return re.fullmatch(rb"sentinel-\w{8}-cmd", client.name) is not None
+
+
+def recover(client: Client, arguments: list[bytes]) -> CommandResult:
+    """Handle SENTINEL RECOVER, which makes a server the strict master even if it lacks acknowledged writes."""
+    found, port = _master(client, arguments[0]), parse_integer(arguments[2])
+    if found is None:
+        return NO_SUCH_MASTER
+    if port is None or not 0 < port <= 65535:
+        return ReplyError("ERR Invalid port")
+    strict = client.server.monitor.strict(found)
+    if strict is None:
+        return ReplyError(NOT_STRICT)
+    deferred = DeferredReply()
+    strict.recover(_text(arguments[1]), port, not _is_sentinel(client), deferred.outcome)
+    return deferred
+
+
+def add_replica(client: Client, arguments: list[bytes]) -> CommandResult:
+    found, port = _master(client, arguments[0]), parse_integer(arguments[2])
+    if found is None:
+        return NO_SUCH_MASTER
+    if port is None or not 0 < port <= 65535:
+        return ReplyError("ERR Invalid port")
+    deferred = DeferredReply()
+    client.server.monitor.add_replica(found, _text(arguments[1]), port, deferred.outcome)
+    return deferred
 
 
 def flush_config(client: Client, arguments: list[bytes]) -> CommandResult:
@@ -244,6 +279,7 @@ def show_help(client: Client, arguments: list[bytes]) -> Value:
 
 
 HANDLERS = {
+    "sentinel|add-replica": add_replica,
     "sentinel|ckquorum": check_quorum,
     "sentinel|config": config,
     "sentinel|debug": debug,
@@ -262,6 +298,7 @@ HANDLERS = {
     "sentinel|pending-scripts": pending_scripts,
     "sentinel|primaries": masters,
     "sentinel|primary": master,
+    "sentinel|recover": recover,
     "sentinel|remove": remove,
     "sentinel|replicas": replicas,
     "sentinel|reset": reset,

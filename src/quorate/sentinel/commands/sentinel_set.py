@@ -81,6 +81,8 @@ def _set(monitor: Monitor, master: Master, option: str, values: Sequence[str]) -
             return _NO_SCRIPT[name]
         setattr(config, name.replace("-", "_"), value or None)
     elif name in ("auth-pass", "auth-user"):
+        if config.strict and (not value or (name == "auth-user" and value != config.auth_user)):
+            return f"ERR Strict mode needs the present auth-user and an auth-pass; cannot set '{option}'"
         setattr(config, name.replace("-", "_"), value or None)
         for instance in (master, *master.replicas.values()):
             instance.link.drop()
@@ -92,7 +94,7 @@ def _set(monitor: Monitor, master: Master, option: str, values: Sequence[str]) -
         if old.lower() != new.lower():
             config.renamed_commands[old.lower()] = new
     elif name == "consistency" and value.lower() in ("strict", "default"):
-        config.strict = value.lower() == "strict"
+        return monitor.set_consistency(master, value.lower() == "strict")
     else:
         return _unknown(option)
     return ""

@@ -201,6 +201,10 @@ class ConfigFile:
             repeated = before.setdefault(line.key, line.file) != line.file
             if not (repeated and line.name == "monitor" and line.file == _COMMAND_LINE):
                 self._apply(line, repeated)
+        for line in reversed(statements):
+            master = self.config.masters[line.words[3]] if line.name == "consistency" else None
+            if master is not None and master.strict and (error := master.strict_error()):
+                raise line.config_error(ValueError(error))
 
     def _apply(self, line: _Line, repeated: bool = False) -> None:
         try:

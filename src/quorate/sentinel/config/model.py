@@ -13,6 +13,8 @@ PORT = 26379
 DOWN_AFTER_MS = 30_000
 FAILOVER_TIMEOUT_MS = 180_000
 PARALLEL_SYNCS = 1
+STRICT_USER = "quorate-sentinel"
+"""The auth-user of a strict master. A new leader closes this user's connections, so all sentinels must share it."""
 
 
 class Address(NamedTuple):
@@ -66,6 +68,15 @@ class MasterConfig:
     sentinels: list[KnownSentinel] = field(default_factory=list)
     agreement: AgreementState | None = None
     """This sentinel's state as a voter of a strict master."""
+
+    def strict_error(self) -> str:
+        """Return why these settings do not allow strict mode, or an empty string."""
+        if self.auth_user == STRICT_USER and self.auth_pass:
+            return ""
+        return (
+            f"strict mode needs 'auth-user {STRICT_USER}' and an auth-pass for {self.name}, and servers that are set "
+            "up for it (see 'Strict mode' in the Sentinel guide)"
+        )
 
 
 @dataclass(slots=True)

@@ -275,11 +275,8 @@ class Election:
             return
         if epoch > self._config.current_epoch:
             self._epochs.adopt(epoch, master)
-        free = master.leader_epoch < epoch and self._config.current_epoch <= epoch
-        if master.config.strict:
-            candidate = master.sentinels.get(runid)
-            # Redis Sentinel could promote a replica that lacks acknowledged writes.
-            free = free and candidate is not None and candidate.link.is_quorate
+        # The leader of a strict master is not elected this way, and any other leader could lose acknowledged writes.
+        free = master.leader_epoch < epoch and self._config.current_epoch <= epoch and not master.config.strict
         if free and self._is_settling():
             # Abstain durably, so that other sentinels can rely on this vote going to no candidate.
             master.leader, master.leader_epoch, master.abstained_epoch = "", epoch, epoch

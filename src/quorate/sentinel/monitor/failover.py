@@ -26,6 +26,7 @@ from quorate.sentinel.monitor.failover_state import FailoverState
 from quorate.sentinel.monitor.heartbeat import Heartbeat
 from quorate.sentinel.monitor.hello import HelloPublisher
 from quorate.sentinel.monitor.instances import (
+    FAILOVER_IN_PROGRESS,
     FORCE_FAILOVER,
     NO_FAILOVER,
     PROMOTED,
@@ -39,6 +40,7 @@ from quorate.sentinel.monitor.instances import (
     SEND_SLAVEOF_NOONE,
     UPDATE_CONFIG,
     WAIT_PROMOTION,
+    InstanceLink,
     Master,
     RedisReplica,
 )
@@ -46,7 +48,6 @@ from quorate.sentinel.monitor.persistence import Persistence
 from quorate.sentinel.monitor.replicas.data_guard import promotable, would_lose_data
 from quorate.sentinel.monitor.replicas.selection import candidates
 from quorate.sentinel.monitor.resolver import Endpoint, HostResolver
-from quorate.sentinel.monitor.strict import StrictSelection
 from quorate.sentinel.monitor.switchover import Switchover
 from quorate.sentinel.monitor.tilt import Tilt
 from quorate.sentinel.monitor.topology import Topology
@@ -104,7 +105,6 @@ class Failover:
         self._hellos = hellos
         self._topology = topology
         self._simulated_failure = simulated_failure
-        self._strict = StrictSelection(master, state, env, config, resolver, heartbeat, self.choose, self.abort)
         self._switchover = Switchover(
             master,
             state,
@@ -137,9 +137,7 @@ class Failover:
             return
         self._state.enter(SELECT_SLAVE)
         self._events.emit_for(WARNING, "+failover-state-select-slave", master)
-        if master.config.strict and not self._switchover.possible():
-            self._strict.begin()
-        else:
+        if not master.config.strict:
             self.refresh(self._select)
 
     def refresh(self, then: Callable[[], None]) -> None:
@@ -163,9 +161,6 @@ class Failover:
         on_info(True)
 
     def _select(self) -> None:
-        if self._master.config.strict and not self._switchover.possible():
-            self._strict.begin()  # The master failed while the replicas were replying.
-            return
         if self._master.flags & FORCE_FAILOVER and not self._switchover.possible():
             self._switchover.give_up("it is down")
             return
@@ -230,7 +225,7 @@ class Failover:
             if not self._expired(replica):
                 self._state.step_at(self._env.now() + POLL_MIN * MILLISECOND, self.promote)
             return
-        if not master.config.strict and not promotable(replica):
+        if not promotable(replica):
             self.abort("-failover-abort-no-good-slave")
             return
         link.hold()
@@ -253,7 +248,7 @@ class Failover:
     def _expired(self, replica: RedisReplica) -> bool:
         """Give up on ``replica`` if its promotion is overdue, and return True in that case."""
         master = self._master
-        manual = master.flags & FORCE_FAILOVER and not master.config.strict
+        manual = master.flags & FORCE_FAILOVER
         age = self._env.now() - master.failover_state_changed_at
         if not self._state.timed_out() and not (manual and age > MANUAL_PROMOTION_TIMEOUT):
             return False
@@ -281,12 +276,37 @@ class Failover:
             self._switchover.release(replica)
         self._hellos.send_all(master)
         self.proceed()
-        self._persistence.when_durable(lambda _error: self.recount())
 
-    def recount(self) -> None:
-        """Continue a strict failover, which waits until a majority of the sentinels has saved the new master."""
-        if self._master.config.strict and not self._tilt.active:
-            self.proceed()
+    # ---- Strict mode, whose leader selects and reconfigures the servers itself
+
+    @property
+    def selecting(self) -> bool:
+        return self._master.failover_state == SELECT_SLAVE
+
+    def begin_strict(self, epoch: int, planned: bool) -> None:
+        """Report the start of a strict failover."""
+        master = self._master
+        if master.failover_state == RECONF_SLAVES:
+            self.finish()
+        master.flags |= FAILOVER_IN_PROGRESS | (FORCE_FAILOVER if planned else 0)
+        master.failover_epoch, master.failover_start_at = epoch, self._env.now()
+        self._events.emit_for(WARNING, "+try-failover", master)
+        self.lead()
+
+    def announce_strict(self, link: InstanceLink, epoch: int) -> None:
+        """Announce the promoted server behind ``link`` with the config epoch ``epoch``."""
+        master = self._master
+        if master.failover_state == RECONF_SLAVES:
+            self.finish()
+        replica = link.users[0]
+        assert isinstance(replica, RedisReplica)
+        master.flags |= FAILOVER_IN_PROGRESS
+        master.failover_epoch, master.promoted = epoch, replica
+        replica.flags |= PROMOTED
+        self._events.emit_for(WARNING, "+selected-slave", replica)
+        self._events.emit_for(NOTICE, "+failover-state-send-slaveof-noone", replica)
+        self._events.emit_for(NOTICE, "+failover-state-wait-promotion", replica)
+        self.promoted(replica)
 
     # ---- reconf_slaves
 
@@ -307,13 +327,12 @@ class Failover:
 
     def _reconfigure(self, replica: RedisReplica, event: str) -> bool:
         master = self._master
-        if master.config.strict and not master.confirmed():
-            return False  # The other sentinels might never learn of the writes that the replica would acknowledge.
         link = replica.link
-        if self._spared(replica) or not link.connected_since(replica.info_at):
+        strict = master.config.strict
+        if not strict and (self._spared(replica) or not link.connected_since(replica.info_at)):
             return False  # On a new connection, only INFO shows which server has the address.
         link.hold()
-        sent = replicaof.follow(self._config, replica, master.current)
+        sent = not replica.flags & S_DOWN if strict else replicaof.follow(self._config, replica, master.current)
         if sent:
             replica.flags |= RECONF_SENT
             replica.reconf_sent_at = self._env.now()

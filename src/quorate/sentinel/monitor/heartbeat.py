@@ -27,7 +27,6 @@ from quorate.sentinel.monitor.instances import (
     SENTINEL,
     Instance,
     InstanceLink,
-    Master,
     RedisReplica,
 )
 from quorate.sentinel.monitor.links import LOST, PENDING_MAX, Link
@@ -60,6 +59,9 @@ class HeartbeatListener(Protocol):
 
     def link_changed(self, link: InstanceLink) -> None:
         """Handle the opening or the loss of a connection."""
+
+    def login_failed(self, instance: Instance) -> None:
+        """A server has replied NOAUTH to PING."""
 
     def remove_if_duplicate(self, instance: Instance) -> bool:
         """Handle the first resolution of an instance's host name. Return True if the instance was removed."""
@@ -263,8 +265,6 @@ class Heartbeat:
             instance.master.flags & (S_DOWN | O_DOWN | FAILOVER_IN_PROGRESS) or instance.master_link_down_ms
         ):
             return min(period, INFO_PERIOD_FAST)
-        if isinstance(instance, Master) and instance.config.strict:
-            return min(period, INFO_PERIOD_FAST)  # Strict mode must know which replicas can acknowledge writes.
         return period
 
     def _ping(self, link: InstanceLink, now: int) -> None:
@@ -285,6 +285,8 @@ class Heartbeat:
                 user.flags &= ~MASTER_REBOOT
             if link.suspected:
                 self._sdown.check(link, now)
+        elif reply.startswith("NOAUTH") and not user.is_sentinel:
+            self._listener.login_failed(user)
         elif reply.startswith("BUSY") and user.flags & S_DOWN and not user.flags & SCRIPT_KILL_SENT:
             # A Lua script is blocking the server. Try once to kill it.
             link.send(None, "SCRIPT", "KILL")

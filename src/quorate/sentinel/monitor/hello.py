@@ -3,9 +3,6 @@
 A hello is ``ip,port,runid,current_epoch,master_name,master_ip,master_port,master_config_epoch``: the sender, and its
 view of the master. Every two seconds, each sentinel publishes one on ``__sentinel__:hello`` of the master, the replicas
 and the other sentinels. The configuration with the highest epoch wins everywhere.
-
-In strict mode, a sentinel that has not saved the configuration sends 0 as its ``current_epoch``. A hello whose
-``current_epoch`` is below its ``master_config_epoch`` spreads the configuration, but does not confirm it.
 """
 
 from quorate.common.environment import MILLISECOND, Environment
@@ -43,9 +40,8 @@ class HelloPublisher:
         ip = config.announce_ip or link.local_address
         port = config.announce_port or (config.tls.port if config.tls.replication and config.tls.port else config.port)
         current = master.current
-        epoch = current_epoch if master.confirmed_locally else 0
         text = (
-            f"{ip},{port},{config.my_id},{epoch},"
+            f"{ip},{port},{config.my_id},{current_epoch},"
             f"{master.name},{current.announced_host(self._config)},{current.port},{master.config_epoch}"
         )
 

@@ -13,7 +13,6 @@ from quorate.sentinel.config.identifiers import is_host, is_run_id
 from quorate.sentinel.config.model import SentinelConfig
 from quorate.sentinel.monitor.epochs import Epochs
 from quorate.sentinel.monitor.events import NOTICE, WARNING, Events
-from quorate.sentinel.monitor.hello import HelloPublisher
 from quorate.sentinel.monitor.instances import Master, Sentinel
 from quorate.sentinel.monitor.persistence import Persistence
 from quorate.sentinel.monitor.resolver import HostResolver
@@ -38,7 +37,6 @@ class HelloHandler:
         resolver: HostResolver,
         epochs: Epochs,
         topology: Topology,
-        hellos: HelloPublisher,
         machines: Mapping[Master, MasterStateMachine],
     ) -> None:
         self._env = env
@@ -48,7 +46,6 @@ class HelloHandler:
         self._resolver = resolver
         self._epochs = epochs
         self._topology = topology
-        self._hellos = hellos
         self._machines = machines
         self._next_warning_at = 0
 
@@ -82,7 +79,6 @@ class HelloHandler:
             return
         if not self._resolver.allows(host):
             return
-        confirms = epoch >= config_epoch
         epoch = max(epoch, config_epoch)  # The next election must outrank this configuration.
         if not self._epochs.check(epoch, "hello", f"{host}:{port}"):
             return
@@ -97,14 +93,13 @@ class HelloHandler:
         elif not is_address(master_host) and not self._resolver.same(master.current, master_host, master_port):
             # This may be another name of the master. The sender uses it in its vote requests, too.
             self._resolver.find(master_host, master_port, lambda _found: None)
-        if not confirms or not self._resolver.same(master.current, master_host, master_port):
+        if not self._resolver.same(master.current, master_host, master_port):
             return
         sentinel.config_epoch = max(sentinel.config_epoch, config_epoch)  # Hellos can arrive out of order.
         if config_epoch == master.config_epoch:
             if len(self._topology.hello_cache) >= HELLO_CACHE_MAX:
                 self._topology.hello_cache.clear()
             self._topology.hello_cache[payload] = sentinel
-            self._machines[master].configuration_confirmed()
 
     def _warn_invalid(self, payload: bytes) -> None:
         now = self._env.now()
@@ -156,8 +151,6 @@ class HelloHandler:
         self._events.switched(master, old, new)
         self._machines[master].switch(new)
         self._events.reconfigure_clients(master, "observer", old, new)
-        if master.config.strict:
-            self._hellos.send_all(master)  # The leader waits for a majority.
 
 
 def _number(text: str) -> int:

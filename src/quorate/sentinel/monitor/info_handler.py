@@ -20,7 +20,7 @@ from logging import getLogger
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.sentinel.config.debug_parameters import DebugParameters
 from quorate.sentinel.config.model import SentinelConfig
-from quorate.sentinel.monitor import replicaof, replication_ids
+from quorate.sentinel.monitor import replicaof
 from quorate.sentinel.monitor.events import NOTICE, VERBOSE, Events
 from quorate.sentinel.monitor.heartbeat import INFO_PERIOD_FAST, Heartbeat
 from quorate.sentinel.monitor.instances import (
@@ -41,7 +41,6 @@ from quorate.sentinel.monitor.persistence import Persistence
 from quorate.sentinel.monitor.replicas.data_guard import DataGuard, promotable
 from quorate.sentinel.monitor.resolver import Endpoint, HostResolver
 from quorate.sentinel.monitor.state_machine import MasterStateMachine
-from quorate.sentinel.monitor.strict import FENCE_ADDRESS, FENCE_DURATION_MAX, FenceGuard
 from quorate.sentinel.monitor.tilt import Tilt
 from quorate.sentinel.monitor.topology import Topology
 from quorate.sentinel.protocol.info_parser import ParsedInfo
@@ -53,6 +52,8 @@ LOADING_INFO_PERIOD = 200
 """The INFO period of a server that is still loading its data, in milliseconds."""
 SWITCH_WINDOW = 1000 * MILLISECOND
 """A server that connects later than this after a switch did not take part in it."""
+FENCE_DURATION_MAX = 3000 * MILLISECOND
+"""The time within which a leader that has detached a server has finished or aborted."""
 CONVERT_AFTER = 4
 """The publish-periods for which a replica may report the master role before it is converted."""
 
@@ -71,7 +72,6 @@ class InfoHandler:
         tilt: Tilt,
         heartbeat: Heartbeat,
         topology: Topology,
-        fences: FenceGuard,
         machines: Mapping[Master, MasterStateMachine],
     ) -> None:
         self._env = env
@@ -83,7 +83,6 @@ class InfoHandler:
         self._tilt = tilt
         self._heartbeat = heartbeat
         self._topology = topology
-        self._fences = fences
         self._machines = machines
         self._guard = DataGuard(events, resolver)
 
@@ -95,12 +94,11 @@ class InfoHandler:
         instance.info, instance.report = text, info
         instance.info_at, instance.info_requested_at = now, info_requested_at
         instance.version = info.version
-        replication_ids.record_info(instance, info)
-        self._guard.record(instance)
+        instance.replid, instance.offset = info.replid, info.offset
+        instance.branched_from, instance.branched_at = info.replid2 if info.branched_at > 0 else "", info.branched_at
+        if not instance.master_config.strict:
+            self._guard.record(instance)
         self._check_reboot(instance, info, now)
-        if info.no_config_file and not instance.link.warned_no_config_file and instance.master_config.strict:
-            instance.link.warned_no_config_file = True
-            replicaof.warn_unsaved(instance, "it has no config file")
         if isinstance(instance, Master):
             self._add_unknown(instance, info)
         elif isinstance(instance, RedisReplica):
@@ -177,13 +175,12 @@ class InfoHandler:
                 self._machines[master].replica_promoted(replica)
             return
         replica.has_master_data = False
-        if not self._master_looks_sane(master, now) or not self._guard.may_reconfigure(replica):
+        if master.config.strict or not self._master_looks_sane(master, now) or not self._guard.may_reconfigure(replica):
             return
         wait = CONVERT_AFTER * self._parameters.publish_period * MILLISECOND
         waited = now - replica.role_reported_at > wait and _up_for(replica, now) > wait
-        current = not master.config.strict or self._fences.current(master)
         replaced = replica.is_former_master and (_just_replaced(replica, now) or self._confirmed(master, replica))
-        if (waited and current) or replaced:
+        if waited or replaced:
             self._convert(replica)
             self._heartbeat.request_info_in(replica, 1000 if replica.report.failing_over else 100)
         elif replica.is_former_master:
@@ -198,7 +195,7 @@ class InfoHandler:
                 return
             self._events.emit_for(NOTICE, "+convert-to-slave", replica)
             if isinstance(last[0], bytes):
-                _log_divergence(replica, ParsedInfo(last[0].decode("utf-8", "surrogateescape")))
+                replicaof.log_divergence(replica, ParsedInfo(last[0].decode("utf-8", "surrogateescape")))
 
         replica.link.hold()
         replica.link.send(last.append, "INFO")
@@ -219,6 +216,8 @@ class InfoHandler:
             self._heartbeat.request_info_in(replica, 100)
         elif replica.flags & RECONF:
             self._machines[master].replica_reported(replica)
+        elif master.config.strict:
+            return  # Only the leader of a strict master gives orders.
         elif not replica.follows(master.address, self._resolver) and self._master_looks_sane(master, now):
             if not self._guard.may_reconfigure(replica):
                 return
@@ -226,11 +225,11 @@ class InfoHandler:
             waited = now - replica.conf_changed_at > wait and _up_for(replica, now) > wait
             left_behind = self._missed_failover(master, replica, now) or self._left_fenced(replica, now)
             due = waited or (left_behind and self._confirmed(master, replica))
-            if due and (not master.config.strict or self._fences.may_follow(replica)):
+            if due:
                 if replicaof.follow(self._config, replica, master.address):
                     replica.conf_changed_at = now
                     self._events.emit_for(NOTICE, "+fix-slave-config", replica)
-            elif due or left_behind:
+            elif left_behind:
                 self._heartbeat.request_info_in(replica, 200)
 
     def _missed_failover(self, master: Master, replica: RedisReplica, now: int) -> bool:
@@ -243,8 +242,11 @@ class InfoHandler:
         return away and master.former_address is not None and replica.follows(master.former_address, self._resolver)
 
     def _left_fenced(self, replica: RedisReplica, now: int) -> bool:
-        """Return whether a strict-mode leader fenced the replica and then stopped."""
-        return replica.follows(FENCE_ADDRESS, self._resolver) and now - replica.conf_changed_at > FENCE_DURATION_MAX
+        """Return whether a leader detached the server and then stopped."""
+        return (
+            replica.follows(replicaof.FENCE_ADDRESS, self._resolver)
+            and now - replica.conf_changed_at > FENCE_DURATION_MAX
+        )
 
     def _confirmed(self, master: Master, replica: RedisReplica) -> bool:
         """Return whether a majority of the sentinels has confirmed this master since ``replica`` connected."""
@@ -264,19 +266,6 @@ def _just_replaced(replica: RedisReplica, now: int) -> bool:
     """Return whether this sentinel has just replaced ``replica`` as the master in a forced failover."""
     master = replica.master
     return replica.address == master.former_address and 0 < master.forced_at > now - SWITCH_WINDOW
-
-
-def _log_divergence(replica: RedisReplica, last: ParsedInfo) -> None:
-    """Log the range of offsets that only the old master had, and that is now lost."""
-    master = replica.master
-    if last.replid and last.replid == master.branched_from and last.offset >= master.branched_at > 0:
-        log.warning(
-            "%s kept acting as the master of %s: its writes from offset %d to %d are lost",
-            replica.address,
-            master.name,
-            master.branched_at,
-            last.offset,
-        )
 
 
 def _update(replica: RedisReplica, info: ParsedInfo, now: int) -> None:

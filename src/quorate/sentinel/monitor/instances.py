@@ -76,7 +76,6 @@ class Instance:
         "offset",
         "replid",
         "report",
-        "restarted",
         "role_reported",
         "role_reported_at",
         "runid",
@@ -123,8 +122,6 @@ class Instance:
         """The replication id before the last promotion (master_replid2). It is empty if there is none."""
         self.branched_at = 0
         """The first offset of the new history (second_repl_offset)."""
-        self.restarted = False
-        """True if the server restarted as a replica, and is not known to have regained its previous offset."""
         self.version = ""
         """The server name and version from INFO, such as ``redis 7.0.15``."""
 
@@ -172,14 +169,12 @@ class RedisReplica(Instance):
     """A replica of ``master``."""
 
     __slots__ = (
-        "acknowledged_bound",
         "announced",
         "conf_changed_at",
         "has_conflict",
         "has_followed",
         "has_lost_data",
         "has_master_data",
-        "history_at",
         "joining",
         "master",
         "master_host",
@@ -189,7 +184,6 @@ class RedisReplica(Instance):
         "polls",
         "priority",
         "reconf_sent_at",
-        "replid_as_master",
         "restarted_empty",
         "stranger",
     )
@@ -212,15 +206,6 @@ class RedisReplica(Instance):
         """The time since which the replica has reported this master."""
         self.has_master_data = False
         """True if the replica has been seen with the master's data, and has not acted as a master since."""
-        self.replid_as_master = ""
-        """The ``replid`` with which the server was last seen as a master."""
-        self.history_at = 0
-        """The time at which the replica first reported its current ``replid`` and ``runid``."""
-        self.acknowledged_bound = ("", 0)
-        """The master's ``replid`` and offset in the first INFO requested after ``history_at``.
-
-        Before ``history_at``, the replica cannot have acknowledged anything beyond this position.
-        """
         self.reconf_sent_at = 0
         self.polls = 0
         """The number of extra INFO requests since the last REPLICAOF."""
@@ -319,7 +304,6 @@ class Master(Instance):
         "replicas",
         "requesting_votes",
         "retry_at",
-        "saved_epoch",
         "sentinels",
         "switched",
         "switched_at",
@@ -336,8 +320,6 @@ class Master(Instance):
         """The other sentinels by run id. Their count is num-other-sentinels."""
         self.config_epoch = config.config_epoch
         """The epoch of the election that made this address the master."""
-        self.saved_epoch = config.config_epoch
-        """The ``config_epoch`` in our configuration file."""
         self.leader = ""
         """The run id that this sentinel voted for in ``leader_epoch``. It is empty if unknown."""
         self.leader_epoch = config.leader_epoch
@@ -394,16 +376,11 @@ class Master(Instance):
             return self.promoted.address
         return self.address
 
-    @property
-    def confirmed_locally(self) -> bool:
-        """True if this sentinel counts towards the configuration's majority. In strict mode, it must have saved it."""
-        return not self.config.strict or self.saved_epoch == self.config_epoch
-
     def confirmed(self, since: int = 0) -> bool:
         """Return whether a majority of the sentinels has this configuration, by the hellos received since ``since``."""
         others = self.sentinels.values()
         agree = sum([1 for one in others if one.hello_at >= since and one.config_epoch == self.config_epoch])
-        return agree + int(self.confirmed_locally) > (len(others) + 1) // 2
+        return agree + 1 > (len(others) + 1) // 2
 
 
 def age_ms(now: int, at: int) -> int:

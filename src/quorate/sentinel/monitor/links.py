@@ -196,7 +196,6 @@ class Link(Generic[User]):
         "timer_at",
         "unresolved",
         "users",
-        "warned_no_config_file",
     )
 
     def __init__(
@@ -254,8 +253,6 @@ class Link(Generic[User]):
         """True if the peer is a Quorate sentinel, which reports when it leads a failover."""
         self.check_deferred = False
         """True if the timer fired late, so that the SDOWN check waits for the next firing."""
-        self.warned_no_config_file = False
-        """True once the server's lack of a configuration file has been logged."""
 
     # ---- Fields of replies
 
@@ -302,7 +299,7 @@ class Link(Generic[User]):
         channel = self._commands
         if channel is None or not channel.opened_at:
             return False
-        channel.request(b"".join([self._encoded(arguments) for arguments in commands]), reply, len(commands))
+        channel.request(b"".join([self.encoded(arguments) for arguments in commands]), reply, len(commands))
         return True
 
     def publish(self, reply: Reply, hello: str) -> None:
@@ -310,7 +307,7 @@ class Link(Generic[User]):
         if self.users[0].is_sentinel or not self.usable:
             self.send(reply, "PUBLISH", CHANNEL, hello)
             return
-        request = self._encoded(("PUBLISH", CHANNEL, hello))
+        request = self.encoded(("PUBLISH", CHANNEL, hello))
         if self._hellos is not None and len(self._hellos.waiting) > HELLOS_PENDING_MAX:
             self._drop_hellos()
         if self._hellos is not None and self._hellos.opened_at:
@@ -321,7 +318,8 @@ class Link(Generic[User]):
             self._hellos = LinkConnection(self, False)
             self._dial(self._hellos)
 
-    def _encoded(self, arguments: tuple[str | bytes | int, ...]) -> bytes:
+    def encoded(self, arguments: tuple[str | bytes | int, ...]) -> bytes:
+        """Encode a command, applying ``rename-command``."""
         user = self.users[0]
         if not user.is_sentinel:
             renamed = user.master_config.renamed_commands
@@ -420,7 +418,7 @@ class Link(Generic[User]):
         if subscribing:
             first.append(("SUBSCRIBE", CHANNEL))
             reply = self._subscribed
-        channel.request(b"".join([self._encoded(arguments) for arguments in first]), reply, len(first))
+        channel.request(b"".join([self.encoded(arguments) for arguments in first]), reply, len(first))
         if channel is self._commands:
             self._owner.opened(self)
         elif channel is self._hellos and self._first_hello is not None:

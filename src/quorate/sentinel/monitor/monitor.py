@@ -12,10 +12,10 @@ from collections.abc import Callable, Sequence
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.net.time_slicing import in_steps
 from quorate.sentinel.config.debug_parameters import DebugParameters
-from quorate.sentinel.config.model import MasterConfig, SentinelConfig
+from quorate.sentinel.config.model import STRICT_USER, MasterConfig, SentinelConfig
 from quorate.sentinel.monitor.agreement.transport import Agreements
 from quorate.sentinel.monitor.epochs import Epochs
-from quorate.sentinel.monitor.events import WARNING, Events, Publish, RunScript
+from quorate.sentinel.monitor.events import WARNING, Events, Publish, RunScript, master_of
 from quorate.sentinel.monitor.eviction import Eviction
 from quorate.sentinel.monitor.failover import SimulatedFailure
 from quorate.sentinel.monitor.failure_detector import SdownDetector
@@ -24,6 +24,7 @@ from quorate.sentinel.monitor.hello import HelloPublisher
 from quorate.sentinel.monitor.hello_handler import HelloHandler
 from quorate.sentinel.monitor.info_handler import InfoHandler
 from quorate.sentinel.monitor.instances import (
+    NO_FAILOVER,
     O_DOWN,
     S_DOWN,
     Instance,
@@ -33,12 +34,13 @@ from quorate.sentinel.monitor.instances import (
 from quorate.sentinel.monitor.persistence import Persistence, WriteConfig
 from quorate.sentinel.monitor.resolver import Endpoint, HostResolver, Lookup
 from quorate.sentinel.monitor.state_machine import MasterStateMachine, Services
-from quorate.sentinel.monitor.strict import FenceGuard
+from quorate.sentinel.monitor.strict.mode import StrictMode
 from quorate.sentinel.monitor.tilt import Tilt
 from quorate.sentinel.monitor.topology import Topology
 from quorate.sentinel.protocol.glob import GlobPattern
 
 NOT_SAVED = "ERR Failed to save config file. Check server logs."
+NOT_STRICT = "ERR The master is not in strict mode"
 STAGGER = MILLISECOND // 4
 """The delay between the first connections to consecutive masters at startup."""
 
@@ -102,12 +104,9 @@ class Monitor:
             self.simulated_failure,
             self.agreements,
         )
-        self._hello_handler = HelloHandler(
-            env, config, events, persistence, resolver, epochs, topology, hellos, self._machines
-        )
-        fences = FenceGuard(env, config, heartbeat)
+        self._hello_handler = HelloHandler(env, config, events, persistence, resolver, epochs, topology, self._machines)
         self._info_handler = InfoHandler(
-            env, config, parameters, events, persistence, resolver, tilt, heartbeat, topology, fences, self._machines
+            env, config, parameters, events, persistence, resolver, tilt, heartbeat, topology, self._machines
         )
         self._eviction = Eviction(env, tilt, topology)
 
@@ -142,7 +141,7 @@ class Monitor:
         self.events.emit_for(WARNING, "+monitor", master, f" quorum {config.quorum}")
 
     def _remove_master(self, master: Master) -> None:
-        self._machines.pop(master).reset()
+        self._machines.pop(master).stop()
         self.topology.remove_master(master)
 
     # ---- SENTINEL MONITOR, REMOVE, RESET and FLUSHCONFIG
@@ -193,6 +192,8 @@ class Monitor:
             if master in self._machines:  # Another client may have removed it meanwhile.
                 self._machines[master].reset()
                 self.topology.reset(master)
+            if strict := self.strict(master):
+                strict.monitor_members()
             if master is found[-1]:
                 reply(len(found))
 
@@ -253,6 +254,38 @@ class Monitor:
         else:
             self._machines[master].is_master_down(epoch, runid, reply)
 
+    def strict(self, master: Master) -> StrictMode | None:
+        """Return the master's strict mode, or None in the default mode."""
+        machine = self._machines.get(master)
+        return None if machine is None else machine.strict
+
+    def set_consistency(self, master: Master, strict: bool) -> str:
+        """Apply SENTINEL SET consistency. Return the error, or an empty string."""
+        if strict and not master.config.strict:
+            if master.failover_state != NO_FAILOVER:
+                return "INPROG Failover already in progress"
+            if error := master.config.strict_error():
+                return f"ERR {error}"
+            self._machines[master].reset()
+        master.config.strict = strict
+        self._machines[master].apply_consistency()
+        return ""
+
+    def add_replica(self, master: Master, host: str, port: int, reply: Callable[[str], None]) -> None:
+        """Handle SENTINEL ADD-REPLICA. A strict master does not list a replica that the sentinels have not attached."""
+
+        def found(address: Endpoint | None) -> None:
+            strict = self.strict(master)
+            if address is None:
+                reply("ERR Invalid IP address or hostname specified")
+            elif strict is None:
+                reply(NOT_STRICT)
+            else:
+                strict.add_replica(address)
+                self.flush_config(reply)
+
+        self._resolver.find(host, port, found)
+
     def down_after_changed(self, master: Master) -> None:
         """Apply a new down-after-milliseconds to the master, its replicas and its sentinels."""
         for instance in (master, *master.replicas.values(), *master.sentinels.values()):
@@ -267,6 +300,12 @@ class Monitor:
 
     def info(self, instance: Instance, data: bytes, info_requested_at: int) -> None:
         self._info_handler.received(instance, data, info_requested_at)
+        if strict := self.strict(master_of(instance)):
+            strict.wake()
+
+    def login_failed(self, instance: Instance) -> None:
+        if strict := self.strict(master_of(instance)):
+            strict.report(f"{instance.address} cannot be used: the user {STRICT_USER} cannot log in with auth-pass")
 
     def link_changed(self, link: InstanceLink) -> None:
         self.agreements.link_changed(link)

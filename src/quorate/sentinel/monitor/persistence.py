@@ -37,8 +37,6 @@ class Persistence:
         self._write = write
         self._changed: dict[str, Master] = {}
         """The masters whose part of the configuration is out of date."""
-        self._recorded: dict[Master, int] = {}
-        """The ``config_epoch`` of each master that is in the configuration but not yet on disk."""
         self._changes = 0
         self._saved = 0
         self._saving = False
@@ -85,7 +83,6 @@ class Persistence:
         self.stop()
         for master in self._changed.values():
             record(master)
-            self._recorded[master] = master.config_epoch
         self._changed.clear()
         self._saving = True
         covered = self._changes
@@ -103,9 +100,6 @@ class Persistence:
             log.warning("the configuration could not be saved: %s", error)
         else:
             self._saved = covered
-            for master, epoch in self._recorded.items():
-                master.saved_epoch = epoch
-            self._recorded.clear()
         ready = []
         while self._waiting and self._waiting[0][0] <= covered:
             ready.append(self._waiting.popleft()[1])

@@ -6,17 +6,16 @@ server rejects the whole transaction. SLAVEOF is then sent alone.
 
 A server rejects SLAVEOF while its own FAILOVER command is unfinished, so that is aborted first. FAILOVER ABORT is sent
 only then, and outside the transaction, because the user may lack the permission and old servers lack the command.
-
-Strict mode depends on CONFIG REWRITE. It therefore also sends it after a lone SLAVEOF, and logs each failure.
 """
 
 from collections.abc import Callable
 from logging import getLogger
 
 from quorate.sentinel.config.model import SentinelConfig
-from quorate.sentinel.monitor.instances import Instance
+from quorate.sentinel.monitor.instances import Instance, RedisReplica
 from quorate.sentinel.monitor.links import LOST
 from quorate.sentinel.monitor.resolver import Endpoint
+from quorate.sentinel.protocol.info_parser import ParsedInfo
 from quorate.sentinel.protocol.resp import ReplyError, Value
 
 log = getLogger(__name__)
@@ -24,36 +23,8 @@ log = getLogger(__name__)
 KILL_CLIENTS = (("CLIENT", "KILL", "TYPE", "normal"), ("CLIENT", "KILL", "TYPE", "pubsub"))
 REWRITE = ("CONFIG", "REWRITE")
 ABORT_FAILOVER = ("FAILOVER", "ABORT")
-PERMANENT_REWRITE_ERRORS = (
-    "without a config file",
-    "permission denied",
-    "operation not permitted",
-    "read-only file system",
-    "resource busy",  # The file itself is mounted into a container.
-    "noperm",
-    "unknown command",
-)
-"""Fragments of the CONFIG REWRITE errors that a server's setup causes. A retry would also fail."""
-
-
-def warn_unsaved(instance: Instance, reason: str) -> None:
-    log.warning(
-        "%s cannot save its role (%s): if it restarts during or after a failover, %s can lose writes that WAIT "
-        "acknowledged;"
-        " strict mode needs a file that CONFIG REWRITE can write",
-        instance.address,
-        reason,
-        instance.master_config.name,
-    )
-
-
-def write_error(instance: Instance, reply: Value) -> str:
-    """Process the reply to CONFIG REWRITE in strict mode. Return its error, unless the server can never save."""
-    if not isinstance(reply, ReplyError):
-        return ""
-    if reply is not LOST:
-        warn_unsaved(instance, reply)
-    return "" if any(part in reply.lower() for part in PERMANENT_REWRITE_ERRORS) else reply
+FENCE_ADDRESS = Endpoint("127.0.0.1", 1)
+"""The master address of a detached replica. Nothing listens there."""
 
 
 def follow(
@@ -61,7 +32,6 @@ def follow(
     instance: Instance,
     master: Endpoint | None,
     done: Callable[[str], None] | None = None,
-    unsaved: Callable[[str], None] | None = None,
 ) -> bool:
     """Make ``instance`` a replica of ``master``, or a master if ``master`` is None.
 
@@ -70,12 +40,10 @@ def follow(
         instance: The server to reconfigure.
         master: The address to replicate from.
         done: Receives the error of SLAVEOF, or an empty string.
-        unsaved: In strict mode, receives a ``write_error`` before any command that ``done`` sends gets its reply.
 
     Returns:
         False if there is no connection.
     """
-    strict = instance.master_config.strict
     role = ("SLAVEOF", "NO", "ONE") if master is None else ("SLAVEOF", master.announced_host(config), str(master.port))
 
     aborted = False
@@ -101,23 +69,27 @@ def follow(
         if done is not None:
             done(reply if isinstance(reply, ReplyError) else "")
 
-    def rewritten(reply: Value) -> None:
-        error = write_error(instance, reply)
-        if error and unsaved is not None:
-            unsaved(error)
-
     def on_exec(reply: Value) -> None:
         if isinstance(reply, ReplyError) and reply is not LOST:
             log.warning("%s rejected a command in the transaction for %s: %s", instance.address, " ".join(role), reply)
             if not instance.link.send(on_slaveof, *role) and done is not None:
                 done(LOST)
-            if strict:
-                instance.link.send(rewritten, *REWRITE)
         elif isinstance(reply, list) and len(reply) > 1:
-            if strict:
-                rewritten(reply[1])
             on_slaveof(reply[0])
         elif done is not None:
             done(LOST)
 
     return send(instance.report.failing_over)
+
+
+def log_divergence(replica: RedisReplica, last: ParsedInfo) -> None:
+    """Log the range of offsets that only the old master had, and that is now lost."""
+    master = replica.master
+    if last.replid and last.replid == master.branched_from and last.offset >= master.branched_at > 0:
+        log.warning(
+            "%s kept acting as the master of %s: its writes from offset %d to %d are lost",
+            replica.address,
+            master.name,
+            master.branched_at,
+            last.offset,
+        )

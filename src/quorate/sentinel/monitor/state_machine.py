@@ -31,6 +31,7 @@ from quorate.sentinel.monitor.objective_down import OdownDetector
 from quorate.sentinel.monitor.persistence import Persistence
 from quorate.sentinel.monitor.replicas.selection import candidates
 from quorate.sentinel.monitor.resolver import Endpoint, HostResolver
+from quorate.sentinel.monitor.strict.mode import StrictMode
 from quorate.sentinel.monitor.tilt import Tilt
 from quorate.sentinel.monitor.topology import Topology
 
@@ -85,6 +86,38 @@ class MasterStateMachine:
             topology,
             services.simulated_failure,
         )
+        self.strict: StrictMode | None = None
+        """In strict mode, this replaces the election, and all orders to the servers."""
+        self.apply_consistency()
+
+    def apply_consistency(self) -> None:
+        """Start or stop strict mode, as the master's settings say."""
+        services, master = self._services, self._master
+        if master.config.strict and self.strict is None:
+            self.strict = StrictMode(
+                master,
+                self._failover,
+                services.env,
+                services.config,
+                services.events,
+                services.persistence,
+                services.resolver,
+                services.epochs,
+                services.topology,
+                services.agreements,
+            )
+        elif not master.config.strict:
+            self._stop_strict()
+
+    def _stop_strict(self) -> None:
+        if self.strict is not None:
+            self.strict.stop()
+            self.strict = None
+
+    def stop(self) -> None:
+        """Stop for good, because the master is no longer monitored."""
+        self._stop_strict()
+        self.reset()
 
     # ---- Input from links
 
@@ -103,10 +136,6 @@ class MasterStateMachine:
     def replica_reported(self, replica: RedisReplica) -> None:
         """Continue the failover after an INFO from a replica that is being reconfigured."""
         self._failover.followed(replica)
-
-    def configuration_confirmed(self) -> None:
-        """Continue a strict failover, because another sentinel has confirmed the configuration."""
-        self._failover.recount()
 
     def switch(self, address: Endpoint) -> None:
         """Adopt the result of another sentinel's failover, and end our own if there is one."""
@@ -149,7 +178,10 @@ class MasterStateMachine:
     def objectively_down(self) -> None:
         if self._master.switched:
             self._failover.finish()  # The new master failed before all replicas followed it.
-        self._election.schedule()
+        if self.strict is None:
+            self._election.schedule()
+        else:
+            self.strict.wake()
 
     def vote_received(self) -> None:
         self._election.count()

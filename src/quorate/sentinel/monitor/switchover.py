@@ -6,14 +6,14 @@ promotion, in one of two ways:
 
 * **Pause**, if the sentinel's user may run CLIENT PAUSE (Redis 6.2). Writes wait while the replica catches up and is
   promoted. The old master then becomes its replica, closes its clients and ends the pause.
-* **Demote first**, which needs only SLAVEOF. The old master is fenced as in ``strict``, and rejects writes. It follows
+* **Demote first**, which needs only SLAVEOF. The old master is detached, and rejects writes. It follows
   the replica only after the promotion, because a full resync from a lagging replica would replace its data.
 
-With ``COORDINATED`` and in strict mode, a paused master is also demoted before the promotion, because a pause ends on a
+With ``COORDINATED``, a paused master is also demoted before the promotion, because a pause ends on a
 timeout or a restart. Both ways take about ten milliseconds. The remaining steps and events are those of any failover.
 
 Every step has a deadline. If the master or the replica misses it, the failover is **forced**: it continues without the
-master, as in Redis Sentinel, and emits ``+failover-forced``. With ``COORDINATED`` and in strict mode, it is aborted
+master, as in Redis Sentinel, and emits ``+failover-forced``. With ``COORDINATED``, it is aborted
 instead, and the old master accepts writes again.
 
 Valkey 9 uses Redis's FAILOVER command for ``COORDINATED``. That pauses writes for up to a second, because replicas
@@ -42,8 +42,8 @@ from quorate.sentinel.monitor.instances import (
 )
 from quorate.sentinel.monitor.links import LOST, Reply
 from quorate.sentinel.monitor.persistence import Persistence
+from quorate.sentinel.monitor.replicaof import FENCE_ADDRESS
 from quorate.sentinel.monitor.resolver import HostResolver
-from quorate.sentinel.monitor.strict import FENCE_ADDRESS
 from quorate.sentinel.protocol.rdb_versions import can_load_rdb, drops_replicas
 from quorate.sentinel.protocol.resp import ReplyError, Value
 
@@ -96,13 +96,7 @@ class Switchover:
     def possible(self) -> bool:
         """Return whether the failover was requested by SENTINEL FAILOVER and the old master can take part."""
         master = self._master
-        reachable = not master.flags & S_DOWN and (master.link.usable or not master.config.strict)
-        return bool(master.flags & FORCE_FAILOVER) and not master.forced and reachable
-
-    @property
-    def _lossless(self) -> bool:
-        """True if the failover must be aborted rather than forced."""
-        return self._master.coordinated or self._master.config.strict
+        return bool(master.flags & FORCE_FAILOVER) and not master.forced and not master.flags & S_DOWN
 
     def attached(self, replica: RedisReplica) -> bool:
         """Return whether the server is configured as a replica of the master. Any other server has other data."""
@@ -117,7 +111,7 @@ class Switchover:
         master = self._master
         attached = [replica for replica in found if self.attached(replica)]
         connected = [replica for replica in attached if replica.master_link_up]
-        if not connected and not self._lossless:
+        if not connected and not master.coordinated:
             working = master.info_at >= master.failover_start_at and master.role_reported != SLAVE
             return next(iter(attached if working else found), None)
         same_priority = [replica for replica in connected if replica.priority == connected[0].priority]
@@ -155,7 +149,7 @@ class Switchover:
 
     def _pause_limit_ms(self) -> int:
         master = self._master
-        wanted = max(master.down_after_ms // 2, 0 if self._lossless else REPLY_TIMEOUT_MS)
+        wanted = max(master.down_after_ms // 2, 0 if master.coordinated else REPLY_TIMEOUT_MS)
         return min(PAUSE_MAX_MS, wanted, master.config.failover_timeout_ms)
 
     def _deadline(self) -> int:
@@ -217,7 +211,7 @@ class Switchover:
             self._command(on_abort, *replicaof.ABORT_FAILOVER)
         elif master.report.loading:
             self.give_up("it is loading its data")
-        elif master.role_reported == SLAVE and not self._lossless:
+        elif master.role_reported == SLAVE and not master.coordinated:
             self.give_up("it is a replica")
         else:
             self._pause()
@@ -245,21 +239,10 @@ class Switchover:
                 master.handover = PAUSED if handover == FENCED else ""
                 self.give_up(f"it rejected SLAVEOF ({reply})")
             else:
-                self._info(master, self._save_fence if master.config.strict else self._catch_up)
+                self._info(master, self._catch_up)
 
         master.handover = handover
         self._command(on_reply, "SLAVEOF", FENCE_ADDRESS.host, FENCE_ADDRESS.port)
-
-    def _save_fence(self) -> None:
-        """Run CONFIG REWRITE. Without the fence in its file, the old master would restart as a master."""
-
-        def on_reply(reply: Value) -> None:
-            if error := replicaof.write_error(self._master, reply):
-                self.give_up(f"it cannot save its fence ({error})")
-            else:
-                self._catch_up()
-
-        self._command(on_reply, *replicaof.REWRITE)
 
     def _catch_up(self) -> None:
         """Promote the replica once it has caught up with the old master, which no longer accepts writes."""
@@ -268,15 +251,15 @@ class Switchover:
         assert replica is not None
         demoted = master.handover != PAUSED
         # A restarted master counts from zero, under another replication id.
-        comparable = replica.replid == master.replid and not master.restarted
+        comparable = replica.replid == master.replid
         fresh = comparable and (master.handover == FENCED or replica.info_at > master.info_at)
-        drained = not replica.master_link_up and drops_replicas(master.version) and not self._lossless
+        drained = not replica.master_link_up and drops_replicas(master.version) and not master.coordinated
         if demoted and master.role_reported != SLAVE:
             self.give_up("it did not become a replica")
         elif fresh and demoted and (replica.offset >= master.offset or drained):
             self._promote()
         elif fresh and not demoted and replica.offset >= master.offset:
-            if self._lossless:
+            if master.coordinated:
                 self._demote(FENCED)
             else:
                 self._confirm(master.replid, master.offset)
@@ -298,7 +281,7 @@ class Switchover:
     def give_up(self, reason: str) -> None:
         """End the handover. Force the failover if that is allowed and has not been tried, and abort it otherwise."""
         master = self._master
-        if self._lossless or master.forced:
+        if master.coordinated or master.forced:
             log.warning("%s stays the master of %s: %s", master.address, master.name, reason)
             self._abort("-failover-abort-slave-timeout")
             return
@@ -316,8 +299,7 @@ class Switchover:
         """Restore the old master, because the failover is aborted before the promotion."""
         master = self._master
         if master.handover in (DEMOTED, FENCED):
-            # In strict mode, a lost connection can mean that another leader has fenced the server.
-            self._restore(master.link, 0 if master.config.strict else RELEASE_TRIES)
+            self._restore(master.link, RELEASE_TRIES)
         if master.link.paused:
             master.link.paused = False
             master.link.send(None, "CLIENT", "UNPAUSE")

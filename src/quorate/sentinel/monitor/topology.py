@@ -207,7 +207,7 @@ class Topology:
                 failover state.
         """
         now = self._env.now()
-        old_address, old_link, old_replid = master.address, master.link, master.replid
+        old_address, old_link = master.address, master.link
         promoted = self.find_replica(master, address.host, address.port)
         others = [replica for replica in master.replicas.values() if replica is not promoted]
         old_report, master.member_report = master.member_report, NO_REPORT
@@ -223,7 +223,7 @@ class Topology:
             master.offset = promoted.offset
             master.replid = promoted.replid if promoted.role_reported == MASTER else ""
             promoted.flags &= ~PROMOTED
-        master.branched_from, master.branched_at, master.restarted = "", 0, False
+        master.branched_from, master.branched_at = "", 0
         if promoted is not None and master.replid:
             master.branched_from, master.branched_at = promoted.branched_from, promoted.branched_at
         master.link.users[:] = [master]
@@ -245,7 +245,6 @@ class Topology:
         old_master = self._attach_replica(master, old_address, old_link)
         old_master.flags = 0 if finished else RECONF_DONE
         old_master.has_master_data = False
-        old_master.replid_as_master = old_replid
         old_master.member_report = old_report
         for replica in master.replicas.values():
             self._events.emit_for(NOTICE, "+slave", replica)

@@ -16,6 +16,7 @@ class ParsedInfo:
         "from_snapshot",
         "has_keys",
         "histories",
+        "intact",
         "link_down",
         "link_down_ms",
         "link_up",
@@ -23,7 +24,6 @@ class ParsedInfo:
         "loading",
         "master_host",
         "master_port",
-        "no_config_file",
         "offset",
         "priority",
         "replicas",
@@ -51,8 +51,6 @@ class ParsedInfo:
                 fields[name] = value
         get = fields.get
         self.runid = get("run_id", "")[:40]
-        self.no_config_file = get("config_file") == ""
-        """True if the server was started without a configuration file."""
         self.role = ROLES.get(get("role", ""), "")
         """The role: ``master``, ``slave``, or empty if it is missing."""
         self.link_down_ms = max(parse_number(get("master_link_down_since_seconds", "0")), 0) * 1000
@@ -65,6 +63,8 @@ class ParsedInfo:
         self.priority = parse_number(get("slave_priority", "100"))
         self.offset = parse_number(get("slave_repl_offset" if self.role == "slave" else "master_repl_offset", "0"))
         """The replication offset."""
+        self.intact = self.offset == parse_number(get("master_repl_offset", "0"))
+        """False for a replica that has no data for its replication id, as after a full resync that failed."""
         self.replid = get("master_replid", "")
         """The replication id of the history that the offset refers to."""
         self.replid2 = get("master_replid2", "")

@@ -259,6 +259,12 @@ sentinel|simulate-failure            -3  admin                        -         
 sentinel|slaves                      3   admin                        -                2.8.0   N
     master-name
     Alias of SENTINEL REPLICAS
+sentinel|add-replica'                5   admin                        -                7.0.0   N
+    master-name ip port<integer>
+    Tell this sentinel of a new replica of a strict master
+sentinel|recover'                    5   admin                        -                7.0.0   N
+    master-name ip port<integer>
+    Make a server the strict master, even if it lacks acknowledged writes
 sentinel|primary'                    3   admin                        -                8.0.0   1
     master-name
     Alias of SENTINEL MASTER

@@ -12,6 +12,8 @@
     The processes: production sentinels with a state file on a virtual disk, and servers with or without persistence.
 ``dns``, ``byzantine``
     The simulated name service, and the invalid messages of a faulty sentinel.
-``invariants``, ``faults``, ``options``, ``run``
+``recovery``
+    The operator who runs SENTINEL RECOVER when strict mode must refuse a failover.
+``invariants``, ``strict_invariants``, ``faults``, ``options``, ``run``
     The safety checks, the injected faults, the options that a seed determines, and the phases of a run.
 """

@@ -15,6 +15,7 @@ from quorate.simulation.engine.machine import SimulatedEnvironment
 from quorate.simulation.engine.scheduler import MILLISECOND, RandomStream, Scheduler
 from quorate.simulation.engine.trace import Trace
 from quorate.simulation.sentinel.replication import RedisHandler
+from quorate.simulation.sentinel.strict_invariants import StrictInvariants
 
 _REQUEST_TIMEOUT: Final = 2000 * MILLISECOND
 _CONNECT_MS: Final = 1000
@@ -81,7 +82,7 @@ class WriterWorld(Protocol):
     trace: Trace
     sentinels: tuple[int, ...]
     master_name: str
-    manually_reconfigured: bool
+    strict: StrictInvariants
 
     def address(self, sid: int) -> tuple[str, int]: ...
 
@@ -90,7 +91,7 @@ class Writer:
     """A client that writes unique keys.
 
     Attributes:
-        promised: The keys that WAIT acknowledged, except those outside the guarantee of strict mode.
+        promised: The keys that WAIT acknowledged.
         acknowledged: The keys for which the master replied OK.
         pinned_server: The only server that this writer uses, or 0.
     """
@@ -149,21 +150,18 @@ class Writer:
         requests = [command("SET", key, "x" * self._stream.between(1, 20))]
         if wanted:
             requests.append(command("WAIT", wanted, self._world.options["wait"] // MILLISECOND))
-        master.request(requests, lambda replies: self._written(master, key, wanted, replies))
+        era = self._world.strict.era(master.address[0])
+        master.request(requests, lambda replies: self._written(master, key, wanted, era, replies))
 
-    def _written(self, master: RedisCall, key: bytes, wanted: int, replies: list[Value] | None) -> None:
+    def _written(self, master: RedisCall, key: bytes, wanted: int, era: int, replies: list[Value] | None) -> None:
         if replies is None or isinstance(replies[0], ReplyError):
             master.close()
         else:
             self.acknowledged[key] = None
             world = self._world
-            if (
-                wanted
-                and isinstance(replies[1], int)
-                and replies[1] >= wanted
-                and not (self.pinned_server and world.manually_reconfigured)
-            ):
+            if wanted and isinstance(replies[1], int) and replies[1] >= wanted:
                 self.promised[key] = None
+                world.strict.acknowledged(key, era)
                 world.trace.note(
                     world.scheduler.now, kinds.CLIENT, self._env.machine.name, "", f"WAIT promises {key.decode()}"
                 )

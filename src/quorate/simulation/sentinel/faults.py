@@ -1,21 +1,23 @@
 """The faults that are specific to Sentinel.
 
 They include manual failovers, manual REPLICAOF commands, lagging replicas, isolated masters that clients still reach,
-DNS failures, and messages from unrelated senders.
+DNS failures, and messages from unrelated senders. Strict mode also faces servers that restart from an older state,
+sentinels that lose their file, orders that arrive late, and replicas that are gone for long.
 """
 
 from typing import Any
 
-from quorate.sentinel.protocol.resp import command
 from quorate.simulation.engine import nemesis
 from quorate.simulation.engine.byzantine import FaultyPeer
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
 from quorate.simulation.sentinel import byzantine, redis
-from quorate.simulation.sentinel.client import RedisCall
 from quorate.simulation.sentinel.world import MASTER, World, address_of
 
 _CHANNEL = "__sentinel__:hello"
 _STEPS = ("+elected-leader", "+selected-slave", "+promoted-slave", "+slave-reconf-sent")
+_STRICT_STEPS = ("+elected-leader", "+promoted-slave", "+in-sync", "-in-sync")
+_ORDERS = ("quorate-", "masteruser", "resetpass", "127.0.0.1", "ONE", "PAUSE")
+"""Words in the orders of a strict leader: any claim or login, attach, admit, detach, promote and pause."""
 
 
 class Nemesis(nemesis.Nemesis):
@@ -24,12 +26,7 @@ class Nemesis(nemesis.Nemesis):
     def __init__(self, world: World) -> None:
         super().__init__(world)
         self._world = world
-
-    def _send(self, sid: int, *words: str | int) -> None:
-        """Send a command as an operator, and ignore the reply."""
-        world = self._world
-        call = RedisCall(world.operator, world.address(sid), SECOND)
-        call.request([command(*words)], lambda replies: call.close())
+        self._send = world.send
 
     def _replica(self, stream: RandomStream) -> int:
         return stream.choice([sid for sid in self._world.servers if sid != self._world.leader()])
@@ -119,7 +116,14 @@ class Nemesis(nemesis.Nemesis):
         company = [sid for sid in world.servers if stream.chance(0.4)]
         delay, duration = stream.between(0, 4 * world.options["delay"]), stream.between(SECOND, 15 * SECOND)
         planned = stream.choice(world.sentinels) if stream.chance(0.3) else 0
-        return [world.leader(), planned, stream.choice(_STEPS), company, delay, duration]
+        return [
+            world.leader(),
+            planned,
+            stream.choice(_STRICT_STEPS if world.options["strict"] else _STEPS),
+            company,
+            delay,
+            duration,
+        ]
 
     def _ambush(self, master: int, planned: int, step: str, company: list[int], delay: int, duration: int) -> None:
         """Start a failover, and partition its leader and the servers in ``company`` after the event ``step``.
@@ -150,8 +154,107 @@ class Nemesis(nemesis.Nemesis):
         monitors = [self._world.monitor(sid) for sid in self._world.sentinels]
         name = f"{address_of(replica)}:{redis.PORT}"
         if master != replica and all(monitor and name in monitor.masters[MASTER].replicas for monitor in monitors):
-            self._world.manually_reconfigured = True
+            if not master and (server := self._world.server(replica)):
+                self._world.strict.promoted_by_hand.add(server.run_id)
             self._send(replica, "REPLICAOF", *((address_of(master), redis.PORT) if master else ("NO", "ONE")))
+
+    def _draw_rollback(self, stream: RandomStream) -> list[int] | None:
+        world = self._world
+        if not world.options["strict"]:
+            return None
+        sid = world.leader() if stream.chance(0.6) else stream.choice(world.servers)
+        down = stream.log_uniform(MILLISECOND, 2 * world.options["down_after"])
+        return [sid, down, stream.choice((1, 1, 2, 5, 1000)), int(stream.chance(0.5))]
+
+    def _rollback(self, sid: int, down: int, age: int, snapshot: int) -> None:
+        """Restart a server with its data of ``age`` seconds ago, mostly before it is marked down."""
+        self._power(sid, down)
+        self._world.redis_disks[sid].roll_back(age, bool(snapshot))
+
+    def _draw_amnesia(self, stream: RandomStream) -> list[int] | None:
+        world = self._world
+        return [stream.choice((0, *world.sentinels)), self._downtime(stream)] if world.options["strict"] else None
+
+    def _amnesia(self, sid: int, down: int) -> None:
+        """Restart a sentinel, or the leader if ``sid`` is 0, with its initial file.
+
+        This waits until all sentinels are voters, because the loss of a majority needs SENTINEL RESET-VOTERS.
+        """
+        world = self._world
+        agreements = world.agreements()
+        replicas = [one.replica for one in agreements.values() if one.replica is not None and one.version]
+        voters = {replica.voter.sid for replica in replicas}
+        if len(replicas) == len(world.sentinels) and all(
+            set(one.log.sids) == voters and one.log.members_at <= one.log.decided for one in replicas
+        ):
+            sid = sid or max(agreements, key=lambda one: agreements[one].leading)
+            world.probe("a sentinel lost its file")
+            self._power(sid, down)
+            world.disks[sid].wipe()
+            world.invariants.wiped(sid)
+
+    def _draw_late_order(self, stream: RandomStream) -> list[Any] | None:
+        world = self._world
+        if not world.options["strict"]:
+            return None
+        delay = stream.log_uniform(10 * MILLISECOND, 10 * SECOND)
+        cause = stream.choice((*world.member_ids, world.leader()))
+        return [stream.choice(world.servers), stream.choice(_ORDERS), delay, stream.between(0, 2), cause]
+
+    def _late_order(self, sid: int, word: str, delay: int, fate: int, cause: int) -> None:
+        """Delay the next order to a server that contains ``word``. It arrives even if its sender has given up.
+
+        The sender goes on (``fate`` 0), crashes (1) or hangs (2). To cause orders, the server ``cause`` is isolated, or
+        the sentinel ``cause`` is asked for a failover.
+        """
+        world, server = self._world, self._world.server(sid)
+        if server is None:
+            return
+
+        def delay_of(session: redis.RedisConnection, data: bytes) -> int:
+            if session.connection is None or b"MULTI" not in data or word.encode() not in data:
+                return 0
+            server.delay_of = None
+            if not self._active:
+                return 0
+            world.probe("an order is late")
+            if fate:
+                sender = int(session.connection.peer[0].rpartition(".")[2])
+                world.scheduler.after(0, self._replay, [0, "crash" if fate == 1 else "pause", sender, delay // 2])
+            return delay
+
+        server.delay_of = delay_of
+        if cause in world.sentinels:
+            self._switchover(cause)
+        else:
+            self._isolated(cause, 3 * world.options["down_after"], 0)
+
+    def _draw_absence(self, stream: RandomStream) -> list[int] | None:
+        world = self._world
+        if not world.options["strict"]:
+            return None
+        apart, together = [world.options["down_after"] * stream.between(5, 50) // 10 for _ in range(2)]
+        return [world.leader(), self._replica(stream), apart, together, stream.between(0, 2)]
+
+    def _absence(self, master: int, replica: int, apart: int, together: int, kind: int) -> None:
+        """Isolate a replica, which keeps running and keeps its password. Then let the master fail too.
+
+        The master crashes (``kind`` 0), or is isolated with the replica, whose link was cut (1) or never was (2).
+        """
+        world = self._world
+        others = [sid for sid in world.member_ids if sid not in (master, replica)]
+        self._partition([replica], others, 1, apart + together, 0)
+        if kind < 2:
+            self._partition([replica], [master], 1, apart, 0)
+        fault = ["partition", [master], others, 1, together, 0] if kind else ["crash", master, together]
+        world.scheduler.after(apart, self._replay, [0, *fault])
+
+    def _draw_unseen(self, stream: RandomStream) -> list[int] | None:
+        return self._draw_isolated(stream) if self._world.options["strict"] else None
+
+    def _unseen(self, master: int, duration: int, resets: int) -> None:
+        """Partition the master from the sentinels only, so that its replicas acknowledge writes during the failover."""
+        self._partition([master], list(self._world.sentinels), 1, duration, resets)
 
     def _draw_resolver(self, stream: RandomStream) -> list[int] | None:
         if not self._world.options["hostnames"]:

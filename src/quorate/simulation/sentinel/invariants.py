@@ -15,12 +15,14 @@ from quorate.simulation.engine.byzantine import ABSURD_64
 class AnnouncedEpochs:
     """The highest epochs that one sentinel has announced."""
 
-    __slots__ = ("config", "current", "unsaved", "vote")
+    __slots__ = ("config", "current", "unsaved", "vote", "wiped")
 
     def __init__(self) -> None:
         self.current = self.config = self.vote = 0
         self.unsaved = False
         """True if its disk has failed. It keeps announcing the master, but no longer votes."""
+        self.wiped = False
+        """True if it has lost its file. Hellos from before that can still arrive."""
 
 
 class CheckedSentinels(Protocol):
@@ -52,6 +54,7 @@ class SentinelInvariants:
         the old master, as with Redis Sentinel.
         """
         self._epochs: dict[Monitor, tuple[int, int]] = {}
+        self._checked: dict[Monitor, tuple[object, ...]] = {}
         self._held: dict[int, int] = {}
         """The config epoch of each sentinel."""
         self._leaders: dict[int, int] = {}
@@ -70,15 +73,35 @@ class SentinelInvariants:
                     f"durability: sentinel {sid} announced {what} {promised}, but restarts with {kept}"
                 )
         announced.unsaved = False
+        self._checked.clear()
         # A configuration is lost if its leader died before it saved or announced the failover.
         self._held[sid] = master.config_epoch
         newest = max(self._held.values())
         self.addresses = {epoch: address for epoch, address in self.addresses.items() if epoch <= newest}
 
+    def wiped(self, sid: int) -> None:
+        """Forget the promises of a sentinel that has lost its file."""
+        self.announced[sid] = AnnouncedEpochs()
+        self.announced[sid].wiped = True
+        self._votes = {key: vote for key, vote in self._votes.items() if key[0] != sid}
+
     def stepped(self, sid: int, monitor: Monitor) -> None:
         """Check the configuration that the sentinel would report to a client. This runs after each event."""
         master = monitor.masters.get(self._world.master_name)
-        if master is not None:
+        if master is None:
+            return
+        config, current = monitor.config, master.current
+        state = (
+            config.current_epoch,
+            master.config_epoch,
+            master.leader_epoch,
+            current.ip,
+            current.port,
+            *master.replicas,
+        )
+        # Few events change any of this.
+        if state != self._checked.get(monitor):
+            self._checked[monitor] = state
             epochs, before = (monitor.config.current_epoch, master.config_epoch), self._epochs.get(monitor, (0, 0))
             if epochs[0] < before[0] or epochs[1] < before[1]:
                 self._world.report_violation(f"epochs: sentinel {sid} goes back from {before} to {epochs}")
@@ -120,7 +143,7 @@ class SentinelInvariants:
         if sid is not None and source == self._world.address(sid)[0]:
             announced = self.announced[sid]
             config = int(words[7])
-            if not announced.unsaved:
+            if not announced.unsaved and not announced.wiped:
                 # Hellos can arrive out of order.
                 announced.current, announced.config = (
                     max(announced.current, int(words[3])),

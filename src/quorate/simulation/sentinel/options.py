@@ -18,16 +18,23 @@ FAULTS: Final = (
     "liar",
     "resolver",
     "handover",
+    "rollback",
+    "amnesia",
+    "late_order",
+    "absence",
+    "unseen",
 )
 CALM: Final = ["switchover"]
 """The faults of a calm run, in which no write may be lost, with or without WAIT."""
+CRASH, QUICK_RESTART, REPLICA_GONE = range(3)
+"""The ``ending`` of a strict run with ``again``: the master crashes, restarts empty, or crashes after a replica."""
 
 
 def draw(seed: int) -> dict[str, Any]:
     stream = RandomStream(seed, "options")
     sentinels = stream.choice((3, 3, 3, 5))
     down_after = stream.choice((200, 500, 1000, 3000)) * MILLISECOND
-    return {
+    drawn: dict[str, Any] = {
         "sentinels": sentinels,
         "replicas": stream.choice((1, 2, 2, 3)),
         "quorum": stream.choice((sentinels // 2 + 1, sentinels // 2 + 1, 1, sentinels)),
@@ -54,10 +61,17 @@ def draw(seed: int) -> dict[str, Any]:
         "faults": stream.between(2, 20),
         "residents": RandomStream(seed, "residents").chance(0.5),
         "sync_loading": 0,
+        "cold": False,
+        "ending": CRASH,
         "hostnames": False,
         "enabled": CALM if stream.chance(0.1) else nemesis.enabled(seed, FAULTS),
         "schedule": None,
     }
+    if drawn["strict"]:
+        drawn["sync_loading"] = stream.choice((0, 0, 50, 1000)) * MILLISECOND
+        drawn["cold"] = stream.chance(0.15) and drawn["enabled"] != CALM
+        drawn["ending"] = stream.choice((CRASH, QUICK_RESTART, REPLICA_GONE))
+    return drawn
 
 
 def complete(seed: int, changes: Mapping[str, object] | None) -> dict[str, Any]:
@@ -79,6 +93,7 @@ def smaller(options: Mapping[str, Any]) -> list[tuple[str, dict[str, Any]]]:
     change("no host names", hostnames=False)
     change("fewer writes", think=200 * MILLISECOND)
     change("no more failure in the end", again=False)
+    change("no faults before the set has formed", cold=False)
     change("equal priorities", priorities=False)
     change("a long backlog", backlog=1 << 20)
     change("snapshots at once", sync_delay=0)

@@ -1,4 +1,4 @@
-"""What a simulated Redis server keeps across a restart: its configuration file and its data."""
+"""The state that a simulated Redis server keeps across a restart: its configuration file and its data."""
 
 from collections.abc import Mapping
 from itertools import islice
@@ -6,7 +6,15 @@ from typing import Final, NamedTuple
 
 from quorate.simulation.sentinel.acl import User
 
-_OPEN_ACCESS: Final = {"default": "on nopass ~* &* +@all"}
+OPEN_USERS: Final = {"default": "on nopass ~* &* +@all"}
+SENTINEL_PASSWORD: Final = "simulated"
+_RULES: Final = "~* &* +@all -psync -sync -config|rewrite -acl|save"
+STRICT_USERS: Final = {
+    "default": f"on nopass {_RULES}",
+    "quorate-sentinel": f"on >{SENTINEL_PASSWORD} {_RULES}",
+    "quorate-replica": "on +psync +replconf +ping",
+}
+"""The users that docs/sentinel.md prescribes for strict mode."""
 
 
 class Checkpoint(NamedTuple):
@@ -21,7 +29,7 @@ class Checkpoint(NamedTuple):
 class RedisDisk:
     """The state that survives a restart. ``users`` has the ACL rules of each user in the configuration file."""
 
-    def __init__(self, master: tuple[str, int] | None, users: Mapping[str, str] = _OPEN_ACCESS) -> None:
+    def __init__(self, master: tuple[str, int] | None, users: Mapping[str, str] = OPEN_USERS) -> None:
         self.master = master
         self.config_file = "redis.conf"
         self.users = {name.encode(): User(rules) for name, rules in users.items()}

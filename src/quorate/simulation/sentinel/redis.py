@@ -51,6 +51,7 @@ class RedisConnection(RedisHandler):
         self.refused = False
         """True if a command of the transaction was rejected instead of queued."""
         self._pending: deque[list[bytes]] = deque()
+        self._delayed = self._peer_closed = False
         self._server = server
         self._requests = RequestParser()
 
@@ -65,10 +66,19 @@ class RedisConnection(RedisHandler):
     def received(self, data: bytes) -> None:
         self.last_request_at = self._server.env.now()
         self._pending += self._requests.feed(data)
+        if self._server.delay_of is not None and not self._delayed and (delay := self._server.delay_of(self, data)):
+            self._delayed = True
+            self._server.env.call_at(self._server.env.now() + delay, self._end_delay)
         self.process_requests()
 
+    def _end_delay(self) -> None:
+        self._delayed = False
+        self.process_requests()
+        if self._peer_closed:
+            self.close()
+
     def process_requests(self) -> None:
-        while self._pending and self.connection is not None and self.blocked is None:
+        while self._pending and self.connection is not None and self.blocked is None and not self._delayed:
             if self._server.is_paused_for(self, self._pending[0]):
                 return
             self.send(self._server.execute(self, self._pending.popleft()))
@@ -82,7 +92,9 @@ class RedisConnection(RedisHandler):
         self._server.sessions.pop(self, None)
 
     def closed(self, reason: str) -> None:
-        self.close()
+        self._peer_closed = True
+        if not self._delayed:
+            self.close()
 
 
 class MasterLink(RedisHandler):
@@ -243,6 +255,10 @@ class RedisServer:
         """The error that CONFIG REWRITE returns, if it is set."""
         self.busy = False
         """True while a script has run for longer than busy-reply-threshold."""
+        self.delay_of: Callable[[RedisConnection, bytes], int] | None = None
+        """Returns the nanoseconds by which the network delays this data, and all that follows on its connection."""
+        self.on_transaction: Callable[[RedisServer, RedisConnection, list[list[bytes]]], None] | None = None
+        """Called before EXEC runs its requests."""
         self.priority = priority
         self._published = published
         self.run_id = self.backlog.id[::-1]
@@ -313,6 +329,9 @@ class RedisServer:
     def drop_replicas(self) -> None:
         for session in [session for session in self.sessions if session.is_replica]:
             session.close()
+
+    def streams_to(self, host: str) -> bool:
+        return any(one.online and one.connection and one.connection.peer[0] == host for one in self.sessions)
 
     def takeover_over(self, accepted: bool) -> None:
         """Finish a FAILOVER command, whose target has replied or was given up."""
@@ -482,6 +501,8 @@ class RedisServer:
         if session.refused:
             session.refused = False
             return ReplyError("EXECABORT Transaction discarded because of previous errors.")
+        if requests and self.on_transaction is not None:
+            self.on_transaction(self, session, requests)
         return NULL_ARRAY if requests is None else [self.execute(session, request) for request in requests]
 
     def _on_config(self, session: RedisConnection, what: bytes, *arguments: bytes) -> Value:

@@ -13,6 +13,7 @@ from quorate.simulation.engine.result import Result
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 from quorate.simulation.sentinel import options as swarm
 from quorate.simulation.sentinel.faults import Nemesis
+from quorate.simulation.sentinel.recovery import Operator
 from quorate.simulation.sentinel.world import World
 
 EVENTS_MAX = 200_000
@@ -20,7 +21,7 @@ EVENTS_MAX = 200_000
 _INITIAL_SYNC = 5 * SECOND
 """The time for the replicas to synchronize. A sentinel only discovers replicas that are connected to the master."""
 _DISCOVERY = 3 * SECOND
-"""The time for discovering replicas. Strict sentinels poll the master every second, and need to know them all."""
+"""The time for the sentinels to discover each other, and to see that all replicas are healthy."""
 _QUIET_PERIOD = 5 * SECOND
 """The time after a failover in which no second one may happen."""
 
@@ -32,14 +33,11 @@ class Run(run.Run[World]):
         super().__init__(World(seed, options, keep_trace), options)
         self.logged = self.world.logged
         self.nemesis = Nemesis(self.world)
+        self._operator = Operator(self.world)
 
     def execute(self) -> Result:
         world = self.world
-        for sid in world.servers:
-            world.start(sid)
-        self.run_until(_INITIAL_SYNC)
-        for sid in world.sentinels:
-            world.start(sid)
+        self._start()
         world.start_writers()
         self.nemesis.start()
         self.run_until(self.options["duration"], EVENTS_MAX)
@@ -52,7 +50,8 @@ class Run(run.Run[World]):
             now = [len(writer.acknowledged) for writer in unpinned]
             return "" if all(map(int.__gt__, now, before)) else "some writer does not succeed"
 
-        self._until(lambda: world.disagreement() or stalled(), "the sentinels do not recover")
+        self._until(lambda: world.disagreement() or self._outside_set() or stalled(), "the sentinels do not recover")
+        self._operator.stop()
         self.recovery = world.scheduler.now - healed
         if not world.failure and self.options["again"]:
             self._kill_master_again()
@@ -66,6 +65,28 @@ class Run(run.Run[World]):
         return self.result(
             self.nemesis.schedule, sum(writer.count for writer in world.writers), [machine.name for machine in machines]
         )
+
+    def _start(self) -> None:
+        """Start all processes. In strict mode, only the sentinels can attach the replicas."""
+        world = self.world
+        for sid in world.servers:
+            world.start(sid)
+        if not self.options["strict"]:
+            self.run_until(_INITIAL_SYNC)
+        for sid in world.sentinels:
+            world.start(sid)
+        if self.options["strict"]:
+            if not self.options["cold"]:
+                self._until(world.disagreement, "the replicas are not attached")
+            self._operator.start()
+
+    def _outside_set(self) -> str:
+        """Describe how the in-sync set differs from the running servers, or return an empty string."""
+        members = {member.runid for member in self.world.strict.agreed.members}
+        running = {server.run_id for server in self.world.running_servers().values()}
+        if not self.options["strict"] or members == running:
+            return ""
+        return f"the in-sync set lacks {len(running - members)} servers, and has {len(members - running)} dead ones"
 
     def _phase(self, text: str) -> None:
         self.world.trace.note(self.world.scheduler.now, kinds.PHASE, "", text=text)
@@ -85,10 +106,19 @@ class Run(run.Run[World]):
         self.run_until(world.scheduler.now + _DISCOVERY)
         self._until(world.disagreement, "the sentinels no longer agree")
         master, epochs = world.leader(), len(world.invariants.addresses)
+        dead, ending = [master], self.options["ending"] if self.options["strict"] else swarm.CRASH
+        if ending == swarm.REPLICA_GONE and len(world.servers) > 2:
+            self._phase("a replica dies")
+            dead.append([sid for sid in world.servers if sid != master][world.seed % 2])
+            world.kill(dead[1], powered=False)
+            self._until(self._outside_set, "a dead replica stays in the set")
         self._phase("the master dies")
         world.kill(master, powered=True)
+        if ending == swarm.QUICK_RESTART:
+            world.redis_disks[master].data = {}
+            world.start(master)
         self._until(
-            lambda: "no other master" if world.leader() == master else world.disagreement(master),
+            lambda: "no other master" if world.leader() == master else world.disagreement(*dead),
             "there is no failover",
         )
         self.run_until(world.scheduler.now + _QUIET_PERIOD)
@@ -97,19 +127,20 @@ class Run(run.Run[World]):
                 f"double failover: {len(world.invariants.addresses) - epochs} for one crash: "
                 f"{world.invariants.addresses}"
             )
-        world.start(master)
+        for sid in dead:
+            world.start(sid)
         self._until(world.disagreement, "the old master does not become a replica")
 
     def _check_writes(self) -> None:
         """Check that no write that WAIT acknowledged is lost. In a calm run, check all acknowledged writes."""
         world, options = self.world, self.options
         data = world.redis_disks[world.leader()].data
+        lost = [key.decode() for key in world.strict.confirmed if key not in data]
+        if lost and options["strict"]:
+            world.report_violation(f"loss: {len(lost)} writes that WAIT acknowledged, the first is {lost[0]}")
         for writer in world.writers:
-            lost = [key.decode() for key in writer.promised if key not in data]
-            if lost:
+            if any(key not in data for key in writer.promised):
                 world.probe("lost what WAIT promised")
-                if options["strict"] and options["keeps_data"] and not world.replica_unknown:
-                    world.report_violation(f"loss: {len(lost)} writes that WAIT acknowledged, the first is {lost[0]}")
             lost = [key.decode() for key in writer.acknowledged if key not in data]
             if lost:
                 world.probe("lost what was acknowledged")

@@ -8,11 +8,14 @@ from quorate.common.disk import Operation, Remove, Rename, Sync, Write
 from quorate.errors import StorageError
 from quorate.sentinel.commands import dispatch
 from quorate.sentinel.config.file import ConfigFile
+from quorate.sentinel.monitor.agreement.group import Agreement
 from quorate.sentinel.monitor.instances import Master
 from quorate.sentinel.monitor.monitor import Monitor
-from quorate.sentinel.server.connection import SentinelServer
+from quorate.sentinel.protocol.resp import command
+from quorate.sentinel.server.connection import Client, SentinelServer
 from quorate.sentinel.server.process import ServerProcess
 from quorate.sentinel.server.pubsub import Channels
+from quorate.sentinel.server.responses import CommandResult
 from quorate.simulation.engine import trace as kinds
 from quorate.simulation.engine.cluster import Cluster
 from quorate.simulation.engine.disk.device import VirtualDisk
@@ -21,10 +24,11 @@ from quorate.simulation.engine.disk.volumes import Volumes
 from quorate.simulation.engine.machine import Machine, SimulatedEnvironment
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
 from quorate.simulation.sentinel import byzantine, redis
-from quorate.simulation.sentinel.client import Writer
+from quorate.simulation.sentinel.client import RedisCall, Writer
 from quorate.simulation.sentinel.dns import Dns
 from quorate.simulation.sentinel.invariants import SentinelInvariants
-from quorate.simulation.sentinel.persistence import RedisDisk
+from quorate.simulation.sentinel.persistence import OPEN_USERS, SENTINEL_PASSWORD, STRICT_USERS, RedisDisk
+from quorate.simulation.sentinel.strict_invariants import StrictInvariants
 
 PORT: Final = 26379
 FIRST_SERVER: Final = 11
@@ -80,9 +84,14 @@ class SentinelIncarnation:
             original(ip, port, epoch, runid, on_reply)
 
         monitor.is_master_down = is_master_down  # type: ignore[method-assign]
-        clients = SentinelServer(self.env, config, monitor, self._channels, ServerProcess(), dispatch.run)
+        clients = SentinelServer(self.env, config, monitor, self._channels, ServerProcess(), self._run)
         self.env.listen(address_of(self.sid), PORT, clients.accept)
         monitor.start()
+
+    def _run(self, client: Client, request: list[bytes]) -> CommandResult:
+        if len(request) > 3 and request[1].upper() == b"RECOVER":
+            self.world.strict.recovery_requested(request[3].decode())
+        return dispatch.run(client, request)
 
     def _save(self, done: Callable[[str], None]) -> None:
         text = self._file.render(self._file.config).encode()
@@ -111,7 +120,6 @@ class SentinelIncarnation:
             assert self.monitor is not None
             master = self.monitor.masters[MASTER]
             world.invariants.elected(self.sid, master.failover_epoch)
-            world.replica_unknown |= len(master.replicas) < world.options["replicas"]
 
 
 class ServerIncarnation:
@@ -123,6 +131,7 @@ class ServerIncarnation:
         options = world.options
         priority = (100, 10, 50, 100)[(sid + world.seed) % 4] if options["priorities"] else 100
         self.server = redis.RedisServer(env, world.redis_disks[sid], options, priority, world.invariants.hello)
+        self.server.on_transaction = world.strict.transaction
         self.begin = self.server.begin
 
 
@@ -136,23 +145,21 @@ class World(Cluster[SentinelIncarnation | ServerIncarnation, Volumes]):
         random = Random(f"{seed}/ids")
         self.ids = {f"{random.getrandbits(160):040x}": sid for sid in self.sentinels}
         self.invariants: SentinelInvariants = SentinelInvariants(self)
+        self.strict: StrictInvariants = StrictInvariants(self)
         self.addresses_by_name = {name_of(sid): address_of(sid) for sid in self.servers}
         """The real address of each host name."""
         self.dns = Dns({name: [address] for name, address in self.addresses_by_name.items()}, options["delay"])
         first = (address_of(FIRST_SERVER), redis.PORT)
+        users = STRICT_USERS if options["strict"] else OPEN_USERS
         self.redis_disks: dict[int, RedisDisk] = {
-            sid: RedisDisk(None if sid == FIRST_SERVER else first) for sid in self.servers
+            sid: RedisDisk(None if sid == FIRST_SERVER else first, users) for sid in self.servers
         }
         self.writers: list[Writer] = []
         self.master_name = MASTER
-        self.replica_unknown = False
-        """True if a leader did not know one of the replicas. Strict mode guarantees nothing then."""
         self.event_triggers: dict[str, Callable[[int], None]] = {}
         """The callback to run for the next sentinel that emits each event."""
         self.forced = False
         """True if a sentinel has announced that it forces a failover, which may lose writes."""
-        self.manually_reconfigured = False
-        """True if an operator has sent REPLICAOF. Strict mode does not cover a master that was promoted that way."""
         for sid in self.member_ids:
             machine = self.machine(f"{'s' if sid in self.sentinels else 'r'}{sid}", address_of(sid), f"machine {sid}")
             files = VirtualFiles(RandomStream(seed, f"files {sid}"))
@@ -182,7 +189,12 @@ class World(Cluster[SentinelIncarnation | ServerIncarnation, Volumes]):
         if options["hostnames"]:
             lines.append("sentinel resolve-hostnames yes")
         if options["strict"]:
-            lines.append(f"sentinel consistency strict {MASTER}")
+            lines += [
+                f"sentinel consistency strict {MASTER}",
+                f"sentinel auth-user {MASTER} quorate-sentinel",
+                f"sentinel auth-pass {MASTER} {SENTINEL_PASSWORD}",
+                *[f"sentinel known-replica {MASTER} {address_of(of)} {redis.PORT}" for of in self.servers[1:]],
+            ]
         if options["quorum"] <= len(self.sentinels) // 2:
             # As docs/sentinel.md recommends. A sentinel that knows no other sentinel is a majority by itself.
             others = [(id_, of) for id_, of in self.ids.items() if of != sid]
@@ -200,12 +212,31 @@ class World(Cluster[SentinelIncarnation | ServerIncarnation, Volumes]):
     def address(self, sid: int) -> tuple[str, int]:
         return address_of(sid), PORT if sid in self.sentinels else redis.PORT
 
+    def send(self, sid: int, *words: str | int) -> None:
+        """Send a command as an operator, and ignore the reply."""
+        call = RedisCall(self.operator, self.address(sid), SECOND)
+        call.request([command(*words)], lambda replies: call.close())
+
     # ---- Checks
 
     def stepped(self, machine: Machine) -> None:
         incarnation = self.incarnations.get(self._names.get(machine, 0))
         if isinstance(incarnation, SentinelIncarnation) and incarnation.monitor is not None:
             self.invariants.stepped(incarnation.sid, incarnation.monitor)
+            if self.options["strict"]:
+                for agreement in incarnation.monitor.agreements.by_master.values():
+                    self.strict.stepped(incarnation.sid, agreement)
+        elif isinstance(incarnation, ServerIncarnation):
+            self.strict.server_stepped(incarnation.server)
+
+    def running_servers(self) -> dict[str, redis.RedisServer]:
+        """Return the running servers by IP address."""
+        return {address_of(sid): server for sid in self.servers if (server := self.server(sid))}
+
+    def agreements(self) -> dict[int, Agreement]:
+        """Return the agreement of each running strict sentinel."""
+        monitors = {sid: monitor for sid in self.sentinels if (monitor := self.monitor(sid))}
+        return {sid: one for sid, monitor in monitors.items() for one in monitor.agreements.by_master.values()}
 
     def server(self, sid: int) -> redis.RedisServer | None:
         incarnation = self.incarnations.get(sid)
@@ -227,8 +258,8 @@ class World(Cluster[SentinelIncarnation | ServerIncarnation, Volumes]):
         addresses = self.invariants.addresses
         return int(addresses[max(addresses)][0].rpartition(".")[2]) if addresses else FIRST_SERVER
 
-    def disagreement(self, dead: int = 0) -> str:
-        """Describe how the sentinels and servers disagree, ignoring the server ``dead``. Return "" if they agree."""
+    def disagreement(self, *dead: int) -> str:
+        """Describe how the sentinels and servers disagree, ignoring the servers ``dead``. Return "" if they agree."""
         leader = self.leader()
         # Without a failover, the master eventually reports all its replicas.
         known = (
@@ -248,7 +279,7 @@ class World(Cluster[SentinelIncarnation | ServerIncarnation, Volumes]):
                 return f"sentinel {sid} knows the replicas {', '.join(master.replicas)}"
         for sid in self.servers:
             server = self.server(sid)
-            if sid == dead:
+            if sid in dead:
                 continue
             if server is None:
                 return f"server {sid} is down"

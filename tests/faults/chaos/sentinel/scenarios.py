@@ -1,8 +1,8 @@
 """Fault scenarios for real Redis servers and any kind of sentinel, which count lost acknowledged writes.
 
-Each server, each sentinel and the isolated client runs in a network namespace. All sentinels are of one kind;
-``STRICT`` is Quorate with ``consistency strict``. A scenario starts its own fleet, injects a fault while clients write,
-and heals it. It then waits until all servers follow one master, and looks up every acknowledged key there.
+Each server, each sentinel and the isolated client runs in a network namespace. All sentinels are of one kind. A
+scenario starts its own fleet, injects a fault while clients write, and heals it. It then waits until all servers follow
+one master, and looks up every acknowledged key there. The servers have no persistence, so they restart empty.
 """
 
 import itertools
@@ -15,9 +15,8 @@ from typing import Any
 
 from tests.support.namespaces import Network
 from tests.support.processes import ServerProcess, wait_until
-from tests.support.redis import MASTER_NAME, OURS, REDIS, TIMEOUT_S, VALKEY, DataServer, Fleet, client
+from tests.support.redis import MASTER_NAME, OURS, REDIS, STRICT, TIMEOUT_S, VALKEY, DataServer, Fleet, client
 
-STRICT = "strict"
 KINDS = (STRICT, OURS, REDIS, VALKEY)
 SERVERS, SENTINELS = 3, 3
 DOWN_AFTER_MS = 1000
@@ -137,6 +136,20 @@ class Scene:
         name = f"beside {index}:"
         return self._add(Writer(self.folder, name, self.result.wait, "direct", [server.address], prefix, flowing))
 
+    def remove(self, replica: DataServer) -> None:
+        """Kill a replica, and wait until the sentinels have noticed. Strict sentinels remove it from their set."""
+        with self.fleet.sentinels[0].events() as events:
+            replica.kill()
+            if self.fleet.strict:
+                events.wait_for("-in-sync", f"{replica.host} {replica.port}")
+        expected = f"connected_slaves:{len(self.fleet.servers) - 2}"
+        for sentinel in () if self.fleet.strict else self.fleet.sentinels:
+            wait_until(
+                lambda one=sentinel: expected in str(one.execute("SENTINEL", "INFO-CACHE", MASTER_NAME)),  # type: ignore[misc]
+                TIMEOUT_S,
+                "the sentinel has seen the master without the replica",
+            )
+
     def stop(self) -> None:
         for writer in self.writers:
             writer.process.stop()
@@ -209,25 +222,46 @@ def lagging_replica(scene: Scene) -> None:
 
 
 def returning_replica(scene: Scene) -> None:
-    """Restart a replica while it is isolated with the master, so that it acknowledges the writes made there."""
+    """Restart a replica while it is isolated with the master. If it can attach, it acknowledges the writes there."""
     master, outside = scene.fleet.ready(), scene.outside()
     beside = scene.beside(master)
     replica = next(server for server in scene.fleet.servers if server is not master)
-    replica.kill()
-    for sentinel in scene.fleet.sentinels:
-        wait_until(
-            lambda one=sentinel: "connected_slaves:1" in str(one.execute("SENTINEL", "INFO-CACHE", MASTER_NAME)),  # type: ignore[misc]
-            TIMEOUT_S,
-            "the sentinel has seen the master without the replica",
-        )
+    scene.remove(replica)
     pair = (scene.index(master), scene.index(replica))
     for index in pair:
         scene.network.cut(index, [other for other in range(SERVERS + SENTINELS) if other not in pair])
     began = time.monotonic()
     replica.start(wait=False)
-    beside.wait_for_write(began + CUT_SECONDS / 2)
+    if scene.fleet.strict:
+        scene.fleet.switched(master)
+        time.sleep(max(0.0, began + CUT_SECONDS / 2 - time.monotonic()))
+    else:
+        beside.wait_for_write(began + CUT_SECONDS / 2)
     scene.network.heal()
     outside.wait_for_write(time.monotonic())
+
+
+def quick_restart(scene: Scene) -> None:
+    """Kill the master, and restart it without its data before it is marked down."""
+    master, writer = scene.fleet.ready(), scene.outside()
+    master.kill()
+    master.start()
+    if scene.fleet.strict:
+        scene.fleet.switched(master)
+    writer.wait_for_write(time.monotonic())
+
+
+def absent_replica(scene: Scene) -> None:
+    """Kill one of three replicas, and later the master. Both restart only after the failover."""
+    master, writer = scene.fleet.ready(), scene.outside()
+    replica = next(server for server in scene.fleet.servers if server is not master)
+    scene.remove(replica)
+    writer.wait_for_write(time.monotonic() + DOWN_AFTER_MS / 1000)
+    master.kill()
+    scene.fleet.switched(master)
+    writer.wait_for_write(time.monotonic())
+    master.start()
+    replica.start()
 
 
 def planned(scene: Scene) -> None:
@@ -238,11 +272,6 @@ def planned(scene: Scene) -> None:
     writer.wait_for_write(time.monotonic())
 
 
-def lines(kind: str) -> list[str]:
-    """Return the additional lines of sentinel.conf for this kind of sentinel."""
-    return [f"sentinel consistency strict {MASTER_NAME}"] if kind == STRICT else []
-
-
 Case = Callable[[Scene], None]
 CASES: dict[str, Case] = {
     "master killed": crash,
@@ -251,24 +280,30 @@ CASES: dict[str, Case] = {
     "master stopped": hung_master,
     "preferred replica lags": lagging_replica,
     "replica returns to an isolated master": returning_replica,
+    "master restarts empty at once": quick_restart,
+    "one of three replicas long gone": absent_replica,
     "planned switchover": planned,
 }
 
 
-def run(case: str, kind: str, wait: int, folder: Path, network: Network) -> Result:
+def processes(case: str) -> int:
+    """Return the number of servers and sentinels in a scenario."""
+    return SERVERS + SENTINELS + (CASES[case] is absent_replica)
+
+
+def run(case: str, kind: str, wait: int, folder: Path, network: Network, servers: str = REDIS) -> Result:
     """Run one scenario.
 
-    ``wait`` is the replica count for WAIT, or 0 for plain writes. ``network`` must have SERVERS + SENTINELS namespaces
-    and no partition.
+    ``wait`` is the replica count for WAIT, or 0 for plain writes. ``network`` must have ``processes(case)``
+    namespaces and no partition. ``servers`` is the kind of the data servers.
     """
     result = Result(case, kind, wait)
-    sentinels = [OURS if kind == STRICT else kind] * SENTINELS
     fleet = Fleet(
         folder,
-        sentinels,
-        replicas=SERVERS - 1,
+        [kind] * SENTINELS,
+        replicas=processes(case) - SENTINELS - 1,
+        servers=servers,
         down_after_ms=DOWN_AFTER_MS,
-        lines=lambda _: lines(kind),
         place=lambda index: (network.host(index), network.prefix(index)),
     )
     scene = Scene(folder, network, fleet, result)

@@ -1,15 +1,16 @@
 """With ``consistency strict``, every write that WAIT 1 confirmed survives random faults.
 
 One client finds the master through the sentinels. Another client runs beside each server and writes to it whenever it
-accepts writes, also during partitions. The servers use an append-only file, so they keep their data when killed. The
-seed is reported; it repeats the faults, but not their timing.
+accepts writes, also during partitions. The servers use an append-only file, which half of the killed ones lose. A
+server is killed only when all are attached, because two lost servers can need SENTINEL RECOVER. The seed is reported;
+it repeats the faults, but not their timing.
 
-With QUORATE_TEST_SENTINEL=redis and QUORATE_CHAOS_SEED=11 the original loses thousands of these writes, which shows
-that the test detects losses.
+QUORATE_TEST_SENTINEL=redis runs the original instead, which can lose these writes.
 """
 
 import os
 import random
+import shutil
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -19,16 +20,14 @@ from tests.faults.chaos.sentinel.scenarios import (
     PREFERRED,
     SENTINELS,
     SERVERS,
-    STRICT,
     Result,
     Scene,
     count,
-    lines,
     settle,
 )
 from tests.support import soaking
 from tests.support.namespaces import network_or_skip
-from tests.support.redis import MASTER_NAME, OURS, REDIS, Fleet, Node, why_no
+from tests.support.redis import MASTER_NAME, REDIS, STRICT, Fleet, Node, why_no
 
 SECONDS = float(os.environ.get("QUORATE_CHAOS_SECONDS", "25"))
 SEED = soaking.seed("QUORATE_CHAOS_SEED")
@@ -46,10 +45,12 @@ class Faults:
         self._chance = chance
         self.history: list[str] = []
 
-    def one(self) -> Undo:
-        often = (self._kill, self._isolate, self._split)
-        fault = self._chance.choice([*often, *often, self._freeze, self._cut, self._request_failover, self._sentinel])
-        return fault()
+    def round(self) -> list[Undo]:
+        """Inject one or two faults. Only the first can kill a server."""
+        often = (self._isolate, self._split)
+        others = [*often, *often, self._freeze, self._cut, self._request_failover, self._sentinel]
+        first = self._chance.choice([self._kill, self._kill, self._kill, *others])
+        return [first(), *[self._chance.choice(others)() for _ in range(self._chance.choice((0, 0, 1)))]]
 
     def _server(self) -> Node:
         """Choose a server: a master with probability 0.5, and otherwise any server."""
@@ -61,9 +62,12 @@ class Faults:
         self.history.append(f"{time.strftime('%H:%M:%S')} {what} {node.folder.name if node else ''}")
 
     def _kill(self) -> Undo:
-        server = self._server()
-        self._note("kill", server)
+        self._scene.fleet.ready()
+        server, wipe = self._server(), self._chance.random() < 0.5
+        self._note("kill and wipe" if wipe else "kill", server)
         server.kill()
+        if wipe:
+            shutil.rmtree(server.folder / "appendonlydir")
         return lambda: None if server.process.alive else server.start(wait=False)
 
     def _freeze(self) -> Undo:
@@ -121,11 +125,10 @@ def test_random_faults_lose_no_confirmed_write(tmp_path: Path, report: list[str]
     with network_or_skip(SERVERS + SENTINELS) as network:
         fleet = Fleet(
             tmp_path / "fleet",
-            [OURS if KIND == STRICT else KIND] * SENTINELS,
+            [KIND] * SENTINELS,
             replicas=SERVERS - 1,
             settings=DURABLE,
             down_after_ms=700,
-            lines=lambda _: lines(KIND),
             place=lambda index: (network.host(index), network.prefix(index)),
         )
         # Prefer one replica, so that the selection order does not correlate with the amount of data.
@@ -141,7 +144,7 @@ def test_random_faults_lose_no_confirmed_write(tmp_path: Path, report: list[str]
                     scene.beside(server, flowing=False)
                 end = time.monotonic() + soaking.seconds(SECONDS)
                 while time.monotonic() < end:
-                    undo = [faults.one() for _ in range(chance.choice((1, 1, 2)))]
+                    undo = faults.round()
                     time.sleep(chance.uniform(0.2, 4))
                     for each in undo:
                         each()

@@ -8,30 +8,39 @@ Each scenario runs once with ``consistency strict`` and WAIT 1, and a planned sw
 from pathlib import Path
 
 import pytest
-from tests.faults.chaos.sentinel.scenarios import CASES, KINDS, SENTINELS, SERVERS, STRICT, Result, run
+from tests.faults.chaos.sentinel.scenarios import CASES, KINDS, Result, processes, run
 from tests.support.namespaces import network_or_skip
-from tests.support.redis import OURS, REDIS, VALKEY, why_no
+from tests.support.redis import OURS, REDIS, REDIS_8, STRICT, VALKEY, why_no
 
 LOSES_NOTHING = ("one sentinel isolated", "planned switchover")
 """The scenarios in which Quorate loses no write, with or without WAIT."""
-NO_FAILOVER = ("one sentinel isolated", "replica returns to an isolated master")
+NO_FAILOVER = "one sentinel isolated"
+ON_EVERY_SERVER = "master restarts empty at once"
+"""The scenario that also runs on the newest servers in CI. It uses every kind of order but the pause."""
 
 
-def run_scenario(case: str, kind: str, wait: int, folder: Path, report: list[str]) -> Result:
-    if reason := why_no(REDIS) or (why_no(VALKEY) if kind == VALKEY else ""):
+def run_scenario(case: str, kind: str, wait: int, folder: Path, report: list[str], servers: str = REDIS) -> Result:
+    if reason := why_no(servers) or (why_no(VALKEY) if kind == VALKEY else ""):
         pytest.skip(reason)
-    with network_or_skip(SERVERS + SENTINELS) as network:
-        result = run(case, kind, wait, folder / "fleet", network)
+    with network_or_skip(processes(case)) as network:
+        result = run(case, kind, wait, folder / "fleet", network, servers)
     report.append(str(result))
     return result
 
 
-@pytest.mark.parametrize("case", CASES)
-def test_strict_mode_keeps_writes_confirmed_by_wait(case: str, tmp_path: Path, report: list[str]) -> None:
-    result = run_scenario(case, STRICT, 1, tmp_path, report)
+@pytest.mark.parametrize(
+    ("case", "servers"),
+    [
+        pytest.param(case, servers, marks=() if servers == REDIS or case == ON_EVERY_SERVER else pytest.mark.soak)
+        for servers in (REDIS, REDIS_8, VALKEY)
+        for case in CASES
+    ],
+)
+def test_strict_mode_keeps_writes_confirmed_by_wait(case: str, servers: str, tmp_path: Path, report: list[str]) -> None:
+    result = run_scenario(case, STRICT, 1, tmp_path, report, servers)
     assert result.acknowledged
     assert result.lost == 0, result
-    assert result.masters == (0 if case in NO_FAILOVER else 1), result
+    assert result.masters == (0 if case == NO_FAILOVER else 1), result
 
 
 def test_planned_switchover_loses_no_write(tmp_path: Path, report: list[str]) -> None:

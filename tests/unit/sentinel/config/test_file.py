@@ -82,6 +82,7 @@ def test_line_order_does_not_matter(tmp_path: Path) -> None:
         ("sentinel myid abc", "Malformed Sentinel id"),
         ("sentinel nonsense k 1", "Unrecognized sentinel configuration statement"),
         ("sentinel consistency loose k", "expected strict or default"),
+        ("sentinel consistency strict k", "strict mode needs 'auth-user quorate-sentinel' and an auth-pass for k"),
         ("nonsense 1", "unknown directive in all versions"),
         ("port 1 2", "expected one value"),
         ("protected-mode maybe", "expected yes or no"),
@@ -211,8 +212,9 @@ def test_random_changes_round_trip(tmp_path: Path, seed: int) -> None:
         else:
             master.port = random.randrange(5)
             master.parallel_syncs = random.randrange(3)
-            master.strict = random.random() < 0.5
             master.auth_pass = random.choice([None, "x", "a b"])
+            master.strict = master.auth_pass is not None and random.random() < 0.5
+            master.auth_user = "quorate-sentinel" if master.strict else None
             master.config_epoch = config.current_epoch = config.current_epoch + 1
             master.replicas = [Address("127.0.0.1", port) for port in range(random.randrange(4))]
             master.renamed_commands = {"config": "x"} if random.random() < 0.5 else {}

@@ -1,0 +1,13 @@
+"""Strict mode (``sentinel consistency strict NAME``): no write that ``WAIT 1`` acknowledged is ever lost silently.
+
+The protocol is PacificA, as in Kafka's ISR. spec/InSyncSet.tla specifies it, and decision 42 explains it.
+
+* The sentinels agree on one value (``in_sync_set``): an epoch, the master, and the replicas that may acknowledge
+  writes.
+* Only these replicas get the password of the master's replication user. It is set at run time, so a restarted server
+  can neither attach to a master nor accept a replica.
+* One sentinel, the ``leader``, gives all ``orders``. Its ``session`` with a server first writes the epoch there and
+  closes the connections of earlier leaders, so that their orders never run.
+
+``mode`` connects the leader to the agreement, the commands and the events.
+"""

@@ -1,0 +1,194 @@
+"""Strict mode for one master: it runs a ``Leader`` while this sentinel leads the agreement, and reports its progress.
+
+Clients see the events, hellos and scripts of the default mode, because ``Failover`` announces each new master.
+"""
+
+from collections.abc import Callable
+from logging import getLogger
+
+from quorate.common.environment import MILLISECOND, Environment
+from quorate.sentinel.config.model import SentinelConfig
+from quorate.sentinel.monitor.agreement.transport import Agreements
+from quorate.sentinel.monitor.epochs import Epochs
+from quorate.sentinel.monitor.events import NOTICE, WARNING, Events
+from quorate.sentinel.monitor.failover import Failover
+from quorate.sentinel.monitor.instances import Instance, Master, RedisReplica
+from quorate.sentinel.monitor.persistence import Persistence
+from quorate.sentinel.monitor.replicaof import log_divergence
+from quorate.sentinel.monitor.resolver import Endpoint, HostResolver
+from quorate.sentinel.monitor.strict.in_sync_set import InSyncSet
+from quorate.sentinel.monitor.strict.leader import Leader
+from quorate.sentinel.monitor.topology import Topology
+from quorate.sentinel.protocol.info_parser import ParsedInfo
+from quorate.sentinel.protocol.resp import ReplyError, Value
+
+log = getLogger(__name__)
+
+REPORT_INTERVAL = 60_000 * MILLISECOND
+"""The time before the same problem is reported again."""
+
+
+class StrictMode:
+    """The ``AgreementListener`` and ``LeaderListener`` of one master."""
+
+    def __init__(
+        self,
+        master: Master,
+        failover: Failover,
+        env: Environment,
+        config: SentinelConfig,
+        events: Events,
+        persistence: Persistence,
+        resolver: HostResolver,
+        epochs: Epochs,
+        topology: Topology,
+        agreements: Agreements,
+    ) -> None:
+        self._master = master
+        self._failover = failover
+        self._env = env
+        self._config = config
+        self._events = events
+        self._persistence = persistence
+        self._resolver = resolver
+        self._epochs = epochs
+        self._topology = topology
+        self._agreements = agreements
+        self._leader: Leader | None = None
+        self._reported: dict[str, int] = {}
+        self._agreement = agreements.join(master, self)
+        self.in_sync = self._decode()
+        """The last agreed value that this sentinel knows."""
+        self.monitor_members()
+
+    def stop(self) -> None:
+        self._end_term()
+        self._agreements.leave(self._master)
+
+    def wake(self) -> None:
+        """Let the leader act at once on a change that the monitor has seen."""
+        if self._leader is not None:
+            self._leader.wake()
+
+    # ---- AgreementListener
+
+    def value_changed(self) -> None:
+        old, self.in_sync = self.in_sync, self._decode()
+        self.monitor_members()
+        for event, before, after in (("-in-sync", self.in_sync, old), ("+in-sync", old, self.in_sync)):
+            known = {member.runid for member in before.members}
+            for member in after.members:
+                if member.runid not in known:
+                    self._events.emit(NOTICE, event, f"{self._master.name} {member.host} {member.port}")
+
+    def _decode(self) -> InSyncSet:
+        try:
+            return InSyncSet.decode(self._agreement.value)
+        except ValueError as error:
+            self.report(f"the agreed in-sync set is invalid ({error}); run SENTINEL RECOVER")
+            return InSyncSet()
+
+    def monitor_members(self) -> None:
+        """Monitor every member of the set, so that this sentinel can take over as the leader."""
+        for member in self.in_sync.members:
+            self.add_replica(self._resolver.known(member.host, member.port))
+
+    def add_replica(self, address: Endpoint) -> None:
+        """Monitor a server unless it is known. The leader then attaches it."""
+        master, host, port = self._master, address.host, address.port
+        if self._resolver.same(master.address, host, port) or self._topology.find_replica(master, host, port):
+            return
+        replica = self._topology.add_replica(master, address)
+        if replica is not None:
+            self._events.emit_for(NOTICE, "+slave", replica)
+            self._persistence.changed(master)
+
+    def leader_changed(self) -> None:
+        if not self._agreement.leading:
+            self._end_term()
+        elif self._leader is None:
+            self.monitor_members()
+            self._leader = Leader(
+                self._env, self._config, self._master, self._resolver, self._agreement.group, self.in_sync, self
+            )
+            self._leader.wake()
+
+    def _end_term(self) -> None:
+        if self._leader is not None:
+            self._leader.stop()
+            self._leader = None
+            self.failover_aborted("-failover-abort-not-elected")
+
+    # ---- LeaderListener
+
+    def propose(self, value: InSyncSet, done: Callable[[], None]) -> None:
+        leader = self._leader
+
+        def finished(committed: bool) -> None:
+            if self._leader is not leader:
+                return
+            if committed:
+                done()
+            else:
+                self._end_term()
+                self.leader_changed()
+
+        self._agreement.propose(self._agreement.version, value.encode(), finished)
+
+    def resign(self) -> None:
+        self._agreement.hand_over()
+
+    def report(self, problem: str) -> None:
+        now = self._env.now()
+        self._reported = {text: at for text, at in self._reported.items() if now - at < REPORT_INTERVAL}
+        if problem not in self._reported:
+            self._reported[problem] = now
+            self._events.emit_for(WARNING, "-strict-error", self._master, f" #{problem}")
+
+    def failover_started(self, epoch: int, planned: bool) -> None:
+        self._failover.begin_strict(epoch, planned)
+
+    def failover_aborted(self, event: str) -> None:
+        if self._failover.selecting:
+            self._failover.abort(event)
+
+    def serving(self, server: Instance, epoch: int) -> bool:
+        master = self._master
+        if server.address == master.current:
+            self.failover_aborted("-failover-abort-no-good-slave")  # SENTINEL RECOVER has kept the master.
+            return True
+        if epoch <= master.config_epoch:
+            return False
+        if epoch > self._config.current_epoch:
+            self._epochs.adopt(epoch, master)
+        self._failover.announce_strict(server.link, epoch)
+        return True
+
+    def demoted(self, server: Instance, last: ParsedInfo) -> None:
+        if isinstance(server, RedisReplica):
+            self._events.emit_for(NOTICE, "+convert-to-slave", server)
+            log_divergence(server, last)
+
+    # ---- Commands
+
+    def failover(self, coordinated: bool, forward: bool, reply: Callable[[str], None]) -> None:
+        """Handle SENTINEL FAILOVER. ``forward`` is False if another sentinel has forwarded the command."""
+        if self._leader is not None:
+            reply(self._leader.request_failover(coordinated))
+        else:
+            self._forward(forward, reply, "FAILOVER", self._master.name, *["COORDINATED"] * coordinated)
+
+    def recover(self, host: str, port: int, forward: bool, reply: Callable[[str], None]) -> None:
+        """Handle SENTINEL RECOVER."""
+        if self._leader is not None:
+            reply(self._leader.recover(host, port))
+        else:
+            self._forward(forward, reply, "RECOVER", self._master.name, host, port)
+
+    def _forward(self, allowed: bool, reply: Callable[[str], None], *arguments: str | int) -> None:
+        def on_reply(value: Value) -> None:
+            reply(value if isinstance(value, ReplyError) else "")
+
+        leader = self._master.sentinels.get(self._agreement.leader)
+        if not allowed or leader is None or not leader.link.send(on_reply, "SENTINEL", *arguments):
+            reply(f"NOQUORUM {self._agreement.problem() or 'The leading sentinel is not reachable'}")

@@ -1,0 +1,119 @@
+"""The leader's sessions with all servers of a master, and what they show about the members of the set."""
+
+from collections.abc import Callable, Iterator
+from functools import partial
+
+from quorate.common.environment import MILLISECOND, Environment
+from quorate.sentinel.monitor.instances import Instance, InstanceLink, Master
+from quorate.sentinel.monitor.resolver import HostResolver
+from quorate.sentinel.monitor.strict.in_sync_set import SetMember
+from quorate.sentinel.monitor.strict.session import REFUSED_DELAY, Session
+
+
+class Servers:
+    """Keeps a claimed session with each known server that is set up and belongs to no other sentinels."""
+
+    def __init__(
+        self,
+        env: Environment,
+        master: Master,
+        group: str,
+        resolver: HostResolver,
+        changed: Callable[[], None],
+        report: Callable[[str], None],
+    ) -> None:
+        self._env = env
+        self._master = master
+        self._group = group
+        self._resolver = resolver
+        self._changed = changed
+        self._report = report
+        self._sessions: dict[InstanceLink, Session] = {}
+        self._started_at = env.now()
+        self._adopted = {"", group}
+        self._adopting: Session | None = None
+        self.other_groups: set[str] = set()
+        """The other groups of sentinels whose epochs were found on the servers."""
+
+    def __iter__(self) -> Iterator[Session]:
+        return iter(self._sessions.values())
+
+    def maintain(self, epoch: int, since: int) -> None:
+        """Connect to the servers, claim them for ``epoch``, and poll those whose INFO is older than ``since``."""
+        for link in [link for link in self._sessions if link.ended]:
+            self._sessions.pop(link).close()
+        for instance in (self._master, *self._master.replicas.values()):
+            link = instance.link
+            if link not in self._sessions:
+                self._sessions[link] = Session(self._env, link, self._changed, partial(self._refused, link))
+        for session in self:
+            session.maintain()
+            if session.found is not None:
+                self._claim(session, epoch, *session.found)
+            session.poll(since)
+
+    def _refused(self, link: InstanceLink, reason: str) -> None:
+        self._report(f"{link.users[0].address} cannot be used: {reason}")
+
+    def _claim(self, session: Session, epoch: int, found_group: str, found_epoch: int) -> None:
+        if session is self._adopting:
+            self._adopted.add(found_group)
+            self._adopting = None
+        twins = [other for other in self if other.info.runid == session.info.runid and (other.claimed or other.busy)]
+        if found_group not in self._adopted:
+            self.other_groups.add(found_group)
+            session.refuse("other sentinels have managed it; if they are gone, run SENTINEL RECOVER")
+        elif found_group == self._group and found_epoch > epoch:
+            session.close(REFUSED_DELAY)  # This leader has been replaced.
+        elif twins:
+            session.refuse(f"it is the same server as {twins[0].instance.address}")
+        else:
+            session.claim(self._group, epoch)
+
+    def adopt(self, master: Session) -> None:
+        """Take over the servers of the other groups seen so far, and of the group that ``master`` belongs to."""
+        self._adopted |= self.other_groups
+        self._adopting = None if master.claimed else master
+        for session in self:
+            session.retry_at = 0
+
+    def close(self) -> None:
+        for session in self:
+            session.close()
+
+    # ---- Members
+
+    def at(self, host: str, port: int) -> Session | None:
+        """Return the session with the server at an address."""
+        return next((one for one in self if self._resolver.same(one.instance.address, host, port)), None)
+
+    def of(self, member: SetMember) -> Session | None:
+        """Return the claimed session with this run of the server."""
+        return next((one for one in self if one.claimed and one.info.runid == member.runid), None)
+
+    def record(self, member: SetMember) -> Instance | None:
+        """Return the monitor's record of the member's server."""
+        session = self.of(member) or self.at(member.host, member.port)
+        return None if session is None else session.instance
+
+    def replica(self, member: SetMember) -> Session | None:
+        """Return the claimed session with a replica of the set, unless it was promoted by hand and has other data."""
+        session = self.of(member)
+        return session if session is not None and session.info.role == "slave" else None
+
+    def restarted(self, member: SetMember) -> bool:
+        """Return whether another run of a server has taken the member's address."""
+        session = self.at(member.host, member.port)
+        return self.of(member) is None and session is not None and session.info.runid not in ("", member.runid)
+
+    def lost(self, member: SetMember) -> bool:
+        """Return whether a replica of the set no longer has the data that it acknowledged."""
+        return self.restarted(member) or self.replica(member) is not self.of(member)
+
+    def silent_for(self, member: SetMember) -> int:
+        """Return the milliseconds since the member last replied on a claimed session."""
+        replies = [one.replied_at for one in self if one.info.runid == member.runid]
+        return (self._env.now() - max([self._started_at, *replies])) // MILLISECOND
+
+    def silent(self, member: SetMember) -> bool:
+        return self.silent_for(member) > self._master.down_after_ms

@@ -1,0 +1,256 @@
+"""The leader's connection to one server (``ReadEpoch`` and ``Claim`` in spec/InSyncSet.tla).
+
+A new connection identifies the server, checks its set-up and reads its epoch. The leader then claims the server. An
+order runs only on a claimed connection, and so before the claim of any later leader and before any restart.
+"""
+
+from collections import deque
+from collections.abc import Callable, Sequence
+
+from quorate.common.environment import MILLISECOND, BaseHandler, Connection, Environment
+from quorate.errors import RemoteProtocolError
+from quorate.sentinel.config.model import STRICT_USER
+from quorate.sentinel.monitor.instances import Instance, InstanceLink
+from quorate.sentinel.monitor.strict import orders, requirements
+from quorate.sentinel.monitor.strict.orders import Command, Order
+from quorate.sentinel.protocol.info_parser import ParsedInfo
+from quorate.sentinel.protocol.resp import ReplyError, ReplyParser, Value
+
+RECONNECT_DELAY = 10 * MILLISECOND
+REFUSED_DELAY = 1000 * MILLISECOND
+"""The delay before the next connection to a server that is not set up, or that rejected an order."""
+TIMEOUT_MIN_MS, TIMEOUT_MAX_MS = 1000, 5000
+"""The range of the time for a connection or a reply, which is otherwise down-after-milliseconds."""
+TRANSIENT_ERRORS = ("LOADING", "BUSY")
+
+Replies = Callable[[list[Value]], None]
+
+
+class Pipeline(BaseHandler):
+    """A connection that sends batches of commands, and passes on each batch's replies together."""
+
+    def __init__(self, opened: Callable[[], None], lost: Callable[[], None]) -> None:
+        self._opened = opened
+        self._lost = lost
+        self._connection: Connection | None = None
+        self._parser = ReplyParser()
+        self._replies: list[Value] = []
+        self._ended = False
+        self.batches: deque[tuple[int, Replies]] = deque()
+        """The size and the callback of each batch that waits for replies."""
+
+    def send(self, commands: Sequence[bytes], done: Replies) -> None:
+        assert self._connection is not None
+        self.batches.append((len(commands), done))
+        self._connection.write(b"".join(commands))
+
+    def end(self) -> None:
+        """Close the connection. No callback runs afterwards."""
+        self._ended = True
+        if self._connection is not None:
+            self._connection.abort()
+
+    def connected(self, connection: Connection) -> None:
+        self._connection = connection
+        if self._ended:
+            connection.abort()
+        else:
+            self._opened()
+
+    def received(self, data: bytes) -> None:
+        for value in self._parser.feed(data):
+            if self._ended:
+                return
+            if not self.batches:
+                raise RemoteProtocolError("received a reply while no request was pending")
+            self._replies.append(value)
+            if len(self._replies) == self.batches[0][0]:
+                replies, self._replies = self._replies, []
+                self.batches.popleft()[1](replies)
+
+    def closed(self, reason: str) -> None:
+        self._connection = None
+        if not self._ended:
+            self._lost()
+
+
+class Session:
+    """The connection to the server behind one monitoring link. Times are those of ``Environment.now()``."""
+
+    def __init__(
+        self, env: Environment, link: InstanceLink, changed: Callable[[], None], refused: Callable[[str], None]
+    ) -> None:
+        """Create a session without a connection.
+
+        Args:
+            env: The source of time and connections.
+            link: The link that monitors the server.
+            changed: Called after each reply, and when the connection ends.
+            refused: Receives the reason why the server cannot be used.
+        """
+        self._env = env
+        self._link = link
+        self._changed = changed
+        self._refused = refused
+        self._pipeline: Pipeline | None = None
+        self._ip = ""
+        self._waiting_since = 0
+        self.retry_at = 0
+        """The earliest time for the next connection."""
+        self.info = ParsedInfo("")
+        """The last INFO. It outlasts the connection."""
+        self.info_requested_at = 0
+        self.replied_at = 0
+        """The time of the last INFO on a claimed connection."""
+        self.refused = False
+        """True if the server was ever found unfit."""
+        self.found: tuple[str, int] | None = None
+        """The group and the epoch that this connection has read, until it claims the server."""
+        self.claimed = False
+        self.busy = False
+        """True while an order waits for its reply."""
+        self.last_order: Order = ()
+        """The last order that changed the server's replication on this connection."""
+        self.ordered_at = 0
+        """The time at which the server confirmed that order."""
+
+    @property
+    def instance(self) -> Instance:
+        """The server's record, which changes with its role."""
+        return self._link.users[0]
+
+    @property
+    def ready(self) -> bool:
+        """True if the server can take an order."""
+        return self.claimed and not self.busy and not self.info.loading
+
+    @property
+    def detached(self) -> bool:
+        """True if the position in ``info`` is final, because the server neither replicates nor accepts writes."""
+        return self.ready and self.last_order is orders.DETACH and self.info.role == "slave"
+
+    # ---- Connection
+
+    def maintain(self) -> None:
+        """Open a missing connection, and close one that is silent or leads to an outdated address."""
+        now, address = self._env.now(), self.instance.address
+        timeout_ms = min(max(self.instance.down_after_ms, TIMEOUT_MIN_MS), TIMEOUT_MAX_MS)
+        if self._pipeline is not None:
+            silent = self._pipeline.batches and now - self._waiting_since > timeout_ms * MILLISECOND
+            if silent or address.ip != self._ip:
+                self.close()
+        elif self._link.usable and now >= self.retry_at:
+            self._pipeline, self._ip = Pipeline(self._identify, self._lost), address.ip
+            self._env.connect(address.ip, address.port, self._pipeline, timeout_ms)
+
+    def close(self, delay: int = RECONNECT_DELAY) -> None:
+        if self._pipeline is not None:
+            self._pipeline.end()
+        self._pipeline = self.found = None
+        self.claimed = self.busy = False
+        self.last_order = ()
+        self.retry_at = self._env.now() + delay
+
+    def refuse(self, reason: str) -> None:
+        """Close the connection, report ``reason``, and try again later."""
+        self.close(REFUSED_DELAY)
+        self.refused = True
+        self._refused(reason)
+
+    def _lost(self) -> None:
+        self.close(RECONNECT_DELAY if self.claimed else 5 * RECONNECT_DELAY)
+        self._changed()
+
+    def _send(self, commands: Sequence[Command], done: Replies) -> None:
+        def on_replies(replies: list[Value]) -> None:
+            self._waiting_since = self._env.now()
+            if any(isinstance(reply, ReplyError) and reply.code in TRANSIENT_ERRORS for reply in replies):
+                self.close(10 * RECONNECT_DELAY)
+            else:
+                try:
+                    done(replies)
+                except requirements.NotSetUpError as error:
+                    self.refuse(f"it is not set up for strict mode: {error}")
+            self._changed()
+
+        assert self._pipeline is not None
+        if not self._pipeline.batches:
+            self._waiting_since = self._env.now()
+        self._pipeline.send([self._link.encoded(words) for words in commands], on_replies)
+
+    def _identify(self) -> None:
+        def on_server(replies: list[Value]) -> None:
+            login, info, *settings = replies
+            if isinstance(login, ReplyError):
+                raise requirements.NotSetUpError(f"the user {STRICT_USER} cannot log in with auth-pass ({login.code})")
+            self._record(info, requested_at)
+            epoch, users = requirements.check_server(settings)
+            queries = requirements.user_queries(users, self.instance.master_config.renamed_commands)
+            self._send(queries, lambda replies: on_users(epoch, users, replies))
+
+        def on_users(epoch: str, users: list[str], replies: list[Value]) -> None:
+            found = orders.parse_claim(epoch)
+            requirements.check_users(users, replies, restarted=not found[0])
+            self.found = found
+
+        requested_at = self._env.now()
+        login = ("AUTH", STRICT_USER, self.instance.master_config.auth_pass or "")
+        self._send((login, ("INFO",), *requirements.SERVER_QUERIES), on_server)
+
+    def _record(self, reply: Value, requested_at: int) -> None:
+        if not isinstance(reply, bytes):
+            raise requirements.NotSetUpError(f"it rejected INFO ({reply!r})")
+        info = ParsedInfo(reply.decode("utf-8", "surrogateescape"))
+        if not info.runid:
+            raise requirements.NotSetUpError("its INFO has no run_id")
+        self.info, self.info_requested_at = info, requested_at
+        if self.claimed:
+            self.replied_at = self._env.now()
+
+    # ---- Orders
+
+    def claim(self, group: str, epoch: int) -> None:
+        """Take the server over from earlier leaders. The caller has checked ``found``."""
+
+        def done() -> None:
+            self.claimed, self.replied_at = True, self._env.now()
+
+        self.found = None
+        self.run(orders.claim(group, epoch), done)
+
+    def configure(self, order: Order, extra: Order = (), done: Callable[[], None] | None = None) -> None:
+        """Run ``order`` followed by ``extra``, and remember it as ``last_order``."""
+
+        def confirmed() -> None:
+            self.last_order, self.ordered_at = order, self._env.now()
+            if done is not None:
+                done()
+
+        self.last_order = ()
+        self.run((*order, *extra), confirmed)
+
+    def run(self, order: Order, done: Callable[[], None] | None = None) -> None:
+        """Run ``order`` and INFO in one transaction. If all of it succeeds, update ``info`` and call ``done``."""
+        requested_at = self._env.now()
+
+        def on_replies(replies: list[Value]) -> None:
+            results = replies[-1] if isinstance(replies[-1], list) else []
+            for words, reply in (*zip(order, replies[1:], strict=False), *zip(order, results, strict=False)):
+                if isinstance(reply, ReplyError):
+                    # The text of an error can repeat the arguments, and so the password.
+                    raise requirements.NotSetUpError(f"it rejected {words[0]} {words[1]} ({reply.code})")
+            if len(results) != len(order) + 1:
+                raise requirements.NotSetUpError("it rejected MULTI or EXEC")
+            self._record(results[-1], requested_at)
+            self.busy = False
+            if done is not None:
+                done()
+
+        self.busy = True
+        self._send((("MULTI",), *order, ("INFO",), ("EXEC",)), on_replies)
+
+    def poll(self, since: int) -> None:
+        """Request INFO, unless the last one was requested at ``since`` or later, or a reply is pending."""
+        if self.claimed and self.info_requested_at < since and self._pipeline and not self._pipeline.batches:
+            requested_at = self._env.now()
+            self._send((("INFO",),), lambda replies: self._record(replies[0], requested_at))
