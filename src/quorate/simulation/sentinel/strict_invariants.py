@@ -18,6 +18,8 @@ _EPOCH_SETTING: Final = EPOCH_SETTING.encode()
 class CheckedServers(Protocol):
     """The parts of ``world.World`` that the checker uses."""
 
+    addresses_by_name: dict[str, str]
+
     def running_servers(self) -> dict[str, RedisServer]: ...
 
     def probe(self, name: str, /) -> None: ...
@@ -42,7 +44,7 @@ class StrictInvariants:
         self._newest = (0, 0)
         self._overrides = 0
         self._requested: set[str] = set()
-        """The hosts that SENTINEL RECOVER has named, and that have not become the master since."""
+        """The IP addresses that SENTINEL RECOVER has named, and that have not become the master since."""
         self._members: set[str] = set()
         """The run ids of all members so far."""
         self._deposed: set[str] = set()
@@ -78,9 +80,10 @@ class StrictInvariants:
 
     def _committed(self, value: InSyncSet, master: SetMember) -> None:
         changed, self.agreed = master != self.agreed.master, value
-        if changed and not value.replicas and master.host in self._requested:
+        host = self._world.addresses_by_name.get(master.host, master.host)
+        if changed and not value.replicas and host in self._requested:
             self._world.probe("overridden by SENTINEL RECOVER")
-            self._requested.remove(master.host)
+            self._requested.remove(host)
             self._deposed = set(self._members)
             self._override()
         elif changed and master.runid in self.promoted_by_hand:
