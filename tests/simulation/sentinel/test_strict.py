@@ -138,6 +138,31 @@ def test_restart_of_the_master_and_a_member_needs_the_operator() -> None:
     scenario.wait_for_writes()
 
 
+def test_sentinels_that_have_all_lost_their_files_need_the_operator() -> None:
+    """Their initial files name the first master, which has become a replica and then restarted empty as a master."""
+    scenario = Strict(down_after=SECOND, think=100 * MILLISECOND)
+    world = scenario.world
+    scenario.restart(FIRST)
+    scenario.until_switched(FIRST)
+    scenario.until_set(*world.servers)
+    master = world.leader()
+    for sid in world.sentinels:
+        scenario.kill(sid)
+        world.disks[sid].wipe()
+        world.invariants.wiped(sid)
+    scenario.restart(FIRST)
+    for sid in world.sentinels:
+        world.start(sid)
+    scenario.until(lambda: any("other sentinels have managed it" in text for text in scenario.texts("-strict-error")))
+    scenario.run_for(3 * SECOND)
+    assert scenario.in_sync().master is None
+    world.send(scenario.leading(), "SENTINEL", "RECOVER", MASTER, *world.address(master))
+    scenario.until_set(*world.servers)
+    scenario.until(lambda: not world.disagreement())
+    assert world.leader() == master
+    scenario.assert_nothing_lost()
+
+
 @pytest.mark.parametrize("step", ["+elected-leader", "-in-sync", "+promoted-slave"])
 def test_failover_completes_after_its_leader_dies(step: str) -> None:
     scenario = Strict()
