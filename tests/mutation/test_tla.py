@@ -176,6 +176,7 @@ ALL_TASKS = "join leave failover handover"
         "3 1 1 0 2",
         pytest.param("3 1 1 1 2", marks=pytest.mark.soak),
         pytest.param("3 2 1 0 2", marks=pytest.mark.soak),
+        pytest.param("3 2 1 1 1", marks=pytest.mark.soak),
         pytest.param("2 2 1 1 2", marks=pytest.mark.soak),
         pytest.param("2 1 2 1 3", marks=pytest.mark.soak),
         pytest.param("2 3 1 0 1", marks=pytest.mark.soak),

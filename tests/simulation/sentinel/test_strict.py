@@ -217,6 +217,22 @@ def test_password_that_an_operator_has_reset_is_set_again(changed: str) -> None:
     scenario.assert_nothing_lost()
 
 
+def test_any_sentinel_takes_a_planned_failover() -> None:
+    scenario = Strict()
+    follower = next(sid for sid in scenario.world.sentinels if sid != scenario.leading())
+    scenario.world.send(follower, "SENTINEL", "FAILOVER", MASTER)
+    scenario.until(lambda: scenario.world.leader() != FIRST, SECOND)
+
+
+def test_replication_password_stays_out_of_logs_events_and_files(caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level("DEBUG")
+    scenario = Strict()
+    password = scenario.server(FIRST + 1).settings[b"masterauth"].decode()
+    files = [scenario.world.disks[sid].disks[0].read("sentinel.conf").decode() for sid in scenario.world.sentinels]
+    assert len(password) == 40
+    assert password not in f"{caplog.text} {scenario.events} {files} {scenario.in_sync()}"
+
+
 def test_agreed_value_round_trip() -> None:
     value = InSyncSet(7, SetMember("a" * 40, "10.0.0.1", 6379), (SetMember("b" * 40, "redis-2", 6379, "c" * 40),), 99)
     assert InSyncSet.decode(value.encode()) == value

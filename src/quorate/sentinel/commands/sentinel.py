@@ -205,7 +205,8 @@ def failover(client: Client, arguments: list[bytes]) -> CommandResult:
 
 
 def _is_sentinel(client: Client) -> bool:
-    return re.fullmatch(rb"sentinel-\w{8}-cmd", client.name) is not None
+    """Return whether the client is another sentinel's link. A command from there was forwarded once already."""
+    return client.name.startswith(b"sentinel-") and client.name.endswith(b"-cmd")
 
 
 def recover(client: Client, arguments: list[bytes]) -> CommandResult:

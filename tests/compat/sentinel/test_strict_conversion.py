@@ -1,0 +1,35 @@
+"""The conversion of running servers to strict mode, and the addition of a replica, as docs/sentinel.md describes."""
+
+from pathlib import Path
+
+import pytest
+import redis
+from tests.support.processes import wait_until
+from tests.support.redis import MASTER_NAME, OURS, REDIS, TIMEOUT_S, DataServer, Fleet, why_no
+
+from quorate.simulation.sentinel.persistence import SENTINEL_PASSWORD, STRICT_USERS
+
+
+def test_running_servers_are_converted_and_get_another_replica(tmp_path: Path) -> None:
+    if reason := why_no(REDIS):
+        pytest.skip(reason)
+    with Fleet(tmp_path, [OURS], 1, down_after_ms=30_000) as fleet:
+        master, (sentinel,) = fleet.ready(), fleet.sentinels
+        master.execute("SET", "key", "value")
+        with pytest.raises(redis.ResponseError, match="needs 'auth-user quorate-sentinel'"):
+            sentinel.execute("SENTINEL", "SET", MASTER_NAME, "consistency", "strict")
+        for server in fleet.servers:
+            for name, rules in STRICT_USERS.items():
+                server.execute("ACL", "SETUSER", name, *rules.split())
+        login = ("auth-user", "quorate-sentinel", "auth-pass", SENTINEL_PASSWORD)
+        sentinel.execute("SENTINEL", "SET", MASTER_NAME, *login, "consistency", "strict")
+        wait_until(lambda: sentinel.log().count("+in-sync") == 2, TIMEOUT_S, "both servers are in the set")
+
+        users = {f"user {name}": rules for name, rules in STRICT_USERS.items()}
+        added = DataServer(tmp_path / "added", REDIS, master.host, (), users, master.address)
+        fleet.servers.append(added)
+        added.start()
+        sentinel.execute("SENTINEL", "ADD-REPLICA", MASTER_NAME, *added.address)
+        assert fleet.ready() is master
+        assert added.execute("GET", "key") == "value"
+        assert added.execute("CONFIG", "GET", "masterauth")[1] not in sentinel.log()
