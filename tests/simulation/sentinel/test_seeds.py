@@ -3,6 +3,7 @@
 import pytest
 from tests.support.simulation_seeds import found_again, passed
 
+from quorate.simulation.engine.scheduler import SECOND
 from quorate.simulation.sentinel.run import SIMULATION
 
 FIXED = 12
@@ -48,5 +49,6 @@ def test_regression_seeds() -> None:
 
 
 def test_runs_are_deterministic() -> None:
-    traced = SIMULATION.run(2, None, True)
-    assert traced.digest == SIMULATION.run(2).digest, "tracing changed the run"
+    options = {"down_after": SECOND}  # Shorter timeouts only add heartbeats.
+    traced = SIMULATION.run(2, options, True)
+    assert traced.digest == SIMULATION.run(2, options).digest, "tracing changed the run"
