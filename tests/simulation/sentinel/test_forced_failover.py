@@ -146,6 +146,34 @@ def test_another_replica_is_promoted_if_the_selected_one_hangs() -> None:
     assert scenario.world.leader() == FIRST + 2
 
 
+def test_replica_that_has_caught_up_is_promoted_if_the_preferred_one_lags() -> None:
+    scenario = patient(replicas=2)
+    scenario.server(FIRST + 1).priority = 1
+    for session in scenario.server(FIRST).sessions:
+        if session.connection and session.connection.peer[0] == f"10.0.0.{FIRST + 1}":
+            session.online = False
+    scenario.run_for(200 * MILLISECOND)
+    send(scenario, FIRST, "SET", "acknowledged", 1)
+    scenario.server(FIRST).denied = {b"PSYNC"}
+    fail_over(scenario)
+    check_forced(scenario, 6 * SECOND)
+    assert b"acknowledged" in scenario.world.redis_disks[scenario.world.leader()].data
+
+
+def test_working_master_is_not_replaced_by_a_returning_one_in_its_full_sync() -> None:
+    scenario = Scenario(replicas=1)
+    scenario.kill(FIRST)
+    scenario.until_switched(FIRST)
+    scenario.world.options.update(sync_delay=60 * SECOND, link_timeout=60 * SECOND)
+    scenario.world.start(FIRST)
+    scenario.until(lambda: scenario.server(FIRST).master)
+    scenario.run_for(SECOND)
+    fail_over(scenario)
+    scenario.until(lambda: not scenario.master(1).failover_state, 3 * SECOND)
+    assert scenario.world.leader() == FIRST + 1
+    assert not scenario.server(FIRST + 1).master
+
+
 def test_coordinated_failover_loses_nothing_if_the_pause_ends_before_the_promotion() -> None:
     scenario = patient()
     fail_over(scenario, "COORDINATED")

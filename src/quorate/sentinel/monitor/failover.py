@@ -180,13 +180,19 @@ class Failover:
         master.promoted = None
         self._state.enter(SELECT_SLAVE)
 
+        def suspect(replica: RedisReplica) -> tuple[bool, bool]:
+            return replica.info_at < started_at, failed and replica is first
+
         def select() -> None:
             found = candidates(master, self._parameters, self._env.now())
-            found.sort(key=lambda one: (one.info_at < started_at, failed and one is first))
+            found.sort(key=suspect)
             if master.handover:
-                # The master works, so it is not given up for a server that is detached or does not reply.
+                # The master works, so it is not given up for a server that is detached, does not reply, or has not
+                # replicated since its start. A replica that has every write takes precedence over the priorities.
                 recent = started_at - POLL_MAX * MILLISECOND
                 found = [one for one in found if self._switchover.attached(one) and one.info_at >= recent]
+                found = [one for one in found if one.report.link_up or one.report.link_was_up]
+                found.sort(key=lambda one: (*suspect(one), one.replid != master.replid or one.offset < master.offset))
             if found:
                 self.choose(found[0])
             else:
