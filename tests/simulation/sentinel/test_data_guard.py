@@ -2,7 +2,7 @@
 
 import pytest
 from tests.simulation.sentinel.scenario import FIRST, Scenario
-from tests.simulation.sentinel.test_forced_failover import send
+from tests.simulation.sentinel.test_forced_failover import fail_over, send
 
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 from quorate.simulation.sentinel.persistence import RedisDisk
@@ -132,3 +132,41 @@ def test_returning_master_keeps_its_data_if_the_new_one_restarted_empty(written:
     assert b"ours" in scenario.world.redis_disks[FIRST].data
     send(scenario, FIRST, "REPLICAOF", *scenario.world.address(SECOND_SERVER))
     scenario.until(lambda: not scenario.world.disagreement(), SECOND)
+
+
+def test_returning_master_is_demoted_if_clients_have_emptied_the_new_one() -> None:
+    scenario = filled(1)
+    scenario.kill(FIRST)
+    scenario.until_switched(FIRST)
+    scenario.world.redis_disks[SECOND_SERVER].data.clear()
+    scenario.run_for(11 * SECOND)
+    scenario.world.start(FIRST)
+    scenario.until(lambda: not scenario.world.disagreement(), 11 * SECOND)
+
+
+def test_earlier_master_that_restarts_empty_and_receives_writes_is_demoted() -> None:
+    """Its file is read-only and names no master, and a proxy sends writes to any server with the master role."""
+    scenario = filled(1)
+    fail_over(scenario)
+    scenario.until(lambda: scenario.world.leader() != FIRST and not scenario.world.disagreement())
+    scenario.run_for(SECOND)
+    scenario.world.options["keeps_data"] = False
+    restart(scenario, FIRST, RedisDisk(None))
+    send(scenario, FIRST, "SET", "stray", 1)
+    scenario.until(lambda: not scenario.world.disagreement(), 21 * SECOND)
+
+
+def test_master_that_returns_twice_from_a_snapshot_is_demoted() -> None:
+    scenario = filled(1)
+    scenario.run_for(2 * SECOND)
+    scenario.kill(FIRST)
+    scenario.until_switched(FIRST)
+    scenario.server(SECOND_SERVER).denied = {b"PSYNC"}
+    scenario.world.redis_disks[FIRST].roll_back(1, snapshot=True)
+    scenario.world.start(FIRST)
+    scenario.until(lambda: scenario.server(FIRST).master)
+    disk = RedisDisk(None)
+    disk.data, disk.position = {b"ours": b"1"}, (scenario.server(FIRST).backlog.id, 1 << 10)
+    restart(scenario, FIRST, disk)
+    scenario.server(SECOND_SERVER).denied = set()
+    scenario.until(lambda: not scenario.world.disagreement(), 21 * SECOND)

@@ -186,6 +186,7 @@ class RedisReplica(Instance):
         "reconf_sent_at",
         "restarted_empty",
         "stranger",
+        "was_master",
     )
 
     def __init__(self, master: "Master", address: Endpoint, link: "InstanceLink", now: int) -> None:
@@ -215,6 +216,8 @@ class RedisReplica(Instance):
         """True if this process discovered the replica, and has not yet seen it with the master's data."""
         self.stranger = ""
         """The run id of the server at this address if it belongs to another deployment (``data_guard``)."""
+        self.was_master = False
+        """True if this process has known the server as a master."""
         self.restarted_empty = False
         """True if the server restarted without data, and has not synchronized since."""
         self.has_lost_data = False

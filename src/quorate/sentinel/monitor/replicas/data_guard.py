@@ -13,7 +13,7 @@ replication id, so an unknown id alone proves nothing. A server is a stranger on
 from logging import getLogger
 
 from quorate.sentinel.monitor.events import WARNING, Events
-from quorate.sentinel.monitor.instances import MASTER, NO_REPORT, SLAVE, Instance, Master, RedisReplica
+from quorate.sentinel.monitor.instances import NO_REPORT, SLAVE, Instance, Master, RedisReplica
 from quorate.sentinel.monitor.resolver import HostResolver
 from quorate.sentinel.protocol.info_parser import NO_OFFSET, ParsedInfo
 
@@ -42,7 +42,11 @@ def would_lose_data(replica: RedisReplica, target: Instance) -> bool:
     if not info.has_keys or replica.restarted_empty or not set(info.histories).isdisjoint(target.report.histories):
         return False
     recovered = isinstance(target, RedisReplica) and target.has_lost_data
-    return not target.report.has_keys or (replica.has_lost_data and not recovered)
+    if replica.has_lost_data and not recovered:
+        return True
+    # If this sentinel has watched both servers and seen no loss, it was clients that emptied the master.
+    watched = replica.member_report is not NO_REPORT and _related(target.report, replica.master)
+    return not target.report.has_keys and not watched
 
 
 def _related(info: ParsedInfo, master: Master) -> bool:
@@ -81,19 +85,23 @@ class DataGuard:
         master, before = replica.master, replica.member_report
         same_process = info.runid == before.runid
         attached = info.link_up and self._resolver.same(master.address, info.master_host, info.master_port)
-        if attached:
+        related = _related(info, master)
+        # Only the master's own INFO may introduce the history of a new process, which may have started empty.
+        if related or (attached and master.link.connected_since(master.info_at)):
             _remember(info, master)
+        if attached:
             replica.restarted_empty = replica.has_conflict = False
             if info.replid == master.replid:
                 replica.has_lost_data = False
-        if attached or same_process or _related(info, master):
+        if attached or same_process or related:
             replica.member_report, replica.stranger, replica.joining = info, "", False
+            replica.was_master |= info.role != SLAVE
             return
         replica.restarted_empty = before is not NO_REPORT and info.started_empty
         if not info.has_keys:
             replica.stranger = ""
         elif replica.stranger != info.runid:
-            evidence = self._evidence(master, before, info) if master.histories else ""
+            evidence = self._evidence(replica, info) if master.histories else ""
             replica.stranger = info.runid if evidence else ""
             if evidence:
                 self._events.emit_for(WARNING, "+stranger", replica)
@@ -105,8 +113,9 @@ class DataGuard:
                     evidence,
                 )
 
-    def _evidence(self, master: Master, before: ParsedInfo, info: ParsedInfo) -> str:
-        """Return why a server with unrelated data cannot be the restarted server ``before``, or an empty string."""
+    def _evidence(self, replica: RedisReplica, info: ParsedInfo) -> str:
+        """Return why a server with unrelated data cannot be the restarted ``replica``, or an empty string."""
+        master, before = replica.master, replica.member_report
         if info.role == SLAVE:
             foreign = info.link_up and not self._known(master, info.master_host, info.master_port)
             return f"it replicates {info.master_host}:{info.master_port}" if foreign else ""
@@ -118,8 +127,8 @@ class DataGuard:
             return "it has another configuration file"
         if info.from_snapshot and len(info.histories) > 1:
             return "it started from another master's snapshot"
-        # Clients that missed a failover do write to an old master that restarts empty.
-        return "clients write to it" if info.started_empty and before.role != MASTER else ""
+        # An earlier master whose file was not rewritten restarts as a master, and stale clients or proxies write to it.
+        return "clients write to it" if info.started_empty and not replica.was_master else ""
 
     def _known(self, master: Master, host: str, port: int) -> bool:
         return any(self._resolver.same(one.address, host, port) for one in (master, *master.replicas.values()))
