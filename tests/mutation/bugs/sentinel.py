@@ -126,8 +126,8 @@ def _by_address(self: Servers, member: SetMember) -> Session | None:
     return session if session is not None and session.claimed else None
 
 
-def _closes_no_connection(group: str, epoch: int) -> orders.Order:
-    return tuple([words for words in _claim(group, epoch) if words[0] != "CLIENT"])
+def _closes_no_connection(group: str, epoch: int, runid: str) -> orders.Order:
+    return tuple([words for words in _claim(group, epoch, runid) if words[0] != "CLIENT"])
 
 
 def _only_if_lost(self: Leader, member: SetMember) -> bool:

@@ -91,6 +91,14 @@ def test_failover_waits_for_a_member_that_may_be_ahead() -> None:
     scenario.assert_nothing_lost()
 
 
+def test_aborted_failovers_do_not_delay_one_that_can_succeed() -> None:
+    scenario = Strict()
+    for sid in scenario.world.sentinels:
+        scenario.master(sid).retry_at = 1 << 62  # Each abort doubles the delay, by default up to 6 minutes.
+    scenario.kill(FIRST)
+    scenario.until(lambda: scenario.texts("+switch-master"), SECOND)
+
+
 def test_failover_does_not_need_a_replica_that_has_left() -> None:
     scenario = Strict(replicas=3)
     scenario.kill(FIRST + 1)
@@ -203,6 +211,17 @@ def test_server_that_is_not_set_up_is_reported_and_stays_outside(user: bytes, ru
     scenario.restart(FIRST + 1)
     scenario.until_refused(reason)
     scenario.until_set(FIRST, FIRST + 2)
+
+
+def test_password_that_config_rewrite_has_saved_with_the_epoch_is_reported() -> None:
+    scenario = Strict()
+    disk = scenario.world.redis_disks[FIRST + 1]
+    epoch = scenario.server(FIRST + 1).settings[b"cluster-announce-hostname"]
+    disk.users[b"quorate-replica"] = User("on >saved +psync +replconf +ping")
+    scenario.restart(FIRST + 1)
+    scenario.until(lambda: scenario.world.server(FIRST + 1))
+    scenario.server(FIRST + 1).settings[b"cluster-announce-hostname"] = epoch
+    scenario.until(lambda: any("without a password" in text for text in scenario.texts("-strict-error")), 2 * SECOND)
 
 
 @pytest.mark.parametrize("changed", ["master", "replica"])

@@ -130,9 +130,9 @@ class StrictInvariants:
         """Check that no order of a leader runs after a later leader has claimed the server."""
         for request in requests:
             if request[1:3] == [b"SET", _EPOCH_SETTING]:
-                self._claims[session] = parse_claim(request[3].decode())
+                self._claims[session] = parse_claim(request[3].decode(), server.run_id)
         group, epoch = self._claims.get(session, ("", 0))
-        current = parse_claim(server.settings[_EPOCH_SETTING].decode())
+        current = parse_claim(server.settings[_EPOCH_SETTING].decode(), server.run_id)
         if group == current[0] and epoch < current[1]:
             self._world.report_violation(f"epochs: an order of epoch {epoch} runs on a server in epoch {current[1]}")
 

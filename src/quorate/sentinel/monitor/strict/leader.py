@@ -90,8 +90,6 @@ class Leader:
         """The master's offset when it closed the link of the replica that leaves."""
         self._paused: dict[Session, int] = {}
         """The servers whose writes this leader has paused, and the earliest time to release their clients."""
-        self._blocked = False
-        """True if the last failover was aborted for lack of a successor."""
         self._elected = self._committing = self._stopped = False
         self._timer: Timer | None = None
         self._timer_at = 0
@@ -169,7 +167,6 @@ class Leader:
             if self._servers.silent_for(master) > self._master.down_after_ms + RESIGN_AFTER_MS:
                 self._listener.resign()
             return
-        self._blocked = False
         if not self._listener.serving(session.instance, self._view.epoch):
             self._commit(self._view._replace(epoch=self._next_epoch()))
             return
@@ -328,13 +325,12 @@ class Leader:
     def _begin_failover(self, master: SetMember) -> bool:
         if not self._is_down(master):
             return False
-        if self._env.now() < self._master.retry_at and not (self._blocked and isinstance(self._successor(), tuple)):
+        if self._env.now() < self._master.retry_at and isinstance(self._successor(), str):
             return False
         self._start_failover()
         return True
 
     def _start_failover(self, planned: bool = False) -> None:
-        self._blocked = False
         self._listener.failover_started(self._view.epoch + 1, planned)
         self._begin(self._fail_over, FAILOVER_TIMEOUT)
 
@@ -364,7 +360,6 @@ class Leader:
             member, session = successor
             self._succeed(member, self._view.without(member), session.info.offset)
         elif self._env.now() >= self._deadline:
-            self._blocked = isinstance(successor, str)
             reason = successor if isinstance(successor, str) else "a replica did not reply in time"
             self._listener.report(f"the master is not replaced: {reason}; SENTINEL RECOVER accepts the loss")
             self._abort(NO_GOOD_SLAVE)

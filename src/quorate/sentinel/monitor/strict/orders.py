@@ -3,6 +3,7 @@
 No order rewrites a file: a restart must make the server forget the password.
 """
 
+import re
 from hashlib import sha256
 
 from quorate.sentinel.config.model import STRICT_USER
@@ -30,22 +31,23 @@ RELEASE_CLIENTS: Order = (*KILL_CLIENTS, *UNPAUSE)
 PROMOTE: Order = (("SLAVEOF", "NO", "ONE"), *RELEASE_CLIENTS)
 
 
-def claim(group: str, epoch: int) -> Order:
+def claim(group: str, epoch: int, runid: str) -> Order:
     """Set the epoch, and close the connections on which other leaders have read an older one."""
     return (
-        ("CONFIG", "SET", EPOCH_SETTING, f"quorate-{group}-{epoch}"),
+        ("CONFIG", "SET", EPOCH_SETTING, f"quorate-{group}-{epoch}-{runid}"),
         # Without a backlog, a master stops counting its writes and changes its replication id.
         ("CONFIG", "SET", "repl-backlog-ttl", 0),
         ("CLIENT", "KILL", "USER", STRICT_USER),
     )
 
 
-def parse_claim(value: str) -> tuple[str, int]:
-    """Return the group and the epoch in the value of ``EPOCH_SETTING``, or ``("", 0)`` if there are none."""
-    parts = value.split("-")
-    if len(parts) == 3 and parts[0] == "quorate" and parts[2].isascii() and parts[2].isdigit() and len(parts[2]) < 19:
-        return parts[1], int(parts[2])
-    return "", 0
+def parse_claim(value: str, runid: str) -> tuple[str, int]:
+    """Return the group and the epoch in the value of ``EPOCH_SETTING``, or ``("", 0)`` if this run has none.
+
+    The claim of an earlier run comes from a file that CONFIG REWRITE has written.
+    """
+    found = re.fullmatch(r"quorate-([0-9a-f]+)-([0-9]{1,18})-(.+)", value)
+    return (found[1], int(found[2])) if found and found[3] == runid else ("", 0)
 
 
 def admit(password: str) -> Order:

@@ -12,6 +12,8 @@ FORBIDDEN: dict[str, Command] = {
     "acl|save": ("ACL", "SAVE"),
 }
 """By their ACL names, the commands that attach a replica outside the set, or that would save the password."""
+REPLICATION_LINE = f"user {REPLICATION_USER} on +psync +sync +replconf +ping"
+"""Valkey's dual-channel replication requests its snapshot with SYNC."""
 SAFE_LOADING = ("disabled", "swapdb", "on-empty-db")
 """The values of repl-diskless-load with which a replica keeps its data until it has received a whole snapshot."""
 
@@ -35,7 +37,7 @@ def check_server(replies: Sequence[Value]) -> tuple[str, list[str]]:
     if loading[1] not in SAFE_LOADING:
         raise NotSetUpError(f"repl-diskless-load is {loading[1]}; expected one of {', '.join(SAFE_LOADING)}")
     if REPLICATION_USER not in users:
-        raise NotSetUpError(f"its file lacks the line 'user {REPLICATION_USER} on +psync +replconf +ping'")
+        raise NotSetUpError(f"its file lacks the line '{REPLICATION_LINE}'")
     return epoch[1], users
 
 
@@ -68,7 +70,7 @@ def check_users(users: Sequence[str], replies: Sequence[Value], restarted: bool)
         allowed = [name for name, verdict in zip(FORBIDDEN, verdicts, strict=True) if verdict == "OK"]
         if user == REPLICATION_USER:
             if "on" not in flags or "psync" not in allowed or "nopass" in flags or (restarted and passwords):
-                raise NotSetUpError(f"expected 'user {user} on +psync +replconf +ping', without a password or nopass")
+                raise NotSetUpError(f"expected '{REPLICATION_LINE}', without a password or nopass")
             allowed = [name for name in allowed if name not in ("psync", "sync")]
         if allowed and "on" in flags:
             raise NotSetUpError(f"the rules of its user {user!r} must end with -{' -'.join(allowed)}")

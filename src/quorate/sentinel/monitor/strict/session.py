@@ -189,7 +189,7 @@ class Session:
             self._send(queries, lambda replies: on_users(epoch, users, replies))
 
         def on_users(epoch: str, users: list[str], replies: list[Value]) -> None:
-            found = orders.parse_claim(epoch)
+            found = orders.parse_claim(epoch, self.info.runid)
             requirements.check_users(users, replies, restarted=not found[0])
             self.found = found
 
@@ -216,7 +216,7 @@ class Session:
             self.claimed, self.replied_at = True, self._env.now()
 
         self.found = None
-        self.run(orders.claim(group, epoch), done)
+        self.run(orders.claim(group, epoch, self.info.runid), done)
 
     def configure(self, order: Order, extra: Order = (), done: Callable[[], None] | None = None) -> None:
         """Run ``order`` followed by ``extra``, and remember it as ``last_order``."""
