@@ -136,7 +136,9 @@ class HelloHandler:
 
     def _adopt_configuration(self, master: Master, sentinel: Sentinel, host: str, port: int, epoch: int) -> None:
         """Adopt a configuration with a newer epoch, which moves the master or confirms its address."""
-        moved = not self._resolver.same(master.address, host, port)
+        # If this sentinel is still announcing its own failover, the master may have moved back since.
+        old = master.current if self._resolver.same(master.address, host, port) else master.address
+        moved = not self._resolver.same(old, host, port)
         if moved and not is_address(host) and self._resolver.known(host, port).ip == host:
             # Resolve the name first. The sender will repeat the hello.
             self._resolver.find(host, port, lambda _found: None)
@@ -145,7 +147,8 @@ class HelloHandler:
         self._persistence.changed(master)
         if not moved:
             return
-        old = master.address
+        if old != master.address:
+            self._machines[master].switch(old)
         new = self._resolver.known(host, port)
         self._events.emit_for(WARNING, "+config-update-from", sentinel)
         self._events.switched(master, old, new)
