@@ -35,7 +35,7 @@ def foreign_disk(master: tuple[str, int] | None = None, config_file: str = "redi
     return disk
 
 
-def test_replica_in_its_first_sync_is_not_promoted() -> None:
+def test_replica_in_its_first_sync_is_not_promoted(caplog: pytest.LogCaptureFixture) -> None:
     scenario = filled(1)
     scenario.world.options["sync_delay"] = 60 * SECOND
     restart(scenario, SECOND_SERVER, RedisDisk(scenario.world.address(FIRST)))
@@ -44,6 +44,7 @@ def test_replica_in_its_first_sync_is_not_promoted() -> None:
     scenario.kill(FIRST)
     scenario.until(lambda: "-failover-abort-no-good-slave" in events(scenario), 5 * SECOND)
     assert scenario.world.leader() == FIRST
+    assert "has not finished its first sync" in caplog.text
 
 
 def test_replica_that_restarts_empty_after_its_selection_is_not_promoted() -> None:

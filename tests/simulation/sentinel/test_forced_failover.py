@@ -136,6 +136,34 @@ def test_lagging_replica_is_promoted_and_the_master_is_demoted_at_once(denied: s
     check_forced(scenario)
 
 
+def test_master_of_an_earlier_failover_follows_the_new_master() -> None:
+    scenario = patient(replicas=2)
+    scenario.server(FIRST).priority = 0
+    fail_over(scenario)
+    scenario.until(lambda: scenario.world.leader() != FIRST and not scenario.world.disagreement())
+    scenario.run_for(SECOND)
+    second = scenario.world.leader()
+    hang(scenario, second)
+    fail_over(scenario)
+    scenario.until(lambda: scenario.world.leader() != second, 3 * SECOND)
+    scenario.run_for(500 * MILLISECOND)
+    assert scenario.server(FIRST).master == scenario.world.address(scenario.world.leader())
+
+
+@pytest.mark.parametrize("sentinel", [1, 2])
+def test_repeated_request_does_not_return_to_the_old_master(sentinel: int) -> None:
+    """In older versions of Bitnami's chart, both containers of the master's pod request a failover when they stop."""
+    scenario = patient(replicas=2)
+    while scenario.master(1).runid > min(replica.runid for replica in scenario.master(1).replicas.values()):
+        fail_over(scenario)  # The smallest run id wins among equal replicas.
+        scenario.run_for(11 * SECOND)
+    stopping = scenario.world.leader()
+    for sid in (1, sentinel):
+        assert scenario.execute(sid, "SENTINEL", "FAILOVER", "mymaster") == "OK"
+        scenario.run_for(SECOND)
+    assert scenario.world.leader() != stopping
+
+
 def test_another_replica_is_promoted_if_the_selected_one_hangs() -> None:
     scenario = patient(replicas=2)
     scenario.server(FIRST + 1).priority = 1

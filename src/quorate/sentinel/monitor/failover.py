@@ -45,7 +45,7 @@ from quorate.sentinel.monitor.instances import (
     RedisReplica,
 )
 from quorate.sentinel.monitor.persistence import Persistence
-from quorate.sentinel.monitor.replicas.data_guard import promotable, would_lose_data
+from quorate.sentinel.monitor.replicas.data_guard import promotable, report_unsynced, would_lose_data
 from quorate.sentinel.monitor.replicas.selection import candidates
 from quorate.sentinel.monitor.resolver import Endpoint, HostResolver
 from quorate.sentinel.monitor.switchover import Switchover
@@ -167,6 +167,8 @@ class Failover:
         found = candidates(self._master, self._parameters, self._env.now())
         best = self._switchover.prefer(found) if self._switchover.possible() else found[0] if found else None
         if best is None:
+            if not self._master.attempts:
+                report_unsynced(self._master)
             self.abort("-failover-abort-no-good-slave")
         else:
             self.choose(best)

@@ -265,7 +265,9 @@ class InfoHandler:
 def _just_replaced(replica: RedisReplica, now: int) -> bool:
     """Return whether this sentinel has just replaced ``replica`` as the master in a forced failover."""
     master = replica.master
-    return replica.address == master.former_address and 0 < master.forced_at > now - SWITCH_WINDOW
+    # Between the promotion and the switch, ``former_address`` still belongs to the failover before.
+    switched = master.switched_at >= master.forced_at
+    return switched and replica.address == master.former_address and 0 < master.forced_at > now - SWITCH_WINDOW
 
 
 def _update(replica: RedisReplica, info: ParsedInfo, now: int) -> None:

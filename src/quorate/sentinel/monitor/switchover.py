@@ -58,6 +58,8 @@ REPLY_TIMEOUT_MS = 2000
 """The longest wait for one reply. It is also the shortest wait for a lagging replica before a failover is forced."""
 RECONNECT_TIMEOUT = 200 * MILLISECOND
 """The longest wait for a connection that closed during the handover."""
+REPEAT_WINDOW = 2000 * MILLISECOND
+"""The time after a switch in which a request may repeat the last one. Redis Sentinel is still busy with that one."""
 HELLO_PROPAGATION = 5 * MILLISECOND
 """The delay before the old master's clients are closed. The other sentinels know the new master by then."""
 POLL_INTERVAL = 2 * MILLISECOND
@@ -106,7 +108,8 @@ class Switchover:
         """Return the best candidate that is connected to the master, or else one that a forced failover can use.
 
         Among equal priorities, it is the one whose RDB format most other servers can load. The offset does not matter,
-        because the replica will catch up.
+        because the replica will catch up. A master that has just been replaced ranks last, because it is probably
+        about to stop.
         """
         master = self._master
         attached = [replica for replica in found if self.attached(replica)]
@@ -115,7 +118,8 @@ class Switchover:
             working = master.info_at >= master.failover_start_at and master.role_reported != SLAVE
             return next(iter(attached if working else found), None)
         same_priority = [replica for replica in connected if replica.priority == connected[0].priority]
-        return min(same_priority, key=lambda replica: len(self._incompatible(replica)), default=None)
+        replaced = master.former_address if self._env.now() < master.switched_at + REPEAT_WINDOW else None
+        return min(same_priority, key=lambda one: (len(self._incompatible(one)), one.address == replaced), default=None)
 
     def _incompatible(self, chosen: RedisReplica) -> list[str]:
         others = (self._master, *[replica for replica in self._master.replicas.values() if replica is not chosen])

@@ -36,6 +36,19 @@ def promotable(replica: RedisReplica) -> bool:
     return replicated and info.offset != NO_OFFSET  # The master's data may be empty, too.
 
 
+def report_unsynced(master: Master) -> None:
+    """Log the replicas that a failover has passed over because they lack the data, and how to continue."""
+    for replica in master.replicas.values():
+        if replica.info_at and not replica.stranger and not replica.report.loading and not promotable(replica):
+            log.warning(
+                "%s is not promoted: it has not finished its first sync with %s. Restore the master. To continue "
+                "without the data, run REPLICAOF NO ONE on this server, then SENTINEL REMOVE and SENTINEL MONITOR "
+                "with its address on every sentinel",
+                replica.address,
+                master.name,
+            )
+
+
 def would_lose_data(replica: RedisReplica, target: Instance) -> bool:
     """Return whether following ``target`` would replace the server's data by that of a master that has lost it."""
     info = replica.report
