@@ -126,7 +126,7 @@ class XaDatabase(XaParticipant):
             max_open: The maximum number of connections for transactions. Further transactions wait in order.
             **options: Connection arguments of PyMySQL and aiomysql: ``host`` and ``port``, ``unix_socket`` or
                 ``read_default_file``; ``user``, ``password``, ``ssl`` and others. The default host is 127.0.0.1. The
-                option file and the TLS arguments have PyMySQL's meaning for both drivers.
+                option file, PyMySQL's TLS arguments and mysqlclient's ``ssl_mode`` apply to both drivers.
 
         Raises:
             UsageError: The name or ``max_open`` is invalid.

@@ -34,7 +34,8 @@ with importing("django", "quorate.transactions.django"):
 
 _MYSQL_KEYS = (
     "charset", "host", "password", "port", "read_default_file", "read_default_group", "ssl", "ssl_ca", "ssl_cert",
-    "ssl_disabled", "ssl_key", "ssl_key_password", "ssl_verify_cert", "ssl_verify_identity", "unix_socket", "user",
+    "ssl_disabled", "ssl_key", "ssl_key_password", "ssl_mode", "ssl_verify_cert", "ssl_verify_identity", "unix_socket",
+    "user",
 )  # fmt: skip
 _KINDS: dict[str, type[MariaDB | MySQL]] = {"mariadb": MariaDB, "mysql": MySQL}
 
@@ -58,20 +59,10 @@ def participant(alias: str = "default", name: str = "", kind: str = "mariadb") -
         return Postgres(name or alias, conninfo_of(parameters))
     if wrapper.vendor == "mysql":
         chosen = {key: value for key, value in parameters.items() if key in _MYSQL_KEYS}
-        chosen |= _tls(str(parameters.get("ssl_mode", "PREFERRED")).upper(), chosen.get("ssl") or {})
         if kind not in _KINDS:
             raise UsageError(f"kind is {kind!r}, expected one of {', '.join(_KINDS)}")
         return _KINDS[kind](name or alias, database=wrapper.settings_dict["NAME"], **chosen)
     raise UsageError(f"the database {alias!r} is {wrapper.display_name}, expected PostgreSQL, MariaDB or MySQL")
-
-
-def _tls(mode: str, files: dict[str, Any]) -> dict[str, Any]:
-    """Return PyMySQL's arguments for mysqlclient's options ``ssl_mode`` and ``ssl``."""
-    if mode == "PREFERRED":
-        return {}
-    if mode == "DISABLED":
-        return {"ssl_disabled": True}
-    return {"ssl": {**files, "verify_mode": mode != "REQUIRED", "check_hostname": mode == "VERIFY_IDENTITY"}}
 
 
 class AtomicBlock:

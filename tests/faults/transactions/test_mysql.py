@@ -405,7 +405,7 @@ def query_with_asyncio(decisions: Path, participant: Any, query: str) -> Any:
     return asyncio.run(ask())
 
 
-@pytest.mark.parametrize("form", ["ssl", "ssl_ca", "option file"])
+@pytest.mark.parametrize("form", ["ssl", "ssl_ca", "option file", "required", "preferred"])
 def test_asyncio_uses_the_tls_settings(mysql: XaServer, decisions: Path, tmp_path: Path, form: str) -> None:
     ca, file = str(mysql.folder / "data/ca.pem"), tmp_path / "my.cnf"
     file.write_text("[client]\nssl-cipher=HIGH\n")
@@ -413,6 +413,8 @@ def test_asyncio_uses_the_tls_settings(mysql: XaServer, decisions: Path, tmp_pat
         "ssl": {"ssl": {"ca": ca, "check_hostname": False}},
         "ssl_ca": {"ssl_ca": ca, "ssl_verify_cert": True},
         "option file": {"read_default_file": str(file)},
+        "required": {"ssl_mode": "REQUIRED"},
+        "preferred": {"ssl_mode": "PREFERRED"},
     }
     _, cipher = query_with_asyncio(
         decisions, mysql.participant("stock", **forms[form]), "show status like 'Ssl_cipher'"
@@ -426,6 +428,18 @@ def test_asyncio_refuses_a_server_without_tls(mariadb: XaServer) -> None:
         pytest.raises(ParticipantError, match="TLS is configured, but the server lacks it"),
     ):
         asyncio.run(stock.connect_async())
+
+
+def test_the_tls_mode_of_an_option_file_is_carried_out(mariadb: XaServer, decisions: Path, tmp_path: Path) -> None:
+    file = tmp_path / "my.cnf"
+    file.write_text("[client]\nssl-mode=REQUIRED\n")
+    with opened(mariadb, ssl_disabled=False, read_default_file=str(file)) as stock:
+        with pytest.raises(ParticipantError, match="2026"):
+            stock.connect()
+        with pytest.raises(ParticipantError, match="2026"):
+            asyncio.run(stock.connect_async())
+    file.write_text("[client]\nssl-mode=PREFERRED\n")
+    assert query_with_asyncio(decisions, mariadb.participant("stock", read_default_file=str(file)), "select 1") == (1,)
 
 
 def test_asyncio_reads_an_option_file_as_recovery_does(mariadb: XaServer, decisions: Path, tmp_path: Path) -> None:

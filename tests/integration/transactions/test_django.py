@@ -332,24 +332,11 @@ def test_request_handling(shop: tuple[Any, Any], coordinator: Coordinator, monke
     assert connections["stock"].connection is kept
 
 
-@pytest.mark.parametrize(
-    ("options", "expected"),
-    [
-        ({"ssl_mode": "DISABLED"}, {"ssl_disabled": True}),
-        ({"ssl_mode": "REQUIRED"}, {"ssl": {"verify_mode": False, "check_hostname": False}}),
-        (
-            {"ssl_mode": "VERIFY_CA", "ssl": {"ca": "ca.pem"}},
-            {"ssl": {"ca": "ca.pem", "verify_mode": True, "check_hostname": False}},
-        ),
-        ({"ssl_ca": "ca.pem", "ssl_verify_identity": True}, {"ssl_ca": "ca.pem", "ssl_verify_identity": True}),
-    ],
-)
-def test_participant_has_the_tls_options(
-    shop: Any, monkeypatch: pytest.MonkeyPatch, options: dict[str, Any], expected: dict[str, Any]
-) -> None:
+def test_participant_has_the_tls_options(shop: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    options = {"ssl_mode": "VERIFY_CA", "ssl": {"ca": "ca.pem"}, "ssl_cert": "own.pem", "ssl_verify_identity": True}
     with monkeypatch.context() as patch:
         patch.setitem(connections["stock"].settings_dict, "OPTIONS", options)
-        assert {key: value for key, value in stock().parameters.items() if key.startswith("ssl")} == expected
+        assert {key: value for key, value in stock().parameters.items() if key.startswith("ssl")} == options
 
 
 def test_participant_is_created_while_its_server_is_down(shop: Any, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -11,7 +11,7 @@ from pymysql.constants import CLIENT, CR
 from quorate.transactions.drivers import descriptor_of, shut_down
 from quorate.transactions.drivers import session as sessions
 from quorate.transactions.drivers.guard import MYSQL_ENDINGS, allow, refuse
-from quorate.transactions.drivers.pymysql import packet, resetting, translated
+from quorate.transactions.drivers.pymysql import packet, resetting, translated, unopened
 from quorate.transactions.drivers.session import StatementResult
 from quorate.transactions.errors import ConnectionBrokenError
 
@@ -122,45 +122,50 @@ async def connect(parameters: Mapping[str, Any], seconds: float) -> AiomysqlSess
     import aiomysql  # type: ignore[import-untyped]  # aiomysql has no type hints
 
     chosen = {key: value for key, value in parameters.items() if not key.startswith(("ssl", "read_default_"))}
+    is_optional = False
     try:
         if parameters.keys() - chosen.keys() - {"ssl_disabled"}:
-            chosen |= await asyncio.to_thread(_resolved, parameters)
+            resolved, is_optional = await asyncio.to_thread(_resolved, parameters)
+            chosen |= resolved
         chosen["db"] = chosen.pop("database")
         connection = aiomysql.Connection(**{"autocommit": True, "connect_timeout": seconds, **chosen})
         if chosen.get("ssl"):
-            connection._request_authentication = partial(_log_in_with_tls, connection)
+            connection._request_authentication = partial(_log_in_with_tls, connection, is_optional)
         await connection._connect()
     except (pymysql.Error, OSError) as error:
-        raise ConnectionBrokenError(str(translated(error))) from error
+        # aiomysql's message lacks the reason, such as a certificate that is not trusted.
+        reason = f": {error.__cause__!r}" if isinstance(error.__cause__, OSError) else ""
+        raise ConnectionBrokenError(f"{translated(error)}{reason}") from error
     session = AiomysqlSession(connection)
     # On MySQL, aiomysql's handshake selects another collation than a reset does. All transactions get the latter.
     session.reset()
     return session
 
 
-async def _log_in_with_tls(connection: Any) -> None:
-    """Log in only if the server offers TLS, as PyMySQL does when TLS is configured."""
+async def _log_in_with_tls(connection: Any, is_optional: bool) -> None:
+    """Log in, but to a server without TLS only if that is optional."""
     del connection._request_authentication
     if not connection.server_capabilities & CLIENT.SSL:
-        raise pymysql.OperationalError(CR.CR_SSL_CONNECTION_ERROR, "TLS is configured, but the server lacks it")
+        if not is_optional:
+            raise pymysql.OperationalError(CR.CR_SSL_CONNECTION_ERROR, "TLS is configured, but the server lacks it")
+        connection.client_flag &= ~CLIENT.SSL
     await connection._request_authentication()
 
 
-def _resolved(parameters: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the arguments for aiomysql that PyMySQL derives from an option file and the TLS arguments.
+def _resolved(parameters: Mapping[str, Any]) -> tuple[dict[str, Any], bool]:
+    """Return aiomysql's arguments for an option file and the TLS arguments, and whether TLS is optional.
 
     Transactions must connect as recovery does. aiomysql itself takes only an ``SSLContext``, ignores the file's TLS
     options, and lets the file override the arguments.
     """
     names = ("host", "port", "unix_socket", "user", "password", "database", "charset", "ssl", "read_default_")
-    found: Any = pymysql.connect(
-        **{key: value for key, value in parameters.items() if key.startswith(names)}, defer_connect=True
-    )
+    found, mode = unopened({key: value for key, value in parameters.items() if key.startswith(names)})
+    is_optional = not found.client_flag & CLIENT.SSL
     return {
         **{name: getattr(found, name) for name in ("host", "port", "unix_socket", "user", "charset")},
         "password": found.password.decode("latin1"),
-        "ssl": found.ctx if found.client_flag & CLIENT.SSL else None,
-    }
+        "ssl": found.ctx if mode == "PREFERRED" or not is_optional else None,
+    }, is_optional
 
 
 def _is_driver_error(error: Exception) -> bool:

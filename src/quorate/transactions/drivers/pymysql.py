@@ -1,5 +1,6 @@
 """The adapter for PyMySQL. Sending and reading are separate, so one thread can have several statements in flight."""
 
+import configparser
 import socket
 import ssl
 from collections.abc import Iterator, Mapping, Sequence
@@ -9,8 +10,8 @@ from typing import Any
 import pymysql
 from pymysql.constants import CLIENT, COMMAND, SERVER_STATUS
 
+from quorate.transactions.drivers import mysql_tls, shut_down
 from quorate.transactions.drivers import session as sessions
-from quorate.transactions.drivers import shut_down
 from quorate.transactions.drivers.guard import MYSQL_ENDINGS, allow, refuse
 from quorate.transactions.drivers.session import Script, SqlError, StatementResult
 from quorate.transactions.errors import ConnectionBrokenError
@@ -361,16 +362,31 @@ def translated(error: Exception) -> SqlError | ConnectionBrokenError:
     return SqlError(f"{message} ({code})", str(code))
 
 
+def unopened(parameters: Mapping[str, Any]) -> tuple[Any, str]:
+    """Return a connection that has its settings but is not open yet, and its TLS mode. See ``mysql_tls.resolve``."""
+    chosen, mode = mysql_tls.resolve(parameters)
+    try:
+        connection: Any = pymysql.connect(**{**chosen, "defer_connect": True})
+    except configparser.Error as error:
+        # The parser's message quotes the line, which may hold the password.
+        where = f"{getattr(error, 'source', 'the option file')}:{getattr(error, 'lineno', '')}".rstrip(":")
+        raise ConnectionBrokenError(f"{where}: expected each [group] once, each with its options once") from None
+    if connection.ssl:
+        mysql_tls.enforce(connection.ctx, mode)
+    return connection, mode
+
+
 def connect(parameters: Mapping[str, Any], seconds: float, setup: Sequence[str] = ()) -> PyMySQLSession:
     """Open a session in autocommit mode, and execute the statements in ``setup``. Raises ConnectionBrokenError."""
     # PyMySQL's connect timeout does not cover the server's handshake, so a read timeout is set too.
     chosen = {"read_timeout": seconds, **parameters, "autocommit": True, "connect_timeout": seconds}
     try:
-        connection = pymysql.connect(**chosen)
+        connection, _ = unopened(chosen)
+        connection.connect()
         for statement in setup:
             connection.query(statement)
         # there is no public setter
-        connection._read_timeout = parameters.get("read_timeout")  # type: ignore[attr-defined]
+        connection._read_timeout = parameters.get("read_timeout")
         return PyMySQLSession(connection)
     except (pymysql.Error, OSError) as error:
         raise ConnectionBrokenError(str(translated(error))) from error
