@@ -13,8 +13,8 @@ from quorate.errors import MissingExtraError
 
 REQUIREMENTS: Final = {
     "django": ("Django>=4.2",),
-    "mariadb": ("PyMySQL>=1.1", "aiomysql>=0.2"),
-    "mysql": ("PyMySQL>=1.1", "aiomysql>=0.2", "cryptography>=42"),
+    "mariadb": ("PyMySQL>=1.2", "aiomysql>=0.2"),
+    "mysql": ("PyMySQL>=1.2", "aiomysql>=0.2", "cryptography>=42"),
     "oauth": ("PyJWT[crypto]>=2.11",),
     "postgres": ("psycopg[binary]>=3.2",),
     "regex": ("google-re2>=1.1",),
