@@ -87,3 +87,8 @@ def test_a_context_that_is_weaker_than_the_mode_is_refused() -> None:
     assert protection("[client]\nssl-mode=VERIFY_CA", ssl=context) == "VERIFY_CA"
     with pytest.raises(ConnectionBrokenError, match="does not carry out"):
         protection("[client]\nssl-mode=VERIFY_IDENTITY", ssl=context)
+
+
+def test_an_unreadable_file_in_an_included_directory_is_skipped() -> None:
+    Path("a.cnf").symlink_to("missing")
+    assert protection("[client]\n!includedir .") == "VERIFY_CA"

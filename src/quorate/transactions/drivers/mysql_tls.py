@@ -123,7 +123,9 @@ def _options(file: Path, groups: tuple[str, ...], depth: int = 0) -> Iterator[tu
         name, _, value = line.partition("=")
         if include := re.fullmatch(r"!include(dir)?\s+(.+)", line):
             for other in sorted(Path(include[2]).glob("*.cnf")) if include[1] else [Path(include[2])]:
-                yield from _options(other, groups, depth + 1)
+                # The directory may hold files that only the server can read. MariaDB's client skips them too.
+                if not include[1] or os.access(other, os.R_OK, effective_ids=True):
+                    yield from _options(other, groups, depth + 1)
         elif line.startswith("["):
             group = line[1:].partition("]")[0].strip().lower()
         elif group in groups and (option := _OPTION.match(name.lower().replace("_", "-"))):

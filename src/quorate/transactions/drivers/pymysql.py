@@ -370,7 +370,8 @@ def unopened(parameters: Mapping[str, Any]) -> tuple[Any, str]:
     except configparser.Error as error:
         # The parser's message quotes the line, which may hold the password.
         where = f"{getattr(error, 'source', 'the option file')}:{getattr(error, 'lineno', '')}".rstrip(":")
-        raise ConnectionBrokenError(f"{where}: expected each [group] once, each with its options once") from None
+        expected = "each [group] once, each with its options once, and only comments before the first"
+        raise ConnectionBrokenError(f"{where}: expected {expected}") from None
     if connection.ssl:
         mysql_tls.enforce(connection.ctx, mode)
     return connection, mode
