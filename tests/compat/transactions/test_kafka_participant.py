@@ -381,6 +381,24 @@ def test_events_are_published_again_with_one_new_id_however_often_that_fails(sho
     assert len(shop.ids()) == 2
 
 
+@pytest.mark.parametrize("fails", ["before", "after"])
+def test_events_are_published_again_with_one_new_id_while_the_log_fails(shop: Shop, fails: str) -> None:
+    def watch(when: str, point: str) -> None:
+        if (when, point) == (fails, "events: write the entry"):
+            raise OSError("the disk is full")
+
+    tx, _ = shop.decided("a")
+    shop.end(tx, commit=False)
+    coordinator = shop.coordinator()
+    coordinator.executor.watch = watch
+    for _ in range(4):
+        wait_until(lambda: "the disk is full" in coordinator.sweep().unreachable["events"], TIMEOUT, "a failed write")
+    coordinator.executor.watch = lambda when, point: None
+    wait_until(lambda: not coordinator.sweep().unreachable, TIMEOUT, "the events are published")
+    assert shop.values() == ["a"]
+    assert len(shop.ids()) == 2
+
+
 def test_loss_of_events_beyond_the_limit_is_a_heuristic_outcome(shop: Shop) -> None:
     tx = shop.coordinator(retain_bytes=100).transaction()
     tx.enlist("events").send(shop.topic, "a" * 100)

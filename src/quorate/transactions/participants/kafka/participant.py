@@ -148,6 +148,8 @@ class KafkaParticipant(LogBackedParticipant):
         """The entries whose branches this process has finished, oldest first. The log may still have them as OPEN."""
         self._in_order: dict[tuple[str, str, int], Group] = {}
         """By ``Offset.key``, the members whose positions are known to follow from their groups' committed offsets."""
+        self._unwritten: dict[str, tuple[int, Producer]] = {}
+        """By register, the version that a new attempt has failed to replace, and that attempt's unused transaction."""
 
     # ---- For the coordinator
 
@@ -179,7 +181,7 @@ class KafkaParticipant(LogBackedParticipant):
 
     def forked(self) -> None:
         """Leave the branches and the idle ids to the parent. See ``runtime.process.fork``."""
-        self._branches, self._idle, self._in_order = {}, deque(), {}
+        self._branches, self._idle, self._in_order, self._unwritten = {}, deque(), {}, {}
         self._slots.forked()
 
     @property
@@ -481,13 +483,21 @@ class KafkaParticipant(LogBackedParticipant):
         A complete attempt is followed by one with a new id. If a broker has lost the abort's marker, the old id's next
         commit would publish both. An incomplete attempt keeps its id, because it may fail any number of times.
         """
-        if entry.status is Status.REPUBLISHING:
+        version, unused = self._unwritten.pop(entry.name, (None, None))
+        if unused is not None and version == entry.version:
+            # The failed write may still be applied. But it replaces the same version, so at most one of the two is.
+            producer = unused
+        elif entry.status is Status.REPUBLISHING:
             producer = yield from self._start_over(_producer(entry), until)
         else:
             producer = yield from self._client.new_producer(self._new_id, self._timeout_ms, until)
-        entry = yield from self._write(
-            entry._replace(status=Status.REPUBLISHING, producer=producer, attempt=entry.attempt + 1, position=None)
-        )
+        try:
+            entry = yield from self._write(
+                entry._replace(status=Status.REPUBLISHING, producer=producer, attempt=entry.attempt + 1, position=None)
+            )
+        except Exception:
+            self._unwritten[entry.name] = entry.version, producer
+            raise
         # The member may be gone by now, and the group must not be set back if it has moved on.
         anonymous = [offset._replace(group=Group(offset.group.id)) for offset in entry.offsets]
         try:
