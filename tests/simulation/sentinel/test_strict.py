@@ -3,6 +3,7 @@
 import pytest
 from tests.simulation.sentinel.scenario import FIRST, Scenario
 
+from quorate.sentinel.monitor.instances import O_DOWN
 from quorate.sentinel.monitor.strict.in_sync_set import InSyncSet, SetMember
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 from quorate.simulation.sentinel.acl import User
@@ -47,6 +48,18 @@ class Strict(Scenario):
         self.kill(sid)
         self.world.redis_disks[sid].roll_back(age, snapshot=True)
         self.world.start(sid)
+
+    def wipe_sentinels(self) -> None:
+        """Restart all sentinels with their initial files."""
+        for sid in self.world.sentinels:
+            self.kill(sid)
+            self.world.disks[sid].wipe()
+            self.world.invariants.wiped(sid)
+        for sid in self.world.sentinels:
+            self.world.start(sid)
+
+    def until_reported(self, problem: str) -> None:
+        self.until(lambda: self.events and problem in self.events[-1][2], 20 * SECOND)
 
     def texts(self, event: str) -> list[str]:
         return [text for _, _, text in self.events if text.startswith(f"{event} ")]
@@ -154,13 +167,8 @@ def test_sentinels_that_have_all_lost_their_files_need_the_operator() -> None:
     scenario.until_switched(FIRST)
     scenario.until_set(*world.servers)
     master = world.leader()
-    for sid in world.sentinels:
-        scenario.kill(sid)
-        world.disks[sid].wipe()
-        world.invariants.wiped(sid)
+    scenario.wipe_sentinels()
     scenario.restart(FIRST)
-    for sid in world.sentinels:
-        world.start(sid)
     scenario.until(lambda: any("other sentinels have managed it" in text for text in scenario.texts("-strict-error")))
     scenario.run_for(3 * SECOND)
     assert scenario.in_sync().master is None
@@ -169,6 +177,63 @@ def test_sentinels_that_have_all_lost_their_files_need_the_operator() -> None:
     scenario.until(lambda: not world.disagreement())
     assert world.leader() == master
     scenario.assert_nothing_lost()
+
+
+@pytest.mark.parametrize(("age", "late"), [(2, False), (1000, True)])
+def test_new_sentinels_do_not_give_restarted_servers_a_master_with_less_data(age: int, late: bool) -> None:
+    """After a power failure, no server has an epoch that shows the earlier sentinels."""
+    scenario = Strict(think=100 * MILLISECOND)
+    world = scenario.world
+    scenario.run_for(2 * SECOND)
+    scenario.wipe_sentinels()
+    scenario.restart(FIRST, age)
+    for sid in world.servers[1:]:
+        scenario.kill(sid)
+    if late:
+        scenario.until_reported("is down, and there is no in-sync set yet")
+    for sid in world.servers[1:]:
+        world.start(sid)
+    scenario.until_reported("has data that the master may lack")
+    world.send(scenario.leading(), "SENTINEL", "RECOVER", MASTER, *world.address(FIRST + 1))
+    scenario.until_set(*world.servers)
+    assert world.leader() == FIRST + 1
+
+
+def test_first_master_that_is_down_is_reported() -> None:
+    scenario = Strict(think=100 * MILLISECOND)
+    scenario.wipe_sentinels()
+    scenario.kill(FIRST)
+    scenario.until_reported("is down, and there is no in-sync set yet")
+
+
+def test_recover_takes_the_servers_from_another_group_only_once() -> None:
+    """Otherwise, two groups that have both run the command would give orders in turn."""
+    scenario = Strict(think=100 * MILLISECOND)
+    server = scenario.server(FIRST + 1)
+
+    def claim_for_another_group() -> None:
+        scenario.events.clear()
+        server.settings[b"cluster-announce-hostname"] = f"quorate-abc-1-{server.run_id}".encode()
+        for connection in list(server.sessions):
+            connection.close()
+
+    claim_for_another_group()
+    scenario.until_reported("other sentinels have managed it")
+    scenario.world.send(scenario.leading(), "SENTINEL", "RECOVER", MASTER, *scenario.world.address(FIRST))
+    scenario.until(lambda: b"abc-1-" not in server.settings[b"cluster-announce-hostname"])
+    scenario.run_for(SECOND)
+    claim_for_another_group()
+    scenario.until_set(FIRST, FIRST + 2)
+
+
+def test_sentinel_that_becomes_strict_keeps_asking_whether_the_master_is_down() -> None:
+    scenario = Strict(quorum=3, think=100 * MILLISECOND)
+    monitor, master = scenario.monitor(1), scenario.master(1)
+    scenario.world.machines[2].pause(scenario.now + SECOND)
+    scenario.kill(FIRST)
+    scenario.run_for(700 * MILLISECOND)
+    assert monitor.set_consistency(master, False) == monitor.set_consistency(master, True) == ""
+    scenario.until(lambda: master.flags & O_DOWN, 5 * SECOND)
 
 
 @pytest.mark.parametrize("step", ["+elected-leader", "-in-sync", "+promoted-slave"])

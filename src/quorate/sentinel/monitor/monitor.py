@@ -266,7 +266,6 @@ class Monitor:
                 return "INPROG Failover already in progress"
             if error := master.config.strict_error():
                 return f"ERR {error}"
-            self._machines[master].reset()
         master.config.strict = strict
         self._machines[master].apply_consistency()
         return ""

@@ -94,6 +94,7 @@ class MasterStateMachine:
         """Start or stop strict mode, as the master's settings say."""
         services, master = self._services, self._master
         if master.config.strict and self.strict is None:
+            self._election.stop()
             self.strict = StrictMode(
                 master,
                 self._failover,

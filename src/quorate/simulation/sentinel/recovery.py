@@ -24,13 +24,18 @@ class Operator:
     def stop(self) -> None:
         self._active = False
 
+    def _first_master_lacks_data(self) -> bool:
+        """Return whether another server has accepted writes before the first set was formed."""
+        world = self._world
+        return world.strict.agreed.master is None and any(world.redis_disks[sid].data for sid in world.servers[1:])
+
     def _poll(self) -> None:
         if not self._active:
             return
         world, stream, now = self._world, self._stream, self._world.scheduler.now
         world.strict.check_links()
         hosts = sorted(world.running_servers())
-        if not hosts or not world.strict.needs_recovery():
+        if not hosts or not (world.strict.needs_recovery() or self._first_master_lacks_data()):
             self._acts_at = 0
         elif now >= self._acts_at:
             if self._acts_at:

@@ -131,6 +131,10 @@ class Leader:
         elif not self._begin_failover(self._view.master):
             self._serve(self._view.master)
 
+    @property
+    def _resign_timeout_ms(self) -> int:
+        return self._master.down_after_ms + RESIGN_AFTER_MS
+
     def _next_epoch(self) -> int:
         return max(self._view.epoch, self._master.config_epoch) + 1
 
@@ -164,7 +168,7 @@ class Leader:
         session = self._admit(master)
         self._attach(master, session is not None)
         if session is None:
-            if self._servers.silent_for(master) > self._master.down_after_ms + RESIGN_AFTER_MS:
+            if self._servers.silent_for(master) > self._resign_timeout_ms:
                 self._listener.resign()
             return
         if not self._listener.serving(session.instance, self._view.epoch):
@@ -441,17 +445,28 @@ class Leader:
     # ---- The first master, and SENTINEL RECOVER
 
     def _set_up(self) -> None:
-        """Start with the configured master, unless earlier sentinels may have promoted another server."""
-        address = self._master.address
-        session = self._servers.at(address.host, address.port)
-        if session is None or not session.claimed:
+        """Start with the configured master, unless another server may have acknowledged writes that it lacks."""
+        address, servers = self._master.address, self._servers
+        session = servers.at(address.host, address.port)
+        advice = "name the master with SENTINEL RECOVER"
+        if session is not None and session.claimed and session.info.role != "master":
+            self._listener.report(f"{address} is a replica; {advice}")
             return
-        if session.info.role != "master":
-            self._listener.report(f"{address} is a replica; name the master with SENTINEL RECOVER")
-        elif not self._servers.other_groups and all(
-            one.claimed or one.refused or one.instance.flags & S_DOWN for one in self._servers
-        ):
-            self._begin(lambda: self._found(session), RECOVERY_TIMEOUT)
+        # Only a master that is being converted can have replicas now. It has not restarted, so it is the latest one.
+        converting = session is not None and (session.info.replicas or session.last_order is orders.REFUSE_REPLICAS)
+        missing = [one for one in servers if not one.ready and (one.claimed or not one.refused)]
+        down = [one for one in missing if one.instance.flags & S_DOWN]
+        if down and (not converting or session in down):
+            absent = down[0].instance.address
+            self._listener.report(f"{absent} is down, and there is no in-sync set yet; start it, or {advice}")
+            if self._env.now() - servers.started_at > self._resign_timeout_ms * MILLISECOND:
+                self._listener.resign()
+        elif session is not None and session.ready and missing == down and not servers.other_groups:
+            ahead = next((one for one in servers if not _contains(session.info, one.info)), None)
+            if ahead is None:
+                self._start_set(session)
+            else:
+                self._listener.report(f"{ahead.instance.address} has data that the master may lack; {advice}")
 
     def recover(self, host: str, port: int) -> str:
         """Make a server the master whatever it lacks (SENTINEL RECOVER). Return the error reply, or an empty string."""
@@ -464,16 +479,27 @@ class Leader:
             return "ERR The server is not available; the log has the reason"
         log.warning("SENTINEL RECOVER makes %s the master of %s", session.instance.address, self._master.name)
         self._servers.adopt(session)
-        self._begin(lambda: self._found(session), RECOVERY_TIMEOUT)
+        self._begin(lambda: self._recover(session), RECOVERY_TIMEOUT)
         return ""
 
-    def _found(self, session: Session) -> None:
-        """Start a new set that has only a master. All its replicas lose their links first, and then join."""
-        address = session.instance.address
-        if session.ready and session.last_order is orders.REFUSE_REPLICAS:
-            self._succeed(SetMember(session.info.runid, address.host, address.port), (), session.info.offset)
-        elif self._env.now() >= self._deadline:
-            self._listener.report(f"{address} did not become the master, because it is not available")
+    def _recover(self, session: Session) -> None:
+        if self._env.now() >= self._deadline:
+            self._listener.report(f"{session.instance.address} did not become the master, because it is not available")
             self._abort(NO_GOOD_SLAVE)
         elif session.ready:
+            self._start_set(session)
+
+    def _start_set(self, session: Session) -> None:
+        """Take the next step toward a set that has only a master. Its replicas lose their links, and join later."""
+        address = session.instance.address
+        if session.last_order is orders.REFUSE_REPLICAS:
+            self._succeed(SetMember(session.info.runid, address.host, address.port), (), session.info.offset)
+        else:
             session.configure(orders.REFUSE_REPLICAS)
+
+
+def _contains(master: ParsedInfo, other: ParsedInfo) -> bool:
+    """Return whether ``other`` is known to have no write that ``master`` lacks, or has not been reached at all."""
+    if not other.runid or not other.has_keys or other.replid == master.replid:
+        return True
+    return other.replid == master.replid2 and other.offset < master.branched_at

@@ -29,8 +29,10 @@ class Servers:
         self._changed = changed
         self._report = report
         self._sessions: dict[InstanceLink, Session] = {}
-        self._started_at = env.now()
-        self._adopted = {"", group}
+        self.started_at = env.now()
+        self._adopted: set[str] = set()
+        """The groups whose servers SENTINEL RECOVER has taken over."""
+        self._adopted_at = 0
         self._adopting: Session | None = None
         self.other_groups: set[str] = set()
         """The other groups of sentinels whose epochs were found on the servers."""
@@ -60,7 +62,9 @@ class Servers:
             self._adopted.add(found_group)
             self._adopting = None
         twins = [other for other in self if other.info.runid == session.info.runid and (other.claimed or other.busy)]
-        if found_group not in self._adopted:
+        # A group that has claimed the server again since then is not gone, and would give orders in turn with this one.
+        adopted = found_group in self._adopted and session.replied_at <= self._adopted_at
+        if found_group not in ("", self._group) and not adopted:
             self.other_groups.add(found_group)
             session.refuse("other sentinels have managed it; if they are gone, run SENTINEL RECOVER")
         elif found_group == self._group and found_epoch > epoch:
@@ -73,6 +77,7 @@ class Servers:
     def adopt(self, master: Session) -> None:
         """Take over the servers of the other groups seen so far, and of the group that ``master`` belongs to."""
         self._adopted |= self.other_groups
+        self._adopted_at = self._env.now()
         self._adopting = None if master.claimed else master
         for session in self:
             session.retry_at = 0
@@ -113,7 +118,7 @@ class Servers:
     def silent_for(self, member: SetMember) -> int:
         """Return the milliseconds since the member last replied on a claimed session."""
         replies = [one.replied_at for one in self if one.info.runid == member.runid]
-        return (self._env.now() - max([self._started_at, *replies])) // MILLISECOND
+        return (self._env.now() - max([self.started_at, *replies])) // MILLISECOND
 
     def silent(self, member: SetMember) -> bool:
         return self.silent_for(member) > self._master.down_after_ms
