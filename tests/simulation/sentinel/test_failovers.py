@@ -151,3 +151,19 @@ def test_returning_replica_is_pointed_to_the_new_master() -> None:
     # redis-sentinel waits for the failover-timeout.
     scenario.until(lambda: not scenario.world.disagreement(FIRST), 4 * SECOND)
     assert "+fix-slave-config" in {text.split()[0] for _, _, text in scenario.events}
+
+
+@pytest.mark.parametrize("strict", [False, True])
+def test_reset_after_the_promotion_keeps_the_new_master(strict: bool) -> None:
+    """The old address with the new config epoch would never be corrected by a hello."""
+    scenario = Scenario(strict=strict, think=100 * MILLISECOND)
+    world = scenario.world
+
+    def reset(sid: int) -> None:
+        world.scheduler.after(0, scenario.monitor(sid).reset, "*", lambda count: None)
+
+    world.event_triggers["+promoted-slave"] = reset
+    scenario.kill(FIRST)
+    scenario.until(lambda: any(text.startswith("+reset-master") for _, _, text in scenario.events))
+    assert world.leader() != FIRST
+    scenario.until(lambda: all(scenario.master(sid).address.host != world.address(FIRST)[0] for sid in world.sentinels))

@@ -26,7 +26,14 @@ from quorate.sentinel.monitor.failover import Failover, SimulatedFailure
 from quorate.sentinel.monitor.failover_state import FailoverState
 from quorate.sentinel.monitor.heartbeat import Heartbeat
 from quorate.sentinel.monitor.hello import HelloPublisher
-from quorate.sentinel.monitor.instances import FAILOVER_IN_PROGRESS, NO_FAILOVER, S_DOWN, Master, RedisReplica
+from quorate.sentinel.monitor.instances import (
+    FAILOVER_IN_PROGRESS,
+    NO_FAILOVER,
+    RECONF_SLAVES,
+    S_DOWN,
+    Master,
+    RedisReplica,
+)
 from quorate.sentinel.monitor.objective_down import OdownDetector
 from quorate.sentinel.monitor.persistence import Persistence
 from quorate.sentinel.monitor.replicas.selection import candidates
@@ -118,7 +125,7 @@ class MasterStateMachine:
     def stop(self) -> None:
         """Stop for good, because the master is no longer monitored."""
         self._stop_strict()
-        self.reset()
+        self._cancel()
 
     # ---- Input from links
 
@@ -169,6 +176,12 @@ class MasterStateMachine:
             reply(down, "*", 0)
 
     def reset(self) -> None:
+        """Handle SENTINEL RESET. A promotion is kept, because the config epoch already belongs to the new master."""
+        if self._master.failover_state == RECONF_SLAVES:
+            self._failover.finish()
+        self._cancel()
+
+    def _cancel(self) -> None:
         """Drop any election or failover in progress, and cancel all timers."""
         self._failover.drop()
         self._odown.stop()
