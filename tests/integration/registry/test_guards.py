@@ -10,6 +10,7 @@ from tests.support.registry import call, fresh, hold_write, run
 
 from quorate.registry.catalog import tree_cache
 from quorate.registry.catalog.records import Instance, Node
+from quorate.registry.catalog.writer import UNKNOWN
 from quorate.registry.registry import ROOT, Registry
 from quorate.zookeeper.client import requests
 
@@ -142,7 +143,8 @@ def test_concurrent_removals_cause_few_retries(ensemble: Ensemble, monkeypatch: 
         for link in (one._ensemble, two._ensemble):
             monkeypatch.setattr(link, "submit", lambda *given, submit=link.submit: sent.append(submit(*given)))
         removals = [call((one, two)[number % 2].deregister, job.key) for number, job in enumerate(jobs)]
-        assert set(await asyncio.gather(*removals)) == {""}
+        # A removal whose reply is lost with the connection is repeated, and then finds no record.
+        assert set(await asyncio.gather(*removals)) <= {"", UNKNOWN}
         assert len(sent) < 3 * len(jobs)
         await fresh(one)
         assert one.catalog.instances("job") == ()
