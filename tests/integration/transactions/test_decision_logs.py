@@ -15,8 +15,11 @@ import pytest
 from kazoo.client import KazooClient
 from tests.support.ensembles import OURS, THEIRS, Ensemble
 from tests.support.kv_cluster import KvCluster
+from tests.support.processes import wait_until
 
 from quorate.errors import QuorateError, RemoteProtocolError, UsageError
+from quorate.kv.client.errors import CompactedError
+from quorate.kv.server.retention import DECISION_LOG_BYTES
 from quorate.transactions.drivers.ensemble import replace
 from quorate.transactions.executors.aio import StepHook, no_hook
 from quorate.transactions.executors.blocking import BlockingExecutor
@@ -357,3 +360,28 @@ def test_closing_the_log_leaves_a_user_client_open(ours: Ensemble) -> None:
     finally:
         client.stop()
         client.close()
+
+
+def test_store_compacts_the_history_of_large_registers(store: KvCluster) -> None:
+    """These writes are too few revisions to cause a compaction by their number."""
+    with store.client() as client:
+        client.put("first", b"")
+        first = client.get("first")
+        assert first is not None
+        log, value = KvLog(client, "large"), bytes(REGISTER_BYTES_MAX)
+        writes = 3 * DECISION_LOG_BYTES // REGISTER_BYTES_MAX
+        for version in range(writes):
+            assert do(log, "write_register", "events", "a", version, value)
+
+        def is_compacted() -> bool:
+            try:
+                client.get("first", revision=first.modified)
+            except CompactedError:
+                return True
+            return False
+
+        wait_until(is_compacted, 60, "the store compacts its history")
+        assert do(log, "read_register", "events", "a") == ("a", writes, value)
+        kept = client.get("first")
+        assert kept is not None
+        assert kept.modified == first.modified
