@@ -132,7 +132,9 @@ def test_write_over_an_invalid_record_does_not_change_a_new_record(ensemble: Ens
     run(ensemble, main)
 
 
-def test_concurrent_removals_cause_few_retries(ensemble: Ensemble, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_concurrent_removals_cause_few_retries(
+    ensemble: Ensemble, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
     async def main(one: Registry, two: Registry) -> None:
         await delete_guards(one)
         jobs = [JOB._replace(id=f"j{number}") for number in range(2000)]
@@ -143,8 +145,12 @@ def test_concurrent_removals_cause_few_retries(ensemble: Ensemble, monkeypatch: 
         for link in (one._ensemble, two._ensemble):
             monkeypatch.setattr(link, "submit", lambda *given, submit=link.submit: sent.append(submit(*given)))
         removals = [call((one, two)[number % 2].deregister, job.key) for number, job in enumerate(jobs)]
-        # A removal whose reply is lost with the connection is repeated, and then finds no record.
-        assert set(await asyncio.gather(*removals)) <= {"", UNKNOWN}
+        caplog.clear()
+        errors = set(await asyncio.gather(*removals))
+        if "lost the connection to the ensemble" in caplog.text:
+            # A removal whose reply was lost is repeated, and then finds no record.
+            errors.discard(UNKNOWN)
+        assert errors == {""}
         assert len(sent) < 3 * len(jobs)
         await fresh(one)
         assert one.catalog.instances("job") == ()
