@@ -146,7 +146,7 @@ class CoordinatorProcess:
         return outcome
 
     def _transact(self, stream: RandomStream, inputs: dict[int, range], outcome: PendingResult) -> Flow[None]:
-        """Run a transaction that processes ``inputs``. ``outcome`` resolves to what the application is told."""
+        """Run a transaction that processes ``inputs``. ``outcome`` resolves to the result of its commit."""
         world, options = self.world, self.world.options
         moment = world.seconds() + self.skew
         gtid = gtids.new(SPACE, moment, options["timeout"] / SECOND, stream.between(0, (1 << 80) - 1))
