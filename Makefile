@@ -120,7 +120,6 @@ build/compiled: setup.py pyproject.toml $(shell find src -name '*.py')
 
 bench-deps: $(VENV)/test.stamp test-deps bytecode
 	$(PIP) -r requirements/bench.txt
-	scripts/zookeeper
 	scripts/debezium
 
 bench: bench-deps

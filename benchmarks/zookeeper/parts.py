@@ -16,16 +16,13 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tests.support.ensembles import OURS, THEIRS, Ensemble, Member
-from tests.support.processes import wait_until
+from tests.support.processes import APACHE_VERSION, wait_until, why_no_apache
 from tests.support.zookeeper_wire import RawClient, ServerClosedError, create_body, path_watch_body, set_body
 
-from benchmarks.zookeeper.generator import ROOT, Generator, LoadError, Numbers
+from benchmarks.zookeeper.generator import Generator, LoadError, Numbers
 from quorate.zookeeper.protocol.constants import Op
 
-VERSION = "3.9.6"
-"""The version of Apache ZooKeeper that scripts/zookeeper downloads."""
-APACHE = f"Apache {VERSION}"
-LIBRARY = ROOT / ".deps" / f"zookeeper-{VERSION}"
+APACHE = f"Apache {APACHE_VERSION}"
 SETTINGS = {"maxClientCnxns": "0"}
 MANY = 10_000
 RECOVERIES = 5
@@ -63,13 +60,11 @@ def schedule(rounds: int) -> Iterator[str]:
 @contextlib.contextmanager
 def stopped_ensemble(kind: str, members: int, package: Path | None = None) -> Iterator[Ensemble]:
     """Yield an unstarted ensemble in a temporary directory. ``package`` is the directory of Quorate's code."""
-    if kind == THEIRS and not LIBRARY.exists():
-        raise LoadError(f"{LIBRARY} is missing: run `make bench-deps`")
+    if kind == THEIRS and (reason := why_no_apache()):
+        raise LoadError(reason)
     prefixes = [["env", f"PYTHONPATH={package}"]] * members if package else []
     with tempfile.TemporaryDirectory() as folder:
-        servers = Ensemble(
-            [kind] * members, Path(folder), SETTINGS, prefixes=prefixes, java_options=("-cp", f"{LIBRARY}/*")
-        )
+        servers = Ensemble([kind] * members, Path(folder), SETTINGS, prefixes=prefixes, java_options=())
         for member in servers.members:  # The documentation says that Java has its default options.
             if kind == THEIRS and any(word.startswith("-X") for word in member.process.command):
                 raise RuntimeError(f"Java does not have its default options: {' '.join(member.process.command)}")

@@ -3,7 +3,7 @@
     with Ensemble(["quorate"] * 3, tmp_path) as ensemble:
         client = KazooClient(ensemble.addresses)
 
-A member's kind is "quorate" or "apache". An ensemble of one member is a standalone server.
+A member's kind is "quorate", "apache" (3.10) or "apache-3.8". An ensemble of one member is a standalone server.
 """
 
 import os
@@ -28,6 +28,7 @@ from tests.support.zookeeper_wire import APACHE_PORTS
 
 OURS = "quorate"
 THEIRS = "apache"
+THEIRS_3_8 = "apache-3.8"
 THEIRS_IN_SOAK = [OURS, pytest.param(THEIRS, marks=pytest.mark.soak)]
 """Parameters for a fixture whose tests are too slow to run twice in `make test`."""
 
@@ -59,7 +60,7 @@ class Member:
         (self.folder / "myid").write_text(f"{self.sid}\n")
 
     def start(self) -> None:
-        (APACHE_PORTS.add if self.kind == THEIRS else APACHE_PORTS.discard)(self.client_port)
+        (APACHE_PORTS.add if self.kind != OURS else APACHE_PORTS.discard)(self.client_port)
         self.process.start()
 
     def kill(self) -> None:
@@ -135,7 +136,7 @@ class Ensemble:
         java_options: Sequence[str] = SMALL_JAVA,
         sids: Sequence[int] = (),
     ) -> None:
-        if THEIRS in kinds and (reason := why_no_apache()):
+        if set(kinds) != {OURS} and (reason := why_no_apache()):
             if os.environ.get("CI"):
                 pytest.fail(reason)
             pytest.skip(reason)
@@ -163,7 +164,9 @@ class Ensemble:
             member.configure({**SETTINGS, **admin, **(settings or {}), **servers, **peer})
 
     def command(self, kind: str, config: Path) -> list[str]:
-        return quorate_command(config) if kind == OURS else apache_command(config, self.properties, self.java_options)
+        if kind == OURS:
+            return quorate_command(config)
+        return apache_command(config, self.properties, self.java_options, old=kind == THEIRS_3_8)
 
     def replace(self, member: Member, kind: str) -> None:
         """Replace a stopped member with a server of another kind that uses the same configuration and data."""

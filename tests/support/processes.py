@@ -22,7 +22,11 @@ import quorate
 ROOT = Path(__file__).resolve().parents[2]
 PACKAGES = str(Path(quorate.__file__).parents[1])
 """The directory of the imported package, so that servers run the same code as the tests."""
-JAVA_FOLDER = Path("/usr/share/java")
+APACHE_VERSION = "3.10.0"
+"""The version of Apache ZooKeeper that scripts/zookeeper downloads, and that tests and benchmarks compare with."""
+APACHE_LIBRARY = ROOT / ".deps" / f"zookeeper-{APACHE_VERSION}"
+DEBIAN_LIBRARY = Path("/usr/share/java")
+"""The directory with Debian's Apache ZooKeeper 3.8, which the tests of mixed ensembles also run."""
 QUICK_JAVA = (
     "-XX:TieredStopAtLevel=1",
     "-XX:+UseSerialGC",
@@ -33,7 +37,7 @@ QUICK_JAVA = (
 """Options for short-lived JVMs, which save 30 to 40 % of the start-up CPU time. Benchmarks do not use them."""
 SMALL_JAVA = ("-Xmx320m", *QUICK_JAVA)
 """The same options with a small heap, for servers."""
-JARS = (
+DEBIAN_JARS = (
     "zookeeper",
     "zookeeper-jute",
     "slf4j-api",
@@ -141,19 +145,20 @@ def _locked_block() -> range:
     raise AssertionError("other test processes use all blocks of ports")
 
 
-def classpath() -> str:
-    found: list[str] = []
-    for pattern in JARS:
-        found += sorted(str(path) for path in JAVA_FOLDER.glob(f"{pattern}.jar"))
-    return ":".join(found)
+def classpath(old: bool = False) -> str:
+    """Return the class path of Apache ZooKeeper 3.10, or of Debian's 3.8 if ``old``."""
+    library, patterns = (DEBIAN_LIBRARY, DEBIAN_JARS) if old else (APACHE_LIBRARY, ("*",))
+    return ":".join(str(path) for pattern in patterns for path in sorted(library.glob(f"{pattern}.jar")))
 
 
 def why_no_apache() -> str:
     """Return why Apache ZooKeeper cannot run here, or an empty string if it can."""
     if shutil.which("java") is None:
         return "java is not installed (make test-deps)"
-    if not (JAVA_FOLDER / "zookeeper.jar").exists():
-        return "Apache ZooKeeper is not installed (make test-deps)"
+    if not APACHE_LIBRARY.exists():
+        return f"Apache ZooKeeper {APACHE_VERSION} is not installed (make test-deps)"
+    if not (DEBIAN_LIBRARY / "zookeeper.jar").exists():
+        return "Debian's Apache ZooKeeper 3.8 is not installed (make test-deps)"
     return ""
 
 
@@ -167,14 +172,13 @@ def why_no_namespaces() -> str:
 
 
 def apache_command(
-    config: Path, properties: dict[str, str] | None = None, options: Sequence[str] = SMALL_JAVA
+    config: Path, properties: dict[str, str] | None = None, options: Sequence[str] = SMALL_JAVA, old: bool = False
 ) -> list[str]:
     defines = {"zookeeper.admin.enableServer": "false", **(properties or {})}
     return [
         "java",
         "-cp",
-        classpath(),
-        # The options may override the class path.
+        classpath(old),
         *options,
         "-Dorg.slf4j.simpleLogger.defaultLogLevel=info",
         "-Dorg.slf4j.simpleLogger.showDateTime=true",

@@ -1,4 +1,7 @@
-"""Helpers for tests of ensembles that mix Apache ZooKeeper and Quorate members."""
+"""Helpers for tests of ensembles that mix Apache ZooKeeper and Quorate members.
+
+The kind ``THEIRS`` is Apache ZooKeeper 3.10, and ``THEIRS_3_8`` is Debian's 3.8.
+"""
 
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 import pytest
-from tests.support.processes import JAVA_FOLDER, QUICK_JAVA, classpath, why_no_apache
+from tests.support.processes import APACHE_LIBRARY, APACHE_VERSION, QUICK_JAVA, classpath, why_no_apache
 
 from quorate.errors import ConfigError
 from quorate.zookeeper.config import environment
@@ -202,7 +202,7 @@ def results(tmp_path_factory: pytest.TempPathFactory) -> dict[str, ParseResults]
         (folder / "myid").write_text(MY_ID.get(name, "1") + "\n")
         paths[name] = folder / "zoo.cfg"
         paths[name].write_bytes(f"dataDir={folder}\n{text.replace('{folder}', str(folder))}".encode())
-    jars = [str(JAVA_FOLDER / f"{name}.jar") for name in ("zookeeper", "zookeeper-jute")]
+    jars = [str(APACHE_LIBRARY / f"{name}-{APACHE_VERSION}.jar") for name in ("zookeeper", "zookeeper-jute")]
     libraries = ":".join([jar for jar in classpath().split(":") if jar not in jars])
     options = ["-Dorg.slf4j.simpleLogger.defaultLogLevel=off", *QUICK_JAVA]
     process = subprocess.run(
