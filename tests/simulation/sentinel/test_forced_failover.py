@@ -164,6 +164,36 @@ def test_repeated_request_does_not_return_to_the_old_master(sentinel: int) -> No
     assert scenario.world.leader() != stopping
 
 
+@pytest.mark.parametrize("sentinel", [1, 2])
+def test_repeated_request_is_refused_if_only_the_old_master_could_take_over(sentinel: int) -> None:
+    scenario = patient()
+    fail_over(scenario)
+    scenario.run_for(1500 * MILLISECOND)
+    assert str(scenario.execute(sentinel, "SENTINEL", "FAILOVER", "mymaster")).startswith("INPROG ")
+    scenario.run_for(SECOND)
+    fail_over(scenario)
+    scenario.until(lambda: scenario.world.leader() == FIRST, SECOND)
+
+
+def test_repeated_request_does_not_return_to_an_old_master_with_the_best_priority() -> None:
+    scenario = patient(replicas=2)
+    scenario.server(FIRST).priority = 1
+    for _ in range(2):
+        fail_over(scenario)
+        scenario.run_for(1500 * MILLISECOND)
+    assert scenario.world.leader() != FIRST
+
+
+def test_pause_lasts_until_a_slow_promotion_is_done() -> None:
+    scenario = Scenario(down_after=4 * SECOND, failover_timeout=60 * SECOND, replicas=1, think=100 * MILLISECOND)
+    fail_over(scenario)
+    scenario.until(lambda: scenario.master(1).promotion_ordered)
+    scenario.world.machines[FIRST + 1].pause(scenario.now + 7 * SECOND)
+    scenario.until_switched(FIRST)
+    assert "+failover-forced" not in scenario.event_names(1)
+    check_writes(scenario)
+
+
 def test_another_replica_is_promoted_if_the_selected_one_hangs() -> None:
     scenario = patient(replicas=2)
     scenario.server(FIRST + 1).priority = 1
@@ -195,7 +225,7 @@ def test_working_master_is_not_replaced_by_a_returning_one_in_its_full_sync() ->
     scenario.world.options.update(sync_delay=60 * SECOND, link_timeout=60 * SECOND)
     scenario.world.start(FIRST)
     scenario.until(lambda: scenario.server(FIRST).master)
-    scenario.run_for(SECOND)
+    scenario.run_for(2 * SECOND)
     fail_over(scenario)
     scenario.until(lambda: not scenario.master(1).failover_state, 3 * SECOND)
     assert scenario.world.leader() == FIRST + 1

@@ -126,6 +126,10 @@ class Failover:
         self._heartbeat.request_info_in(replica, delay)
         self._state.step_at(self._env.now() + delay * MILLISECOND, action)
 
+    def would_undo(self, found: list[RedisReplica]) -> bool:
+        """Return whether SENTINEL FAILOVER with the candidates ``found`` would only undo the last failover."""
+        return self._switchover.would_undo(found)
+
     # ---- select_slave
 
     def lead(self) -> None:
@@ -251,6 +255,7 @@ class Failover:
         replica = self._master.promoted
         assert replica is not None
         if not self._expired(replica):
+            self._switchover.extend_pause()
             self.poll(replica, self.await_promotion)
 
     def _expired(self, replica: RedisReplica) -> bool:

@@ -154,9 +154,11 @@ class MasterStateMachine:
     def force_failover(self, coordinated: bool) -> str:
         """Start a failover for SENTINEL FAILOVER. Return the error reply, or an empty string."""
         master = self._master
-        if master.failover_state != NO_FAILOVER or master.flags & FAILOVER_IN_PROGRESS:
+        found = candidates(master, self._services.parameters, self._services.env.now())
+        busy = master.failover_state != NO_FAILOVER or master.flags & FAILOVER_IN_PROGRESS
+        if busy or self._failover.would_undo(found):
             return "INPROG Failover already in progress"
-        if not candidates(master, self._services.parameters, self._services.env.now()):
+        if not found:
             return "NOGOODSLAVE No suitable replica to promote"
         if coordinated and master.flags & S_DOWN:
             return "NOGOODPRIMARY The master is down and cannot take part in a coordinated failover"

@@ -108,18 +108,28 @@ class Switchover:
         """Return the best candidate that is connected to the master, or else one that a forced failover can use.
 
         Among equal priorities, it is the one whose RDB format most other servers can load. The offset does not matter,
-        because the replica will catch up. A master that has just been replaced ranks last, because it is probably
-        about to stop.
+        because the replica will catch up.
         """
         master = self._master
+        found = [replica for replica in found if not self._just_replaced(replica)] or found
         attached = [replica for replica in found if self.attached(replica)]
         connected = [replica for replica in attached if replica.master_link_up]
         if not connected and not master.coordinated:
             working = master.info_at >= master.failover_start_at and master.role_reported != SLAVE
             return next(iter(attached if working else found), None)
         same_priority = [replica for replica in connected if replica.priority == connected[0].priority]
-        replaced = master.former_address if self._env.now() < master.switched_at + REPEAT_WINDOW else None
-        return min(same_priority, key=lambda one: (len(self._incompatible(one)), one.address == replaced), default=None)
+        return min(same_priority, key=lambda one: len(self._incompatible(one)), default=None)
+
+    def _just_replaced(self, replica: RedisReplica) -> bool:
+        """Return whether the server was the master a moment ago. It is probably about to stop."""
+        master = self._master
+        return replica.address == master.former_address and self._env.now() < master.switched_at + REPEAT_WINDOW
+
+    def would_undo(self, found: list[RedisReplica]) -> bool:
+        """Return whether a working master could hand over only to the server that it has just replaced."""
+        others = [replica for replica in found if not self._just_replaced(replica)]
+        ready = any(self.attached(replica) and replica.master_link_up for replica in others)
+        return len(others) < len(found) and not ready and not self._master.flags & S_DOWN
 
     def _incompatible(self, chosen: RedisReplica) -> list[str]:
         others = (self._master, *[replica for replica in self._master.replicas.values() if replica is not chosen])
@@ -233,7 +243,15 @@ class Switchover:
                 self._info(master, self._catch_up)
 
         master.link.paused = True
-        self._command(on_reply, "CLIENT", "PAUSE", 2 * self._pause_limit_ms(), "WRITE")
+        self._command(on_reply, *self._pause_command())
+
+    def _pause_command(self) -> tuple[str | int, ...]:
+        return "CLIENT", "PAUSE", 2 * self._pause_limit_ms(), "WRITE"
+
+    def extend_pause(self) -> None:
+        """Keep the old master's writes paused while the promotion is outstanding."""
+        if self._master.handover == PAUSED and self._master.link.paused:
+            self._master.link.send(None, *self._pause_command())
 
     def _demote(self, handover: str) -> None:
         master = self._master

@@ -17,6 +17,7 @@ from quorate.sentinel.monitor.strict import orders
 from quorate.sentinel.monitor.strict.in_sync_set import REPLICAS_MAX, InSyncSet, SetMember
 from quorate.sentinel.monitor.strict.servers import Servers
 from quorate.sentinel.monitor.strict.session import Session
+from quorate.sentinel.monitor.switchover import PAUSE_MAX_MS
 from quorate.sentinel.protocol.info_parser import ParsedInfo
 from quorate.sentinel.protocol.rdb_versions import can_load_rdb
 
@@ -28,7 +29,6 @@ POLL_MIN, POLL_MAX = 25 * MILLISECOND, 1000 * MILLISECOND
 """The range of the INFO period at other times, which is a quarter of down-after-milliseconds."""
 FAILOVER_TIMEOUT = 1000 * MILLISECOND
 """The time in which all replicas of the set must be fenced."""
-PAUSE_MAX_MS = 5000
 RELEASE_DELAY = 10 * MILLISECOND
 """The time for hellos to spread before the old master's clients are closed."""
 REPEAT_AFTER = 5000 * MILLISECOND
