@@ -109,3 +109,42 @@ def test_returning_master_is_not_wiped_for_an_empty_one(fleet: Fleet) -> None:
     old.start()
     logged(fleet, "+data-conflict")
     assert old.execute("GET", "ours") == "1"
+
+
+def test_returning_master_with_an_undiscovered_replica_is_demoted(fleet: Fleet, tmp_path: Path) -> None:
+    old, sentinel = fleet.servers[0], fleet.sentinels[0]
+    old.execute("CONFIG", "SET", "appendonly", "yes")
+    wait_until(lambda: old.info("persistence").get("aof_rewrite_in_progress") == 0, TIMEOUT_S, "the file is written")
+    old.config.write_text(f"{old.config.read_text()}appendonly yes\nrepl-diskless-sync-delay 600\n")
+    sentinel.pause()
+    late = DataServer(tmp_path / "late", old.kind, master=old.address)
+    fleet.servers.append(late)
+    late.start()
+    wait_until(lambda: late.follows(old.address), TIMEOUT_S, "the late replica has the data")
+    old.kill()
+    sentinel.resume()
+    new = fail_over(fleet)
+    sentinel.pause()
+    old.start()
+    wait_until(lambda: bool(old.info().get("connected_slaves")), TIMEOUT_S, "the late replica asks for a full sync")
+    sentinel.resume()
+    wait_until(lambda: old.follows(new.address), TIMEOUT_S, "the old master follows")
+    assert "+stranger" not in sentinel.log()
+
+
+def test_stranger_with_its_own_replica_is_left_alone(fleet: Fleet, tmp_path: Path) -> None:
+    server, sentinel = fleet.servers[1], fleet.sentinels[0]
+    sentinel.pause()
+    server.kill()
+    server.config.write_text(server.config.read_text().partition("replicaof")[0])
+    (server.folder / "dump.rdb").unlink(missing_ok=True)
+    server.start()
+    server.execute("SET", "foreign", 1)
+    theirs = DataServer(tmp_path / "theirs", server.kind, master=server.address)
+    fleet.servers.append(theirs)
+    theirs.start()
+    wait_until(lambda: theirs.follows(server.address), TIMEOUT_S, "the stranger has a replica")
+    sentinel.resume()
+    logged(fleet, "it has its own replicas")
+    wait_until(lambda: "known-replica" not in sentinel.config.read_text(), TIMEOUT_S, "the address is not saved")
+    assert theirs.execute("GET", "foreign") == "1"

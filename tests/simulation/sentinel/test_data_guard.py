@@ -83,16 +83,21 @@ def test_empty_server_at_a_known_address_becomes_a_replica() -> None:
     scenario.until(lambda: b"ours" in disk.data, 25 * SECOND)
 
 
-@pytest.mark.parametrize("evidence", ["file", "snapshot", "writes"])
-def test_stranger_is_neither_reconfigured_nor_promoted(evidence: str) -> None:
+@pytest.mark.parametrize(("evidence", "restarted"), [("file", 0), ("file", 1), ("snapshot", 0), ("writes", 0)])
+def test_stranger_is_neither_reconfigured_nor_promoted(evidence: str, restarted: int) -> None:
     scenario = filled(2)
     disk = foreign_disk(config_file="other.conf" if evidence == "file" else "redis.conf")
     disk.position = ("f" * 40, 1 << 30) if evidence == "snapshot" else None
     scenario.world.options["keeps_data"] = evidence != "writes"
     restart(scenario, THIRD_SERVER, disk)
+    if evidence == "writes":
+        scenario.server(THIRD_SERVER)._beats = 3600  # It has run for an hour under another address.
     send(scenario, THIRD_SERVER, "SET", "foreign", 1)
     scenario.run_for(11 * SECOND)
     assert "+stranger" in events(scenario)
+    for sentinel in scenario.world.sentinels * restarted:
+        restart(scenario, sentinel)
+    scenario.run_for(21 * SECOND * restarted)
     listed = scenario.execute(1, "SENTINEL", "REPLICAS", "mymaster")
     assert isinstance(listed, list)
     assert len(listed) == 1
@@ -117,16 +122,31 @@ def test_strangers_with_their_own_replication_are_left_alone() -> None:
     assert [scenario.world.redis_disks[sid].data for sid in (their_master, their_replica)] == [FOREIGN, FOREIGN]
 
 
-@pytest.mark.parametrize("written", [False, True])
-def test_returning_master_keeps_its_data_if_the_new_one_restarted_empty(written: bool) -> None:
+def test_replica_of_a_stranger_is_a_stranger() -> None:
+    scenario = filled(2)
+    restart(scenario, SECOND_SERVER, foreign_disk(config_file="other.conf"))
+    restart(scenario, THIRD_SERVER, foreign_disk(scenario.world.address(SECOND_SERVER)))
+    scenario.run_for(12 * SECOND)
+    scenario.kill(FIRST)
+    scenario.run_for(5 * SECOND)
+    assert (scenario.world.leader(), scenario.world.redis_disks[THIRD_SERVER].data) == (FIRST, FOREIGN)
+
+
+@pytest.mark.parametrize(("written", "forgotten"), [(False, False), (True, False), (True, True)])
+def test_returning_master_keeps_its_data_if_the_new_one_restarted_empty(written: bool, forgotten: bool) -> None:
     scenario = filled(1)
     scenario.kill(FIRST)
     scenario.until_switched(FIRST)
+    scenario.world.options["keeps_data"] = not forgotten  # INFO does not tell how much an append-only file held.
     restart(scenario, SECOND_SERVER, RedisDisk(None))
+    scenario.world.options["keeps_data"] = True
     scenario.run_for(SECOND)
     if written:
         send(scenario, SECOND_SERVER, "SET", "new", 1)
         scenario.run_for(10 * SECOND)
+    for sentinel in scenario.world.sentinels * forgotten:
+        restart(scenario, sentinel)
+    scenario.run_for(SECOND)
     scenario.world.start(FIRST)
     scenario.run_for(11 * SECOND)
     assert scenario.event_names(1).count("+data-conflict") == 1
@@ -155,6 +175,44 @@ def test_earlier_master_that_restarts_empty_and_receives_writes_is_demoted() -> 
     restart(scenario, FIRST, RedisDisk(None))
     send(scenario, FIRST, "SET", "stray", 1)
     scenario.until(lambda: not scenario.world.disagreement(), 21 * SECOND)
+
+
+def test_replica_that_restarts_empty_as_a_master_and_receives_writes_is_demoted() -> None:
+    scenario = filled(1)
+    scenario.world.options["keeps_data"] = False
+    restart(scenario, SECOND_SERVER, RedisDisk(None))
+    send(scenario, SECOND_SERVER, "SET", "stray", 1)
+    scenario.until(lambda: not scenario.world.disagreement(), 21 * SECOND)
+
+
+@pytest.mark.parametrize("append_only", [False, True])
+def test_server_that_restarts_empty_is_not_promoted_for_a_stray_write(append_only: bool) -> None:
+    scenario = filled(1)
+    fail_over(scenario)
+    scenario.until(lambda: scenario.world.leader() != FIRST and not scenario.world.disagreement())
+    scenario.run_for(SECOND)
+    scenario.kill(SECOND_SERVER)
+    scenario.world.options["keeps_data"] = append_only
+    restart(scenario, FIRST, RedisDisk(None))
+    scenario.run_for(SECOND)
+    send(scenario, FIRST, "SET", "stray", 1)
+    scenario.run_for(10 * SECOND)
+    scenario.world.options["keeps_data"] = True
+    scenario.world.start(SECOND_SERVER)
+    scenario.until(lambda: not scenario.world.disagreement(), 21 * SECOND)
+    assert b"ours" in scenario.world.redis_disks[scenario.world.leader()].data
+
+
+def test_restarted_sentinels_prefer_a_replica_to_a_diverged_master() -> None:
+    scenario = filled(2)
+    send(scenario, THIRD_SERVER, "REPLICAOF", "NO", "ONE")
+    send(scenario, THIRD_SERVER, "SET", "diverged", "x" * 10_000)
+    send(scenario, FIRST, "SET", "later", 1)
+    scenario.kill(FIRST)
+    for sentinel in scenario.world.sentinels:
+        restart(scenario, sentinel)
+    scenario.until(lambda: scenario.world.leader() != FIRST)
+    assert scenario.world.leader() == SECOND_SERVER
 
 
 def test_master_that_returns_twice_from_a_snapshot_is_demoted() -> None:

@@ -15,6 +15,7 @@ all of these conditions hold:
 """
 
 from collections.abc import Mapping
+from functools import partial
 from logging import getLogger
 
 from quorate.common.environment import MILLISECOND, Environment
@@ -39,6 +40,7 @@ from quorate.sentinel.monitor.instances import (
 )
 from quorate.sentinel.monitor.persistence import Persistence
 from quorate.sentinel.monitor.replicas.data_guard import DataGuard, promotable
+from quorate.sentinel.monitor.replicas.probe import InfoProbe
 from quorate.sentinel.monitor.resolver import Endpoint, HostResolver
 from quorate.sentinel.monitor.state_machine import MasterStateMachine
 from quorate.sentinel.monitor.tilt import Tilt
@@ -84,7 +86,7 @@ class InfoHandler:
         self._heartbeat = heartbeat
         self._topology = topology
         self._machines = machines
-        self._guard = DataGuard(events, resolver)
+        self._guard = DataGuard(events, persistence, resolver, partial(InfoProbe, env, config, parameters, resolver))
 
     def received(self, instance: Instance, data: bytes, info_requested_at: int) -> None:
         """Process an INFO reply."""

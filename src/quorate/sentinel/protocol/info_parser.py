@@ -24,6 +24,7 @@ class ParsedInfo:
         "loading",
         "master_host",
         "master_port",
+        "never_replicated",
         "offset",
         "priority",
         "replicas",
@@ -32,6 +33,7 @@ class ParsedInfo:
         "role",
         "runid",
         "started_empty",
+        "uptime_s",
         "version",
     )
 
@@ -81,6 +83,9 @@ class ParsedInfo:
         """True if the server is known to have loaded its keys from an RDB file."""
         self.started_empty = loaded == "0" or not self.has_keys
         """True if the server is known to have no key from before its start or its last full sync."""
+        self.never_replicated = len(self.histories) == 1 and get("total_net_repl_input_bytes", "0") == "0"
+        """True if nothing shows that this process has been a replica."""
+        self.uptime_s = parse_number(get("uptime_in_seconds", "0"))
         self.announced = get("replica_announced", "1") != "0"
         self.loading = get("loading", "0") != "0"
         self.failing_over = get("master_failover_state", "no-failover") != "no-failover"

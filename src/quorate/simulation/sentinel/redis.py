@@ -641,6 +641,7 @@ class RedisServer:
     def _on_info(self, session: RedisConnection, *sections: bytes) -> Value:
         backlog, offset = self.backlog, self.backlog.offset
         lines = [f"redis_version:{self.version}", f"run_id:{self.run_id}"]
+        lines.append(f"uptime_in_seconds:{self._beats}")
         lines += [f"config_file:{self.disk.config_file}", f"loading:{int(self.loading)}"]
         lines += [f"rdb_last_load_keys_loaded:{self.keys_loaded}", f"aof_enabled:{int(self._append_only)}"]
         if self.master is None:

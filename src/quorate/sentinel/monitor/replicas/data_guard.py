@@ -6,14 +6,17 @@ A server that is pointed at a master loses everything that this master does not 
 * A **stranger**, a server of another deployment at a known address, is neither promoted nor reconfigured.
 * A server with data is not pointed at a master that has lost that data.
 
-All evidence comes from INFO and is kept in memory. A restart from an append-only file changes the run id and the
-replication id, so an unknown id alone proves nothing. A server is a stranger only if a restart cannot explain it.
+All evidence comes from INFO and is kept in memory. A stranger's address is not saved, so a restarted sentinel does not
+contact it. A restart from an append-only file changes the run id and the replication id, so an unknown id alone proves
+nothing. A server is a stranger only if a restart cannot explain it.
 """
 
+from collections.abc import Callable
 from logging import getLogger
 
 from quorate.sentinel.monitor.events import WARNING, Events
 from quorate.sentinel.monitor.instances import NO_REPORT, SLAVE, Instance, Master, RedisReplica
+from quorate.sentinel.monitor.persistence import Persistence
 from quorate.sentinel.monitor.resolver import HostResolver
 from quorate.sentinel.protocol.info_parser import NO_OFFSET, ParsedInfo
 
@@ -21,6 +24,13 @@ log = getLogger(__name__)
 
 HISTORIES_MAX = 64
 """The number of replication ids that are remembered per master."""
+STRAY_WRITES_S = 60
+"""The uptime up to which a server that started empty as a master counts as a restarted replica with stray writes."""
+PROBES_MAX = 16
+"""The most unknown replicas that are probed. A server with more is a stranger."""
+
+Probe = Callable[[Master, tuple[str, int], Callable[[ParsedInfo], None]], object]
+"""Starts an ``InfoProbe``."""
 
 
 def promotable(replica: RedisReplica) -> bool:
@@ -32,7 +42,7 @@ def promotable(replica: RedisReplica) -> bool:
         return True
     replicated = _related(info, replica.master) or info.link_was_up
     if info.has_keys:
-        return replicated or not replica.joining
+        return replicated or not (replica.joining or replica.restarted_empty)
     return replicated and info.offset != NO_OFFSET  # The master's data may be empty, too.
 
 
@@ -59,7 +69,9 @@ def would_lose_data(replica: RedisReplica, target: Instance) -> bool:
         return True
     # If this sentinel has watched both servers and seen no loss, it was clients that emptied the master.
     watched = replica.member_report is not NO_REPORT and _related(target.report, replica.master)
-    return not target.report.has_keys and not watched
+    # A failover promotes a replica, so a master that has never replicated has restarted since.
+    restarted = replica.master.config_epoch > 0 and target.report.never_replicated
+    return not watched and (target.report.started_empty if restarted else not target.report.has_keys)
 
 
 def _related(info: ParsedInfo, master: Master) -> bool:
@@ -75,9 +87,11 @@ def _remember(info: ParsedInfo, master: Master) -> None:
 class DataGuard:
     """Tracks where each server's data comes from, and reports the servers that are left alone."""
 
-    def __init__(self, events: Events, resolver: HostResolver) -> None:
+    def __init__(self, events: Events, persistence: Persistence, resolver: HostResolver, probe: Probe) -> None:
         self._events = events
+        self._persistence = persistence
         self._resolver = resolver
+        self._probe = probe
 
     def record(self, server: Instance) -> None:
         """Process the INFO that has just arrived from ``server``."""
@@ -107,24 +121,58 @@ class DataGuard:
             if info.replid == master.replid:
                 replica.has_lost_data = False
         if attached or same_process or related:
-            replica.member_report, replica.stranger, replica.joining = info, "", False
-            replica.was_master |= info.role != SLAVE
+            self._accept(replica, info)
             return
-        replica.restarted_empty = before is not NO_REPORT and info.started_empty
-        if not info.has_keys:
-            replica.stranger = ""
+        seen_empty = replica.restarted_empty and info.runid == replica.runid  # The run id is that of the INFO before.
+        replica.restarted_empty = seen_empty or (before is not NO_REPORT and info.started_empty)
+        if not info.has_keys or not master.histories:
+            self._mark(replica, "")
         elif replica.stranger != info.runid:
-            evidence = self._evidence(replica, info) if master.histories else ""
-            replica.stranger = info.runid if evidence else ""
+            evidence = self._evidence(replica, info)
+            others = info.role != SLAVE and info.replicas and not any(self._known(master, *at) for at in info.replicas)
+            self._mark(replica, info.runid if evidence or others else "")
             if evidence:
-                self._events.emit_for(WARNING, "+stranger", replica)
-                log.warning(
-                    "%s is not a server of %s: it has unrelated data, and %s. It is left alone. Run SENTINEL RESET to "
-                    "forget it, or REPLICAOF on it to discard its data",
-                    replica.address,
-                    master.name,
-                    evidence,
-                )
+                self._report(replica, evidence)
+            elif others:
+                self._probe_replicas(replica, info, info.replicas)
+
+    def _accept(self, replica: RedisReplica, info: ParsedInfo) -> None:
+        replica.member_report, replica.joining = info, False
+        replica.was_master |= info.role != SLAVE
+        self._mark(replica, "")
+
+    def _mark(self, replica: RedisReplica, stranger: str) -> None:
+        if replica.stranger != stranger:
+            replica.stranger = stranger
+            self._persistence.changed(replica.master)
+
+    def _report(self, replica: RedisReplica, evidence: str) -> None:
+        self._events.emit_for(WARNING, "+stranger", replica)
+        log.warning(
+            "%s is not a server of %s: it has unrelated data, and %s. It is left alone. Run SENTINEL RESET to "
+            "forget it, or REPLICAOF on it to discard its data",
+            replica.address,
+            replica.master.name,
+            evidence,
+        )
+
+    def _probe_replicas(self, server: RedisReplica, info: ParsedInfo, left: list[tuple[str, int]]) -> None:
+        """Accept a server if all its unknown replicas, of which ``left`` remain to be probed, have our data.
+
+        They attached to an old master after its last INFO, and keep its replication id until their full sync ends.
+        """
+
+        def on_info(reply: ParsedInfo) -> None:
+            if server.stranger != info.runid or server.link.ended:
+                return
+            if not _related(reply, server.master) or len(left) > PROBES_MAX:
+                self._report(server, "it has its own replicas")
+            elif left[1:]:
+                self._probe_replicas(server, info, left[1:])
+            else:
+                self._accept(server, info)
+
+        self._probe(server.master, left[0], on_info)
 
     def _evidence(self, replica: RedisReplica, info: ParsedInfo) -> str:
         """Return why a server with unrelated data cannot be the restarted ``replica``, or an empty string."""
@@ -132,19 +180,19 @@ class DataGuard:
         if info.role == SLAVE:
             foreign = info.link_up and not self._known(master, info.master_host, info.master_port)
             return f"it replicates {info.master_host}:{info.master_port}" if foreign else ""
-        if info.replicas and not any(self._known(master, *address) for address in info.replicas):
-            return "it has its own replicas"
         if before is NO_REPORT:
             return ""
         if info.config_file != before.config_file:
             return "it has another configuration file"
         if info.from_snapshot and len(info.histories) > 1:
             return "it started from another master's snapshot"
-        # An earlier master whose file was not rewritten restarts as a master, and stale clients or proxies write to it.
-        return "clients write to it" if info.started_empty and not replica.was_master else ""
+        # A server whose file names no master restarts as a master, and stale clients or proxies write to it.
+        established = info.started_empty and not replica.was_master and info.uptime_s > STRAY_WRITES_S
+        return "clients write to it" if established else ""
 
     def _known(self, master: Master, host: str, port: int) -> bool:
-        return any(self._resolver.same(one.address, host, port) for one in (master, *master.replicas.values()))
+        members = (master, *[replica for replica in master.replicas.values() if not replica.stranger])
+        return any(self._resolver.same(one.address, host, port) for one in members)
 
     def may_reconfigure(self, replica: RedisReplica) -> bool:
         """Return whether the server may be pointed at its master. A refusal is reported once."""

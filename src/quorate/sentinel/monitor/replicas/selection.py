@@ -9,12 +9,13 @@ A replica is excluded if:
 5. it is loading, has not finished its first sync, or is a stranger (``data_guard``). Redis Sentinel lacks this rule.
 
 Replicas that have never been seen with the master's data, such as a returning old master, rank last. The further order
-is that of Redis Sentinel: lowest priority number, highest offset, smallest run id. ``strict`` uses a different order.
+is that of Redis Sentinel: lowest priority number, highest offset, smallest run id. The offset of a server with the
+master role counts its own writes, so it ranks as 0. ``strict`` uses a different order.
 """
 
 from quorate.common.environment import MILLISECOND
 from quorate.sentinel.config.debug_parameters import DebugParameters
-from quorate.sentinel.monitor.instances import O_DOWN, S_DOWN, Master, RedisReplica
+from quorate.sentinel.monitor.instances import O_DOWN, S_DOWN, SLAVE, Master, RedisReplica
 from quorate.sentinel.monitor.replicas.data_guard import promotable
 
 
@@ -39,4 +40,5 @@ def candidates(master: Master, parameters: DebugParameters, now: int) -> list[Re
 
 
 def _preference(replica: RedisReplica) -> tuple[bool, int, int, bool, str]:
-    return not replica.has_master_data, replica.priority, -replica.offset, not replica.runid, replica.runid.lower()
+    offset = replica.offset if replica.role_reported == SLAVE else 0
+    return not replica.has_master_data, replica.priority, -offset, not replica.runid, replica.runid.lower()
