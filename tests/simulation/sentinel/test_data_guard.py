@@ -229,3 +229,19 @@ def test_master_that_returns_twice_from_a_snapshot_is_demoted() -> None:
     restart(scenario, FIRST, disk)
     scenario.server(SECOND_SERVER).denied = set()
     scenario.until(lambda: not scenario.world.disagreement(), 21 * SECOND)
+
+
+def test_snapshot_from_a_restarted_server_is_not_foreign() -> None:
+    """A restart from an append-only file has begun that history, and the current master has never had it."""
+    scenario = filled(2)
+    scenario.kill(FIRST)
+    scenario.until_switched(FIRST)
+    other = SECOND_SERVER + THIRD_SERVER - scenario.world.leader()
+    scenario.world.options["sync_delay"] = 15 * SECOND
+    scenario.world.start(FIRST)
+    disk = RedisDisk(None)
+    disk.data, disk.position = {b"ours": b"1"}, (scenario.server(FIRST).backlog.id, 1 << 10)
+    scenario.run_for(3 * SECOND)
+    restart(scenario, other, disk)
+    scenario.run_for(2 * SECOND)
+    assert "+stranger" not in events(scenario)

@@ -301,6 +301,7 @@ class Master(Instance):
         "leader",
         "leader_epoch",
         "lost_votes",
+        "other_histories",
         "promoted",
         "promotion_ordered",
         "reboot_at",
@@ -355,6 +356,8 @@ class Master(Instance):
         """The way in which the old master stops its writes in a switchover. ``switchover`` defines the values."""
         self.histories: tuple[str, ...] = ()
         """The latest replication ids that this master and its predecessors have had."""
+        self.other_histories: tuple[str, ...] = ()
+        """The latest unrelated replication ids of servers that were not strangers, as after a restart."""
         self.coordinated = False
         """True if the failover in progress is COORDINATED: it loses no write, or is aborted."""
         self.forced = False

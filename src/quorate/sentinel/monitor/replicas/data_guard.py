@@ -78,10 +78,9 @@ def _related(info: ParsedInfo, master: Master) -> bool:
     return any(replid in master.histories for replid in info.histories)
 
 
-def _remember(info: ParsedInfo, master: Master) -> None:
-    new = [replid for replid in info.histories if replid not in master.histories]
-    if new:
-        master.histories = (*master.histories, *new)[-HISTORIES_MAX:]
+def _extended(histories: tuple[str, ...], info: ParsedInfo) -> tuple[str, ...]:
+    new = [replid for replid in info.histories if replid not in histories]
+    return (*histories, *new)[-HISTORIES_MAX:] if new else histories
 
 
 class DataGuard:
@@ -106,7 +105,7 @@ class DataGuard:
                 for replica in server.replicas.values():
                     replica.has_lost_data = True
             server.member_report = info
-            _remember(info, server)
+            server.histories = _extended(server.histories, info)
 
     def _record_replica(self, replica: RedisReplica, info: ParsedInfo) -> None:
         master, before = replica.master, replica.member_report
@@ -115,7 +114,7 @@ class DataGuard:
         related = _related(info, master)
         # Only the master's own INFO may introduce the history of a new process, which may have started empty.
         if related or (attached and master.link.connected_since(master.info_at)):
-            _remember(info, master)
+            master.histories = _extended(master.histories, info)
         if attached:
             replica.restarted_empty = replica.has_conflict = False
             if info.replid == master.replid:
@@ -135,6 +134,8 @@ class DataGuard:
                 self._report(replica, evidence)
             elif others:
                 self._probe_replicas(replica, info, info.replicas)
+        if not replica.stranger:
+            master.other_histories = _extended(master.other_histories, info)
 
     def _accept(self, replica: RedisReplica, info: ParsedInfo) -> None:
         replica.member_report, replica.joining = info, False
@@ -184,7 +185,7 @@ class DataGuard:
             return ""
         if info.config_file != before.config_file:
             return "it has another configuration file"
-        if info.from_snapshot and len(info.histories) > 1:
+        if info.from_snapshot and len(info.histories) > 1 and info.replid2 not in master.other_histories:
             return "it started from another master's snapshot"
         # A server whose file names no master restarts as a master, and stale clients or proxies write to it.
         established = info.started_empty and not replica.was_master and info.uptime_s > STRAY_WRITES_S
