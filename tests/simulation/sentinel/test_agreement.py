@@ -322,6 +322,18 @@ def test_malformed_packets_are_refused() -> None:
     assert group.commit(group.settled(), b"still works")
 
 
+@pytest.mark.parametrize("junk", ["short", "x" * 100], ids=["short", "long"])
+def test_packet_from_outside_the_session_causes_no_election(junk: str) -> None:
+    group = Group()
+    leader = group.settled()
+    terms = group.terms
+    for sid in group.voters:
+        for sender in group.ids({*group.voters} - {sid}):
+            group.world.send(sid, "SENTINEL", "PAXOS", sender, MASTER, junk)
+    group.run_for(2 * SECOND)
+    assert (group.leaders(), group.terms) == ([leader], terms)
+
+
 @pytest.mark.parametrize("seed", [1, *[pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 200)]])
 def test_random_crashes_partitions_and_amnesia(seed: int) -> None:
     random = Random(seed)

@@ -58,6 +58,25 @@ class Strict(Scenario):
         for sid in self.world.sentinels:
             self.world.start(sid)
 
+    def recover(self, sid: int, server: int) -> list[str]:
+        """Give a sentinel SENTINEL RECOVER. Return the list that receives the reply."""
+        replies: list[str] = []
+        strict = self.monitor(sid).strict(self.master(sid))
+        assert strict is not None
+        self.world.strict.recovery_requested(self.world.address(server)[0])
+        strict.recover(*self.world.address(server), True, replies.append)
+        return replies
+
+    def followers(self) -> list[int]:
+        return [sid for sid in self.world.sentinels if sid != self.leading()]
+
+    def claim_for_another_group(self, sid: int) -> None:
+        server = self.server(sid)
+        self.events.clear()
+        server.settings[b"cluster-announce-hostname"] = f"quorate-abc-1-{server.run_id}".encode()
+        for connection in list(server.sessions):
+            connection.close()
+
     def until_reported(self, problem: str) -> None:
         self.until(lambda: self.events and problem in self.events[-1][2], 20 * SECOND)
 
@@ -147,16 +166,74 @@ def test_restart_of_the_master_and_a_member_needs_the_operator() -> None:
     scenario.restart(FIRST + 1)
     scenario.until_refused("may have acknowledged writes, and has lost its data")
     assert scenario.world.redis_disks[FIRST + 2].data, "the empty master has emptied a replica"
-    follower = next(sid for sid in scenario.world.sentinels if sid != scenario.leading())
+    follower = scenario.followers()[0]
     assert scenario.execute(follower, "SENTINEL", "RECOVER", MASTER, "10.9.9.9", 1) != "OK"
-    replies: list[str] = []
-    strict = scenario.monitor(follower).strict(scenario.master(follower))
-    assert strict is not None
-    strict.recover(*scenario.world.address(FIRST + 2), True, replies.append)
+    replies = scenario.recover(follower, FIRST + 2)
     scenario.until(lambda: replies)
     assert replies == [""]
     scenario.until(lambda: scenario.world.leader() == FIRST + 2)
     scenario.wait_for_writes()
+
+
+@pytest.mark.parametrize("forwarded", [False, True])
+def test_recover_replies_after_its_commit(forwarded: bool) -> None:
+    """The commit needs the vote of the sentinel that has forwarded the command, and that waits for the reply."""
+    scenario = Strict(think=100 * MILLISECOND)
+    leader, (follower, other) = scenario.leading(), scenario.followers()
+    scenario.kill(other)
+    replies = scenario.recover(follower if forwarded else leader, FIRST + 1)
+    scenario.until(lambda: replies, 100 * MILLISECOND)
+    master = scenario.in_sync().master
+    assert replies == [""]
+    assert master is not None
+    assert (master.host, master.port) == scenario.world.address(FIRST + 1)
+
+
+def test_old_master_confirms_no_write_after_recover_has_replied() -> None:
+    scenario = Strict()
+    replies = scenario.recover(scenario.leading(), FIRST + 1)
+    scenario.until(lambda: scenario.in_sync().replicas == ())
+    scenario.world.machines[FIRST + 1].pause(scenario.now + 2 * SECOND)
+    scenario.until(lambda: replies == [""])
+    scenario.run_for(100 * MILLISECOND)
+    scenario.world.writers[0].promised.clear()
+    scenario.run_for(SECOND)
+    scenario.until(lambda: scenario.world.leader() == FIRST + 1)
+    scenario.until_set(*scenario.world.servers)
+    scenario.assert_nothing_lost()
+
+
+@pytest.mark.parametrize(
+    ("fault", "code"), [("majority", "NOQUORUM"), ("leader", "NOQUORUM"), ("server", "ERR"), ("repeated", "ERR")]
+)
+def test_recover_that_is_not_committed_replies_with_an_error(fault: str, code: str) -> None:
+    scenario = Strict(think=SECOND // 4)
+    leader, followers = scenario.leading(), scenario.followers()
+    for sid in {"majority": followers, "leader": [leader]}.get(fault, [FIRST + 1]):
+        scenario.world.machines[sid].pause(scenario.now + 30 * SECOND)
+    replies = scenario.recover(followers[0] if fault == "leader" else leader, FIRST + 1)
+    if fault == "repeated":
+        scenario.recover(leader, FIRST)
+    scenario.until(lambda: replies, 20 * SECOND)
+    assert [reply.split(" ")[0] for reply in replies] == [code]
+
+
+def test_group_that_has_lost_its_servers_to_another_leaves_a_restarted_one_alone() -> None:
+    scenario = Strict(think=100 * MILLISECOND)
+    for sid in scenario.world.servers:
+        scenario.claim_for_another_group(sid)
+    scenario.until_reported("other sentinels have managed it")
+    scenario.restart(FIRST + 1)
+    scenario.run_for(2 * SECOND)
+    for sid in (FIRST, FIRST + 2):  # The next leader hears from the restarted server first.
+        scenario.world.machines[sid].pause(scenario.now + 400 * MILLISECOND)
+    scenario.kill(scenario.leading())
+    scenario.run_for(SECOND)
+    assert scenario.server(FIRST + 1).settings[b"cluster-announce-hostname"] == b""
+    replies = scenario.recover(scenario.leading(), FIRST)
+    scenario.until(lambda: replies == [""])
+    scenario.until_set(*scenario.world.servers)
+    scenario.assert_nothing_lost()
 
 
 def test_sentinels_that_have_all_lost_their_files_need_the_operator() -> None:
@@ -210,19 +287,12 @@ def test_recover_takes_the_servers_from_another_group_only_once() -> None:
     """Otherwise, two groups that have both run the command would give orders in turn."""
     scenario = Strict(think=100 * MILLISECOND)
     server = scenario.server(FIRST + 1)
-
-    def claim_for_another_group() -> None:
-        scenario.events.clear()
-        server.settings[b"cluster-announce-hostname"] = f"quorate-abc-1-{server.run_id}".encode()
-        for connection in list(server.sessions):
-            connection.close()
-
-    claim_for_another_group()
+    scenario.claim_for_another_group(FIRST + 1)
     scenario.until_reported("other sentinels have managed it")
     scenario.world.send(scenario.leading(), "SENTINEL", "RECOVER", MASTER, *scenario.world.address(FIRST))
     scenario.until(lambda: b"abc-1-" not in server.settings[b"cluster-announce-hostname"])
     scenario.run_for(SECOND)
-    claim_for_another_group()
+    scenario.claim_for_another_group(FIRST + 1)
     scenario.until_set(FIRST, FIRST + 2)
 
 
@@ -303,7 +373,7 @@ def test_password_that_an_operator_has_reset_is_set_again(changed: str) -> None:
 
 def test_any_sentinel_takes_a_planned_failover() -> None:
     scenario = Strict()
-    follower = next(sid for sid in scenario.world.sentinels if sid != scenario.leading())
+    follower = scenario.followers()[0]
     scenario.world.send(follower, "SENTINEL", "FAILOVER", MASTER)
     scenario.until(lambda: scenario.world.leader() != FIRST, SECOND)
 

@@ -409,11 +409,10 @@ class Link(Generic[User]):
         """Authenticate and name a new connection. Return False if it is no longer needed."""
         if self.ended or channel not in (self._commands, self._subscription, self._hellos):
             return False
-        login = self._login()
+        login = self.login()
         purpose = "pubsub" if subscribing else "hello" if channel is self._hellos else "cmd"
-        name = f"sentinel-{self._config.my_id[:8]}-{purpose}"
         first = [login] if login else []
-        first.append(("CLIENT", "SETNAME", name))
+        first.append(("CLIENT", "SETNAME", self.client_name(purpose)))
         reply: Reply | None = None
         if subscribing:
             first.append(("SUBSCRIBE", CHANNEL))
@@ -426,7 +425,11 @@ class Link(Generic[User]):
             self._first_hello = None
         return True
 
-    def _login(self) -> tuple[str | int, ...]:
+    def client_name(self, purpose: str) -> str:
+        """Return the name that Redis Sentinel gives a connection with this purpose."""
+        return f"sentinel-{self._config.my_id[:8]}-{purpose}"
+
+    def login(self) -> tuple[str | int, ...]:
         """Return the AUTH command for a new connection, or an empty tuple if there is no password."""
         instance = self.users[0]
         if instance.is_sentinel:

@@ -255,8 +255,8 @@ class Agreement:
         """Handle a packet from a known sentinel. Raises RemoteProtocolError."""
         channel = self._channel(sentinel_id)
         before = channel.open, channel.status
+        body = channel.receive(packet)  # A packet without a header belongs to no session, and so ends none.
         try:
-            body = channel.receive(packet)
             if (channel.open, channel.status) != before:
                 self._attach(channel)
             if not (channel.open and before[0]):

@@ -37,6 +37,7 @@ RECOVERY_TIMEOUT = 10_000 * MILLISECOND
 RESIGN_AFTER_MS = 5000
 """A leader that has had no master for this long beyond down-after-milliseconds lets another sentinel try."""
 NO_GOOD_SLAVE, SLAVE_TIMEOUT = "-failover-abort-no-good-slave", "-failover-abort-slave-timeout"
+NOT_AVAILABLE = "ERR The server is not available; the log has the reason"
 
 
 class LeaderListener(Protocol):
@@ -90,6 +91,8 @@ class Leader:
         """The master's offset when it closed the link of the replica that leaves."""
         self._paused: dict[Session, int] = {}
         """The servers whose writes this leader has paused, and the earliest time to release their clients."""
+        self._recovery_reply: Callable[[str], None] | None = None
+        """Receives the outcome of the SENTINEL RECOVER in progress."""
         self._elected = self._committing = self._stopped = False
         self._timer: Timer | None = None
         self._timer_at = 0
@@ -97,6 +100,7 @@ class Leader:
     def stop(self) -> None:
         self._stopped = True
         self._servers.close()
+        self._end_recovery("NOQUORUM The sentinel lost its leadership, so the outcome is unknown; repeat the command")
         if self._timer is not None:
             self._timer.cancel()
 
@@ -116,7 +120,7 @@ class Leader:
         now = self._env.now()
         self.wake(period)
         if self._elected:
-            self._servers.maintain(self._view.epoch, now - period * 3 // 4)
+            self._servers.maintain(self._view, now - period * 3 // 4)
         for session in self._servers:
             if session.retry_at > now:
                 self.wake(session.retry_at - now)
@@ -376,7 +380,7 @@ class Leader:
         log.info("%s becomes the master of %s at offset %d", member, self._master.name, floor)
         # A master that was never promoted is still a replica, and knows the password.
         self._password = self._new_password()
-        self._commit(InSyncSet(self._next_epoch(), member._replace(foreign=""), replicas, floor))
+        self._commit(InSyncSet(self._next_epoch(), member._replace(foreign=""), replicas, floor), self._end_recovery)
 
     def _abort(self, event: str) -> None:
         self._end()
@@ -468,26 +472,48 @@ class Leader:
             else:
                 self._listener.report(f"{ahead.instance.address} has data that the master may lack; {advice}")
 
-    def recover(self, host: str, port: int) -> str:
-        """Make a server the master whatever it lacks (SENTINEL RECOVER). Return the error reply, or an empty string."""
+    def recover(self, host: str, port: int, reply: Callable[[str], None]) -> None:
+        """Make a server the master whatever it lacks (SENTINEL RECOVER).
+
+        ``reply`` receives an empty string once that is committed, or else the error reply.
+        """
         session = self._servers.at(host, port)
         if self._committing or not self._elected:
-            return "INPROG The in-sync set is being changed"
-        if session is None:
-            return "ERR No such server; add it with SENTINEL ADD-REPLICA"
-        if not session.info.runid or session.instance.flags & S_DOWN:
-            return "ERR The server is not available; the log has the reason"
-        log.warning("SENTINEL RECOVER makes %s the master of %s", session.instance.address, self._master.name)
-        self._servers.adopt(session)
-        self._begin(lambda: self._recover(session), RECOVERY_TIMEOUT)
-        return ""
+            reply("INPROG The in-sync set is being changed")
+        elif session is None:
+            reply("ERR No such server; add it with SENTINEL ADD-REPLICA")
+        elif not session.info.runid or session.instance.flags & S_DOWN:
+            reply(NOT_AVAILABLE)
+        else:
+            log.warning("SENTINEL RECOVER makes %s the master of %s", session.instance.address, self._master.name)
+            self._end_recovery("ERR A later SENTINEL RECOVER has replaced this one")
+            self._recovery_reply = reply
+            self._servers.adopt(session)
+            self._begin(lambda: self._recover(session), RECOVERY_TIMEOUT)
+
+    def _end_recovery(self, error: str = "") -> None:
+        reply, self._recovery_reply = self._recovery_reply, None
+        if reply is not None:
+            self._env.call_soon(lambda: reply(error))  # The reply runs the client's next command.
 
     def _recover(self, session: Session) -> None:
         if self._env.now() >= self._deadline:
             self._listener.report(f"{session.instance.address} did not become the master, because it is not available")
+            self._end_recovery(NOT_AVAILABLE)
             self._abort(NO_GOOD_SLAVE)
         elif session.ready:
-            self._start_set(session)
+            # An old master must not confirm writes after the commit, even if the new one fails before its promotion.
+            confirming = [one for one in self._servers if self._may_confirm(one)]
+            for one in confirming:
+                if one.ready:
+                    one.configure(orders.REFUSE_REPLICAS)
+            if not confirming:
+                self._start_set(session)
+
+    def _may_confirm(self, session: Session) -> bool:
+        """Return whether a claimed server is a master that has replicas, or may have the password to admit some."""
+        admits = self._view.master is not None and session.last_order is not orders.REFUSE_REPLICAS
+        return session.claimed and session.info.role == "master" and (admits or bool(session.info.replicas))
 
     def _start_set(self, session: Session) -> None:
         """Take the next step toward a set that has only a master. Its replicas lose their links, and join later."""

@@ -17,15 +17,18 @@ from quorate.sentinel.monitor.persistence import Persistence
 from quorate.sentinel.monitor.replicaof import log_divergence
 from quorate.sentinel.monitor.resolver import Endpoint, HostResolver
 from quorate.sentinel.monitor.strict.in_sync_set import InSyncSet
-from quorate.sentinel.monitor.strict.leader import Leader
+from quorate.sentinel.monitor.strict.leader import RECOVERY_TIMEOUT, Leader
+from quorate.sentinel.monitor.strict.session import TIMEOUT_MAX_MS, Pipeline
 from quorate.sentinel.monitor.topology import Topology
 from quorate.sentinel.protocol.info_parser import ParsedInfo
-from quorate.sentinel.protocol.resp import ReplyError, Value
+from quorate.sentinel.protocol.resp import ReplyError, Value, command
 
 log = getLogger(__name__)
 
 REPORT_INTERVAL = 60_000 * MILLISECOND
 """The time before the same problem is reported again."""
+FORWARD_TIMEOUT = RECOVERY_TIMEOUT + TIMEOUT_MAX_MS * MILLISECOND
+NO_REPLY = ReplyError("NOQUORUM The leading sentinel did not reply, so the outcome is unknown")
 
 
 class StrictMode:
@@ -181,14 +184,24 @@ class StrictMode:
     def recover(self, host: str, port: int, forward: bool, reply: Callable[[str], None]) -> None:
         """Handle SENTINEL RECOVER."""
         if self._leader is not None:
-            reply(self._leader.recover(host, port))
+            self._leader.recover(host, port, reply)
         else:
             self._forward(forward, reply, "RECOVER", self._master.name, host, port)
 
     def _forward(self, allowed: bool, reply: Callable[[str], None], *arguments: str | int) -> None:
-        def on_reply(value: Value) -> None:
+        """Send a command to the leader on a new connection. On the link, it would block the votes that it waits for."""
+        leader = self._master.sentinels.get(self._agreement.leader)
+        if not allowed or leader is None or not leader.link.usable:
+            reply(f"NOQUORUM {self._agreement.problem() or 'The leading sentinel is not reachable'}")
+            return
+
+        def finish(value: Value = NO_REPLY) -> None:
+            timer.cancel()
+            pipeline.end()
             reply(value if isinstance(value, ReplyError) else "")
 
-        leader = self._master.sentinels.get(self._agreement.leader)
-        if not allowed or leader is None or not leader.link.send(on_reply, "SENTINEL", *arguments):
-            reply(f"NOQUORUM {self._agreement.problem() or 'The leading sentinel is not reachable'}")
+        name = ("CLIENT", "SETNAME", leader.link.client_name("cmd"))
+        requests = [command(*words) for words in (leader.link.login(), name, ("SENTINEL", *arguments)) if words]
+        pipeline: Pipeline = Pipeline(lambda: pipeline.send(requests, lambda replies: finish(replies[-1])), finish)
+        timer = self._env.call_at(self._env.now() + FORWARD_TIMEOUT, finish)
+        self._env.connect(leader.address.ip, leader.address.port, pipeline, TIMEOUT_MAX_MS)

@@ -6,8 +6,11 @@ from functools import partial
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.sentinel.monitor.instances import Instance, InstanceLink, Master
 from quorate.sentinel.monitor.resolver import HostResolver
-from quorate.sentinel.monitor.strict.in_sync_set import SetMember
+from quorate.sentinel.monitor.strict.in_sync_set import InSyncSet, SetMember
 from quorate.sentinel.monitor.strict.session import REFUSED_DELAY, Session
+
+SURVEY_TIMEOUT = 1000 * MILLISECOND
+"""The longest time for which a new leader looks for other groups before it claims a server that has no epoch."""
 
 
 class Servers:
@@ -35,13 +38,13 @@ class Servers:
         self._adopted_at = 0
         self._adopting: Session | None = None
         self.other_groups: set[str] = set()
-        """The other groups of sentinels whose epochs were found on the servers."""
+        """The other groups of sentinels whose epochs were found on the servers since the last SENTINEL RECOVER."""
 
     def __iter__(self) -> Iterator[Session]:
         return iter(self._sessions.values())
 
-    def maintain(self, epoch: int, since: int) -> None:
-        """Connect to the servers, claim them for ``epoch``, and poll those whose INFO is older than ``since``."""
+    def maintain(self, view: InSyncSet, since: int) -> None:
+        """Connect to the servers, claim them for the view's epoch, and poll those with INFO older than ``since``."""
         for link in [link for link in self._sessions if link.ended]:
             self._sessions.pop(link).close()
         for instance in (self._master, *self._master.replicas.values()):
@@ -50,14 +53,20 @@ class Servers:
                 self._sessions[link] = Session(self._env, link, self._changed, partial(self._refused, link))
         for session in self:
             session.maintain()
-            if session.found is not None:
-                self._claim(session, epoch, *session.found)
+        for session in sorted(self, key=lambda one: one.found == ("", 0)):
+            if session.found is not None and (session.found[0] or not self._surveying()):
+                self._claim(session, view, *session.found)
             session.poll(since)
+
+    def _surveying(self) -> bool:
+        """Return whether this leader is new, and a server may be about to show the epoch of another group."""
+        pending = any(one.identifying and one.found != ("", 0) for one in self)
+        return pending and self._env.now() - self.started_at < SURVEY_TIMEOUT
 
     def _refused(self, link: InstanceLink, reason: str) -> None:
         self._report(f"{link.users[0].address} cannot be used: {reason}")
 
-    def _claim(self, session: Session, epoch: int, found_group: str, found_epoch: int) -> None:
+    def _claim(self, session: Session, view: InSyncSet, found_group: str, found_epoch: int) -> None:
         if session is self._adopting:
             self._adopted.add(found_group)
             self._adopting = None
@@ -67,16 +76,20 @@ class Servers:
         if found_group not in ("", self._group) and not adopted:
             self.other_groups.add(found_group)
             session.refuse("other sentinels have managed it; if they are gone, run SENTINEL RECOVER")
-        elif found_group == self._group and found_epoch > epoch:
+        elif not found_group and self.other_groups and (view.master is None or self.of(view.master) is None):
+            # This group cannot attach the server, and its claim would lock out the group that can.
+            session.refuse("it is left to the sentinels of the other servers; if they are gone, run SENTINEL RECOVER")
+        elif found_group == self._group and found_epoch > view.epoch:
             session.close(REFUSED_DELAY)  # This leader has been replaced.
         elif twins:
             session.refuse(f"it is the same server as {twins[0].instance.address}")
         else:
-            session.claim(self._group, epoch)
+            session.claim(self._group, view.epoch)
 
     def adopt(self, master: Session) -> None:
         """Take over the servers of the other groups seen so far, and of the group that ``master`` belongs to."""
         self._adopted |= self.other_groups
+        self.other_groups.clear()
         self._adopted_at = self._env.now()
         self._adopting = None if master.claimed else master
         for session in self:

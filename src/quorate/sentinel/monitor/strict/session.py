@@ -125,6 +125,11 @@ class Session:
         return self.claimed and not self.busy and not self.info.loading
 
     @property
+    def identifying(self) -> bool:
+        """True from the start of a connection until the caller has handled ``found``."""
+        return self._pipeline is not None and not self.claimed and not self.busy
+
+    @property
     def detached(self) -> bool:
         """True if the position in ``info`` is final, because the server neither replicates nor accepts writes."""
         return self.ready and self.last_order is orders.DETACH and self.info.role == "slave"
