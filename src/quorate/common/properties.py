@@ -69,6 +69,15 @@ def parse(text: str, file: str) -> list[Property]:
     return found
 
 
+def parse_int(text: str) -> int | None:
+    """Parse a number as Java's ``Long.parseLong`` does. Return None if that would fail."""
+    digits = text[1:] if text[:1] in ("+", "-") else text
+    if not (digits.isascii() and digits.isdigit() and len(digits) <= 64):
+        return None
+    number = int(text)
+    return number if -(1 << 63) <= number < 1 << 63 else None
+
+
 def escape(value: str) -> str:
     """Escape ``value`` so that both Java and this module read it back unchanged."""
     out = []

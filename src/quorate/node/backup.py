@@ -15,6 +15,7 @@ from quorate.common.address import split_host_port
 from quorate.common.disk import Done, Operation
 from quorate.consensus.paxos import snapshots
 from quorate.consensus.paxos.snapshot_transfer import CHUNK
+from quorate.consensus.zab.configuration import WILDCARD
 from quorate.errors import QuorateError, UsageError
 from quorate.kv.server.admin import PREFIX, SNAPSHOT
 from quorate.runtime.disk.file_disk import FileDisk
@@ -24,7 +25,7 @@ from quorate.runtime.process import syscalls
 from quorate.zookeeper.client import requests
 from quorate.zookeeper.client.oneshot import send_all, session
 from quorate.zookeeper.config import environment as zoocfg
-from quorate.zookeeper.config.member_config import WILDCARD, MemberConfig
+from quorate.zookeeper.config.member_config import MemberConfig
 from quorate.zookeeper.persistence.backup import BackupReader
 from quorate.zookeeper.persistence.recovery import snapshot_paths
 from quorate.zookeeper.persistence.snapshot import snapshot_file

@@ -94,7 +94,7 @@ def _zookeeper(file: str, backup: str, times: int) -> str:
     config = zoocfg.load(file)
     for folder in (config.data_dir, config.data_log_dir):
         _require_empty(os.path.join(folder, FOLDER), ())
-    _require_stopped([(server.election.host, server.election.port) for server in config.servers])
+    _require_stopped([address for server in config.ensemble.servers for address in server.election_addresses])
     if not os.path.isdir(os.path.join(backup, FOLDER)):
         raise UsageError(f"{backup} has no folder {FOLDER}, expected a backup of an ensemble")
     with opened(backup) as disk:

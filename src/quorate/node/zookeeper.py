@@ -12,6 +12,7 @@ from quorate.common import properties
 from quorate.common.environment import MILLISECOND, Listener
 from quorate.common.histogram import Histogram
 from quorate.consensus.watermark import Watermark
+from quorate.consensus.zab.configuration import WILDCARD
 from quorate.errors import UsageError
 from quorate.net.http.message import Router
 from quorate.net.http.origin_check import OriginCheck
@@ -34,7 +35,8 @@ from quorate.zookeeper.admin.commands import AdminCommands
 from quorate.zookeeper.admin.four_letter_words import execute
 from quorate.zookeeper.admin.member_status import MemberStatus
 from quorate.zookeeper.admin.metrics import MetricsEndpoint
-from quorate.zookeeper.config.member_config import WILDCARD, MemberConfig
+from quorate.zookeeper.config.dynamic_files import FALLBACK_ACTIVE, DynamicFiles
+from quorate.zookeeper.config.member_config import MemberConfig
 from quorate.zookeeper.persistence.purge import Purger
 from quorate.zookeeper.persistence.store import Store, StoreSettings
 from quorate.zookeeper.persistence.watermark import HistoryWatermark
@@ -104,6 +106,7 @@ class MemberProcess:
             self._fail,
             lambda: report_role(report.role.value if self.member.role.serving else ELECTING),
             ports,
+            self._dynamic_files() if config.reconfig_enabled and not config.standalone else None,
         )
         report.attach(self.member)
         env.advancing.append(self.member.age)
@@ -114,7 +117,11 @@ class MemberProcess:
         try:
             self.member.start()
             self._purger.start()
-            named = (config.admin_address, config.metrics_address, *[server.quorum for server in config.servers])
+            named = (
+                config.admin_address,
+                config.metrics_address,
+                *[server.quorum for server in config.ensemble.servers],
+            )
             origin_check = OriginCheck(address.host for address in named if address is not None)
             if config.admin_enabled:
                 commands = AdminCommands(report, config.admin_command_url)
@@ -148,7 +155,7 @@ class MemberProcess:
             tls = self._watch(ContextBuilder(tls_settings))
             if config.ssl_quorum or config.quorum_port_unification:
                 hosts = frozenset(
-                    [server.quorum.host for server in config.servers] if tls_settings.client_names else []
+                    [server.quorum.host for server in config.ensemble.servers] if tls_settings.client_names else []
                 )
                 calling = tls.client() if config.ssl_quorum else None
                 accepted = tls.server(hosts=hosts)
@@ -192,6 +199,25 @@ class MemberProcess:
             raise
         return disks
 
+    def _dynamic_files(self) -> DynamicFiles:
+        """Open the directory of zoo.cfg, or use dataDir if that file cannot be replaced."""
+        config = self._config
+        folder, name = os.path.split(os.path.abspath(config.file))
+        folder = os.path.realpath(folder)
+        path = os.path.join(folder, name)
+        # A container often has it in a read-only volume, or mounted as a single file.
+        if not (os.path.isfile(path) and all(os.access(at, os.W_OK) for at in (path, folder))) or os.path.ismount(path):
+            log.warning(
+                "%s cannot be rewritten, so a reconfig is stored in %s, which Apache ZooKeeper does not read",
+                config.file,
+                os.path.join(config.data_dir, FALLBACK_ACTIVE),
+            )
+            return DynamicFiles(self._disks[0], config, None)
+        # The file may hold passwords, so its replacement and its backup get its permissions.
+        disk = FileDisk(folder, self._env.loop, sync=config.force_sync, mode=stat.S_IMODE(os.stat(path).st_mode))
+        self._disks.append(disk)
+        return DynamicFiles(disk, config, path)
+
     def _serve_http(self, env: AsyncioEnvironment, host: str, port: int, router: Router) -> None:
         idle = self._config.admin_idle_timeout
         server = HttpServer(env, router, idle_ms=idle if idle > 0 else _FOR_EVER_MS)
@@ -227,7 +253,7 @@ def open_ports(config: MemberConfig) -> Iterator[OpenPort]:
     by_tls = "ssl.quorum.clientAuth=need without portUnification" if config.ssl_quorum else "sslQuorum"
     logged_in = logins.members is not None and logins.members.required
     if not config.standalone and myself is not None and not certified and not logged_in:
-        for host, port in (myself.quorum, myself.election):
+        for host, port in (*myself.quorum_addresses, *myself.election_addresses):
             host = WILDCARD if config.quorum_listen_on_all_ips else host
             yield OpenPort(host, port, "impersonate a member", f"quorum.auth.serverRequireSasl or {by_tls}")
     if config.admin_enabled and not (config.admin_https and config.admin_client_auth):

@@ -249,7 +249,7 @@ def values(config: MemberConfig) -> dict[str, object]:
         "MaxSessionTimeout": config.max_session_timeout,
         "ClientPortListenBacklog": config.client_port_listen_backlog,
         "SnapRetainCount": config.purge_snapshots_kept,
-        "PeerType": config.peer_type.name,
+        "PeerType": "OBSERVER" if config.ensemble.observes(config.my_id) else "PARTICIPANT",
         "QuorumListenOnAllIPs": config.quorum_listen_on_all_ips,
         "ServerId": config.my_id,
         "ClientPortAddress": config.client_address,
@@ -267,7 +267,7 @@ def values(config: MemberConfig) -> dict[str, object]:
         "CommitLogCount": config.commit_log_count,
         "Words": " ".join(sorted(config.four_letter_words)),
         "AdminEnabled": config.admin_enabled,
-        "QuorumVerifier": " ".join(sorted(config.ensemble_text().splitlines())),
+        "QuorumVerifier": " ".join(sorted(config.ensemble.text.decode().splitlines())),
     }
     if config.admin_enabled:
         fields["Admin.address"] = config.admin_address.host

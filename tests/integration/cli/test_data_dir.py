@@ -58,7 +58,7 @@ def test_zookeeper_configuration_is_valid(tmp_path: Path) -> None:
         assert config.data_dir == str(path / "zookeeper" / str(number))
         assert config.client_address == ("127.0.0.1", ports["zookeeper"][number - 1]["client"])
         assert config.admin_address == ("127.0.0.1", ports["zookeeper"][number - 1]["admin"])
-        assert [(server.quorum.port, server.election.port) for server in config.servers] == [
+        assert [(server.quorum.port, server.election.port) for server in config.ensemble.servers] == [
             (member["quorum"], member["election"]) for member in ports["zookeeper"]
         ]
 
@@ -67,7 +67,7 @@ def test_one_member_is_standalone(tmp_path: Path) -> None:
     written(tmp_path, 1)
     config = environment.load(str(tmp_path / "zookeeper" / "1" / "zoo.cfg"))
     assert config.standalone
-    assert config.servers == ()
+    assert config.ensemble.servers == ()
 
 
 def test_a_relative_folder_gives_absolute_paths(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from typing import Any
 
 from quorate.consensus.contract import Outbox
+from quorate.consensus.zab.configuration import Configuration
 from quorate.consensus.zab.history import History
 from quorate.consensus.zab.leader import Leader, LearnerState
 from quorate.consensus.zab.learner import Learner, LearnerPhase
@@ -62,12 +63,12 @@ _consider_commit = Leader._consider_commit
 
 
 def _commit_with_a_minority(self: Leader) -> None:
-    settings = self._settings
-    self._settings = ZabSettings(settings.sid, settings.voters[:1], settings.observers, 1, 1, 1)
+    active = self._replica.active
+    self._replica.active = Configuration(active.servers[:1])
     try:
         _consider_commit(self)
     finally:
-        self._settings = settings
+        self._replica.active = active
 
 
 _receive_epoch_ack = Leader._receive_epoch_ack

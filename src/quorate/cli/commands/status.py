@@ -17,8 +17,8 @@ from quorate.cluster.security import secured_probes
 from quorate.cluster.services import SERVICES, Service
 from quorate.cluster.status import Prober
 from quorate.common.text_table import table
+from quorate.consensus.zab.configuration import parse_address
 from quorate.errors import UsageError
-from quorate.zookeeper.config.parser import parse_address
 
 if TYPE_CHECKING:
     import ssl

@@ -12,6 +12,10 @@ In each epoch, a member goes through these phases:
    acknowledgements commits the history.
 4. *Broadcast*: the leader numbers proposals, learners log and acknowledge them, and a quorum commits them in order.
 
+A reconfig is an entry that changes the members (``configuration``). A member has an *active* configuration, which it
+knows to be committed, and at most one *pending* one. While one is pending, every step needs a quorum of both. Members
+learn active configurations from each other's votes. docs/decisions/0043 has the rules and the reasons.
+
 ``history`` holds a member's entries. ``peer`` is the whole member as one core (``consensus.contract``), and
 ``standalone`` is the core of a single server. ``wire`` is Apache ZooKeeper's wire format; ``election_links`` and
 ``quorum_links`` are the connections.
@@ -21,5 +25,6 @@ it applies none before an epoch is established. A truncated entry has therefore 
 
 Sources: Junqueira, Reed and Serafini, "Zab: High-performance broadcast for primary-backup systems" (DSN 2011); the Zab
 1.0 phases as Apache ZooKeeper implements them; and the fixes to its synchronisation phase (ZOOKEEPER-3911, 4643, 4646,
-4785), which define the order of writes.
+4785), which define the order of writes; Shraer et al., "Dynamic reconfiguration of primary/backup clusters" (USENIX ATC
+2012).
 """

@@ -17,13 +17,17 @@ as every reachable voter has voted in this round. Apache ZooKeeper always waits.
 A member whose disk has lost part of its history (``incomplete``) could form a quorum with a lagging member, and the two
 would discard acknowledged transactions. So it abstains by sending zxid -1, which Apache's servers ignore too. It either
 joins a leader that has a quorum without it, or waits for the votes of all other voters and supports the best one.
+
+Only the votes of the active configuration count. The voters of a pending one get all notifications too, because the
+leader needs them to establish its epoch.
 """
 
 from collections.abc import Hashable
 
 from quorate.common.environment import MILLISECOND
-from quorate.consensus.contract import NEVER, Outbox, until
-from quorate.consensus.zab.messages import Message, Notification, State, Vote
+from quorate.consensus.contract import NEVER, until
+from quorate.consensus.zab.messages import Notification, State, Vote
+from quorate.consensus.zab.replica import ZabReplica
 
 FINALIZE_WAIT = 200 * MILLISECOND
 RESEND_MIN = 200 * MILLISECOND
@@ -60,10 +64,8 @@ class _Ballot:
 class Election:
     """The election state of one member, driven by ``peer``. Messages go to the outbox under the receivers' sids."""
 
-    def __init__(self, sid: int, voters: tuple[int, ...], outbox: "Outbox[Message]", config: bytes) -> None:
-        """Create the state. ``voters`` are the sids of the voting members, including this one if it votes."""
-        self.sid = sid
-        self.voters = voters
+    def __init__(self, replica: ZabReplica) -> None:
+        self.sid = replica.settings.sid
         self.round = 0
         """The logical clock."""
         self.state = State.LOOKING
@@ -75,8 +77,7 @@ class Election:
         """True if the member may have lost transactions that it acknowledged. ``peer`` sets it before each round."""
         self._awaited: set[int] = set()
         """The voters whose notifications an incomplete member still awaits. It abstains while there are any."""
-        self._outbox = outbox
-        self._config = config
+        self._replica = replica
         self._own = self.vote
         self._received: dict[int, _Ballot] = {}
         self._settled: dict[int, _Ballot] = {}
@@ -84,6 +85,10 @@ class Election:
         self._finalize_at = NEVER
         self._resend_at = NEVER
         self._resend_wait = RESEND_MIN
+
+    @property
+    def voters(self) -> tuple[int, ...]:
+        return self._replica.active.voters
 
     @property
     def votes(self) -> bool:
@@ -95,8 +100,10 @@ class Election:
         """Whether a quorum agrees with our vote, and we are waiting in case a better vote arrives."""
         return self._finalize_at != NEVER
 
-    def _quorum(self, sids: int) -> bool:
-        return sids > len(self.voters) // 2
+    def _joining(self) -> list[int]:
+        """Return the sids that vote only in the pending configuration."""
+        pending = self._replica.pending
+        return [] if pending is None else [sid for sid in pending.voters if sid not in self.voters]
 
     # ---- entering and leaving an election
 
@@ -120,14 +127,17 @@ class Election:
         """Record the established epoch, so that every member reports the same vote from now on (ZOOKEEPER-1732)."""
         self.vote = Vote(self.vote.leader, self.vote.zxid, epoch)
 
-    def _settle(self, vote: Vote) -> None:
+    def settle(self, vote: Vote) -> None:
+        """End the election with this vote. ``peer`` calls it without an election if a reconfig names the leader."""
         if vote.leader == self.sid:
             self.state = State.LEADING
         else:
-            self.state = State.FOLLOWING if self.votes else State.OBSERVING
+            self.state = State.OBSERVING if self._replica.active.observes(self.sid) else State.FOLLOWING
         self.vote = vote
         self.decided = vote
         self._finalize_at = self._resend_at = NEVER
+        for sid in self._joining():
+            self.notify(sid)
 
     # ---- events
 
@@ -137,14 +147,14 @@ class Election:
         self._reachable = sids
         if self.state == State.LOOKING:
             for sid in sorted(appeared):
-                self._notify(sid)
+                self.notify(sid)
             self._consider(now)
 
     def tick(self, now: int) -> None:
         if self.state != State.LOOKING:
             return
         if self._finalize_at != NEVER and now >= self._finalize_at:
-            self._settle(self.vote)
+            self.settle(self.vote)
         elif now >= self._resend_at:
             self._resend_wait = min(self._resend_wait * 2, RESEND_MAX)
             self._resend_at = now + self._resend_wait
@@ -157,11 +167,13 @@ class Election:
 
     def receive(self, now: int, sender: int, notification: Notification) -> None:
         if sender not in self.voters:
-            self._notify(sender)
+            # Two members without a vote must not reply to each other without end.
+            if self.votes and notification.state == State.LOOKING:
+                self.notify(sender)
             return
         if self.state != State.LOOKING:
             if notification.state == State.LOOKING:
-                self._notify(sender)
+                self.notify(sender)
             return
         if notification.vote.leader not in self.voters:
             return
@@ -176,7 +188,7 @@ class Election:
         if self._awaited or notification.vote.zxid == _ABSTENTION:
             return
         if notification.round < self.round:
-            self._notify(sender)
+            self._correct(sender)
             return
         if notification.round > self.round:
             self.round = notification.round
@@ -186,9 +198,14 @@ class Election:
             self._propose(now, notification.vote)
         elif notification.vote.order() < self.vote.order() or sender not in self._received:
             # It may have received our vote before it was LOOKING, and a settled member discards votes.
-            self._notify(sender)
+            self._correct(sender)
         self._received[sender] = _Ballot(notification)
         self._consider(now)
+
+    def _correct(self, sender: int) -> None:
+        """Send our vote to a voter that lacks it. A voter would only repeat its own to a member without a vote."""
+        if self.votes:
+            self.notify(sender)
 
     def _receive_abstaining(self, now: int, sender: int, notification: Notification) -> None:
         """Collect votes while abstaining. The best vote of all other voters covers anything this member has lost."""
@@ -206,12 +223,12 @@ class Election:
         if notification.round == self.round:
             self._received[sender] = ballot
             if self._can_join(self._received, ballot):
-                self._settle(vote)
+                self.settle(vote)
                 return
         self._settled[sender] = ballot
         if self._can_join(self._settled, ballot):
             self.round = notification.round
-            self._settle(vote)
+            self.settle(vote)
 
     def _can_join(self, ballots: dict[int, _Ballot], ballot: _Ballot) -> bool:
         """Return whether a quorum, counting us, supports this ballot, and its leader reports LEADING.
@@ -219,8 +236,8 @@ class Election:
         An Apache server counts itself only if it has already cast the same vote. A leader that lacks only our vote
         would then wait for initLimit.
         """
-        supporters = sum(ballot.agrees(other) for sid, other in ballots.items() if sid != self.sid)
-        if not self._quorum(supporters + (1 if self.votes and not self._awaited else 0)):
+        supporters = [sid for sid, other in ballots.items() if sid != self.sid and ballot.agrees(other)]
+        if not self._replica.active.is_quorum(supporters if self._awaited else [*supporters, self.sid]):
             return False
         leader = ballot.vote.leader
         if leader == self.sid:
@@ -242,27 +259,27 @@ class Election:
         if self.vote.leader == NO_VOTE or self._awaited:
             self._finalize_at = NEVER
             return
-        supporters = sum(
-            ballot.vote == self.vote
-            for sid, ballot in self._received.items()
-            if sid != self.sid and ballot.round == self.round
-        )
-        if not self._quorum(supporters + (1 if self.votes else 0)):
+        supporters = [
+            sid for sid, ballot in self._received.items() if ballot.round == self.round and ballot.vote == self.vote
+        ]
+        if not self._replica.active.is_quorum([*supporters, self.sid]):
             self._finalize_at = NEVER
             return
         heard = self._received.keys() | {self.sid}
         if all(sid in heard for sid in self.voters if sid in self._reachable):
-            self._settle(self.vote)
+            self.settle(self.vote)
         elif self._finalize_at == NEVER:
             self._finalize_at = now + FINALIZE_WAIT
 
     def _broadcast(self) -> None:
-        for sid in self.voters:
-            if sid != self.sid:
-                self._notify(sid)
+        for sid in (*self.voters, *self._joining()):
+            self.notify(sid)
 
-    def _notify(self, sid: int) -> None:
-        self._outbox.send(sid, Notification(self.state, self.vote, self.round, config=self._config))
+    def notify(self, sid: int) -> None:
+        """Send our state, vote and active configuration to another member."""
+        replica = self._replica
+        if sid != self.sid:
+            replica.outbox.send(sid, Notification(self.state, self.vote, self.round, config=replica.active.text))
 
     def state_summary(self, now: int) -> Hashable:
         settled = self.round, self.state, self.vote, self.decided, tuple(sorted(self._reachable))

@@ -5,20 +5,26 @@ the connection and dials back. A member that has dialled a larger sid sends its 
 larger sid's connection remains. Links stay open permanently, because the election treats a connected member as
 reachable.
 
+With reconfiguration, a member that dials us may be new or may have moved. It is dialled back at the address in its
+initial message. A member with several addresses is dialled at each in turn.
+
 With quorum SASL, the dialler authenticates right after its initial message, before these rules apply.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from logging import getLogger
 
-from quorate.common.environment import MILLISECOND, BaseHandler, Connection, Environment, Listener, Timer
+from quorate.common.environment import MILLISECOND, BaseHandler, Connection, Environment, Timer
 from quorate.common.jute import INT
+from quorate.consensus.zab.configuration import Address
 from quorate.consensus.zab.limits import IDENTIFIED_MAX, UNIDENTIFIED_MAX, ConnectionLimiter
+from quorate.consensus.zab.listeners import Listeners
 from quorate.consensus.zab.messages import Message, Notification
 from quorate.consensus.zab.quorum_auth import IncomingLogin, OutgoingLogin, QuorumSasl
 from quorate.consensus.zab.wire import (
     NOTIFICATION_MAX,
     UNKNOWN_OBSERVER,
+    announced_addresses,
     decode_initial_message,
     decode_notification,
     encode_initial_message,
@@ -50,24 +56,27 @@ class ElectionLinks:
         self,
         env: Environment,
         sid: int,
-        addresses: dict[int, tuple[str, int]],
         received: Callable[[int, Notification], None],
         reachable: Callable[[frozenset[int]], None],
         sasl: QuorumSasl | None = None,
+        reconfigurable: bool = False,
     ) -> None:
         """Create the links.
 
         Args:
             env: The clock, timers and network.
             sid: This member's id.
-            addresses: The host and election port of every member, by sid.
             received: Called with the sender's sid and each notification.
             reachable: Called with the connected sids whenever they change.
             sasl: The quorum SASL settings, or None without SASL.
+            reconfigurable: Whether members are dialled back at the addresses that they announce.
         """
         self.env = env
         self.sid = sid
-        self.addresses = addresses
+        self.addresses: dict[int, Sequence[Address]] = {}
+        """The election addresses of every member including this one, by sid."""
+        self.listeners = Listeners(env, lambda: _ElectionLink(self, None), members=True)
+        self._reconfigurable = reconfigurable
         self.received = received
         self.sasl = sasl
         self.unidentified = ConnectionLimiter(UNIDENTIFIED_MAX)
@@ -79,24 +88,23 @@ class ElectionLinks:
         self._dialling: set[int] = set()
         self._pauses: dict[int, int] = {}
         """The backoff before the next dial, by sid."""
+        self._dials: dict[int, int] = {}
+        """The number of dials so far by sid, which selects the next address."""
         self._timers: dict[int, Timer] = {}
         self._observer_id = FIRST_OBSERVER_ID
-        self._listener: Listener | None = None
         self._open: dict[_ElectionLink, None] = {}
         self._closed = False
 
-    def start(self, host: str) -> None:
-        """Listen, and dial all members. Raises UsageError if the port is unavailable."""
-        self._listener = self.env.listen(
-            host, self.addresses[self.sid][1], lambda: _ElectionLink(self, None), members=True
-        )
-        for sid in sorted(self.addresses):
+    def connect(self, addresses: dict[int, Sequence[Address]]) -> None:
+        """Set the members' addresses, and dial those without a link. The link to a removed member stays open."""
+        self.addresses = addresses
+        self._dials = {sid: self._dials.get(sid, 0) for sid in addresses}
+        for sid in sorted(addresses):
             self.dial(sid)
 
     def close(self) -> None:
         self._closed = True
-        if self._listener is not None:
-            self._listener.close()
+        self.listeners.close()
         for timer in self._timers.values():
             timer.cancel()
         for link in list(self._open):
@@ -107,14 +115,20 @@ class ElectionLinks:
         if link is not None:
             link.send(b"".join([encode_notification(m) for m in messages if isinstance(m, Notification)]))
 
-    def dial(self, sid: int) -> None:
-        if sid == self.sid or sid in self._links or sid in self._dialling or self._closed:
+    def dial(self, sid: int, announced: Sequence[Address] = ()) -> None:
+        """Dial a member at an address that it has ``announced``, or else at one from the configuration."""
+        addresses = announced or self.addresses.get(sid)
+        if not addresses or sid == self.sid or sid in self._links or sid in self._dialling or self._closed:
             return
         timer = self._timers.pop(sid, None)
         if timer is not None:
             timer.cancel()
         self._dialling.add(sid)
-        host, port = self.addresses[sid]
+        if sid in self._dials:
+            self._dials[sid] += 1
+            host, port = addresses[(self._dials[sid] - 1) % len(addresses)]
+        else:
+            host, port = self.env.random.choice(addresses)
         self.env.connect(host, port, _ElectionLink(self, sid), DIAL_TIMEOUT_MS)
 
     # ---- calls from the links
@@ -140,7 +154,7 @@ class ElectionLinks:
             timer.cancel()
         self._report(frozenset(self._links))
 
-    def called_by_smaller(self, sid: int) -> None:
+    def called_by_smaller(self, sid: int, announced: Sequence[Address]) -> None:
         old = self._links.get(sid)
         if old is not None:
             if self.env.now() - old.since < SIMULTANEOUS_DIAL_WINDOW:
@@ -148,8 +162,9 @@ class ElectionLinks:
             del self._links[sid]
             old.abort()
             self._report(frozenset(self._links))
-        if sid in self.addresses:
-            self.dial(sid)
+        unlisted = sum(other not in self.addresses for other in (*self._dialling, *self._links))
+        trusted = self._reconfigurable and (sid in self.addresses or unlisted < IDENTIFIED_MAX)
+        self.dial(sid, announced if trusted else ())
 
     def ended(self, link: "_ElectionLink") -> None:
         self._open.pop(link, None)
@@ -174,6 +189,7 @@ class _ElectionLink(BaseHandler):
 
     __slots__ = (
         "_admitted",
+        "_announced",
         "_buffer",
         "_connection",
         "_limiter",
@@ -194,6 +210,8 @@ class _ElectionLink(BaseHandler):
         self._login: IncomingLogin | OutgoingLogin | None = None
         """The incoming or outgoing login, while it is in progress."""
         self._limiter: ConnectionLimiter | None = None
+        self._announced: Sequence[Address] = ()
+        """The election addresses in the peer's initial message."""
         self._admitted = False
         """True once the initial message and the login are complete."""
         self.dialled = dialled
@@ -211,8 +229,7 @@ class _ElectionLink(BaseHandler):
             self._enter(links.unidentified)
             self._timer = links.env.call_at(self.since + HANDSHAKE_TIMEOUT, connection.abort)
             return
-        host, port = links.addresses[links.sid]
-        connection.write(encode_initial_message(links.sid, f"[{host}]:{port}" if ":" in host else f"{host}:{port}"))
+        connection.write(encode_initial_message(links.sid, "|".join(map(str, links.addresses[links.sid]))))
         if links.sasl is None or links.sasl.login is None:
             self._admit()
             return
@@ -258,6 +275,7 @@ class _ElectionLink(BaseHandler):
             return False
         sid, used = initial
         links = self._links
+        self._announced = announced_addresses(self._buffer[:used])
         self._buffer = self._buffer[used:]
         if sid == UNKNOWN_OBSERVER:
             sid = links.next_observer_id()
@@ -310,7 +328,7 @@ class _ElectionLink(BaseHandler):
                 return False
         elif sid < links.sid:
             connection.close()
-            links.called_by_smaller(sid)
+            links.called_by_smaller(sid, self._announced)
             return False
         elif sid in links.addresses:
             self._leave()
@@ -338,5 +356,5 @@ class _ElectionLink(BaseHandler):
         login = self._login
         if isinstance(login, IncomingLogin) and not login.needed and self._sid < self._links.sid:
             # A smaller sid that does not use SASL sends its initial message and closes the connection.
-            self._links.called_by_smaller(self._sid)
+            self._links.called_by_smaller(self._sid, self._announced)
         self._links.ended(self)

@@ -6,6 +6,8 @@ Guarantees:
   entries that are durable in its own log.
 - Entries are committed once, in order, within this epoch. The quorum that acknowledges NEWLEADER commits the history of
   older epochs.
+- While a configuration is pending, every quorum must be one of the active and of the pending configuration. That also
+  holds for the entries that were proposed before the reconfig was committed.
 
 The leader requires that a link either delivers in order or closes.
 
@@ -13,15 +15,17 @@ Sources: Zab 1.0; Leader.java and LearnerHandler.java for the choice of DIFF, TR
 """
 
 from collections import deque
-from collections.abc import Hashable
+from collections.abc import Collection, Hashable
 from enum import IntEnum
 
 from quorate.consensus.contract import NEVER, until
+from quorate.consensus.zab.configuration import Configuration
 from quorate.consensus.zab.messages import (
     LAST_COUNTER,
     SYNC,
     AckEpoch,
     Acks,
+    Activate,
     Commits,
     Diff,
     FollowerInfo,
@@ -42,6 +46,8 @@ from quorate.consensus.zab.messages import (
 from quorate.consensus.zab.replica import LearnerLost, Received, RoleChange, Synced, Touched, ZabReplica
 from quorate.errors import LocalProtocolError, RemoteProtocolError
 
+_HANDED_OVER = "a reconfig has changed the leader"
+
 
 class SyncPhase(IntEnum):
     """The progress of a learner, as its leader sees it."""
@@ -61,12 +67,15 @@ class SyncPhase(IntEnum):
 class LearnerState:
     """The leader's state for one connected learner (LearnerHandler)."""
 
-    __slots__ = ("acked", "early", "heard", "last_zxid", "link", "observer", "phase", "sid")
+    __slots__ = ("acked", "config_version", "early", "heard", "last_zxid", "link", "observer", "phase", "sid")
 
     def __init__(self, link: int, now: int) -> None:
         self.link = link
         self.sid = -1
         self.observer = False
+        """Whether it gets only committed entries. Other learners acknowledge proposals, even without a vote."""
+        self.config_version = 0
+        """The version of its active configuration when it connected."""
         self.phase = SyncPhase.NEW
         self.last_zxid = 0
         self.acked = 0
@@ -80,7 +89,7 @@ class LearnerState:
         phase = self.phase
         return (
             (self.link, self.sid, self.observer, int(phase)),
-            self.last_zxid if phase < SyncPhase.SYNCING else 0,
+            (self.last_zxid, self.config_version) if phase < SyncPhase.SYNCING else 0,
             max(self.acked, committed),
             self.early if phase == SyncPhase.SYNCING else 0,
             min(now - self.heard, silence_max),
@@ -97,6 +106,10 @@ class Leader:
         self.established = False
         self.failed = ""
         """The reason why this member must step down, or empty."""
+        self.retired = False
+        """True once a reconfig has ended this leadership. The links stay open until the learners have read that."""
+        self.successor = -1
+        """The sid of the leader that the reconfig named, or -1."""
         self.last_proposed = 0
         self._replica = replica
         self._settings = replica.settings
@@ -118,6 +131,8 @@ class Leader:
         """The (token, last zxid) of the appends that are not durable yet."""
         self._durable_zxid = 0
         self._syncs: deque[tuple[int, Synced]] = deque()
+        self._replaced: list[tuple[int, Configuration]] = []
+        """The configurations that a reconfig has replaced, each with the last zxid that still needs its quorum."""
         self._init_deadline = now + self._settings.init_limit
         self._gather_deadline = now + self._settings.sync_limit
         self._ping_at = now + self._settings.tick // 2
@@ -139,12 +154,32 @@ class Leader:
         if not self.established:
             # It may reconnect with another accepted epoch. Its acknowledgements stay valid.
             self._accepted.pop(learner.sid, None)
-        elif not self.failed and self._connected() < self._settings.quorum:
+        elif self.retired:
+            self._consider_handed_over()
+        elif not self.failed and not self._has_quorums(self._followers(SyncPhase.INFORMED)):
             # The members that left cannot rejoin, because they also see that we have no quorum.
             self.failed = "too few voters are connected"
 
-    def _connected(self) -> int:
-        return 1 + sum(not learner.observer and learner.phase > SyncPhase.NEW for learner in self.learners.values())
+    def _followers(self, phase: SyncPhase) -> list[int]:
+        """Return our own sid, and those of the followers that have reached ``phase``."""
+        sids = [learner.sid for learner in self.learners.values() if not learner.observer and learner.phase >= phase]
+        return [self._settings.sid, *sids]
+
+    def _has_quorums(self, sids: Collection[int]) -> bool:
+        """Return whether these members are a quorum of every configuration that the leader depends on."""
+        pending = self._replica.pending
+        return (
+            self._replica.active.is_quorum(sids)
+            and (pending is None or pending.is_quorum(sids))
+            and all(replaced.is_quorum(sids) for _, replaced in self._replaced)
+        )
+
+    def _votes(self, learner: LearnerState) -> bool:
+        """Return whether the learner counts for the active or the pending configuration."""
+        active, pending = self._replica.active, self._replica.pending
+        return not learner.observer and (
+            learner.sid in active.voters or (pending is not None and learner.sid in pending.voters)
+        )
 
     def _drop(self, learner: LearnerState) -> None:
         self._replica.disconnects.append(learner.link)
@@ -178,17 +213,22 @@ class Leader:
             raise RemoteProtocolError(f"second FOLLOWERINFO of learner {info.sid}")
         if info.sid == self._settings.sid:
             raise RemoteProtocolError(f"a learner identifies itself with our own sid {info.sid}; is myid unique?")
+        if self._settings.reconfigurable and info.config_version > self._replica.active.version:
+            # It may hold entries that were committed without our configuration. Its votes will update ours.
+            self._drop(learner)
+            return
         learner.sid = info.sid
-        learner.observer = info.observer or info.sid not in self._settings.voters
+        learner.observer = info.observer
+        learner.config_version = info.config_version
         learner.phase = SyncPhase.INFORMED
         for other in list(self.learners.values()):
             if other.sid == info.sid and other.link != learner.link:
                 self._drop(other)
         if self.epoch < 0:
-            if not learner.observer:
+            if self._votes(learner):
                 self._accepted[info.sid] = info.accepted_epoch
             self._consider_epoch()
-        elif info.accepted_epoch > self.epoch and not learner.observer:
+        elif info.accepted_epoch > self.epoch and self._votes(learner):
             # It cannot follow a leader of this epoch. A new election yields an epoch that all can accept.
             self.failed = (
                 f"member {info.sid} accepted epoch {info.accepted_epoch}, newer than this leader's {self.epoch}"
@@ -199,10 +239,14 @@ class Leader:
             self._replica.outbox.send_after(self._epoch_token, learner.link, LeaderInfo(self.epoch))
 
     def _consider_epoch(self) -> None:
-        if self.epoch >= 0 or len(self._accepted) < self._settings.quorum:
+        if self.epoch >= 0 or not self._has_quorums(self._accepted):
             return
         self.epoch = max(self._accepted.values()) + 1
-        self._epoch_token = self._replica.accept_epoch(self.epoch)
+        replica = self._replica
+        self._epoch_token = replica.accept_epoch(self.epoch)
+        if self._settings.reconfigurable and replica.active.version == 0 and replica.pending is None:
+            # An established configuration must outrank the initial lists of members that join later (ZOOKEEPER-1783).
+            replica.set_pending(replica.active.with_version(first_zxid(self.epoch)))
         for learner in self.learners.values():
             if learner.phase == SyncPhase.INFORMED:
                 self._replica.outbox.send_after(self._epoch_token, learner.link, LeaderInfo(self.epoch))
@@ -216,8 +260,11 @@ class Leader:
         if self._epoch_acked:
             self._synchronise(learner)
             return
-        if ack.current_epoch >= 0 and not learner.observer:
-            if (ack.current_epoch, ack.last_zxid) > (self._initial_epoch, self._initial_last):
+        if ack.current_epoch >= 0 and self._votes(learner):
+            # A member that votes only in the pending configuration cannot be elected instead. It has not activated that
+            # configuration, so its extra entries are not committed unless a quorum of the active one has them too.
+            electable = learner.sid in self._replica.active.voters
+            if electable and (ack.current_epoch, ack.last_zxid) > (self._initial_epoch, self._initial_last):
                 self.failed = (
                     f"member {learner.sid} has a more recent history: epoch {ack.current_epoch}, zxid "
                     f"{ack.last_zxid:#x}"
@@ -227,7 +274,7 @@ class Leader:
         self._consider_epoch_acks()
 
     def _consider_epoch_acks(self) -> None:
-        if self._epoch_acked or self.epoch < 0 or len(self._epoch_acks) < self._settings.quorum:
+        if self._epoch_acked or self.epoch < 0 or not self._has_quorums(self._epoch_acks):
             return
         self._epoch_acked = True
         self.spent.clear()
@@ -247,6 +294,13 @@ class Leader:
 
     def _synchronise(self, learner: LearnerState) -> None:
         """Send the learner our history, and add it to the broadcast."""
+        active, pending = self._replica.active, self._replica.pending
+        outdated = self._settings.reconfigurable and active.reconfigured and learner.config_version < active.version
+        if outdated or self.retired or (self.established and pending is not None):
+            # Apache's learners acknowledge proposals before they activate the configuration in NEWLEADER, and activate
+            # it even if it is not committed. The learner gets the active one from our vote, and connects again.
+            self._drop(learner)
+            return
         self._flush()
         history = self._replica.history
         # Establishing the epoch will commit the whole initial history.
@@ -260,7 +314,7 @@ class Leader:
             send(learner.link, Proposals(entries))
             for first, last in _runs([entry.zxid for entry in entries if entry.zxid <= committed]):
                 send(learner.link, Commits(first, last))
-        send(learner.link, NewLeader(first_zxid(self.epoch), self._settings.config))
+        send(learner.link, NewLeader(first_zxid(self.epoch), (pending or active).text))
         learner.phase = SyncPhase.SYNCING
 
     def _send_sync_start(self, learner: LearnerState, committed: int) -> int:
@@ -319,16 +373,21 @@ class Leader:
     def _consider_established(self) -> None:
         if self.established or self._entered_token < 0 or self._entered_token > self._replica.outbox.durable:
             return
-        synced = [learner for learner in self.learners.values() if learner.phase == SyncPhase.SYNCED]
-        if 1 + sum(not learner.observer for learner in synced) < self._settings.quorum:
+        if not self._has_quorums(self._followers(SyncPhase.SYNCED)):
             return
         replica = self._replica
         self.established = True
         self.last_proposed = self._durable_zxid = first_zxid(self.epoch)
         replica.events.extend(replica.history.commit(self._initial_last))
-        replica.events.append(RoleChange(State.LEADING, self._settings.sid, self.epoch, True))
-        for learner in synced:
-            replica.outbox.send(learner.link, UpToDate())
+        if replica.pending is not None:
+            replica.activate(replica.pending)
+        for learner in self.learners.values():
+            if learner.phase == SyncPhase.SYNCED:
+                replica.outbox.send(learner.link, UpToDate())
+        if self._settings.sid in replica.active.voters:
+            replica.events.append(RoleChange(State.LEADING, self._settings.sid, self.epoch, True))
+        else:
+            self._retire(-1)
 
     # ---- broadcast
 
@@ -337,7 +396,7 @@ class Leader:
         return self.last_proposed + 1
 
     def propose(self, payload: bytes, decoded: object) -> int:
-        if not self.established or self.failed:
+        if not self.established or self.failed or self.retired:
             raise LocalProtocolError("cannot propose: this member is not the leader of an established epoch")
         zxid = self.last_proposed + 1
         if zxid & LAST_COUNTER == LAST_COUNTER:
@@ -347,6 +406,19 @@ class Leader:
         self._proposed.append(entry)
         self.last_proposed = zxid
         return zxid
+
+    def reconfigure(self, payload: bytes, decoded: object, configuration: Configuration) -> int:
+        """Propose a reconfig, whose version must be ``next_zxid``. No other one may be pending."""
+        assert self._replica.pending is None, "only one reconfig may be in progress"
+        assert configuration.version == self.next_zxid
+        zxid = self.propose(payload, decoded)
+        self._proposed[-1].config = configuration.text
+        self._replica.set_pending(configuration)
+        return zxid
+
+    def in_sync(self, configuration: Configuration) -> bool:
+        """Return whether we and our synchronised followers are a quorum of ``configuration``."""
+        return configuration.is_quorum(self._followers(SyncPhase.SYNCED))
 
     def sync(self, link: int, key: Hashable) -> None:
         """Signal when everything proposed so far is committed, before any later commit.
@@ -408,14 +480,29 @@ class Leader:
             self._consider_established()
 
     def _consider_commit(self) -> None:
-        acked = [self._durable_zxid]
-        acked += [learner.acked for learner in self.learners.values() if not learner.observer and learner.acked]
-        quorum = self._settings.quorum
-        if len(acked) < quorum:
+        if self.retired:
             return
-        acked.sort(reverse=True)
-        zxid = acked[quorum - 1]
-        if zxid <= self._replica.history.committed or zxid <= first_zxid(self.epoch):
+        replica = self._replica
+        acked = {learner.sid: learner.acked for learner in self.learners.values() if not learner.observer}
+        acked[self._settings.sid] = self._durable_zxid
+        zxid = replica.active.acknowledged(acked)
+        for last, replaced in self._replaced:
+            theirs = replaced.acknowledged(acked)
+            if theirs < last:
+                zxid = min(zxid, theirs)
+        pending = replica.pending
+        if pending is not None and zxid >= pending.version:
+            self._commit_with_syncs(pending.version - 1)
+            if pending.acknowledged(acked) >= pending.version:
+                self._activate(pending, acked)
+                self._consider_commit()
+            return
+        self._commit_with_syncs(zxid)
+        if self._replaced:
+            self._replaced = [(last, replaced) for last, replaced in self._replaced if last > replica.history.committed]
+
+    def _commit_with_syncs(self, zxid: int) -> None:
+        if zxid <= first_zxid(self.epoch):
             return
         # Keep each sync in its position: its session may have written since, and gets its replies in order.
         syncs = self._syncs
@@ -435,6 +522,43 @@ class Leader:
         for learner in self.learners.values():
             if learner.phase >= SyncPhase.SYNCING:
                 replica.outbox.send(learner.link, informs if learner.observer else commits)
+
+    # ---- reconfiguration
+
+    def _activate(self, configuration: Configuration, acked: dict[int, int]) -> None:
+        """Commit the reconfig, which is the next entry, and name the leader that continues."""
+        replica, sid = self._replica, self._settings.sid
+        self._flush()  # a successor must have all our entries, because this member may vote in its election
+        (entry,) = replica.history.commit(configuration.version)
+        replica.events.append(entry)
+        leader = self._next_leader(configuration, acked)
+        # Followers may acknowledge the entries so far before they activate it, and then join a leader of the old one.
+        self._replaced.append((self.last_proposed, replica.active))
+        replica.activate(configuration)
+        for learner in self.learners.values():
+            if learner.phase >= SyncPhase.SYNCING:
+                replica.outbox.send(learner.link, Activate(entry.zxid, leader, entry if learner.observer else None))
+        if leader != sid:
+            self._retire(leader)
+
+    def _next_leader(self, configuration: Configuration, acked: dict[int, int]) -> int:
+        """Return our own sid if we keep our vote and our addresses, else the voter that has acknowledged most."""
+        sid = self._settings.sid
+        old, new = self._replica.active.server(sid), configuration.server(sid)
+        moved = old is None or new is None or old.quorum_addresses != new.quorum_addresses
+        if sid in configuration.voters and not moved:
+            return sid
+        others = [other for other in configuration.voters if other != sid and other in acked]
+        return max(others, key=lambda other: (acked[other], other), default=sid)
+
+    def _retire(self, successor: int) -> None:
+        self.retired = True
+        self.successor = successor
+        self._consider_handed_over()
+
+    def _consider_handed_over(self) -> None:
+        if not any(learner.phase == SyncPhase.SYNCED for learner in self.learners.values()):
+            self.failed = _HANDED_OVER
 
     # ---- time
 
@@ -458,14 +582,12 @@ class Leader:
                     self._replica.outbox.send(learner.link, Ping(self.last_proposed))
         if self.established and now >= self._check_at:
             self._check_at = now + settings.tick
-            alive = 1 + sum(
-                not learner.observer
-                and learner.phase == SyncPhase.SYNCED
-                and now - learner.heard <= settings.sync_limit
-                for learner in self.learners.values()
-            )
-            if alive < settings.quorum:
-                self.failed = f"only {alive} of {settings.quorum} voters needed are in sync"
+            silent = [learner.sid for learner in self.learners.values() if now - learner.heard > settings.sync_limit]
+            alive = [sid for sid in self._followers(SyncPhase.SYNCED) if sid not in silent]
+            if self.retired:
+                self.failed = _HANDED_OVER
+            elif not self._has_quorums(alive):
+                self.failed = f"the members in sync ({', '.join(map(str, sorted(alive)))}) are not a quorum"
 
     def deadline(self) -> int:
         if self.established:
@@ -490,6 +612,7 @@ class Leader:
             tuple(self._proposed),
             tuple([(outbox.ahead(token), zxid) for token, zxid in self._logged]),
             tuple(self._syncs),
+            (self.retired, self.successor, tuple(self._replaced)),
             until(self._gather_deadline, now) if gathering else NEVER,
             NEVER if self.established else until(self._init_deadline, now),
             until(self._check_at, now),

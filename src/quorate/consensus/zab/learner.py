@@ -3,6 +3,9 @@
 The order of writes avoids ZOOKEEPER-3911, 4394, 4643, 4646 and 4785. The history is durable before the current epoch is
 written. The current epoch is durable before NEWLEADER is acknowledged. No entry reaches the service before UPTODATE.
 
+A configuration is stored as pending before its entry is logged. It is active on disk before any entry that was proposed
+after its commit is acknowledged, so a leader that lacks it cannot win this member (see ``leader``).
+
 Sources: Zab 1.0; Learner.java for the packets that a leader may send in each phase.
 """
 
@@ -10,11 +13,13 @@ from collections.abc import Hashable
 from enum import IntEnum
 
 from quorate.consensus.contract import until
+from quorate.consensus.zab.configuration import Configuration, parse
 from quorate.consensus.zab.history import History, follows
 from quorate.consensus.zab.messages import (
     LAST_COUNTER,
     AckEpoch,
     Acks,
+    Activate,
     Commits,
     Diff,
     FollowerInfo,
@@ -64,6 +69,8 @@ class Learner:
         self.phase = LearnerPhase.CONNECTING
         self.failed = ""
         """The reason why this member must start a new election, or empty."""
+        self.successor = -1
+        """The sid of the leader to follow without an election once ``failed`` is set, or -1."""
         self.epoch = -1
         self._replica = replica
         self._settings = replica.settings
@@ -78,6 +85,8 @@ class Learner:
         self._install_token = 0
         """The token of a snapshot that is being written. Appends wait for it."""
         self._synced_last = 0
+        self._withholding = False
+        """True while acknowledgements of proposals wait for UPTODATE, which may activate a configuration."""
         self._deadline = now + self._settings.connect_limit
 
     # ---- the link
@@ -85,7 +94,9 @@ class Learner:
     def connected(self, now: int, link: int) -> None:
         self.link = link
         self.phase = LearnerPhase.DISCOVERY
-        self._replica.outbox.send(link, FollowerInfo(self._settings.sid, self._replica.accepted_epoch, self.observer))
+        replica = self._replica
+        info = FollowerInfo(self._settings.sid, replica.accepted_epoch, self.observer, replica.active.version)
+        replica.outbox.send(link, info)
 
     def lost(self, link: int) -> None:
         if link == self.link:
@@ -117,6 +128,8 @@ class Learner:
             self._receive_new_leader(packet)
         elif isinstance(packet, UpToDate):
             self._receive_up_to_date()
+        elif isinstance(packet, Activate):
+            self._receive_activate(packet)
         else:
             raise RemoteProtocolError(f"the leader sent {packet!r}")
 
@@ -186,6 +199,8 @@ class Learner:
                 raise RemoteProtocolError(f"proposal {entry.zxid:#x} does not follow {history.last:#x}")
             if zxid >> 32 != self.epoch:
                 self._check_epoch("proposal", zxid)
+            if entry.config is not None and self._incoming is None:
+                self._receive_reconfig(entry.config)
             history.append(entry)
             self._received.append(entry)
         if packet.inform:
@@ -205,9 +220,15 @@ class Learner:
         self._expect(packet, LearnerPhase.SYNCING)
         if packet.zxid != first_zxid(self.epoch):
             raise RemoteProtocolError(f"NEWLEADER of epoch {epoch_of(packet.zxid)}, but LEADERINFO said {self.epoch}")
+        pending = self._announced(packet)
         self.phase = LearnerPhase.ENTERING
+        # After a crash between these writes, the pending configuration must cover the history on disk.
+        if pending is not None:
+            self._replica.set_pending(pending)
         if self._incoming is not None:
             self._replace_history(self._incoming)
+        self._replica.set_pending(pending)
+        self._withholding = pending is not None
         self._synced_last = self._replica.history.last
         self._write()
         self._enter()
@@ -238,7 +259,7 @@ class Learner:
         outbox.send_after(token, self.link, Acks(newleader, newleader))
         # This epoch's proposals from before NEWLEADER are durable now, and the leader expects an ACK for each.
         first = max(newleader, self._committed) + 1
-        if not self.observer and first <= self._synced_last:
+        if not self.observer and not self._withholding and first <= self._synced_last:
             outbox.send_after(token, self.link, Acks(first, self._synced_last))
 
     def _receive_up_to_date(self) -> None:
@@ -248,10 +269,74 @@ class Learner:
         self.phase = LearnerPhase.SERVING
         # A leader sends its committed history before NEWLEADER, and a COMMIT for each later entry.
         replica.events.extend(replica.history.commit(self._committed))
+        if self._withholding:
+            self._activate_announced()
+            if self.failed:
+                return
         state = State.OBSERVING if self.observer else State.FOLLOWING
         replica.events.append(RoleChange(state, self.leader, self.epoch, True))
         newleader = first_zxid(self.epoch)
         replica.outbox.send(self.link, Acks(newleader, newleader))
+
+    # ---- reconfiguration
+
+    def _announced(self, packet: NewLeader) -> Configuration | None:
+        """Return the leader's newest configuration if it is newer than our active one."""
+        if not self._settings.reconfigurable:
+            return None
+        # Apache's leader may send a proposal before a NEWLEADER that does not include it yet.
+        texts = [packet.config, *[entry.config for entry in (self._incoming or self._replica.history).tail()]]
+        found = [_configuration(text) for text in texts if text]
+        newer = [configuration for configuration in found if configuration.version > self._replica.active.version]
+        return max(newer, key=lambda configuration: configuration.version, default=None)
+
+    def _receive_reconfig(self, text: bytes) -> None:
+        """Make the configuration of a proposal the pending one."""
+        replica, proposed = self._replica, _configuration(text)
+        earlier = replica.pending
+        if not self._settings.reconfigurable or proposed.version <= replica.active.version:
+            return
+        # A leader proposes a reconfig only when the one before is committed. Before NEWLEADER, ours may be obsolete.
+        if (
+            earlier is not None
+            and earlier.version < proposed.version
+            and (self.phase > LearnerPhase.SYNCING or earlier.version in replica.history)
+        ):
+            replica.activate(earlier)
+        replica.set_pending(proposed)
+
+    def _activate_announced(self) -> None:
+        """Activate the configuration of NEWLEADER at UPTODATE, and acknowledge the proposals since then."""
+        replica = self._replica
+        pending, committed = replica.pending, max(first_zxid(self.epoch), self._committed)
+        if pending is not None and pending.version <= committed:  # else a later packet commits it
+            replica.activate(pending)
+        self._write()
+        self._withholding = False
+        if not self.observer and committed < replica.history.last:
+            replica.outbox.send_after(replica.outbox.issued, self.link, Acks(committed + 1, replica.history.last))
+        self._consider_role(self.leader)
+
+    def _receive_activate(self, packet: Activate) -> None:
+        if self.phase < LearnerPhase.ENTERING:
+            self._expect(packet, LearnerPhase.ENTERING)
+        if packet.entry is not None:
+            self._receive_proposals(Proposals([packet.entry]))
+        self._receive_commit(packet.zxid)
+        pending = self._replica.pending
+        if pending is not None and pending.version == packet.zxid:
+            self._replica.activate(pending)
+        self._consider_role(packet.leader)
+
+    def _consider_role(self, leader: int) -> None:
+        """Leave this leader if the active configuration, in which ``leader`` leads, needs another link."""
+        active = self._replica.active
+        if leader != self.leader or leader not in active.voters:
+            self.failed = "a reconfig has changed the leader"
+        elif active.observes(self._settings.sid) != self.observer:
+            self.failed = "a reconfig has changed this member's role"
+        if self.failed:
+            self.successor = leader
 
     # ---- the log
 
@@ -266,7 +351,7 @@ class Learner:
             return
         self._received = []
         token = self._replica.append(received)
-        if self.phase >= LearnerPhase.SYNCED and not self.observer:
+        if self.phase >= LearnerPhase.SYNCED and not self.observer and not self._withholding:
             self._replica.outbox.send_after(token, self.link, Acks(received[0].zxid, received[-1].zxid))
 
     def before_drain(self) -> None:
@@ -313,6 +398,7 @@ class Learner:
         phase = self.phase
         return (
             (self.leader, self.observer, self.link, int(phase), bool(self.failed), self.epoch),
+            (self.successor, self._withholding),
             tuple(self._received),
             None if self._incoming is None or self._snap is None else (self._incoming.state(), self._snap.snapshot),
             # After UPTODATE, the history tracks the committed zxid itself.
@@ -321,3 +407,10 @@ class Learner:
             self._replica.outbox.ahead(self._install_token),
             until(self._deadline, now),
         )
+
+
+def _configuration(text: bytes) -> Configuration:
+    try:
+        return parse(text)
+    except ValueError as error:
+        raise RemoteProtocolError(f"the leader sent an invalid configuration: {error}") from None

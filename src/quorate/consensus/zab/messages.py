@@ -27,14 +27,18 @@ def first_zxid(epoch: int) -> int:
 
 @mypyc_attr(acyclic=True)
 class ZabEntry:
-    """One replicated entry. ``payload`` is opaque to Zab, and the service may cache any value in ``decoded``."""
+    """One replicated entry. ``payload`` is opaque to Zab, and the service may cache any value in ``decoded``.
 
-    __slots__ = ("decoded", "payload", "zxid")
+    In a reconfig that a learner receives, the service must set ``config`` to the text of the new configuration.
+    """
+
+    __slots__ = ("config", "decoded", "payload", "zxid")
 
     def __init__(self, zxid: int, payload: bytes, decoded: object = None) -> None:
         self.zxid = zxid
         self.payload = payload
         self.decoded = decoded
+        self.config: bytes | None = None
 
     def __repr__(self) -> str:
         return f"ZabEntry({self.zxid:#x}, {self.payload!r})"
@@ -185,7 +189,7 @@ class Snap(Message):
 
 
 class NewLeader(Message):
-    """NEWLEADER: the learner has now been sent the leader's history."""
+    """NEWLEADER: the learner has now been sent the leader's history. ``config`` is its newest configuration."""
 
     __slots__ = ("config", "zxid")
 
@@ -234,6 +238,20 @@ class Commits(Message):
         self.last = last
 
 
+class Activate(Message):
+    """COMMITANDACTIVATE: the reconfig ``zxid`` is committed, and the member ``leader`` leads from now on.
+
+    Observers get INFORMANDACTIVATE, which also has the ``entry``.
+    """
+
+    __slots__ = ("entry", "leader", "zxid")
+
+    def __init__(self, zxid: int, leader: int, entry: ZabEntry | None = None) -> None:
+        self.zxid = zxid
+        self.leader = leader
+        self.entry = entry
+
+
 class Ping(Message):
     """PING. In a learner's reply, ``data`` belongs to the service: the sessions touched since the last ping."""
 
@@ -274,6 +292,7 @@ Packet = (
     | Proposals
     | Acks
     | Commits
+    | Activate
     | Ping
     | Service
 )

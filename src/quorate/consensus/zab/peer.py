@@ -5,6 +5,8 @@ A member is LOOKING (``election``), LEADING (``leader``), or FOLLOWING or OBSERV
     LOOKING --elected itself--> LEADING --no quorum, or a newer history or epoch--> LOOKING
     LOOKING --elected another--> FOLLOWING or OBSERVING --leader lost or silent--> LOOKING
 
+If a reconfig changes the leader or this member's role, the member takes its next role without an election.
+
 On the election port, a channel is the peer's sid. On the quorum port, it is a negative link number that the driver
 picks. The driver dials the leader when a drain requests it, and reports ``connected``. On a leader, it reports
 ``accepted``.
@@ -14,11 +16,12 @@ from collections.abc import Hashable
 
 from quorate.common.environment import MILLISECOND
 from quorate.consensus.contract import Outbox, until
+from quorate.consensus.zab.configuration import Configuration, parse, version_of
 from quorate.consensus.zab.election import Election
 from quorate.consensus.zab.history import History
 from quorate.consensus.zab.leader import Leader
 from quorate.consensus.zab.learner import Learner, LearnerPhase
-from quorate.consensus.zab.messages import Message, Notification, Packet, Service, State, ZabEntry
+from quorate.consensus.zab.messages import Message, Notification, Packet, Service, State, Vote, ZabEntry
 from quorate.consensus.zab.replica import RoleChange, ServiceEvent, WriteRequest, ZabReplica, ZabSettings
 from quorate.errors import LocalProtocolError, RemoteProtocolError
 
@@ -80,7 +83,7 @@ class Peer:
         self.outbox: Outbox[Message] = Outbox()
         self.replica = ZabReplica(settings, History(base, tail, window), accepted_epoch, current_epoch, self.outbox)
         # Election and quorum messages share the outbox, on separate channels.
-        self.election = Election(settings.sid, settings.voters, self.outbox, settings.config)
+        self.election = Election(self.replica)
         self.settings = settings
         self.leader: Leader | None = None
         self.learner: Learner | None = None
@@ -160,6 +163,12 @@ class Peer:
             raise LocalProtocolError("cannot propose: this member is not the leader")
         return self.leader.propose(payload, decoded)
 
+    def reconfigure(self, payload: bytes, decoded: object, configuration: Configuration) -> int:
+        """Propose a payload that changes the configuration. See ``propose`` and ``Leader.reconfigure``."""
+        if self.leader is None:
+            raise LocalProtocolError("cannot reconfigure: this member is not the leader")
+        return self.leader.reconfigure(payload, decoded, configuration)
+
     def open_writes(self) -> tuple[int, int]:
         """Return the number of proposals that wait for a drain, and the number of other uncommitted ones."""
         return self.leader.open_writes() if self.leader is not None and self.leader.established else (0, 0)
@@ -187,7 +196,8 @@ class Peer:
     @property
     def leading(self) -> bool:
         """Whether this member may propose."""
-        return self.leader is not None and self.leader.established and not self.leader.failed
+        leader = self.leader
+        return leader is not None and leader.established and not leader.failed and not leader.retired
 
     @property
     def following(self) -> bool:
@@ -282,6 +292,8 @@ class Peer:
 
     def _receive_notification(self, sender: int, notification: Notification) -> None:
         election = self.election
+        if self.settings.reconfigurable and notification.config != self.replica.active.text:
+            self._compare_configurations(sender, notification)
         election.receive(self._now, sender, notification)
         learner = self.learner
         if (
@@ -304,19 +316,42 @@ class Peer:
             self._defected.add(sender)
             self._consider_support()
 
+    def _compare_configurations(self, sender: int, notification: Notification) -> None:
+        """Adopt a newer configuration from a vote, or send ours to a member that lacks a reconfig.
+
+        Votes carry only committed configurations. Raises RemoteProtocolError for a malformed one.
+        """
+        replica, learner = self.replica, self.learner
+        active, version = replica.active, version_of(notification.config)
+        if version < active.version and active.reconfigured and notification.state == State.LOOKING:
+            self.election.notify(sender)
+        # A member that has joined a leader gets the configuration from it, in order with the entries.
+        if version <= active.version or (learner is not None and learner.phase > LearnerPhase.DISCOVERY):
+            return
+        try:
+            newer = parse(notification.config)
+        except ValueError as error:
+            raise RemoteProtocolError(f"member {sender} sent an invalid configuration: {error}") from None
+        if self.leader is not None:
+            self.leader.resign()
+        elif learner is not None:
+            learner.resign()
+        replica.activate(newer)
+        if self.election.state != State.LOOKING or newer.lines() != active.lines():
+            self._start_election(f"member {sender} has a newer configuration: {newer}")
+
     def _consider_support(self) -> None:
         """Step down at once if a quorum is no longer possible, instead of waiting for initLimit."""
         leader = self.leader
         if leader is None or leader.established:
             return
-        voters = self.settings.voters
         supporters = (
             {learner.sid for learner in leader.learners.values()}
             | (self._reachable - self._defected)
             | {self.settings.sid}
         )
         supporters -= leader.spent
-        if sum(sid in supporters for sid in voters) < self.settings.quorum and not leader.failed:
+        if not self.replica.active.is_quorum(supporters) and not leader.failed:
             leader.failed = "too few voters still support this leader"
 
     def _settle(self) -> None:
@@ -324,10 +359,10 @@ class Peer:
         leader, learner = self.leader, self.learner
         if leader is not None and leader.failed:
             leader.resign()
-            self._start_election(leader.failed)
+            self._start_election(leader.failed, leader.successor)
         elif learner is not None and learner.failed:
             learner.resign()
-            self._start_election(learner.failed)
+            self._start_election(learner.failed, learner.successor)
         elif leader is None and learner is None and self.election.decided is not None:
             self._take_role()
         elif leader is not None and leader.established and self.election.vote.epoch != leader.epoch:
@@ -337,7 +372,8 @@ class Peer:
         ):
             self.election.established(learner.epoch)
 
-    def _start_election(self, reason: str) -> None:
+    def _start_election(self, reason: str, successor: int = -1) -> None:
+        """Leave the current role. If ``successor`` is a voter, it is the result of the election."""
         self.reason = reason
         self.leader = None
         self.learner = None
@@ -346,7 +382,10 @@ class Peer:
         replica = self.replica
         replica.events.append(RoleChange(State.LOOKING, -1, replica.current_epoch, False))
         self.election.incomplete = replica.incomplete
-        self.election.start_round(self._now, replica.history.last, replica.current_epoch)
+        if successor in replica.active.voters:
+            self.election.settle(Vote(successor, replica.history.last, replica.current_epoch))
+        else:
+            self.election.start_round(self._now, replica.history.last, replica.current_epoch)
         if self.election.decided is not None:
             self._take_role()
 

@@ -7,12 +7,14 @@ With quorum SASL, the learner logs in first. The link is reported to the member 
 """
 
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from logging import getLogger
 from typing import Protocol
 
-from quorate.common.environment import MILLISECOND, Connection, Environment, Listener, Timer
+from quorate.common.environment import MILLISECOND, Connection, Environment, Timer
+from quorate.consensus.zab.configuration import Address
 from quorate.consensus.zab.limits import IDENTIFIED_MAX, UNIDENTIFIED_MAX, ConnectionLimiter
+from quorate.consensus.zab.listeners import Listeners
 from quorate.consensus.zab.messages import Message, Packet, Snap
 from quorate.consensus.zab.quorum_auth import IncomingLogin, OutgoingLogin, QuorumSasl
 from quorate.consensus.zab.wire import SNAPSHOT_SIGNATURE, PacketDecoder, SnapshotParser, encode, packet_count
@@ -84,20 +86,16 @@ class QuorumLinks:
         self.dials = 0
         """The number of dials so far. Only the latest dial is valid."""
         self._numbers = 0
-        self._listener: Listener | None = None
-
-    def start(self, host: str, port: int) -> None:
-        """Listen on the quorum port. Raises UsageError if the port is unavailable."""
-        self._listener = self.env.listen(host, port, lambda: QuorumLink(self, 0), members=True)
+        self.listeners = Listeners(env, lambda: QuorumLink(self, 0), members=True)
 
     def close(self) -> None:
-        if self._listener is not None:
-            self._listener.close()
+        self.listeners.close()
         for link in list(self.links.values()):
             link.abort()
 
-    def dial(self, host: str, port: int) -> None:
-        """Dial a leader, and abandon any earlier dial that has not completed."""
+    def dial(self, addresses: Sequence[Address]) -> None:
+        """Dial a leader at the next of its addresses, and abandon any earlier dial that has not completed."""
+        host, port = addresses[self.dials % len(addresses)]
         self.dials += 1
         self.env.connect(host, port, QuorumLink(self, self.dials), DIAL_TIMEOUT_MS)
 

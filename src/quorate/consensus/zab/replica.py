@@ -1,4 +1,4 @@
-"""The state that a member's roles share: its durable epochs, its history, and its output for the driver.
+"""The state that a member's roles share: its epochs, configurations and history, and its output for the driver.
 
 A role never uses the disk or the network. It appends to ``writes``, ``events`` and the outbox, and the driver collects
 them with :meth:`quorate.consensus.zab.peer.Peer.drain`.
@@ -7,50 +7,47 @@ them with :meth:`quorate.consensus.zab.peer.Peer.drain`.
 from collections.abc import Hashable
 
 from quorate.consensus.contract import Outbox
+from quorate.consensus.zab.configuration import Configuration
 from quorate.consensus.zab.history import History
 from quorate.consensus.zab.messages import Message, Service, ZabEntry, epoch_of
 
 
 class ZabSettings:
-    """The ensemble, as one member's configuration describes it. The time attributes are in nanoseconds."""
+    """The settings with which a member starts. The time attributes are in nanoseconds."""
 
-    __slots__ = ("config", "connect_limit", "init_limit", "observers", "sid", "sync_limit", "tick", "voters")
+    __slots__ = ("active", "connect_limit", "init_limit", "pending", "reconfigurable", "sid", "sync_limit", "tick")
 
     def __init__(
         self,
         sid: int,
-        voters: tuple[int, ...],
-        observers: tuple[int, ...],
+        active: Configuration,
         tick: int,
         init_limit: int,
         sync_limit: int,
-        config: bytes = b"",
         connect_limit: int = 0,
+        reconfigurable: bool = False,
+        pending: Configuration | None = None,
     ) -> None:
         """Create the settings.
 
         Args:
             sid: This member's id.
-            voters: The sids of the voting members.
-            observers: The sids of the observers.
+            active: The stored active configuration.
             tick: The length of a tick, in nanoseconds.
             init_limit: initLimit, in ticks.
             sync_limit: syncLimit, in ticks.
-            config: The membership as text, which is sent with votes and NEWLEADER.
             connect_limit: The ticks allowed for reaching an elected leader; 0 means ``init_limit``.
+            reconfigurable: reconfigEnabled. If it is False, the member keeps ``active`` whatever others send.
+            pending: The stored pending configuration, which is newer than ``active``.
         """
         self.sid = sid
-        self.voters = tuple(sorted(voters))
-        self.observers = tuple(sorted(observers))
+        self.active = active
         self.tick = tick
         self.init_limit = init_limit * tick
         self.sync_limit = sync_limit * tick
         self.connect_limit = (connect_limit or init_limit) * tick
-        self.config = config
-
-    @property
-    def quorum(self) -> int:
-        return len(self.voters) // 2 + 1
+        self.reconfigurable = reconfigurable
+        self.pending = pending
 
 
 # ---- writes: the driver executes them in order, and reports each with persisted(token)
@@ -99,6 +96,17 @@ class StoreCurrentEpoch(Message):
         self.token = token
 
 
+class StoreConfiguration(Message):
+    """Make the active configuration durable, and then the pending one. The links must follow them as well."""
+
+    __slots__ = ("active", "pending", "token")
+
+    def __init__(self, active: Configuration, pending: Configuration | None, token: int) -> None:
+        self.active = active
+        self.pending = pending
+        self.token = token
+
+
 class InstallSnapshot(Message):
     """Durably replace the whole history with ``snapshot`` (the state as of ``zxid``) and the ``entries`` after it.
 
@@ -115,7 +123,7 @@ class InstallSnapshot(Message):
         self.token = token
 
 
-WriteRequest = Append | Truncate | StoreAcceptedEpoch | StoreCurrentEpoch | InstallSnapshot
+WriteRequest = Append | Truncate | StoreAcceptedEpoch | StoreCurrentEpoch | StoreConfiguration | InstallSnapshot
 
 
 def write_state(write: WriteRequest, outbox: "Outbox[Message]") -> Hashable:
@@ -127,6 +135,8 @@ def write_state(write: WriteRequest, outbox: "Outbox[Message]") -> Hashable:
         return "truncate", write.zxid, token
     if isinstance(write, InstallSnapshot):
         return "install", write.zxid, write.snapshot, tuple(write.entries), token
+    if isinstance(write, StoreConfiguration):
+        return "configuration", write.active, write.pending, token
     return "accepted" if isinstance(write, StoreAcceptedEpoch) else "current", write.epoch, token
 
 
@@ -208,12 +218,14 @@ class ZabReplica:
 
     __slots__ = (
         "accepted_epoch",
+        "active",
         "current_epoch",
         "disconnects",
         "events",
         "history",
         "incomplete",
         "outbox",
+        "pending",
         "settings",
         "writes",
     )
@@ -235,6 +247,10 @@ class ZabReplica:
         """
         self.current_epoch = current_epoch
         """The current epoch (f.a in the paper): this member's log starts with the history of that epoch's leader."""
+        self.active = settings.active
+        """The newest configuration that is known to be committed."""
+        self.pending = settings.pending
+        """A newer configuration that may be committed. It is stored before the entry that holds it."""
         self.incomplete = False
         """True if the disk has lost part of the history, and no leader has replaced it yet."""
         self.outbox = outbox
@@ -273,6 +289,22 @@ class ZabReplica:
         self.writes.append(StoreCurrentEpoch(epoch, token))
         return token
 
+    def set_pending(self, pending: Configuration | None) -> None:
+        """Replace the pending configuration. One that is not newer than the active configuration counts as None."""
+        self._configure(self.active, pending)
+
+    def activate(self, committed: Configuration) -> None:
+        """Make a committed configuration the active one."""
+        assert committed.version > self.active.version
+        self._configure(committed, self.pending)
+
+    def _configure(self, active: Configuration, pending: Configuration | None) -> None:
+        if pending is not None and pending.version <= active.version:
+            pending = None
+        if (active, pending) != (self.active, self.pending):
+            self.active, self.pending = active, pending
+            self.writes.append(StoreConfiguration(active, pending, self.outbox.token()))
+
     def append(self, entries: list[ZabEntry]) -> int:
         token = self.outbox.token()
         self.writes.append(Append(entries, token))
@@ -285,6 +317,8 @@ class ZabReplica:
             self.accepted_epoch,
             self.current_epoch,
             self.incomplete,
+            self.active,
+            self.pending,
             outbox.state(),
             tuple([write_state(write, outbox) for write in self.writes]),
             tuple(self.events),

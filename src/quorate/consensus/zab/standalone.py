@@ -7,6 +7,7 @@ epoch of its last transaction and keeps no epoch files.
 from collections.abc import Hashable
 
 from quorate.consensus.contract import NEVER, Outbox
+from quorate.consensus.zab.configuration import Configuration
 from quorate.consensus.zab.history import History
 from quorate.consensus.zab.messages import Message, Service, State, ZabEntry, epoch_of
 from quorate.consensus.zab.peer import ZabOutput
@@ -71,6 +72,9 @@ class Standalone:
             self._events.append(event)
         else:
             self._syncs.append((self.history.last, event))
+
+    def reconfigure(self, payload: bytes, decoded: object, configuration: Configuration) -> int:
+        raise LocalProtocolError("a standalone server has no configuration")
 
     def send_to_leader(self, message: Service) -> None:
         raise LocalProtocolError("a standalone server has no leader")

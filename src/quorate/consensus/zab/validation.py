@@ -8,11 +8,13 @@ pushed to the bound can continue. Election rounds are bounded in the same way, a
 
 from typing import Final
 
+from quorate.consensus.zab.configuration import version_of
 from quorate.consensus.zab.messages import (
     AckEpoch,
     Diff,
     FollowerInfo,
     LeaderInfo,
+    NewLeader,
     Notification,
     Packet,
     Proposals,
@@ -27,7 +29,9 @@ _ORIGIN_MS: Final = 1_193_875_200_000
 _ELAPSED_MIN: Final = 1 << 38
 """The minimum elapsed time in milliseconds, for clocks that were never set."""
 
-_CHECKED_TYPES: Final = frozenset((Proposals, Notification, FollowerInfo, LeaderInfo, AckEpoch, Diff, Trunc, Snap))
+_CHECKED_TYPES: Final = frozenset(
+    (Proposals, Notification, FollowerInfo, LeaderInfo, AckEpoch, Diff, Trunc, Snap, NewLeader)
+)
 
 
 def check(message: Notification | Packet, wall_ms: int) -> None:
@@ -40,13 +44,15 @@ def check(message: Notification | Packet, wall_ms: int) -> None:
         epoch = epoch_of(message.entries[-1].zxid) if message.entries else 0
     elif isinstance(message, Notification):
         vote = message.vote
-        epoch = max(epoch_of(vote.zxid), vote.epoch)
+        epoch = max(epoch_of(vote.zxid), vote.epoch, epoch_of(version_of(message.config)))
         if message.round > passed:
             raise RemoteProtocolError(f"election round {message.round} exceeds the limit for the current time")
     elif isinstance(message, FollowerInfo):
         epoch = message.accepted_epoch
     elif isinstance(message, LeaderInfo):
         epoch = message.epoch
+    elif isinstance(message, NewLeader):
+        epoch = epoch_of(version_of(message.config))
     elif isinstance(message, AckEpoch):
         epoch = max(epoch_of(message.last_zxid), message.current_epoch)
     else:

@@ -13,6 +13,7 @@ from typing import Final, Protocol
 
 from quorate.common.fast_bytes import BytesWriter, read_i32_be, read_i64_be, write_i32_be, write_i64_be
 from quorate.common.jute import INT, LONG, Reader, pack_buffer, pack_string, write_buffer
+from quorate.consensus.zab.configuration import Address, parse_address, parse_port
 from quorate.consensus.zab.messages import (
     LAST_COUNTER,
     REQUEST,
@@ -20,6 +21,7 @@ from quorate.consensus.zab.messages import (
     SYNC,
     AckEpoch,
     Acks,
+    Activate,
     Commits,
     Diff,
     FollowerInfo,
@@ -63,10 +65,25 @@ _IDENTITY_MAX: Final = 1 << 20
 """The maximum bytes of identities. Apache's followers forward all that a client adds, each as long as a request."""
 
 
-def encode_initial_message(sid: int, address: str) -> bytes:
-    """Return the first bytes that the dialler sends on the election port. ``address`` is its own host:electionPort."""
-    raw = address.encode()
-    return INITIAL_MESSAGE_HEADER.pack(INITIAL_MESSAGE_V1, sid, len(raw)) + raw
+def encode_initial_message(sid: int, addresses: str) -> bytes:
+    """Return the first bytes that the dialler sends on the election port. ``addresses`` are its own, joined by |."""
+    raw = addresses.encode()
+    protocol = INITIAL_MESSAGE_V2 if "|" in addresses else INITIAL_MESSAGE_V1
+    return INITIAL_MESSAGE_HEADER.pack(protocol, sid, len(raw)) + raw
+
+
+def announced_addresses(message: bytes) -> list[Address]:
+    """Return the election addresses in a complete initial message, without malformed ones and wildcards."""
+    found: list[Address] = []
+    for text in message[INITIAL_MESSAGE_HEADER.size :].decode("latin-1").split("|"):
+        try:
+            host, port = parse_address(text)
+            address = Address(host, parse_port("", port))
+        except ValueError:
+            continue
+        if address.bind_host and host.isascii() and host.isprintable():
+            found.append(address)
+    return found
 
 
 def decode_initial_message(data: bytes) -> tuple[int, int] | None:
@@ -175,6 +192,10 @@ def encode(message: Message) -> bytes:
         if message.data is None:
             return _EMPTY_PACKET.pack(PING, message.zxid, -1, -1)
         return _pack(PING, message.zxid, message.data)
+    if isinstance(message, Activate):
+        if message.entry is None:
+            return _pack(COMMITANDACTIVATE, message.zxid, LONG.pack(message.leader))
+        return _pack(INFORMANDACTIVATE, message.zxid, LONG.pack(message.leader) + message.entry.payload)
     if isinstance(message, FollowerInfo):
         info = _LEARNER_INFO.pack(message.sid, PROTOCOL_VERSION, message.config_version)
         return _pack(OBSERVERINFO if message.observer else FOLLOWERINFO, first_zxid(message.accepted_epoch), info)
@@ -462,11 +483,11 @@ def _entry(zxid: int, payload: bytes | None) -> ZabEntry:
 
 
 def _decode_rare(type_: int, zxid: int, data: bytes | None) -> Packet:
-    # The COMMIT and INFORM of a reconfig start with the sid of a suggested leader. The service checks the transaction.
-    if type_ == COMMITANDACTIVATE:
-        return Commits(zxid, zxid)
-    if type_ == INFORMANDACTIVATE:
-        return Proposals([_entry(zxid, (data or b"")[LONG.size :])], True)
+    if type_ == COMMITANDACTIVATE or type_ == INFORMANDACTIVATE:
+        if data is None or len(data) < LONG.size:
+            raise RemoteProtocolError(f"activation of the reconfig {zxid:#x} without the next leader's sid")
+        entry = _entry(zxid, data[LONG.size :]) if type_ == INFORMANDACTIVATE else None
+        return Activate(zxid, read_i64_be(data, 0), entry)
     if type_ == FOLLOWERINFO or type_ == OBSERVERINFO:
         if data is None or len(data) < 8:
             raise RemoteProtocolError("FOLLOWERINFO without the learner's sid")

@@ -12,6 +12,7 @@ from typing import Final
 
 from quorate.common.address import join_host_port, split_host_port
 from quorate.common.environment import MILLISECOND, Listener, Timer
+from quorate.consensus.zab.configuration import Address, Configuration, ServerSpec
 from quorate.consul.acl.resolver import ACLS_DISABLED, MANAGEMENT, AclResolver, Authorizer
 from quorate.consul.acl.rules import Rules
 from quorate.consul.config import AgentConfig
@@ -45,7 +46,7 @@ from quorate.runtime.disk.file_disk import LOCK_FILE, FileDisk
 from quorate.runtime.disk.memory_disk import MemoryVolume, OpenDisk
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process.sd_notify import ELECTING
-from quorate.zookeeper.config.member_config import Address, MemberConfig, ServerSpec
+from quorate.zookeeper.config.member_config import MemberConfig
 from quorate.zookeeper.server.member import Ports
 
 log = logging.getLogger(__name__)
@@ -393,7 +394,7 @@ class ServerPart:
             tick_time=500,
             init_limit_ticks=60,
             sync_limit_ticks=8,
-            servers=tuple(servers),
+            ensemble=Configuration(tuple(servers)),
             standalone_enabled=False,
             client_address=Address(*ADDRESS),
             max_client_connections=0,

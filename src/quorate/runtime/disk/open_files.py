@@ -55,9 +55,10 @@ class OpenFiles:
     thread may use a file from it.
     """
 
-    __slots__ = ("_below", "_counted", "_flags", "_max_open", "_open", "_root", "_spare")
+    __slots__ = ("_below", "_counted", "_flags", "_max_open", "_mode", "_open", "_root", "_spare")
 
-    def __init__(self, root: str, flags: int, spare: int = 0) -> None:
+    def __init__(self, root: str, flags: int, spare: int = 0, mode: int = 0o644) -> None:
+        self._mode = mode
         self._root = root
         self._flags = flags
         self._spare = spare
@@ -78,7 +79,8 @@ class OpenFiles:
         folder = os.path.isdir(full)
         flags = os.O_RDONLY if folder else self._flags | os.O_CREAT if create else self._flags
         keep = file_limits.KEPT_FOR_WRITES if self._flags == os.O_RDONLY else 0
-        fd = file_limits.open_with_reserve(lambda: os.open(full, flags | os.O_CLOEXEC, 0o644), self._close_oldest, keep)
+        flags |= os.O_CLOEXEC
+        fd = file_limits.open_with_reserve(lambda: os.open(full, flags, self._mode), self._close_oldest, keep)
         if fd >= self._spare:
             while self._counted >= self._max_open:
                 self._close_oldest()

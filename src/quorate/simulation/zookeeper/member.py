@@ -4,9 +4,10 @@ from bisect import bisect_right
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from quorate.consensus.zab.configuration import Address, Configuration, PeerType, ServerSpec
 from quorate.consensus.zab.messages import ZabEntry
 from quorate.simulation.engine.scheduler import MILLISECOND
-from quorate.zookeeper.config.member_config import Address, MemberConfig, PeerType, ServerSpec
+from quorate.zookeeper.config.member_config import MemberConfig
 
 CLIENT_PORT = 2181
 QUORUM_PORT = 2888
@@ -78,8 +79,7 @@ def member_config(options: Mapping[str, Any], sid: int, members: Sequence[int], 
         tick_time=tick_ms,
         init_limit_ticks=options["init_limit"],
         sync_limit_ticks=options["sync_limit"],
-        servers=servers if len(servers) > 1 else (),
-        peer_type=PeerType.PARTICIPANT if sid in voters else PeerType.OBSERVER,
+        ensemble=Configuration(servers if len(servers) > 1 else ()),
         client_address=Address(address_of(sid), CLIENT_PORT),
         min_session_timeout=2 * tick_ms,
         max_session_timeout=40 * tick_ms,

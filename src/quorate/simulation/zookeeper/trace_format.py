@@ -15,6 +15,7 @@ from quorate.consensus.zab.messages import (
     REVALIDATE,
     AckEpoch,
     Acks,
+    Activate,
     Commits,
     Diff,
     FollowerInfo,
@@ -187,6 +188,9 @@ def _packet(packet: Packet) -> list[str]:
         return [f"ACK {_range(packet.first, packet.last)}"]
     if isinstance(packet, Commits):
         return [f"COMMIT {_range(packet.first, packet.last)}"]
+    if isinstance(packet, Activate):
+        name = "COMMITANDACTIVATE" if packet.entry is None else "INFORMANDACTIVATE"
+        return [f"{name} {_hex(packet.zxid)}, leader {packet.leader}"]
     if isinstance(packet, Ping):
         return ["PING"]
     if isinstance(packet, Service):

@@ -300,8 +300,7 @@ class _BlindElection(Election):
     """
 
     def __init__(self, world: "World", peer: Peer, stream: RandomStream) -> None:
-        settings = peer.settings
-        super().__init__(settings.sid, settings.voters, peer.outbox, settings.config)
+        super().__init__(peer.replica)
         self._world = world
         self._stream = stream
 

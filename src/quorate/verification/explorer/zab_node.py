@@ -9,10 +9,12 @@ any timeout can expire at any moment that the explorer chooses.
 """
 
 from collections.abc import Hashable
+from functools import cache
 from typing import Final
 
 from quorate.common.environment import MILLISECOND
 from quorate.consensus.contract import NEVER, Outbox
+from quorate.consensus.zab.configuration import Address, Configuration, PeerType, ServerSpec
 from quorate.consensus.zab.election import Election
 from quorate.consensus.zab.history import follows
 from quorate.consensus.zab.learner import LearnerPhase
@@ -44,6 +46,16 @@ LEADING: Final = "leading"
 FOLLOWING: Final = "following"
 
 
+@cache
+def configuration_of(voters: tuple[int, ...], observers: tuple[int, ...] = (), version: int = 0) -> Configuration:
+    """Return a configuration with made-up addresses, for cores that run without a network."""
+    roles = dict.fromkeys(voters, PeerType.PARTICIPANT) | dict.fromkeys(observers, PeerType.OBSERVER)
+    servers = [
+        ServerSpec(sid, Address(f"zk{sid}", 2888), Address(f"zk{sid}", 3888), roles[sid]) for sid in sorted(roles)
+    ]
+    return Configuration(tuple(servers), version)
+
+
 class Oracle(Election):
     """An election that sends no messages, and lasts until the explorer names the winner."""
 
@@ -65,7 +77,7 @@ class Oracle(Election):
         raise AssertionError("members do not exchange notifications when the oracle elects")
 
     def elect(self, leader: int) -> None:
-        self._settle(Vote(leader, 0, 0))
+        self.settle(Vote(leader, 0, 0))
 
 
 class NodeDisk:
@@ -141,12 +153,12 @@ class ZabNode:
 
     def start(self, reachable: frozenset[int]) -> None:
         disk = self.disk
-        settings = ZabSettings(self.sid, self.voters, (), TICK, LIMIT, LIMIT)
+        settings = ZabSettings(self.sid, configuration_of(self.voters), TICK, LIMIT, LIMIT)
         self.peer = peer = Peer(
             settings, disk.snapshot_zxid, list(disk.tail), disk.accepted_epoch, disk.current_epoch, self.window
         )
         if self.oracle:
-            peer.election = Oracle(self.sid, self.voters, peer.outbox, b"")
+            peer.election = Oracle(peer.replica)
         self.applied = disk.snapshot
         peer.start(self.clock)
         peer.reachable(self.clock, reachable)

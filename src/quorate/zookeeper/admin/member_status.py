@@ -4,10 +4,11 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 
 from quorate.common.environment import MILLISECOND
 from quorate.common.process_usage import ProcessUsage
+from quorate.consensus.zab.configuration import PeerType
 from quorate.consensus.zab.leader import SyncPhase
 from quorate.consensus.zab.learner import LearnerPhase
 from quorate.consensus.zab.messages import State, first_zxid
-from quorate.zookeeper.config.member_config import MemberConfig, PeerType
+from quorate.zookeeper.config.member_config import MemberConfig
 from quorate.zookeeper.server import status
 from quorate.zookeeper.server.member import ZooKeeperMember
 from quorate.zookeeper.server.stats import ServerStats
@@ -84,11 +85,11 @@ class MemberStatus:
 
     @property
     def config(self) -> status.ConfigSummary:
-        config = self._file
+        config, member = self._file, self.member
         return status.ConfigSummary(
             server_id=config.my_id,
-            client_port=-1 if config.client_address is None else config.client_address.port,
-            secure_client_port=-1 if config.secure_address is None else config.secure_address.port,
+            client_port=-1 if member.client_address is None else member.client_address.port,
+            secure_client_port=-1 if member.secure_address is None else member.secure_address.port,
             data_dir=f"{config.data_dir}/version-2",
             data_log_dir=f"{config.data_log_dir}/version-2",
             tick_time=config.tick_time,
@@ -98,7 +99,7 @@ class MemberStatus:
             client_port_listen_backlog=config.client_port_listen_backlog,
             init_limit=config.init_limit_ticks,
             sync_limit=config.sync_limit_ticks,
-            observer=config.peer_type is PeerType.OBSERVER,
+            observer=member.configuration.observes(config.my_id),
             initial=self._initial,
         )
 
@@ -224,19 +225,18 @@ class MemberStatus:
                 client=server.client,
                 observer=server.peer_type is PeerType.OBSERVER,
             )
-            for server in sorted(self._file.servers, key=lambda server: server.id)
+            for server in self.member.configuration.servers
         ]
 
     def membership(self) -> str:
-        return self._file.ensemble_text()
+        return self.member.configuration.text.decode()
 
     def leader(self) -> tuple[int, str] | None:
         member = self.member
         if member.peer is None or not member.server.serving:
             return None
-        sid = member.role.leader
-        host = next((server.quorum.host for server in self._file.servers if server.id == sid), "")
-        return sid, host
+        server = member.configuration.server(member.role.leader)
+        return member.role.leader, "" if server is None else server.quorum.host
 
     # ---- leader only
 

@@ -5,55 +5,11 @@ Times are in milliseconds unless the name says ticks, and sizes are in bytes. Th
 """
 
 from dataclasses import dataclass, field
-from enum import StrEnum
-from typing import NamedTuple
 
+from quorate.consensus.zab.configuration import WILDCARD, Address, Configuration, ServerSpec
 from quorate.security.tls_settings import TlsSettings
 from quorate.zookeeper.config.sasl import NO_LOGINS, Logins
 from quorate.zookeeper.persistence.compression import PLAIN
-
-WILDCARD = "0.0.0.0"
-"""The host that means all interfaces."""
-
-
-class PeerType(StrEnum):
-    """Whether a member votes. The values are spelled as in zoo.cfg."""
-
-    PARTICIPANT = "participant"
-    OBSERVER = "observer"
-
-
-class Address(NamedTuple):
-    """A host (a name or an address, IPv6 without brackets) and a port. ``str()`` returns the form used in zoo.cfg."""
-
-    host: str
-    port: int
-
-    @property
-    def bind_host(self) -> str:
-        """The host to bind. A wildcard becomes '', which means all IPv4 and IPv6 interfaces, as in Java."""
-        return "" if self.host in (WILDCARD, "::") else self.host
-
-    def __str__(self) -> str:
-        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
-
-
-class ServerSpec(NamedTuple):
-    """One ``server.N`` line. ``client`` and ``secure`` (TLS) are the optional addresses after its semicolons."""
-
-    id: int
-    quorum: Address
-    election: Address
-    peer_type: PeerType = PeerType.PARTICIPANT
-    client: Address | None = None
-    secure: Address | None = None
-
-    def __str__(self) -> str:
-        text = f"{self.quorum}:{self.election.port}:{self.peer_type}"
-        if self.client is not None or self.secure is not None:
-            text += f";{self.client or ''}"
-        return text if self.secure is None else f"{text};{self.secure}"
-
 
 _DEFAULT_ADMIN_ADDRESS = Address(WILDCARD, 8080)
 
@@ -74,11 +30,15 @@ class MemberConfig:
     sync_limit_ticks: int = 0
     connect_to_leader_limit_ticks: int = 0
     """connectToLearnerMasterLimit. As in Apache, 0 means ``init_limit_ticks``."""
-    servers: tuple[ServerSpec, ...] = ()
-    """The ``server.N`` lines, sorted by id. A standalone server ignores them."""
-    config_version: int = 0
-    """The version of the member list, from the dynamic file's name or the key ``version``."""
-    peer_type: PeerType = PeerType.PARTICIPANT
+    ensemble: Configuration = field(default_factory=Configuration)
+    """The active configuration at the start. A standalone server ignores it."""
+    pending: Configuration | None = None
+    """The configuration of a reconfig that was not finished when the member stopped."""
+    unlisted: ServerSpec | None = None
+    """This member's own line, if ``ensemble`` lacks it."""
+    reconfig_enabled: bool = False
+    multi_address: bool = False
+    """Whether a member may have several quorum and election addresses."""
     standalone_enabled: bool = True
     quorum_listen_on_all_ips: bool = False
 
@@ -150,29 +110,22 @@ class MemberConfig:
     warnings: list[str] = field(default_factory=list)
 
     @property
-    def participants(self) -> tuple[ServerSpec, ...]:
-        return tuple([server for server in self.servers if server.peer_type is PeerType.PARTICIPANT])
-
-    @property
     def standalone(self) -> bool:
-        """Whether the member runs alone, without elections (the opposite of QuorumPeerConfig.isDistributed)."""
-        count = len(self.participants)
-        return count == 0 or (count == 1 and self.standalone_enabled)
+        """Whether the member runs alone, without elections (the opposite of QuorumPeerConfig.isDistributed).
+
+        The last voter that a reconfig has left is not standalone: its ensemble may have grown again.
+        """
+        count = len(self.ensemble.participants)
+        alone = self.standalone_enabled and not (self.reconfig_enabled and self.ensemble.version)
+        return count == 0 or (count == 1 and alone)
 
     @property
     def voter(self) -> bool:
-        """Whether the member votes in elections: it is neither standalone nor an observer."""
-        return not self.standalone and self.myself in self.participants
+        """Whether a quorum of the active or the pending configuration may rely on this member."""
+        voters = self.ensemble.voters + (() if self.pending is None else self.pending.voters)
+        return not self.standalone and self.my_id in voters
 
     @property
     def myself(self) -> ServerSpec | None:
-        """This member's ``server.N`` line, or None for a standalone server without one."""
-        for server in self.servers:
-            if server.id == self.my_id:
-                return server
-        return None
-
-    def ensemble_text(self, version: int | None = None) -> str:
-        """Return the member list as ``/zookeeper/config`` and NEWLEADER carry it (QuorumMaj.toString)."""
-        lines = [f"server.{server.id}={server}" for server in self.servers]
-        return "\n".join([*lines, f"version={self.config_version if version is None else version:x}"])
+        """This member's ``server.N`` line at the start, or None for a standalone server without one."""
+        return self.ensemble.server(self.my_id) or self.unlisted

@@ -21,14 +21,28 @@ default.
 import os
 import re
 from collections.abc import Callable, Iterable
-from typing import NamedTuple, NoReturn
+from functools import partial
+from typing import NamedTuple, NoReturn, TypeVar
 
 from quorate.common import properties
+from quorate.common.properties import parse_int
 from quorate.common.settings import IgnoredSettings, Setting, closest, from_properties
+from quorate.consensus.zab.configuration import (
+    MAX_SERVER_ID,
+    WILDCARD,
+    Address,
+    Configuration,
+    ConfigurationBuilder,
+    PeerType,
+    parse_peer_type,
+    parse_port,
+    parse_server,
+)
 from quorate.errors import ConfigError
 from quorate.security.tls_settings import TlsSettings
 from quorate.zookeeper.config import sasl, tls
-from quorate.zookeeper.config.member_config import WILDCARD, Address, MemberConfig, PeerType, ServerSpec
+from quorate.zookeeper.config.dynamic_files import FALLBACK, FALLBACK_ACTIVE, NEXT_SUFFIX, UNLISTED_KEY
+from quorate.zookeeper.config.member_config import MemberConfig
 from quorate.zookeeper.config.unsupported_keys import (
     CLIENT_TLS_UNSUPPORTED,
     MEMBER_TLS_UNSUPPORTED,
@@ -57,14 +71,14 @@ _PROTECTIONS = (
 """The keys without which a port is open, and the member starts nevertheless."""
 _MISSPELLED = 0.88
 """The similarity from which an unknown key counts as a misspelling."""
-_NEXT_DYNAMIC_SUFFIX = ".dynamic.next"
+_MEMBER_KEYS = ("server.", "group.", "weight.")
 _MIN_SNAPSHOTS_KEPT = 3
 _MIN_COMMIT_LOG = 500
-_MAX_SERVER_ID = (1 << 63) - 2
-"""Apache reserves the greatest 64-bit number for observers that are not in the configuration."""
 _MAX_TTL_SERVER_ID = 254
 _INT_MAX = (1 << 31) - 1
 _LONG_MAX = (1 << 63) - 1
+
+_Value = TypeVar("_Value")
 
 
 def parse(
@@ -108,27 +122,6 @@ def read_file(path: str) -> bytes:
         raise ConfigError("the file name is invalid", repr(path)) from None
 
 
-def parse_address(text: str) -> list[str]:
-    """Split ``host:port[:more]``, where the host may be an IPv6 address in brackets. Raises ValueError."""
-    if not text.startswith("["):
-        return text.split(":")
-    host, bracket, rest = text[1:].partition("]")
-    if not bracket:
-        raise ValueError("the bracket '[' is not closed")
-    if rest and not rest.startswith(":"):
-        raise ValueError("expected ':' after ']'")
-    return [host, *rest[1:].split(":")] if rest else [host]
-
-
-def parse_int(text: str) -> int | None:
-    """Parse a number as Java's ``Long.parseLong`` does. Return None if that would fail."""
-    digits = text[1:] if text[:1] in ("+", "-") else text
-    if not (digits.isascii() and digits.isdigit() and len(digits) <= 64):
-        return None
-    number = int(text)
-    return number if -_LONG_MAX - 1 <= number <= _LONG_MAX else None
-
-
 def decode_int(text: str) -> int | None:
     """Parse a decimal, hexadecimal or octal number as Java's ``Long.decode`` does. Return None if that would fail."""
     match = _JAVA_INTEGER.fullmatch(text)
@@ -162,8 +155,8 @@ class _Parser:
         self.my_id = my_id
         self.at = Setting("", "", file)
         self.seen: dict[str, Setting] = {}
-        self.servers: dict[int, ServerSpec] = {}
-        self.server_lines: dict[int, tuple[str, int | None]] = {}
+        self.members = ConfigurationBuilder()
+        self.server_lines: dict[int, Setting] = {}
         self.client_host: str | None = None
         self.client_port: int | None = None
         self.secure_host: str | None = None
@@ -173,6 +166,7 @@ class _Parser:
         self.login_settings: dict[str, str] = {}
         """The authentication settings for clients and members."""
         self.dynamic_file: str | None = None
+        self.given_role: PeerType | None = None
         self.create_folders = True
         self.admin_host = WILDCARD
         self.admin_port = 8080
@@ -223,10 +217,10 @@ class _Parser:
         instead = find_unsupported(key)
         if instead is not None:
             self.set_unsupported(instead)
-        elif key.startswith("server."):
+        elif key.startswith(_MEMBER_KEYS):
             if "dynamicConfigFile" in self.seen:
                 self.fail(f"{key} must be in the file that dynamicConfigFile names")
-            self.set_server(key.removeprefix("server."), value)
+            self.set_member(value)
         else:
             self.set_unknown()
 
@@ -246,25 +240,31 @@ class _Parser:
         self.ignored.add_unknown(self.at, KEYS)
 
     def parse_dynamic(self, path: str) -> None:
-        """Parse the dynamic configuration file that Apache's reconfig writes. Its suffix is the version."""
+        """Parse the dynamic configuration file that a reconfig writes. Its suffix is the version."""
         for setting in self.effective(file_settings(self.read(path), path)):
             self.at = setting
             if setting.key == "version":
                 self.fail("version does not belong inside a dynamic file; it is the suffix of the file's name")
-            elif setting.key.startswith(("group.", "weight.")):
-                self.dispatch(setting)
-            elif setting.key.startswith("server."):
-                self.set_server(setting.key.removeprefix("server."), setting.value)
-            else:
-                self.fail(f"{setting.key} does not belong in a dynamic file, which holds server.N lines only")
+            if not setting.key.startswith(_MEMBER_KEYS):
+                self.fail(f"{setting.key} does not belong in a dynamic file, which holds servers, groups and weights")
+            self.set_member(setting.value)
         _, dot, suffix = os.path.basename(path).rpartition(".")
         if dot and 1 <= len(suffix) <= 16 and all(digit in "0123456789abcdefABCDEF" for digit in suffix):
-            self.config.config_version = int(suffix, 16)
-        if self.exists(self.file + _NEXT_DYNAMIC_SUFFIX):
-            raise ConfigError(
-                "a reconfiguration is not finished; let Apache ZooKeeper finish it before this member takes over",
-                self.file + _NEXT_DYNAMIC_SUFFIX,
-            )
+            self.members.version = int(suffix, 16)
+
+    def read_stored(self, *paths: str) -> list[Configuration]:
+        """Return the configurations in those of the files that exist. They have their version inside."""
+        found = []
+        for path in filter(self.exists, paths):
+            members = ConfigurationBuilder()
+            for setting in file_settings(self.read(path), path):
+                self.at = setting
+                self.checked(partial(members.add, setting.key, setting.value))
+            self.at = Setting("", "", path)
+            found.append(self.checked(members.build))
+            if not found[-1].voters:
+                self.fail("the file has no participant, expected the server.N lines of a configuration")
+        return found
 
     # Errors and values
 
@@ -321,64 +321,27 @@ class _Parser:
             return otherwise
         return value == "yes"
 
+    def checked(self, parse_value: Callable[[], _Value]) -> _Value:
+        """Call a parser of ``consensus.zab.configuration``, and add the current line to its error."""
+        try:
+            return parse_value()
+        except ValueError as error:
+            self.fail(str(error))
+
     def port(self, text: str, low: int = 1) -> int:
-        number = parse_int(text)
-        if number is None or not low <= number <= 65535:
-            self.fail(f"{self.at.key}: {text!r} is not a port, expected a number from {low} to 65535")
-        return number
+        return self.checked(lambda: parse_port(self.at.key, text, low))
 
     # Keys with their own parsing
 
-    def set_server(self, number: str, value: str) -> None:
-        server = parse_int(number)
-        if server is None or not 0 <= server <= _MAX_SERVER_ID:
-            self.fail(f"server.{number}: the server's number must be a whole number from 0 to {_MAX_SERVER_ID}")
-        self.server_lines[server] = (self.at.source, self.at.line)
-        quorum_part, *client_parts = value.split(";")
-        if len(client_parts) > 2:
-            self.fail_server(value)
-        if "|" in quorum_part:
-            self.fail(f"server.{number}: several addresses for one server are refused: a member has one address")
-        parts = self.split_address(quorum_part)
-        while parts and not parts[-1]:  # as Java's split() does
-            del parts[-1]
-        if not 3 <= len(parts) <= 4 or not parts[0]:
-            self.fail_server(value)
-        quorum, election = self.port(parts[1]), self.port(parts[2])
-        if quorum == election:
-            self.fail(f"server.{number}: the quorum port and the election port must differ, both are {quorum}")
-        peer_type = self.peer_type(parts[3]) if len(parts) == 4 else PeerType.PARTICIPANT
-        client, secure = [self.client_part(part, value) for part in (*client_parts, "", "")[:2]]
-        host = parts[0]
-        self.servers[server] = ServerSpec(
-            server, Address(host, quorum), Address(host, election), peer_type, client, secure
-        )
-
-    def client_part(self, part: str, value: str) -> Address | None:
-        """Parse the ``[host:]port`` after a semicolon in ``value``."""
-        if not part:
-            return None
-        where = self.split_address(part.strip())
-        if len(where) > 2 or not where[0]:
-            self.fail_server(value)
-        return Address(where[0] if len(where) == 2 else WILDCARD, self.port(where[-1]))
-
-    def split_address(self, text: str) -> list[str]:
-        try:
-            return parse_address(text.strip())
-        except ValueError as error:
-            self.fail(f"{self.at.key} is {text!r}: {error}")
-
-    def fail_server(self, value: str) -> NoReturn:
-        self.fail(
-            f"{self.at.key} is {value!r}, expected host:quorumPort:electionPort[:participant|observer]"
-            "[;[clientHost:]clientPort[;[secureHost:]securePort]]"
-        )
+    def set_member(self, value: str) -> None:
+        """Parse a server.N, group.N, weight.N or version line."""
+        key = self.at.key
+        self.checked(lambda: self.members.add(key, value))
+        if key.startswith("server."):
+            self.server_lines[int(key.removeprefix("server."))] = self.at
 
     def peer_type(self, value: str) -> PeerType:
-        if value.strip().lower() not in ("participant", "observer"):
-            self.fail(f"{self.at.key}: {value!r} is not a role, expected participant or observer")
-        return PeerType(value.strip().lower())
+        return self.checked(lambda: parse_peer_type(self.at.key, value))
 
     def set_purge_interval(self, value: str) -> None:
         """Parse the interval: a number of hours or, as in 3.9, a number with a unit."""
@@ -410,11 +373,6 @@ class _Parser:
         if value.lower() not in known:
             self.warn(f"{self.at.key} is {value!r}, expected gz or snappy; snapshots are not compressed, as in Apache")
         self.config.snapshot_compression = known.get(value.lower(), PLAIN)
-
-    def set_version(self, value: str) -> None:
-        if not 1 <= len(value) <= 16 or not all(digit in "0123456789abcdefABCDEF" for digit in value):
-            self.fail(f"version is {value!r}, expected a hexadecimal number")
-        self.config.config_version = int(value, 16)
 
     def set_election_algorithm(self, value: str) -> None:
         if self.integer(value, 0) != 3:
@@ -455,13 +413,15 @@ class _Parser:
         for folder in (config.data_dir, config.data_log_dir):
             if not self.create_folders and not self.exists(folder):
                 self.fail_at("datadir.autocreate", f"{folder} does not exist, and datadir.autocreate is false")
-        config.servers = tuple([self.servers[server] for server in sorted(self.servers)])
+        self.at = Setting("", "", self.dynamic_file or self.file)
+        config.ensemble = self.checked(self.members.build)
         read_only = self.seen.get("readonlymode.enabled")
         if read_only is not None and read_only.value.lower() == "true":
             config.four_letter_words |= {"isro"}  # read-only clients send it
         self.finish_sessions()
         self.finish_members()
         self.finish_client_addresses()
+        self.finish_reconfig()
         self.finish_tls()
         self.finish_logins()
         self.finish_ports()
@@ -486,10 +446,19 @@ class _Parser:
 
     def finish_members(self) -> None:
         config = self.config
-        voters, observers = len(config.participants), len(config.servers) - len(config.participants)
+        voters = len(config.ensemble.participants)
+        observers = len(config.ensemble.servers) - voters
+        for server in config.ensemble.servers:
+            self.at = self.server_lines[server.id]
+            if server.alternatives and not config.multi_address:
+                self.fail(f"server.{server.id} has several addresses, which requires multiAddress.enabled=true")
+            if config.reconfig_enabled and not server.quorum.bind_host:
+                self.warn(
+                    "with reconfigEnabled, all members use the leader's list; expected a host that they can reach"
+                )
         if voters == 0 and not config.standalone_enabled:
             self.fail_at("standaloneEnabled", "standaloneEnabled is false, so there must be a server.N that votes")
-        if observers and (voters == 0 or (voters == 1 and config.standalone_enabled)):
+        if observers and config.standalone:
             needed = "a participant" if voters == 0 else "more than one participant, or standaloneEnabled=false"
             raise ConfigError(f"observers require {needed}", self.file)
         self.finish_my_id()
@@ -503,12 +472,12 @@ class _Parser:
             self.fail_at("initLimit", "initLimit is not set, which an ensemble needs")
         if config.sync_limit_ticks == 0:
             self.fail_at("syncLimit", "syncLimit is not set, which an ensemble needs")
-        if voters == 2:
+        if voters == 2 and not config.ensemble.groups:
             self.note("two voting servers tolerate no failure; an ensemble needs three for that")
-        elif voters % 2 == 0:
+        elif voters % 2 == 0 and not config.ensemble.groups:
             self.note(f"{voters} voting servers tolerate no more failures than {voters - 1}")
         by_session_prefix: dict[int, int] = {}
-        for server in config.servers:
+        for server in config.ensemble.servers:
             other = by_session_prefix.setdefault(server.id & 0xFF, server.id)
             if other != server.id:
                 self.note(
@@ -516,12 +485,8 @@ class _Parser:
                     " millisecond: use numbers whose last eight bits differ"
                 )
         myself = config.myself
-        if myself is not None and myself.peer_type is not config.peer_type:
-            if "peerType" in self.seen:
-                self.note(
-                    f"peerType is {config.peer_type}, but server.{myself.id} says {myself.peer_type}, which is used"
-                )
-            config.peer_type = myself.peer_type
+        if myself is not None and self.given_role not in (None, myself.peer_type):
+            self.note(f"peerType is {self.given_role}, but server.{myself.id} says {myself.peer_type}, which is used")
 
     def finish_my_id(self) -> None:
         config = self.config
@@ -537,16 +502,59 @@ class _Parser:
         elif not config.standalone:
             raise ConfigError("the file is missing; it must hold this server's number", file)
         else:
-            if len(config.servers) == 1:
-                config.my_id = config.servers[0].id
+            if len(config.ensemble.servers) == 1:
+                config.my_id = config.ensemble.servers[0].id
             return
         number = parse_int(self.at.value)
-        if number is None or not 0 <= number <= _MAX_SERVER_ID:
-            self.fail(f"{self.at.value!r} is not a server's number, expected 0 to {_MAX_SERVER_ID}")
+        if number is None or not 0 <= number <= MAX_SERVER_ID:
+            self.fail(f"{self.at.value!r} is not a server's number, expected 0 to {MAX_SERVER_ID}")
         config.my_id = number
-        if not config.standalone and config.my_id not in self.servers:
-            listed = ", ".join(str(server.id) for server in config.servers)
-            self.fail(f"server.{config.my_id} is not in {self.file}, which lists {listed}")
+        if config.standalone:
+            return
+        myid = self.at
+        if config.ensemble.server(number) is None and config.reconfig_enabled:
+            self.finish_unlisted()
+        if config.myself is None:
+            self.at = myid
+            listed = ", ".join(str(server.id) for server in config.ensemble.servers)
+            self.fail(f"server.{number} is not in {self.dynamic_file or self.file}, which lists {listed}")
+
+    def finish_unlisted(self) -> None:
+        """Find the line of a member that has not been added yet, or was removed."""
+        config, given = self.config, self.seen.get(UNLISTED_KEY)
+        if given is not None:
+            self.at = given
+            config.unlisted = self.checked(lambda: parse_server(UNLISTED_KEY, config.my_id, given.value))
+        else:
+            lines = [stored.server(config.my_id) for stored in self.read_stored(self.file + NEXT_SUFFIX)]
+            config.unlisted = next(iter(lines), None)
+        self.server_lines[config.my_id] = self.at
+
+    def finish_reconfig(self) -> None:
+        """Read the configurations that ``dynamic_files`` has stored outside zoo.cfg and its dynamicConfigFile."""
+        config = self.config
+        if config.standalone:
+            return
+        active_file = os.path.join(config.data_dir, FALLBACK_ACTIVE)
+        for stored in self.read_stored(active_file):
+            if stored.reconfigured and stored.version > config.ensemble.version:
+                if not config.reconfig_enabled:
+                    self.fail(f"the file has {stored} after a reconfig, expected reconfigEnabled=true")
+                self.note(f"the member list is out of date; {active_file} has {stored}, which is used")
+                config.unlisted, config.ensemble = config.myself, stored
+                self.use_own_line()
+        next_files = (self.file + NEXT_SUFFIX, os.path.join(config.data_dir, FALLBACK + NEXT_SUFFIX))
+        if config.reconfig_enabled:
+            newest = max([config.ensemble, *self.read_stored(*next_files)], key=lambda stored: stored.version)
+            config.pending = None if newest is config.ensemble else newest
+        elif unfinished := next(filter(self.exists, next_files if self.dynamic_file else next_files[1:]), ""):
+            raise ConfigError("a reconfiguration is not finished, expected reconfigEnabled=true", unfinished)
+
+    def use_own_line(self) -> None:
+        config, myself = self.config, self.config.myself
+        assert myself is not None
+        config.client_address = myself.client or config.client_address
+        config.secure_address = myself.secure or config.secure_address
 
     def finish_client_addresses(self) -> None:
         config, myself = self.config, self.config.myself
@@ -568,10 +576,8 @@ class _Parser:
         if dynamic is None or static is None:
             return dynamic or static
         if static.port not in (0, dynamic.port) or static.host not in (WILDCARD, "::", dynamic.host):
-            file, line = self.server_lines[self.config.my_id]
-            raise ConfigError(
-                f"server.{self.config.my_id} names the client address {dynamic}, but {key} names {static}", file, line
-            )
+            self.at = self.server_lines[self.config.my_id]
+            self.fail(f"server.{self.config.my_id} names the client address {dynamic}, but {key} names {static}")
         return dynamic
 
     def finish_tls(self) -> None:
@@ -621,7 +627,8 @@ class _Parser:
             for required_by in (key, *kind.switches):
                 if required_by in self.seen:
                     self.fail_at(required_by, message)
-            raise ConfigError(message, *self.server_lines[self.config.my_id])
+            self.at = self.server_lines[self.config.my_id]
+            self.fail(message)
 
         return tls.read({setting.key: setting.value for setting in settings}, fail, kind.prefix)
 
@@ -733,8 +740,11 @@ _SUPPORTED: dict[str, _Setter] = {
     "initLimit": _field("init_limit_ticks", _number(0)),
     "syncLimit": _field("sync_limit_ticks", _number(0)),
     "connectToLearnerMasterLimit": _field("connect_to_leader_limit_ticks", _number(0)),
-    "peerType": _field("peer_type", _Parser.peer_type),
-    "version": _Parser.set_version,
+    "peerType": _deferred("given_role", _Parser.peer_type),
+    "version": _Parser.set_member,
+    "reconfigEnabled": _field("reconfig_enabled", _Parser.strict_boolean),
+    UNLISTED_KEY: lambda parser, value: None,  # read by finish_unlisted, when the member's id is known
+    "multiAddress.enabled": _field("multi_address", _Parser.strict_boolean),
     "electionAlg": _Parser.set_election_algorithm,
     "standaloneEnabled": _field("standalone_enabled", _Parser.strict_boolean),
     "quorumListenOnAllIPs": _field("quorum_listen_on_all_ips", _Parser.strict_boolean),

@@ -19,9 +19,8 @@ REFUSE: Literal["refuse"] = "refuse"
 METRICS_TLS = "metrics are served in plain text; the admin server also serves them, and supports HTTPS"
 NO_HOST_NAMES = "clients are identified by their certificates, not by host names"
 KERBEROS = "it applies only to GSSAPI (Kerberos), which is not supported; SASL uses DIGEST-MD5"
-QUORUM_RULE = (
-    "only plain majorities are supported, and a quorum rule that differs from the peers' could split the ensemble"
-)
+IN_TURN = "a member's addresses are dialled in turn, without a reachability check"
+QUORUM_RULE = "an oracle is not supported, and a quorum rule that differs from the peers' could split the ensemble"
 
 JVM = "there is no Java virtual machine to monitor"
 PAUSES = "the event loop's pauses are measured every 500 ms, and not logged (jvm_pause_time_ms)"
@@ -83,12 +82,8 @@ UNSUPPORTED: dict[str, Unsupported] = {
     "audit.impl.class": Unsupported(WARN, "there is no audit log yet"),
     # the ensemble
     "oraclePath": Unsupported(REFUSE, QUORUM_RULE),
-    "multiAddress.enabled": Unsupported(WARN, "a member has one address", OFF),
-    "multiAddress.reachabilityCheckEnabled": Unsupported(WARN, "a member has one address", OFF),
-    "multiAddress.reachabilityCheckTimeoutMs": Unsupported(WARN, "a member has one address"),
-    "reconfigEnabled": Unsupported(
-        WARN, "reconfig is refused, and a reconfig by an Apache leader stops this member", OFF
-    ),
+    "multiAddress.reachabilityCheckEnabled": Unsupported(WARN, IN_TURN, OFF),
+    "multiAddress.reachabilityCheckTimeoutMs": Unsupported(WARN, IN_TURN),
     "observerMasterPort": Unsupported(WARN, "observers connect to the leader; the port is not opened", ("0",)),
     "observerMaster.sizeLimit": Unsupported(WARN, "observers connect to the leader"),
     "localSessionsEnabled": Unsupported(WARN, "every session is global", OFF),
@@ -258,8 +253,6 @@ UNSUPPORTED_PREFIXES: dict[str, Unsupported] = {
             "org.apache.zookeeper.server.auth.ipauthenticationprovider",
         ),
     ),
-    "group.": Unsupported(REFUSE, QUORUM_RULE),
-    "weight.": Unsupported(REFUSE, QUORUM_RULE),
     "metricsProvider.https": Unsupported(REFUSE, METRICS_TLS),
     "metricsProvider.ssl.": Unsupported(WARN, METRICS_TLS),
     "metricsProvider.": Unsupported(WARN, "metrics are served over HTTP, at httpHost and httpPort"),

@@ -6,8 +6,8 @@ fsyncs.
 
 Guarantees:
 
-- Appends, truncations, epochs and installed snapshots become durable in call order, so a crash leaves the result of a
-  prefix of the calls. Every operation except an append therefore runs alone.
+- Appends, truncations, epochs, configurations and installed snapshots become durable in call order, so a crash leaves
+  the result of a prefix of the calls. Every operation except an append therefore runs alone.
 - Recovery finds the newest valid snapshot and every transaction after it, or raises. It drops only a torn tail, which
   was never reported as durable (see ``txn_log``).
 - A snapshot file with its final name is complete. It gets that name only when the log that it covers is durable.
@@ -288,11 +288,11 @@ class Store:
 
     def _store_epoch(self, name: str, epoch: int, done: Done) -> None:
         operations = [*epoch_operations(name, epoch), Sync(FOLDER)]
+        self.in_order(lambda finished: self._data_disk.submit(operations, finished), done)
 
-        def start(finished: Done) -> None:
-            self._after_flush(lambda: self._data_disk.submit(operations, finished), finished)
-
-        self._run(start, done)
+    def in_order(self, write: Callable[[Done], None], done: Done) -> None:
+        """Start ``write`` when all earlier calls are durable, and hold later ones until it calls its callback."""
+        self._run(lambda finished: self._after_flush(lambda: write(finished), finished), done)
 
     def install(self, tree: DataTree, zxid: int, entries: list[ZabEntry], done: Done) -> None:
         """Atomically replace the history with ``tree`` and the ``entries`` after it.

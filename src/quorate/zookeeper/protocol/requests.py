@@ -8,7 +8,7 @@ MARSHALLING_ERROR, or BAD_ARGUMENTS for a null path in requests where Apache che
 """
 
 from struct import Struct
-from typing import Final
+from typing import Final, NamedTuple
 
 from quorate.common.fast_bytes import read_i32_be
 from quorate.common.jute import LONG, Reader
@@ -155,12 +155,21 @@ def read_ttl(body: bytes, offset: int) -> int:
     return ttl
 
 
-def check_reconfig(body: bytes) -> None:
-    """Check the syntax of a ReconfigRequest: three strings and a configuration id, none of which is used."""
+class ReconfigRequest(NamedTuple):
+    """The comma-separated lists of a reconfig, each None if absent, and the expected version, which is -1 for any."""
+
+    joining: str | None
+    leaving: str | None
+    members: str | None
+    version: int
+
+
+def read_reconfig(body: bytes) -> ReconfigRequest:
+    """Decode a ReconfigRequest. Raises RemoteProtocolError."""
     reader = Reader(body)
-    for _ in range(3):
-        reader.buffer()
-    reader.int64()
+    lists = [reader.buffer() for _ in range(3)]
+    joining, leaving, members = [None if data is None else data.decode(errors="replace") for data in lists]
+    return ReconfigRequest(joining, leaving, members, reader.int64())
 
 
 def read_multi(body: bytes) -> list[MultiOp]:

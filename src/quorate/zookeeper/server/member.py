@@ -11,13 +11,16 @@ from logging import getLogger
 from typing import Final, NamedTuple
 
 from quorate.common.disk import Done
-from quorate.common.environment import MILLISECOND, Environment, Listener
+from quorate.common.environment import MILLISECOND, Environment
 from quorate.consensus.batching import Batching
 from quorate.consensus.contract import NEVER
 from quorate.consensus.driver import Driver
 from quorate.consensus.zab import validation
+from quorate.consensus.zab.configuration import WILDCARD, Address, Configuration, version_of
 from quorate.consensus.zab.election_links import ElectionLinks
+from quorate.consensus.zab.listeners import Listeners
 from quorate.consensus.zab.messages import (
+    Activate,
     Diff,
     FollowerInfo,
     LeaderInfo,
@@ -42,6 +45,7 @@ from quorate.consensus.zab.replica import (
     RoleChange,
     ServiceEvent,
     StoreAcceptedEpoch,
+    StoreConfiguration,
     StoreCurrentEpoch,
     Synced,
     Touched,
@@ -51,13 +55,15 @@ from quorate.consensus.zab.replica import (
 )
 from quorate.consensus.zab.standalone import Standalone
 from quorate.errors import RemoteProtocolError, StorageError
-from quorate.zookeeper.config.member_config import WILDCARD, MemberConfig
+from quorate.zookeeper.config.dynamic_files import DynamicFiles
+from quorate.zookeeper.config.member_config import MemberConfig
 from quorate.zookeeper.config.request_settings import RequestSettings
 from quorate.zookeeper.persistence.snapshot import SnapshotParser, snapshot_stream
 from quorate.zookeeper.persistence.store import Store
 from quorate.zookeeper.protocol.constants import CONFIG_NODE, Op
-from quorate.zookeeper.protocol.txns import unpack_proposed
+from quorate.zookeeper.protocol.txns import reconfig_data, unpack_proposed
 from quorate.zookeeper.server.membership import MembershipError, MembershipGuard
+from quorate.zookeeper.server.reconfig import Reconfigurer
 from quorate.zookeeper.server.server import Server
 from quorate.zookeeper.tree.data_tree import DataTree
 
@@ -99,6 +105,7 @@ class ZooKeeperMember(Driver):
         failed: Callable[[str], None],
         role_changed: Callable[[], None] = lambda: None,
         ports: Ports | None = None,
+        dynamic_files: DynamicFiles | None = None,
     ) -> None:
         """Recover the member's state from ``store``.
 
@@ -111,6 +118,7 @@ class ZooKeeperMember(Driver):
                 different member list.
             role_changed: Called when the member starts or stops serving.
             ports: The environments of the ports, or None if no port has TLS.
+            dynamic_files: The files for changes of the configuration. An ensemble with reconfigEnabled requires them.
         """
         super().__init__(env, failed)
         self._ports = ports or Ports(env, None, env)
@@ -148,14 +156,19 @@ class ZooKeeperMember(Driver):
         self.server.stats.startup_txns_loaded.record(len(recovered.tail))
         self.server.tree = recovered.tree
         base, tail = recovered.snapshot_zxid, recovered.tail
-        self._membership = MembershipGuard(config)
+        guard = MembershipGuard(config)
+        self._guard = None if config.reconfig_enabled else guard
+        self._dynamic_files = dynamic_files
+        self._myself = config.myself
+        """This member's line in the newest active configuration that has one."""
+        self.client_address, self.secure_address = config.client_address, config.secure_address
         self.peer: Peer | None = None
         self.core: Peer | Standalone
         if config.standalone:
             self.core = Standalone(base, tail, config.commit_log_count)
         else:
             node = recovered.tree.nodes.get(CONFIG_NODE)
-            self._membership.check_data_folder(config.data_dir, b"" if node is None else node.data or b"", tail)
+            guard.check_data_folder(config.data_dir, b"" if node is None else node.data or b"", tail)
             self.core = self.peer = Peer(
                 self._zab_settings(),
                 base,
@@ -166,9 +179,18 @@ class ZooKeeperMember(Driver):
             )
             if recovered.incomplete:
                 self.peer.replica.mark_incomplete()
-        self.election_links: ElectionLinks | None = None
+        self.election_links = ElectionLinks(
+            self._ports.members,
+            config.my_id,
+            self._notified,
+            self._reachable,
+            config.logins.members,
+            config.reconfig_enabled,
+        )
         self.quorum_links = QuorumLinks(self._ports.members, self, SnapshotParser, PACKET_MAX, config.logins.members)
-        self.client_listeners: list[Listener] = []
+        backlog = max(config.client_port_listen_backlog, 0)
+        self._plain_port = Listeners(self._ports.clients, self.server.accept, backlog)
+        self._secure_port = Listeners(self._ports.secured or env, self.server.accept_secure, backlog)
         self._writing: deque[tuple[int, list[bool]]] = deque()
         """The (token, [done]) of each write that was submitted to the store, in order."""
         store.settle(self._done(self.core.recovering()))
@@ -181,60 +203,40 @@ class ZooKeeperMember(Driver):
 
     def _zab_settings(self) -> ZabSettings:
         config = self.config
-        voters = tuple([server.id for server in config.participants])
-        observers = tuple([server.id for server in config.servers if server.id not in voters])
         return ZabSettings(
             config.my_id,
-            voters,
-            observers,
+            config.ensemble,
             config.tick_time * MILLISECOND,
             config.init_limit_ticks,
             config.sync_limit_ticks,
-            config.ensemble_text().encode(),
             config.connect_to_leader_limit_ticks,
+            config.reconfig_enabled,
+            config.pending,
         )
+
+    @property
+    def configuration(self) -> Configuration:
+        """The active configuration of the ensemble."""
+        return self.config.ensemble if self.peer is None else self.peer.replica.active
 
     # ---- start and stop
 
     def start(self) -> None:
         """Listen and start the core. Raises UsageError if a port is unavailable."""
-        config = self.config
-        for env, address, accept in (
-            (self._ports.clients, config.client_address, self.server.accept),
-            (self._ports.secured, config.secure_address, self.server.accept_secure),
-        ):
-            if env is not None and address is not None:
-                backlog = max(config.client_port_listen_backlog, 0)
-                self.client_listeners.append(env.listen(address.bind_host, address.port, accept, backlog))
-        myself = config.myself
-        if self.peer is not None:
-            assert myself is not None
-            host = WILDCARD if config.quorum_listen_on_all_ips else myself.quorum.host
-            self.quorum_links.start(host, myself.quorum.port)
-            addresses = {server.id: (server.election.host, server.election.port) for server in config.servers}
-            self.election_links = ElectionLinks(
-                self._ports.members,
-                config.my_id,
-                addresses,
-                self._notified,
-                self._reachable,
-                config.logins.members,
-            )
+        for listeners, addresses in self._listening():
+            listeners.start(addresses)
         self.core.start(self.env.now())
-        if self.election_links is not None:
-            assert myself is not None
-            self.election_links.start(WILDCARD if config.quorum_listen_on_all_ips else myself.election.host)
+        self._connect_members()
         self.schedule()
 
     def stop(self) -> None:
         """Close all connections and stop. All acknowledged writes are already on disk."""
         super().stop()
         self.store.stop()
-        for listener in self.client_listeners:
-            listener.close()
+        self._plain_port.close()
+        self._secure_port.close()
         self.server.stop_serving()
-        if self.election_links is not None:
-            self.election_links.close()
+        self.election_links.close()
         self.quorum_links.close()
 
     # ---- the drain
@@ -305,8 +307,7 @@ class ZooKeeperMember(Driver):
         following = self.peer is not None and self.peer.learner is not None
         for channel, messages in drained.messages.items():
             if channel >= 0:
-                if self.election_links is not None:
-                    self.election_links.send(channel, messages)
+                self.election_links.send(channel, messages)
                 continue
             if following:
                 self._fill_pings(messages)
@@ -320,10 +321,57 @@ class ZooKeeperMember(Driver):
                 message.data = self.server.take_touched()
 
     def _dial(self, sid: int) -> None:
-        for server in self.config.servers:
-            if server.id == sid:
-                self.quorum_links.dial(server.quorum.host, server.quorum.port)
-                return
+        server = self.configuration.server(sid)
+        assert server is not None, "only a voter is elected"
+        self.quorum_links.dial(server.quorum_addresses)
+
+    # ---- addresses
+
+    def _listening(self) -> list[tuple[Listeners, list[Address]]]:
+        """Return each kind of port with the addresses to bind."""
+        ports = [(self._plain_port, self.client_address)]
+        if self._ports.secured is not None:
+            ports.append((self._secure_port, self.secure_address))
+        found = [(listeners, [] if at is None else [Address(at.bind_host, at.port)]) for listeners, at in ports]
+        if self.peer is not None:
+            assert self._myself is not None
+            everywhere = self.config.quorum_listen_on_all_ips
+            for listeners, addresses in (
+                (self.quorum_links.listeners, self._myself.quorum_addresses),
+                (self.election_links.listeners, self._myself.election_addresses),
+            ):
+                found.append((listeners, [Address(WILDCARD, at.port) if everywhere else at for at in addresses]))
+        return found
+
+    def _connect_members(self) -> None:
+        """Keep election links to the members of the active and the pending configuration."""
+        if self.peer is not None:
+            assert self._myself is not None
+            replica = self.peer.replica
+            servers = (*(replica.pending or replica.active).servers, *replica.active.servers, self._myself)
+            self.election_links.connect({server.id: server.election_addresses for server in servers})
+
+    def _configure(self, write: StoreConfiguration, done: Done) -> None:
+        """Store a change of the configurations, and move the ports and links."""
+        files, before = self._dynamic_files, self._myself
+        assert files is not None, "a member with reconfigEnabled needs its dynamic files"
+        assert before is not None
+        if write.pending is None:
+            log.info("the active configuration has %s", write.active)
+        listed = write.active.server(before.id) or before
+        # As in Apache, a line without client addresses keeps this member's.
+        self.client_address = listed.client or self.client_address
+        if listed.secure is not None and self._ports.secured is None:
+            log.error(
+                "server.%d has the TLS port %s, but %s has no ssl.keyStore", listed.id, listed.secure, self.config.file
+            )
+        else:
+            self.secure_address = listed.secure or self.secure_address
+        self._myself = listed
+        self.store.in_order(lambda finished: files.store(write.active, write.pending, listed, finished), done)
+        for listeners, addresses in self._listening():
+            listeners.move(addresses)
+        self._connect_members()
 
     # ---- time
 
@@ -400,12 +448,12 @@ class ZooKeeperMember(Driver):
             self._role_changed()
             return
         if self.peer is not None:
-            self._publish_config()
+            server.tree.publish_config(self.configuration.text, self.configuration.version, self.env.wall_ms())
             log.info("%s, epoch %#x, leader %d: serving", _STATES[role.state], role.epoch, role.leader)
         if role.state == State.LEADING:
             # As in Apache. Backups and migrations use the newest snapshot after a start, without a log.
             self.store.make_snapshot_due()
-            server.lead(self.core, self.peer is None or self.config.leader_serves)
+            server.lead(self.core, self.peer is None or self.config.leader_serves, Reconfigurer(self.config, self.peer))
             self._containers_at = self.env.now() + self.config.container_check_interval * MILLISECOND
         else:
             server.follow(self.core)
@@ -426,16 +474,6 @@ class ZooKeeperMember(Driver):
         else:
             stats.observer_sync_time.record(now - self.role_since)
 
-    def _publish_config(self) -> None:
-        """Write the member list to /zookeeper/config. Each member does so locally, as in Apache without reconfig."""
-        tree = self.server.tree
-        node = tree.nodes.get(CONFIG_NODE) or tree.add_config()
-        node.data = self.config.ensemble_text().encode()
-        node.mzxid = self.config.config_version
-        node.mtime = self.env.wall_ms()
-        node.version = -1
-        node.packed_stat = None
-
     # ---- the disk
 
     def _write(self, write: WriteRequest) -> None:
@@ -453,6 +491,8 @@ class ZooKeeperMember(Driver):
             self.store.store_accepted_epoch(write.epoch, done)
         elif isinstance(write, StoreCurrentEpoch):
             self.store.store_current_epoch(write.epoch, done)
+        elif isinstance(write, StoreConfiguration):
+            self._configure(write, done)
         elif isinstance(write, InstallSnapshot):
             parser = write.snapshot
             assert isinstance(parser, SnapshotParser)
@@ -496,7 +536,8 @@ class ZooKeeperMember(Driver):
         assert self.peer is not None
         validation.check(notification, self.env.wall_ms())
         try:
-            self._membership.check_vote(sid, notification.config)
+            if self._guard is not None:
+                self._guard.check_vote(sid, notification.config)
         except MembershipError as error:
             self.failed(str(error))
             return
@@ -506,7 +547,8 @@ class ZooKeeperMember(Driver):
 
     def _reachable(self, sids: frozenset[int]) -> None:
         assert self.peer is not None
-        self._membership.connected(sids)
+        if self._guard is not None:
+            self._guard.connected(sids)
         self.peer.reachable(self.env.now(), sids)
         self.schedule()
 
@@ -537,8 +579,8 @@ class ZooKeeperMember(Driver):
                 learner = peer.learner
                 if learner is not None and learner.link == link:
                     self._inspect(learner.leader, packet)
-                elif type(packet) is FollowerInfo:
-                    self._membership.admit_learner(packet.sid, packet.config_version)
+                elif type(packet) is FollowerInfo and self._guard is not None:
+                    self._guard.admit_learner(packet.sid, packet.config_version)
                 peer.receive(link, packet)
         except MembershipError as error:
             self.failed(str(error))
@@ -548,13 +590,29 @@ class ZooKeeperMember(Driver):
 
         Raises RemoteProtocolError, MembershipError.
         """
+        guard = self._guard
         if type(packet) is Proposals:
-            for entry in _decode(packet):
-                self._membership.check_transaction(f"leader {leader}", entry)
-        elif type(packet) is LeaderInfo:
-            self._membership.check_leader(leader)  # before this leader can truncate our log
-        elif type(packet) is NewLeader:
-            self._membership.check_leader(leader, packet.config)
+            self._decode(leader, packet.entries)
+        elif type(packet) is Activate and packet.entry is not None:
+            self._decode(leader, [packet.entry])
+        elif guard is not None and type(packet) is LeaderInfo:
+            guard.check_leader(leader)  # before this leader can truncate our log
+        elif guard is not None and type(packet) is NewLeader:
+            guard.check_leader(leader, packet.config)
+
+    def _decode(self, leader: int, entries: list[ZabEntry]) -> None:
+        """Decode transactions before they are logged, because a malformed one would stop every later start."""
+        for entry in entries:
+            try:
+                entry.decoded = txn = unpack_proposed(entry.payload)
+            except RemoteProtocolError as error:
+                raise RemoteProtocolError(f"proposal {entry.zxid:#x}: {error}") from None
+            if txn.record.op == _RECONFIG:
+                if self._guard is not None:
+                    self._guard.check_transaction(f"leader {leader}", entry)
+                entry.config = reconfig_data(entry.payload)
+                if version_of(entry.config or b"") != entry.zxid:
+                    raise RemoteProtocolError(f"the reconfig {entry.zxid:#x} does not have its zxid as its version")
 
     def link_closed(self, link: int, reason: str) -> None:
         assert self.peer is not None
@@ -565,19 +623,3 @@ class ZooKeeperMember(Driver):
         self.server.stats.snap_count += 1
         tree: DataTree = self.server.tree
         return tree.last_zxid, snapshot_stream(tree)
-
-
-def _decode(proposals: Proposals) -> list[ZabEntry]:
-    """Decode the transactions, and return the entries that hold a reconfig. Raises RemoteProtocolError.
-
-    This happens before they are logged, because a malformed transaction in the log would stop every later start.
-    """
-    reconfigs = []
-    for entry in proposals.entries:
-        try:
-            entry.decoded = txn = unpack_proposed(entry.payload)
-        except RemoteProtocolError as error:
-            raise RemoteProtocolError(f"proposal {entry.zxid:#x}: {error}") from None
-        if txn.record.op == _RECONFIG:
-            reconfigs.append(entry)
-    return reconfigs

@@ -1,24 +1,26 @@
-"""Checks that this member's list of servers agrees with the ensemble's.
+"""Checks that this member's configuration agrees with its data directory and, without reconfigEnabled, with its peers.
 
-A Quorate member takes its list from zoo.cfg and cannot change it while it runs. An Apache leader can (``reconfig``).
-A member that kept voting with the old list could form a second quorum, so it stops instead. The rules:
+Without reconfigEnabled, a member takes its list from zoo.cfg and cannot change it while it runs. A leader with that
+setting can. A member that kept voting with the old list could form a second quorum, so it stops instead. The rules:
 
 1. A member never logs or acknowledges a reconfig transaction, unless the version of its own list already includes it.
-   So a reconfig commits only on a majority of Apache members, and every later quorum of the old list has one of them.
+   So a reconfig commits only on a quorum of members that carry it out, and every later quorum of the old list has one.
 2. A member stops when a peer or its own data directory shows a later reconfig with other voters.
 3. Lists that operators edit by hand differ during a rolling restart. A member follows a leader with other voters only
-   if every majority of one list overlaps every majority of the other.
+   if every quorum of one list overlaps every quorum of the other.
 
-Only ids and roles are compared. Addresses are spelled differently from host to host (0.0.0.0, names, forwarded ports).
+Only ids, roles and weights are compared. Addresses are spelled differently from host to host (0.0.0.0, names, forwarded
+ports).
 
-Sources: QuorumMaj.toString for the text; Leader.lead and FastLeaderElection for when Apache sends which version.
+Sources: Leader.lead and FastLeaderElection for when Apache sends which version.
 """
 
 import logging
-import re
 from collections.abc import Sequence
-from typing import Final, NamedTuple
+from itertools import combinations
 
+from quorate.consensus.zab import configuration
+from quorate.consensus.zab.configuration import Configuration
 from quorate.consensus.zab.messages import LAST_COUNTER, ZabEntry
 from quorate.errors import RemoteProtocolError, UsageError
 from quorate.zookeeper.config.member_config import MemberConfig
@@ -26,48 +28,39 @@ from quorate.zookeeper.protocol.txns import reconfig_data
 
 log = logging.getLogger(__name__)
 
-_SERVER: Final = re.compile(rb"^server\.(\d{1,19})=([^;\n]*)", re.MULTILINE)
-_VERSION: Final = re.compile(rb"^version=([0-9a-fA-F]{1,16})$", re.MULTILINE)
-_WEIGHTS: Final = re.compile(rb"^(?:group|weight)\.", re.MULTILINE)
+_COMPARED_MAX = 12
+"""The number of shared voters up to which the quorums of lists with groups are compared."""
 
 
 class MembershipError(UsageError):
     """The ensemble uses another member list than this member's configuration. The member must stop."""
 
 
-class Membership(NamedTuple):
-    """The parts of a member list that decide what a quorum is."""
+def same_quorums(one: Configuration, other: Configuration) -> bool:
+    return (one.voters, one.groups, one.weights) == (other.voters, other.groups, other.weights)
 
-    voters: frozenset[int]
-    version: int
-    """The zxid of the reconfig that created the list. A list from a file has 0, or counter 0 of an epoch."""
-    weighted: bool = False
-    """True if the list has groups or weights, so that its quorums are not plain majorities."""
 
-    def __str__(self) -> str:
-        voters = ", ".join(map(str, sorted(self.voters)))
-        return f"voters {voters}{' with groups or weights' if self.weighted else ''} (version={self.version:x})"
-
-    def same_quorums(self, other: "Membership") -> bool:
-        return self.voters == other.voters and self.weighted == other.weighted
-
-    def quorums_overlap(self, other: "Membership") -> bool:
-        """Return whether every quorum of this list shares a voter with every quorum of ``other``."""
-        if self.weighted or other.weighted:
-            return False
-        shared = self.voters & other.voters
-        needed = [max(len(ids) // 2 + 1 - len(ids - shared), 0) for ids in (self.voters, other.voters)]
+def quorums_overlap(one: Configuration, other: Configuration) -> bool:
+    """Return whether every quorum of one list is known to share a voter with every quorum of the other."""
+    shared = set(one.voters) & set(other.voters)
+    if not one.groups and not other.groups:
+        needed = [max(len(ids) // 2 + 1 - len(set(ids) - shared), 0) for ids in (one.voters, other.voters)]
         return sum(needed) > len(shared)
+    if same_quorums(one, other) or len(shared) > _COMPARED_MAX:
+        return same_quorums(one, other)
+    splits = [set(taken) for size in range(len(shared) + 1) for taken in combinations(shared, size)]
+    return not any(
+        one.is_quorum(set(one.voters) - taken) and other.is_quorum(set(other.voters) - (shared - taken))
+        for taken in splits
+    )
 
 
-def parse(text: bytes) -> Membership | None:
-    """Parse the list in a vote, NEWLEADER or /zookeeper/config. Return None if it has no voters (before 3.5)."""
-    servers = _SERVER.findall(text)
-    voters = frozenset([int(sid) for sid, address in servers if not address.strip().endswith(b":observer")])
-    version = _VERSION.search(text)
-    if not voters:
+def parse(text: bytes) -> Configuration | None:
+    """Parse the list in a vote, NEWLEADER or /zookeeper/config. Return None if there is none (before 3.5)."""
+    try:
+        return configuration.parse(text)
+    except ValueError:
         return None
-    return Membership(voters, int(version[1], 16) if version else 0, _WEIGHTS.search(text) is not None)
 
 
 def _is_later_reconfig(version: int, than: int) -> bool:
@@ -79,11 +72,12 @@ class MembershipGuard:
 
     def __init__(self, config: MemberConfig) -> None:
         self._file = config.file
-        self._own = Membership(frozenset([server.id for server in config.participants]), config.config_version)
-        self._members = frozenset([server.id for server in config.servers])
-        self._announced: dict[int, Membership] = {}
+        self._own = config.pending or config.ensemble
+        self._reconfig_enabled = config.reconfig_enabled
+        self._members = frozenset([server.id for server in config.ensemble.servers])
+        self._announced: dict[int, Configuration] = {}
         """The list in the last vote of each connected member."""
-        self._verified = config.config_version
+        self._verified = config.ensemble.version
         """The latest version that is known to have our voters."""
 
     def check_data_folder(self, folder: str, config_node: bytes, tail: Sequence[ZabEntry]) -> None:
@@ -106,10 +100,10 @@ class MembershipGuard:
             return
         self._announced[sid] = theirs
         self._check_version(f"server {sid}", theirs)
-        if theirs.same_quorums(self._own):
+        if same_quorums(theirs, self._own):
             self._verified = max(self._verified, theirs.version)
         else:
-            risk = "" if theirs.quorums_overlap(self._own) else "; the two lists can elect two leaders at once"
+            risk = "" if quorums_overlap(theirs, self._own) else "; the two lists can elect two leaders at once"
             log.warning("server %d has %s, but %s has %s%s", sid, theirs, self._file, self._own, risk)
 
     def connected(self, sids: frozenset[int]) -> None:
@@ -123,14 +117,14 @@ class MembershipGuard:
         """
         theirs = parse(text) if text else self._announced.get(sid)
         self._check_version(f"leader {sid}", theirs)
-        if theirs is None or theirs.quorums_overlap(self._own):
+        if theirs is None or quorums_overlap(theirs, self._own):
             return
         found = f"leader {sid} has {theirs}, but {self._file} has {self._own}"
         if _is_later_reconfig(self._own.version, theirs.version):
             raise RemoteProtocolError(f"{found}; expected a leader that knows this reconfig")
         raise MembershipError(
             f"{found}; the two lists can elect two leaders at once, so this member stops;"
-            " expected plain majorities of the same voters, or of one more or one less"
+            " expected the same voters, or one more or one less"
         )
 
     def admit_learner(self, sid: int, version: int) -> None:
@@ -140,14 +134,15 @@ class MembershipGuard:
                 f"learner {sid} has a member list of version={version:x}, expected at most {self._verified:x}"
             )
 
-    def _check_version(self, source: str, theirs: Membership | None) -> None:
-        if theirs is None or theirs.same_quorums(self._own):
+    def _check_version(self, source: str, theirs: Configuration | None) -> None:
+        if theirs is None or same_quorums(theirs, self._own):
             return
         if _is_later_reconfig(theirs.version, self._own.version):
             raise self._reconfigured(f"{source} has {theirs} after a reconfig")
 
     def _reconfigured(self, found: str) -> MembershipError:
+        why = "the file is out of date" if self._reconfig_enabled else "reconfigEnabled is false"
         return MembershipError(
-            f"{found}, but {self._file} has {self._own}; Quorate cannot carry out a reconfig, so this member stops;"
+            f"{found}, but {self._file} has {self._own}; {why}, so this member stops;"
             " expected the ensemble's current server.N lines and version in that file (see docs/zookeeper.md)"
         )

@@ -18,6 +18,7 @@ from quorate.zookeeper.config.request_settings import RequestSettings
 from quorate.zookeeper.protocol.acl import OPEN_ACL, Acl, intern_acl
 from quorate.zookeeper.protocol.constants import (
     ADMIN,
+    CONFIG_NODE,
     CONTAINER_OWNER,
     CREATE,
     DELETE,
@@ -38,11 +39,11 @@ from quorate.zookeeper.protocol.requests import (
     NO_TTL,
     MultiOp,
     RequestError,
-    check_reconfig,
     read_create,
     read_delete,
     read_multi,
     read_path,
+    read_reconfig,
     read_set_acl,
     read_set_data,
     read_ttl,
@@ -62,6 +63,7 @@ from quorate.zookeeper.protocol.txns import (
     pack_record,
 )
 from quorate.zookeeper.server.auth import expansion, fix_acl
+from quorate.zookeeper.server.reconfig import Reconfigurer
 from quorate.zookeeper.server.request import ServerRequest
 from quorate.zookeeper.tree.data_tree import DataTree
 from quorate.zookeeper.tree.digest import node_digest
@@ -118,13 +120,15 @@ class PrepRequestProcessor:
         "_opening",
         "_order",
         "_quotas",
+        "_reconfigurer",
         "_settings",
         "_small",
         "_tree",
         "_undo",
     )
 
-    def __init__(self, tree: DataTree, settings: RequestSettings) -> None:
+    def __init__(self, tree: DataTree, settings: RequestSettings, reconfigurer: Reconfigurer) -> None:
+        self._reconfigurer = reconfigurer
         self._tree = tree
         self._settings = settings
         self._digests = settings.digest_enabled
@@ -227,8 +231,7 @@ class PrepRequestProcessor:
             self._closing.pop(request.session, None)
             return CreateSession(timeout)
         if op == Op.RECONFIG:
-            check_reconfig(body)
-            raise RequestError(Code.RECONFIG_DISABLED)
+            return self._reconfig(request, zxid, time)
         # Apache treats a check outside a multi as an unknown request.
         raise RequestError(Code.UNIMPLEMENTED)
 
@@ -254,6 +257,20 @@ class PrepRequestProcessor:
         change.mtime = time
         change.mzxid = zxid
         self._changed(path, change, zxid)
+        return record
+
+    def _reconfig(self, request: ServerRequest, zxid: int, time: int) -> SetData:
+        data = self._reconfigurer.prepare(read_reconfig(request.body), zxid).text
+        change = self._find(CONFIG_NODE)
+        assert change is not None, "the configuration node cannot be deleted"
+        self._require(change.acl, WRITE, request)
+        record = SetData(CONFIG_NODE, data, -1, Op.RECONFIG)
+        self._check_size(record)
+        change.data = data
+        change.version = -1
+        change.mtime = time
+        change.mzxid = zxid
+        self._changed(CONFIG_NODE, change, zxid)
         return record
 
     def _create(

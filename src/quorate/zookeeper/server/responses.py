@@ -7,7 +7,7 @@ errors.
 from struct import Struct
 from typing import Final
 
-from quorate.common.jute import INT, pack_string
+from quorate.common.jute import INT, pack_buffer, pack_string
 from quorate.zookeeper.protocol.constants import Op
 from quorate.zookeeper.protocol.requests import read_multi, read_path
 from quorate.zookeeper.protocol.txns import Check, Create, Delete, Multi, Record, SetData
@@ -48,6 +48,9 @@ def reply_body(op: int, result: TxnResult, record: Record, request: bytes) -> by
     if op == _MULTI:
         assert isinstance(record, Multi), "a successful multi request must have a multi transaction"
         return _results(result, record, request)
+    if op == Op.RECONFIG:
+        assert isinstance(record, SetData), "a successful reconfig must set the configuration node"
+        return pack_buffer(record.data) + _stat(result)
     return b""
 
 

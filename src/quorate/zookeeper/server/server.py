@@ -18,15 +18,17 @@ from typing import Final, Protocol
 from quorate.common.environment import Environment
 from quorate.common.fast_bytes import BytesWriter, read_i32_be, read_i64_be, write_i32_be, write_i64_be
 from quorate.common.jute import BOOL, INT, LONG
+from quorate.consensus.zab.configuration import Configuration, parse
 from quorate.consensus.zab.messages import REQUEST, REVALIDATE, SYNC, Service, ZabEntry
 from quorate.errors import RemoteProtocolError
 from quorate.net.time_slicing import TimeSlicer
 from quorate.zookeeper.config.request_settings import RequestSettings
 from quorate.zookeeper.protocol.acl import Id
 from quorate.zookeeper.protocol.constants import Op
-from quorate.zookeeper.protocol.txns import CloseSession, CreateSession, Error, Txn, unpack_txn
+from quorate.zookeeper.protocol.txns import CloseSession, CreateSession, Error, SetData, Txn, unpack_txn
 from quorate.zookeeper.server.connection import ClientConnection, ConnectionServer
 from quorate.zookeeper.server.prep_request_processor import PrepRequestProcessor
+from quorate.zookeeper.server.reconfig import Reconfigurer
 from quorate.zookeeper.server.request import ServerRequest
 from quorate.zookeeper.server.session_tracker import LearnerSessions, SessionIds, SessionTracker, parse_touches
 from quorate.zookeeper.server.stats import ServerStats
@@ -39,6 +41,7 @@ log = getLogger(__name__)
 _CLOSE_SESSION: Final = int(Op.CLOSE_SESSION)
 _CREATE_SESSION: Final = int(Op.CREATE_SESSION)
 _PING: Final = int(Op.PING)
+_RECONFIG: Final = int(Op.RECONFIG)
 _SYNC: Final = int(Op.SYNC)
 
 _FORWARDED_HEAD: Final = 16
@@ -65,6 +68,8 @@ class Replication(Protocol):
     def next_zxid(self) -> int: ...
 
     def propose(self, payload: bytes, decoded: object) -> int: ...
+
+    def reconfigure(self, payload: bytes, decoded: object, configuration: Configuration) -> int: ...
 
     def sync(self, link: int, key: tuple[int, int]) -> None: ...
 
@@ -156,7 +161,7 @@ class Server(ConnectionServer):
 
     # ---- roles
 
-    def lead(self, core: Replication, clients: bool) -> None:
+    def lead(self, core: Replication, clients: bool, reconfigurer: Reconfigurer) -> None:
         """Start serving as the leader or a standalone server. Every session gets its full timeout again.
 
         ``clients`` says whether this member accepts clients itself (leaderServes).
@@ -164,7 +169,7 @@ class Server(ConnectionServer):
         self._core = core
         self.tree.watches.fired = self.stats.fired
         self.accepts_clients = clients
-        self._preparer = PrepRequestProcessor(self.tree, self.settings)
+        self._preparer = PrepRequestProcessor(self.tree, self.settings, reconfigurer)
         self._applied_zxid = self.tree.last_zxid
         tracker = self.tracker = SessionTracker(self._tick_ms)
         now = self.env.now()
@@ -452,7 +457,11 @@ class Server(ConnectionServer):
         size = sizes.last = len(payload)
         if not sizes.minimum <= size <= sizes.maximum:
             sizes.record(size)
-        self._core.propose(payload, txn)
+        record = txn.record
+        if type(record) is SetData and record.op == _RECONFIG:
+            self._core.reconfigure(payload, txn, parse(record.data or b""))
+        else:
+            self._core.propose(payload, txn)
 
     def delete_container(self, path: str) -> None:
         """Propose the deletion of a container or TTL node, on the leader. It fails if the node is in use again."""

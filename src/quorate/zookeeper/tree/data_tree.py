@@ -174,6 +174,12 @@ class DataTree:
         self._put(CONFIG_NODE, node)
         return node
 
+    def publish_config(self, text: bytes, version: int, time: int) -> None:
+        """Set /zookeeper/config without a transaction, as each member does before it serves. ``time`` is in ms."""
+        if CONFIG_NODE not in self.nodes:
+            self.add_config()
+        self._set_data(SetData(CONFIG_NODE, text, -1), version, time, False)
+
     def _put(self, path: str, node: DataNode) -> None:
         self.nodes[path] = node
         node.digest = node_digest(path, node)

@@ -2,11 +2,13 @@
 
 from functools import partial
 from typing import Any, Final
+from unittest import mock
 
 from tests.mutation.bugs import Bug, Patch, patched
 from tests.mutation.bugs.zab.options import SLOW_WRITES
 
 from quorate.consensus.contract import Outbox
+from quorate.consensus.zab.configuration import Configuration
 from quorate.consensus.zab.history import History
 from quorate.consensus.zab.leader import Leader, LearnerState, SyncPhase
 from quorate.consensus.zab.learner import Learner, LearnerPhase
@@ -80,21 +82,18 @@ def _flush_and_count(self: Leader) -> None:
 
 
 def _commit_with_one(self: Leader) -> None:
-    settings = self._settings
-    self._settings = ZabSettings(settings.sid, settings.voters[:1], settings.observers, 1, 1, 1)
+    active = self._replica.active
+    self._replica.active = Configuration(active.servers[:1])
     try:
         _consider_commit(self)
     finally:
-        self._settings = settings
+        self._replica.active = active
 
 
 def _establish_with_observers(self: Leader) -> None:
-    observers = [learner for learner in self.learners.values() if learner.observer]
-    for learner in observers:
-        learner.observer = False
-    _consider_established(self)
-    for learner in observers:
-        learner.observer = True
+    synced = [learner for learner in self.learners.values() if learner.phase == SyncPhase.SYNCED]
+    with mock.patch.object(self, "_has_quorums", return_value=2 * (1 + len(synced)) > len(self._replica.active.voters)):
+        _consider_established(self)
 
 
 def _count_any_epoch_ack(self: Leader, learner: LearnerState, ack: AckEpoch) -> None:

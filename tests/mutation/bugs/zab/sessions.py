@@ -17,6 +17,7 @@ from quorate.zookeeper.server import member
 from quorate.zookeeper.server.connection import ClientConnection
 from quorate.zookeeper.server.member import ZooKeeperMember
 from quorate.zookeeper.server.prep_request_processor import PrepRequestProcessor
+from quorate.zookeeper.server.reconfig import Reconfigurer
 from quorate.zookeeper.server.request import ServerRequest
 from quorate.zookeeper.server.server import LOCAL, Replication, Server
 from quorate.zookeeper.server.session_tracker import SessionIds, SessionTracker
@@ -66,8 +67,8 @@ def _touches_dropped(self: ZooKeeperMember, messages: list[Message]) -> None:
     self.server.take_touched()
 
 
-def _deadlines_passed(self: Server, core: Replication, clients: bool) -> None:
-    _lead(self, core, clients)
+def _deadlines_passed(self: Server, core: Replication, clients: bool, reconfigurer: Reconfigurer) -> None:
+    _lead(self, core, clients, reconfigurer)
     assert self.tracker is not None
     for session, timeout in sorted(self.tree.sessions.items()):
         self.tracker.touch(session, timeout, self.env.now() - timeout * MILLISECOND)

@@ -41,6 +41,7 @@ from quorate.consensus.zab.replica import (
     ZabSettings,
 )
 from quorate.errors import RemoteProtocolError
+from quorate.verification.explorer.zab_node import configuration_of
 
 TICK = 2000 * MILLISECOND
 INIT_LIMIT = 10
@@ -61,7 +62,7 @@ def entries(epoch: int, first: int, last: int) -> list[ZabEntry]:
 
 
 def settings(sid: int, voters: Iterable[int] = (1, 2, 3), observers: Iterable[int] = ()) -> ZabSettings:
-    return ZabSettings(sid, tuple(voters), tuple(observers), TICK, INIT_LIMIT, SYNC_LIMIT)
+    return ZabSettings(sid, configuration_of(tuple(voters), tuple(observers)), TICK, INIT_LIMIT, SYNC_LIMIT)
 
 
 class Solo:
@@ -146,7 +147,7 @@ class Solo:
         """Elect ``leader``, connect to it and send FOLLOWERINFO."""
         vote = Vote(leader, zxid(1 << 20, 1), 1 << 20)
         self.peer.reachable(self.now, frozenset({leader}))
-        for sid in (leader, *self.peer.settings.voters):
+        for sid in (leader, *self.peer.replica.active.voters):
             # A voter needs only the leader's vote. An observer needs a quorum of votes.
             if sid != self.peer.settings.sid and self.peer.learner is None:
                 self.look(sid, vote, self.peer.election.round)
@@ -166,7 +167,7 @@ class Solo:
     def lead(self) -> None:
         """Win the election with the votes of all other voters."""
         own = self.peer.election.vote
-        others = [sid for sid in self.peer.settings.voters if sid != self.peer.settings.sid]
+        others = [sid for sid in self.peer.replica.active.voters if sid != self.peer.settings.sid]
         self.peer.reachable(self.now, frozenset(others))
         for sid in others:
             self.look(sid, own, self.peer.election.round)

@@ -1,7 +1,7 @@
 """Zab's synchronization phase: what a leader sends, and the order of a learner's writes, acks and deliveries."""
 
 import pytest
-from tests.unit.consensus.zab.harness import Solo, entries, zxid
+from tests.unit.consensus.zab.harness import Solo, entries, settings, zxid
 
 from quorate.consensus.zab.messages import (
     AckEpoch,
@@ -31,6 +31,8 @@ from quorate.consensus.zab.replica import (
 from quorate.errors import RemoteProtocolError
 
 NEWLEADER_ACK = Acks(first_zxid(7), first_zxid(7))
+
+CONFIG = settings(1).active.text
 
 
 def learner(**state: object) -> Solo:
@@ -296,7 +298,7 @@ LOG = [*entries(1, 1, 4), *entries(3, 1, 2)]
 
 def test_diff_when_nothing_is_missing() -> None:
     sent = opening(zxid(3, 2), tail=LOG, accepted_epoch=3, current_epoch=3)
-    assert sent == [Diff(zxid(3, 2)), NewLeader(first_zxid(4))]
+    assert sent == [Diff(zxid(3, 2)), NewLeader(first_zxid(4), CONFIG)]
 
 
 def test_diff_sends_missing_entries_and_commits_per_epoch() -> None:
@@ -306,7 +308,7 @@ def test_diff_sends_missing_entries_and_commits_per_epoch() -> None:
         Proposals([*entries(1, 3, 4), *entries(3, 1, 2)]),
         Commits(zxid(1, 3), zxid(1, 4)),
         Commits(zxid(3, 1), zxid(3, 2)),
-        NewLeader(first_zxid(4)),
+        NewLeader(first_zxid(4), CONFIG),
     ]
 
 
@@ -318,7 +320,7 @@ def test_trunc_to_the_last_common_entry_of_the_epoch() -> None:
 
 def test_trunc_when_all_of_the_leaders_entries_are_older() -> None:
     sent = opening(zxid(9, 1), tail=LOG, accepted_epoch=9, current_epoch=9)
-    assert sent == [Trunc(zxid(3, 2)), NewLeader(first_zxid(10))]
+    assert sent == [Trunc(zxid(3, 2)), NewLeader(first_zxid(10), CONFIG)]
 
 
 def test_snap_when_common_entry_is_uncertain() -> None:
@@ -328,7 +330,7 @@ def test_snap_when_common_entry_is_uncertain() -> None:
         Proposals(LOG),
         Commits(zxid(1, 1), zxid(1, 4)),
         Commits(zxid(3, 1), zxid(3, 2)),
-        NewLeader(first_zxid(4)),
+        NewLeader(first_zxid(4), CONFIG),
     ]
 
 

@@ -6,9 +6,10 @@ from pathlib import Path
 import pytest
 
 from quorate.common import mounts
+from quorate.consensus.zab.configuration import Address
 from quorate.errors import ConfigError
 from quorate.zookeeper.config import environment
-from quorate.zookeeper.config.member_config import Address, MemberConfig, PeerType
+from quorate.zookeeper.config.member_config import MemberConfig
 from quorate.zookeeper.config.sasl import SASL_PROVIDER
 
 SERVERS = "server.1=a:2888:3888;2181 server.2=0.0.0.0:2888:3888;2181\nserver.3=c:2888:3888;2181"
@@ -46,7 +47,7 @@ def test_the_official_images_variables() -> None:
             "SERVER_JVMFLAGS": "-Dzookeeper.log.dir=/logs -Dzookeeper.root.logger=INFO",
         }
     )
-    assert (config.my_id, len(config.servers), config.client_address) == (2, 3, Address("0.0.0.0", 2181))
+    assert (config.my_id, len(config.ensemble.servers), config.client_address) == (2, 3, Address("0.0.0.0", 2181))
     assert (config.data_dir, config.data_log_dir) == ("/data", "/datalog")
     assert (config.tick_time, config.init_limit_ticks, config.sync_limit_ticks) == (2000, 7, 2)
     assert (config.purge_interval, config.admin_enabled) == (3_600_000, False)
@@ -78,7 +79,8 @@ def test_bitnamis_variables() -> None:
             "ZOO_CFG_autopurge_snapRetainCount": "9",
         }
     )
-    assert ([server.id for server in config.servers], config.peer_type) == ([1, 3, 5, 7], PeerType.OBSERVER)
+    assert [server.id for server in config.ensemble.servers] == [1, 3, 5, 7]
+    assert config.ensemble.observes(config.my_id)
     ports = [address and address.port for address in (config.client_address, config.secure_address)]
     assert (ports, config.metrics_address) == ([2182, 3181], Address("0.0.0.0", 9141))
     assert (config.admin_enabled, config.quorum_listen_on_all_ips, config.purge_snapshots_kept) == (False, True, 9)
@@ -97,7 +99,7 @@ def test_confluents_variables() -> None:
         },
         {"/jaas": JAAS},
     )
-    assert (config.my_id, len(config.servers), config.client_address) == (3, 3, Address("0.0.0.0", 32181))
+    assert (config.my_id, len(config.ensemble.servers), config.client_address) == (3, 3, Address("0.0.0.0", 32181))
     assert (config.data_dir, config.data_log_dir) == ("/var/lib/zookeeper/data", "/var/lib/zookeeper/log")
     assert (config.purge_snapshots_kept, sorted(config.logins.required), config.warnings) == (9, ["sasl"], [])
 

@@ -11,11 +11,12 @@ from hypothesis import strategies as st
 from tests.unit.zookeeper.config_text import read
 
 from quorate.common import properties
+from quorate.consensus.zab.configuration import Address, PeerType, ServerSpec
 from quorate.errors import ConfigError
 from quorate.node.zookeeper import open_ports
 from quorate.security.tls_settings import StoreFile, TlsSettings
 from quorate.zookeeper.config import environment, parser, sasl, tls
-from quorate.zookeeper.config.member_config import Address, MemberConfig, PeerType, ServerSpec
+from quorate.zookeeper.config.member_config import MemberConfig
 from quorate.zookeeper.config.unsupported_keys import (
     CLIENT_TLS_UNSUPPORTED,
     MEMBER_TLS_UNSUPPORTED,
@@ -254,10 +255,10 @@ def test_three_members() -> None:
     assert not config.standalone
     assert config.my_id == 2
     assert config.myself == ServerSpec(2, Address("b", 2888), Address("b", 3888))
-    assert [server.id for server in config.servers] == [1, 2, 3]
+    assert [server.id for server in config.ensemble.servers] == [1, 2, 3]
     assert (config.init_limit_ticks, config.sync_limit_ticks) == (10, 5)
     assert config.warnings == []
-    assert config.ensemble_text(0x10).splitlines() == [
+    assert config.ensemble.with_version(0x10).text.decode().splitlines() == [
         "server.1=a:2888:3888:participant",
         "server.2=b:2888:3888:participant",
         "server.3=c:2888:3888:participant",
@@ -271,7 +272,7 @@ def test_server_forms() -> None:
         + "server.10=d:1:2:Observer;2182\n",
         "1",
     )
-    assert config.servers[0] == ServerSpec(
+    assert config.ensemble.servers[0] == ServerSpec(
         1,
         Address("2001:db8::1", 2888),
         Address("2001:db8::1", 3888),
@@ -279,11 +280,11 @@ def test_server_forms() -> None:
         Address("::1", 2181),
     )
     assert config.client_address == Address("::1", 2181)
-    assert config.servers[-1].peer_type is PeerType.OBSERVER
-    assert config.servers[-1].client == Address("0.0.0.0", 2182)
-    assert str(config.servers[-1]) == "d:1:2:observer;0.0.0.0:2182"
-    assert str(config.servers[0]) == "[2001:db8::1]:2888:3888:participant;[::1]:2181"
-    assert len(config.participants) == 3
+    assert config.ensemble.servers[-1].peer_type is PeerType.OBSERVER
+    assert config.ensemble.servers[-1].client == Address("0.0.0.0", 2182)
+    assert str(config.ensemble.servers[-1]) == "d:1:2:observer;0.0.0.0:2182"
+    assert str(config.ensemble.servers[0]) == "[2001:db8:0:0:0:0:0:1]:2888:3888:participant;[0:0:0:0:0:0:0:1]:2181"
+    assert len(config.ensemble.participants) == 3
 
 
 def test_client_address_of_the_server_line() -> None:
@@ -309,7 +310,7 @@ def test_one_server_or_none_is_standalone() -> None:
 
 def test_server_line_role_overrides_peer_type() -> None:
     config = read(THREE + "server.4=d:1:2:observer\npeerType=participant", "4")
-    assert config.peer_type is PeerType.OBSERVER
+    assert config.ensemble.observes(config.my_id)
     assert "peerType is participant, but server.4 says observer" in config.warnings[-1]
     assert read(THREE + "server.4=d:1:2:observer\npeerType=observer", "4").warnings == []
 
@@ -324,9 +325,9 @@ def test_dynamic_file() -> None:
     dynamic = "server.1=a:1:2;2181\nserver.2=b:1:2;2181\nserver.3=c:1:2;2181\n"
     text = "dynamicConfigFile=zoo.cfg.dynamic.1f\ninitLimit=10\nsyncLimit=5"
     config = read(text, "3", zoo_cfg_dynamic_1f=dynamic)
-    assert config.config_version == 0x1F
-    assert len(config.servers) == 3
-    assert config.ensemble_text().endswith("server.3=c:1:2:participant;0.0.0.0:2181\nversion=1f")
+    assert config.ensemble.version == 0x1F
+    assert len(config.ensemble.servers) == 3
+    assert config.ensemble.text.decode().endswith("server.3=c:1:2:participant;0.0.0.0:2181\nversion=1f")
     assert config_error(text, "3", zoo_cfg_dynamic_1f=dynamic + "tickTime=1").startswith(
         "zoo.cfg.dynamic.1f:4: tickTime does not belong in a dynamic file"
     )
@@ -381,7 +382,7 @@ def test_dynamic_file() -> None:
         ("server.1=a:1:2;b:c:3", "expected host:quorumPort:electionPort"),
         ("server.1=a:1:2;;b:c:3", "expected host:quorumPort:electionPort"),
         ("secureClientPortAddress=a", "secureClientPortAddress is set but secureClientPort is not"),
-        ("server.1=a:1:2|b:1:2", "several addresses for one server are refused"),
+        ("server.1=a:1:2|b:1:2", "requires multiAddress.enabled=true"),
     ],
 )
 def test_errors_name_file_and_line(line: str, message: str) -> None:
@@ -438,9 +439,8 @@ def test_data_dir_and_client_port() -> None:
 
 
 def test_harmless_unsupported_keys_warn() -> None:
-    assert warnings_of("reconfigEnabled=true\nnio.numWorkerThreads=4") == [
-        "zoo.cfg:3: reconfigEnabled: has no effect: reconfig is refused, and a reconfig by an Apache leader stops "
-        "this member",
+    assert warnings_of("observerMaster.sizeLimit=1\nnio.numWorkerThreads=4") == [
+        "zoo.cfg:3: observerMaster.sizeLimit: has no effect: observers connect to the leader",
         "zoo.cfg:4: nio.numWorkerThreads: has no effect: one event loop serves all connections",
     ]
     assert warnings_of("reconfigEnabled=false\nsslQuorum=false\nquorum.auth.enableSasl=FALSE") == []
@@ -483,8 +483,6 @@ def test_values_that_apache_reinterprets_warn() -> None:
         "DigestAuthenticationProvider.enabled=false",
         "DigestAuthenticationProvider.digestAlg=SHA3-256",
         "metricsProvider.httpsPort=7001",
-        "group.1=1:2:3",
-        "weight.1=2",
         "oraclePath=/o",
         "db.autocreate=false",
     ],
@@ -556,8 +554,8 @@ def test_the_secure_port_in_a_server_line() -> None:
     assert read(lines, "4").secure_address == Address("0.0.0.0", 2281)
     config = read(lines, "5")
     assert config.secure_address == Address("::1", 2281)
-    assert "server.4=d:1:2:participant;0.0.0.0:2181;0.0.0.0:2281\n" in config.ensemble_text()
-    assert "server.5=e:1:2:observer;;[::1]:2281\n" in config.ensemble_text()
+    assert "server.4=d:1:2:participant;0.0.0.0:2181;0.0.0.0:2281\n" in config.ensemble.text.decode()
+    assert "server.5=e:1:2:observer;;[0:0:0:0:0:0:0:1]:2281\n" in config.ensemble.text.decode()
 
 
 @pytest.mark.parametrize(
@@ -669,8 +667,8 @@ def test_every_field_is_used_by_the_server() -> None:
     root = Path(parser.__file__).parents[2]
     own = {root / "zookeeper" / name for name in ("config/member_config.py", "config/parser.py", "server/status.py")}
     text = "\n".join(path.read_text(encoding="utf-8") for path in root.rglob("*.py") if path not in own)
-    # standalone_enabled is read by MemberConfig.standalone.
-    unread = {field.name for field in fields(MemberConfig)} - {"standalone_enabled"}
+    # standalone_enabled is read by MemberConfig.standalone, and unlisted by MemberConfig.myself.
+    unread = {field.name for field in fields(MemberConfig)} - {"standalone_enabled", "unlisted"}
     assert sorted(name for name in unread if not re.search(rf"(config|_file)\.{name}\b", text)) == []
 
 

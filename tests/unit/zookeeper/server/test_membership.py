@@ -6,12 +6,13 @@ import pytest
 from tests.unit.zookeeper.config_text import read
 
 from quorate.common.jute import INT, LONG, pack_buffer
-from quorate.consensus.zab.messages import Commits, Proposals, ZabEntry
+from quorate.consensus.zab.messages import Activate, ZabEntry
 from quorate.consensus.zab.wire import COMMITANDACTIVATE, INFORMANDACTIVATE, PacketDecoder
 from quorate.errors import RemoteProtocolError
+from quorate.verification.explorer.zab_node import configuration_of
 from quorate.zookeeper.protocol.constants import CONFIG_NODE, Op
 from quorate.zookeeper.protocol.txns import Multi, SetData, Txn, unpack_proposed
-from quorate.zookeeper.server.membership import Membership, MembershipError, MembershipGuard, parse
+from quorate.zookeeper.server.membership import MembershipError, MembershipGuard, parse, quorums_overlap
 from quorate.zookeeper.tree.data_tree import DataTree
 
 INITIAL, RECONFIG, LATER = 0x100000000, 0x100000005, 0x200000001
@@ -32,9 +33,7 @@ def reconfig(zxid: int, voters: tuple[int, ...]) -> ZabEntry:
     return ZabEntry(zxid, Txn(1, 1, zxid, 0, SetData(CONFIG_NODE, text(voters, zxid), -1, Op.RECONFIG)).pack())
 
 
-def test_only_ids_roles_and_the_version_count() -> None:
-    listed = b"server.1=[::1]:1:2:participant\nserver.2=observer:1:2|b:3:4:participant;5\nserver.7=c:1:2:observer;5\n"
-    assert parse(listed + b"version=1a") == Membership(frozenset((1, 2)), 0x1A)
+def test_text_without_a_member_list_is_ignored() -> None:
     assert [parse(other) for other in (b"", b"\xff", b"server.x=a:1:2")] == [None] * 3
 
 
@@ -44,18 +43,26 @@ def test_quorums_overlap_matches_brute_force() -> None:
     for one in lists:
         for other in lists:
             expected = all(first & second for first in majorities[one] for second in majorities[other])
-            assert Membership(frozenset(one), 0).quorums_overlap(Membership(frozenset(other), 0)) == expected
+            assert quorums_overlap(configuration_of(one), configuration_of(other)) == expected
 
 
 @pytest.mark.parametrize(
-    "leader", [b"", text(THREE, RECONFIG), text(FOUR), text(FOUR, INITIAL), text(THREE, 0, "server.4=a:1:2:observer\n")]
+    "leader",
+    [
+        b"",
+        text(THREE, 0, "group.1=1:2:3\n"),
+        text(THREE, RECONFIG),
+        text(FOUR),
+        text(FOUR, INITIAL),
+        text(THREE, 0, "server.4=a:1:2:observer\n"),
+    ],
 )
 def test_leader_with_compatible_membership_is_followed(leader: bytes) -> None:
     guard().check_leader(3, leader)
 
 
 @pytest.mark.parametrize(
-    "leader", [text(FIVE), text((1, 2, 4)), text(FOUR, RECONFIG), text(THREE, 0, "group.1=1:2:3\n")]
+    "leader", [text(FIVE), text((1, 2, 4)), text(FOUR, RECONFIG), text(THREE, 0, "group.1=1:2:3\nweight.3=3\n")]
 )
 def test_leader_with_incompatible_membership_stops_member(leader: bytes) -> None:
     with pytest.raises(MembershipError, match="leader 3 has voters"):
@@ -105,11 +112,11 @@ def test_a_restored_backup_has_no_member_list() -> None:
     assert tree.nodes[CONFIG_NODE].data == b""
 
 
-def test_activation_packets_decode_as_commit_and_inform() -> None:
+def test_activation_packets_name_the_next_leader() -> None:
     entry, suggested = reconfig(RECONFIG, FIVE), LONG.pack(3)
     packets = [(COMMITANDACTIVATE, suggested), (INFORMANDACTIVATE, suggested + entry.payload)]
     data = b"".join(INT.pack(kind) + LONG.pack(RECONFIG) + pack_buffer(body) + INT.pack(-1) for kind, body in packets)
-    assert PacketDecoder(None, 1 << 20).feed(data) == [Commits(RECONFIG, RECONFIG), Proposals([entry], True)]
+    assert PacketDecoder(None, 1 << 20).feed(data) == [Activate(RECONFIG, 3), Activate(RECONFIG, 3, entry)]
 
 
 def test_a_reconfig_inside_a_multi_is_refused() -> None:

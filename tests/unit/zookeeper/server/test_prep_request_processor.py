@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 
 from quorate.common.jute import INT, LONG, pack_buffer, pack_string
 from quorate.consensus.zab.standalone import Standalone
+from quorate.zookeeper.config.member_config import MemberConfig
 from quorate.zookeeper.config.request_settings import RequestSettings
 from quorate.zookeeper.protocol.acl import (
     INTERNED_MAX,
@@ -38,6 +39,7 @@ from quorate.zookeeper.protocol.txns import (
 from quorate.zookeeper.server import prep_request_processor
 from quorate.zookeeper.server.auth import SUPER, digest_id
 from quorate.zookeeper.server.prep_request_processor import RECORD_SLACK, PrepRequestProcessor
+from quorate.zookeeper.server.reconfig import Reconfigurer
 from quorate.zookeeper.server.request import ServerRequest
 from quorate.zookeeper.server.server import Server
 from quorate.zookeeper.tree import data_tree
@@ -50,6 +52,7 @@ ANY = -1
 SESSION = 0x100
 
 # ---- Request bodies
+NO_RECONFIG = Reconfigurer(MemberConfig("zoo.cfg"), None)
 
 
 def create(path: str | None, data: bytes | None = b"", acl: Acl = OPEN_ACL, flags: int = 0) -> bytes:
@@ -88,7 +91,7 @@ class Leader:
         self.settings = RequestSettings()
         for name, value in options.items():
             setattr(self.settings, name, value)
-        self.preparer = PrepRequestProcessor(self.tree, self.settings)
+        self.preparer = PrepRequestProcessor(self.tree, self.settings, NO_RECONFIG)
         self.zxid = 0
         self.proposed: list[Txn] = []
         self.do(Op.CREATE_SESSION, INT.pack(10000))
@@ -522,7 +525,7 @@ def test_a_restored_container_is_removed_only_if_it_had_a_child() -> None:
     server.adopt(leader.tree)
     core = Standalone(leader.tree.last_zxid, [], 10)
     core.start(0)
-    server.lead(core, True)
+    server.lead(core, True, NO_RECONFIG)
     server.reap_containers(0)
     proposed = [unpack_txn(entry.payload).record for entry in core.history.tail()]
     assert [record.path for record in proposed if isinstance(record, Delete)] == ["/used"]
@@ -538,7 +541,7 @@ def test_many_containers_are_removed_in_steps_unless_they_are_used_meanwhile() -
     server.adopt(leader.tree)
     core = Standalone(leader.tree.last_zxid, [], 10)
     core.start(0)
-    server.lead(core, True)
+    server.lead(core, True, NO_RECONFIG)
     assert server.reap_containers(0)
     assert len(core.history.tail()) == 1000
     leader.tree.nodes[paths[-1]].cversion = 0  # as if it had been created again

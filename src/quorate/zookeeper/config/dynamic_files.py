@@ -1,0 +1,109 @@
+"""Stores a member's configurations in Apache's files (QuorumPeerConfig.writeDynamicConfig and editStaticConfig).
+
+Next to ``zoo.cfg``, each active configuration gets a file ``zoo.cfg.dynamic.<version>``, and ``dynamicConfigFile`` in
+``zoo.cfg`` names the newest. The pending one is ``zoo.cfg.dynamic.next``. The first rewrite keeps the original as
+``zoo.cfg.bak``.
+
+If there is no ``zoo.cfg`` that can be rewritten, the two configurations are ``quorate.dynamic`` and
+``quorate.dynamic.next`` in ``dataDir``. Apache would forget the change at its next start.
+
+Each file is replaced atomically, and is durable before the next one is written. So a crash leaves either the old or the
+new active configuration, and never drops a pending one before the new active one is in place.
+"""
+
+import os
+import re
+from typing import Final
+
+from quorate.common import properties
+from quorate.common.disk import Disk, Done, Operation, Remove, Rename, Sync, Write
+from quorate.consensus.zab.configuration import Configuration, ServerSpec
+from quorate.zookeeper.config.member_config import MemberConfig
+
+NEXT_SUFFIX: Final = ".dynamic.next"
+FALLBACK: Final = "quorate"
+"""The name in ``dataDir`` that takes the place of ``zoo.cfg``. Only its two dynamic files exist."""
+FALLBACK_ACTIVE: Final = f"{FALLBACK}.dynamic"
+UNLISTED_KEY: Final = "unlistedServer"
+"""The key for this member's own line while the configuration lacks it. Apache ignores it, and cannot restart then."""
+
+_MOVED: Final = ("server.", "group.", "weight.")
+_REPLACED: Final = ("dynamicConfigFile", "peerType", "version", UNLISTED_KEY)
+
+
+class DynamicFiles:
+    """The files that hold one member's active and pending configuration."""
+
+    def __init__(self, disk: Disk, config: MemberConfig, path: str | None) -> None:
+        """Create the writer.
+
+        Args:
+            disk: The directory of ``path``, or ``dataDir`` if that is None.
+            config: The configuration that the member started with.
+            path: The absolute path of ``zoo.cfg``, or None if it cannot be rewritten.
+        """
+        self._disk = disk
+        self._path = path
+        self._name = FALLBACK if path is None else os.path.basename(path)
+        self._stored = config.ensemble
+
+    def store(self, active: Configuration, pending: Configuration | None, myself: ServerSpec, done: Done) -> None:
+        """Store both configurations, and call ``done`` when they are durable. ``myself`` is this member's last line.
+
+        Raises:
+            StorageError: zoo.cfg cannot be read.
+            ConfigError: zoo.cfg is no longer a properties file.
+        """
+        operations: list[Operation] = []
+        if active != self._stored:
+            self._stored = active
+            operations += self._activate(active, myself)
+        if pending is None:
+            operations += [Remove(self._name + NEXT_SUFFIX), Sync("")]
+        else:
+            operations += _replace(self._name + NEXT_SUFFIX, _sorted_lines(pending, versioned=True))
+        self._disk.submit(operations, done)
+
+    def _activate(self, active: Configuration, myself: ServerSpec) -> list[Operation]:
+        if self._path is None:
+            return _replace(FALLBACK_ACTIVE, _sorted_lines(active, versioned=True))
+        suffix = f".dynamic.{active.version:x}"
+        operations = _replace(self._name + suffix, _sorted_lines(active, versioned=False))
+        # Read it again, to keep the edits that an operator has made for the next start.
+        original = self._disk.read(self._name)
+        settings = {
+            key: value for key, value, _ in properties.parse(properties.decode(original, self._path), self._path)
+        }
+        if "dynamicConfigFile" not in settings:
+            operations += _replace(f"{self._name}.bak", original)
+        kept = {key: value for key, value in settings.items() if not _superseded(key, myself)}
+        if active.server(myself.id) is None:
+            kept[UNLISTED_KEY] = str(myself)
+        kept["dynamicConfigFile"] = self._path + suffix
+        lines = [f"{_escape_key(key)}={properties.escape(value)}\n" for key, value in kept.items()]
+        return operations + _replace(self._name, "".join(lines).encode())
+
+
+def _superseded(key: str, myself: ServerSpec) -> bool:
+    """Return whether the dynamic file takes the place of this key of zoo.cfg."""
+    key = key.removeprefix("zookeeper.")
+    return (
+        key.startswith(_MOVED)
+        or key in _REPLACED
+        or (myself.client is not None and key in ("clientPort", "clientPortAddress"))
+        or (myself.secure is not None and key in ("secureClientPort", "secureClientPortAddress"))
+    )
+
+
+def _escape_key(key: str) -> str:
+    return re.sub(r"[ =:]|^[#!]", r"\\\g<0>", properties.escape(key))
+
+
+def _sorted_lines(configuration: Configuration, versioned: bool) -> bytes:
+    lines = configuration.text.split(b"\n")
+    return b"\n".join(sorted(lines if versioned else lines[:-1]))
+
+
+def _replace(name: str, data: bytes) -> list[Operation]:
+    temporary = f"{name}.tmp"
+    return [Remove(temporary), Write(temporary, 0, [data]), Sync(temporary), Rename(temporary, name), Sync("")]
