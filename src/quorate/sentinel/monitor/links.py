@@ -105,7 +105,8 @@ class LinkConnection(Generic[User]):
 
     def request(self, data: bytes, reply: Reply | None, count: int = 1) -> None:
         """Send ``count`` requests. ``reply`` receives the reply to the last one."""
-        self.waiting.extend([None] * (count - 1))
+        if count > 1:
+            self.waiting.extend([None] * (count - 1))
         self.waiting.append(reply)
         if self._held:
             self._out.append(data)

@@ -29,7 +29,7 @@ class RequestParser:
     def __init__(self) -> None:
         self.trusted = True
         """False while the client still has to authenticate. Only short requests are allowed then."""
-        self._buffer = bytearray()
+        self._buffer = b""
         self._at = 0
         """The position of the first unparsed byte in the buffer."""
         self._arguments: list[bytes] = []
@@ -45,7 +45,8 @@ class RequestParser:
 
     def add(self, data: bytes) -> None:
         """Append received bytes for ``take``."""
-        self._buffer += data
+        self._buffer = self._buffer[self._at :] + data if self._buffer else data
+        self._at = 0
 
     def take(self) -> list[bytes] | None:
         """Return the next complete request, or None. Empty requests are skipped."""
@@ -67,14 +68,14 @@ class RequestParser:
                     if len(buffer) - at > INLINE_MAX:
                         raise ProtocolError("too big inline request")
                     break
-                found = _words(bytes(buffer[at:end]))
+                found = _words(buffer[at:end])
                 following = self._at = end + 1
                 if found:
                     return found
             if following < 0:
                 break
             self._at = following
-        del buffer[: self._at]
+        self._buffer = buffer[self._at :]
         self._at = 0
         return None
 
@@ -105,7 +106,7 @@ class RequestParser:
         end = self._line(at, "mbulk")
         if end < 0:
             return -1
-        count = parse_integer(bytes(self._buffer[at + 1 : end]))
+        count = parse_integer(self._buffer[at + 1 : end])
         if count is None or count > ARGUMENTS_MAX:
             raise ProtocolError("invalid multibulk length")
         if count > UNAUTHENTICATED_ARGUMENTS and not self.trusted:
@@ -120,7 +121,7 @@ class RequestParser:
         buffer = self._buffer
         if buffer[at] != 0x24:  # $
             raise ProtocolError(f"expected '$', got '{chr(buffer[at])}'")
-        length = parse_integer(bytes(buffer[at + 1 : end]))
+        length = parse_integer(buffer[at + 1 : end])
         if length is None or length < 0 or self._size + length > BYTES_MAX:
             raise ProtocolError("invalid bulk length")
         if length > UNAUTHENTICATED_BULK and not self.trusted:
@@ -128,7 +129,7 @@ class RequestParser:
         following = end + 4 + length
         if len(buffer) < following:
             return -1
-        self._arguments.append(bytes(buffer[end + 2 : following - 2]))
+        self._arguments.append(buffer[end + 2 : following - 2])
         self._size += length + 16
         self._left -= 1
         return following

@@ -36,6 +36,11 @@ ITEMS_MAX = 1 << 20
 DEPTH_MAX = 32
 """The limit on the nesting of aggregates."""
 
+_SHORT: Final = 1024
+"""Most counts and lengths are below this. Looking them up is faster than parsing or formatting them."""
+_SHORT_INTEGERS: Final = {b"%d" % number: number for number in range(_SHORT)}
+_SHORT_BULK_HEADERS: Final = [b"$%d\r\n" % length for length in range(_SHORT)]
+
 
 class ProtocolError(RemoteProtocolError):
     """The peer sent invalid RESP or exceeded a limit. ``requests`` holds the complete requests before the error."""
@@ -106,8 +111,15 @@ def command(*arguments: str | bytes | int) -> bytes:
     pieces = [b"*%d\r\n" % len(arguments)]
     for argument in arguments:
         data = argument if isinstance(argument, bytes) else str(argument).encode("utf-8", "surrogateescape")
-        pieces.append(b"$%d\r\n%b\r\n" % (len(data), data))
+        _encode_bulk(data, pieces)
     return b"".join(pieces)
+
+
+def _encode_bulk(data: bytes, pieces: list[bytes]) -> None:
+    length = len(data)
+    pieces.append(_SHORT_BULK_HEADERS[length] if length < _SHORT else b"$%d\r\n" % length)
+    pieces.append(data)
+    pieces.append(b"\r\n")
 
 
 def _encode(value: Value, protocol: int, pieces: list[bytes]) -> None:
@@ -115,10 +127,10 @@ def _encode(value: Value, protocol: int, pieces: list[bytes]) -> None:
         if protocol > 2 and isinstance(value, Verbatim):
             pieces.append(b"=%d\r\ntxt:%b\r\n" % (len(value) + 4, value))
         else:
-            pieces.append(b"$%d\r\n%b\r\n" % (len(value), value))
+            _encode_bulk(value, pieces)
     elif isinstance(value, str):
         line = value.replace("\r", " ").replace("\n", " ").encode("utf-8", "surrogateescape")
-        pieces.append((b"-%b\r\n" if isinstance(value, ReplyError) else b"+%b\r\n") % line)
+        pieces.append(b"-%b\r\n" % line if isinstance(value, ReplyError) else b"+%b\r\n" % line)
     elif isinstance(value, bool):
         pieces.append((b"#t\r\n" if value else b"#f\r\n") if protocol > 2 else b":%d\r\n" % value)
     elif isinstance(value, int):
@@ -149,6 +161,9 @@ def _encode(value: Value, protocol: int, pieces: list[bytes]) -> None:
 
 def parse_integer(text: bytes) -> int | None:
     """Parse a 64-bit integer as Redis does: no plus sign, spaces or leading zeros. Return None if it is invalid."""
+    number = _SHORT_INTEGERS.get(text)
+    if number is not None:
+        return number
     digits = text[1:] if text[:1] == b"-" else text
     if not digits.isdigit() or (digits[:1] == b"0" and text != b"0") or len(digits) > 19:
         return None
@@ -174,11 +189,14 @@ _BULKS = frozenset(b"$=!")
 class ReplyParser:
     """The incremental parser for a server's replies."""
 
-    __slots__ = ("_buffer", "_count", "_max", "_open", "_size")
+    __slots__ = ("_buffer", "_count", "_max", "_needed", "_open", "_size")
 
     def __init__(self, bytes_max: int = REPLY_BYTES_MAX) -> None:
         self._max = bytes_max
         self._buffer = bytearray()
+        """The incomplete line or bulk string."""
+        self._needed = 0
+        """The size in bytes that the buffer must reach before its bulk string is complete, or 0."""
         self._open: list[_OpenAggregate] = []
         """The incomplete aggregates, outermost first."""
         self._size = 0
@@ -187,8 +205,14 @@ class ReplyParser:
 
     def feed(self, data: bytes) -> list[Value]:
         """Return the replies that ``data`` completes, in order."""
-        buffer = self._buffer
-        buffer += data
+        buffer = data
+        if self._buffer:
+            self._buffer += data
+            if len(self._buffer) < self._needed:
+                return []
+            buffer = bytes(self._buffer)
+            self._buffer.clear()
+            self._needed = 0
         replies: list[Value] = []
         at = 0
         while at < len(buffer):
@@ -198,14 +222,15 @@ class ReplyParser:
                     raise ProtocolError(f"a line of a reply has more than {INLINE_MAX} bytes")
                 break
             kind = buffer[at]
-            line = bytes(buffer[at + 1 : end])
+            line = buffer[at + 1 : end]
             following = end + 2
             if kind in _BULKS:
                 length = self._length(kind, line, self._max)
                 if length >= 0:
                     if len(buffer) < following + length + 2:
+                        self._needed = following + length + 2 - at
                         break
-                    value: Value = _bulk(kind, bytes(buffer[following : following + length]))
+                    value: Value = _bulk(kind, buffer[following : following + length])
                     following += length + 2
                     if buffer[following - 2 : following] != b"\r\n":
                         raise ProtocolError(f"expected CRLF after a bulk string of {length} bytes")
@@ -227,7 +252,8 @@ class ReplyParser:
             at = following
             if self._add(value, replies):
                 self._size = self._count = 0
-        del buffer[:at]
+        if at < len(buffer):
+            self._buffer += buffer[at:]
         return replies
 
     def _account(self, size: int) -> None:

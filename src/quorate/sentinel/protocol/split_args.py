@@ -6,6 +6,7 @@ support only ``\'``. ``quoted`` turns any value into one word on one line.
 """
 
 import re
+from collections.abc import Sequence
 
 _WORD = re.compile(
     r"""\s*+(?P<plain>[^\s"']*+)(?:"(?P<double>(?:\\.|[^"\\])*+)"|'(?P<single>(?:\\'|[^'])*+)')?(?=\s|$)""", re.ASCII
@@ -37,6 +38,12 @@ def quoted(value: str) -> str:
     if _PLAIN.fullmatch(value):
         return value
     return '"' + _SPECIAL.sub(lambda found: _ESCAPES.get(found[0], f"\\x{ord(found[0]):02x}"), value) + '"'
+
+
+def joined(values: Sequence[str]) -> str:
+    """Return a line that ``words`` splits into ``values``."""
+    plain = all(values) and _PLAIN.fullmatch("".join(values))
+    return " ".join(values if plain else map(quoted, values))
 
 
 def _unescaped(text: str) -> str:

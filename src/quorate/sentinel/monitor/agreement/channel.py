@@ -75,8 +75,11 @@ class Channel:
         if echo != self._nonce:
             return None
         self._received += bool(body)
-        if count != self._received or (self.open and (group, token) != self.status[:2]):
+        status = self.status
+        if count != self._received or (self.open and (group != status.group or token != status.token)):
             self.reset()
             return None
-        self.open, self.status, self.error = True, Status(group, token, flags), ""
+        if not self.open or flags != status.flags:
+            self.status = Status(group, token, flags)
+        self.open, self.error = True, ""
         return body
