@@ -100,7 +100,7 @@ class Machine:
         self.effects_left = -1
         """The number of side effects left before the process is killed; -1 for no limit."""
         self._backlog: deque[tuple[SimulatedEnvironment, Call, tuple[object, ...]]] = deque()
-        self._ready: deque[Callable[[], None]] = deque()
+        self._ready: list[Callable[[], None]] = []
         self._ready_due = False
         self._timers: dict[_Timer, None] = {}
         network.attach(self)
@@ -195,7 +195,7 @@ class Machine:
 
     def _call_ready(self) -> None:
         """Run one iteration of the event loop. Callbacks that it schedules run in the next iteration."""
-        ready, self._ready = self._ready, deque()
+        ready, self._ready = self._ready, []
         for callback in ready:
             callback()
         if self._ready and not self._ready_due:

@@ -524,7 +524,10 @@ class ConnectionEnd:
         network.trace.add_to_digest(data, network.scheduler.now)
         self.other._on_consumed(len(data))
         assert self._handler is not None
-        self._guarded(self._handler.received, data)
+        try:  # This is ``_guarded``, inlined for the most frequent call.
+            self._handler.received(data)
+        except RemoteProtocolError as error:
+            self._reject(error)
 
     def _read_inbox(self) -> None:
         while self._inbox and self._reading and self.open:
@@ -625,12 +628,10 @@ class ConnectionEnd:
         try:
             call(*args)
         except RemoteProtocolError as error:
-            self._network.trace.note(
-                self._network.scheduler.now,
-                kinds.CLOSE,
-                self.machine.name,
-                self.other.machine.name,
-                f"broke the protocol: {error}",
-            )
-            self._reason = self._reason or f"broke the protocol: {error}"
-            self.abort()
+            self._reject(error)
+
+    def _reject(self, error: RemoteProtocolError) -> None:
+        network, reason = self._network, f"broke the protocol: {error}"
+        network.trace.note(network.scheduler.now, kinds.CLOSE, self.machine.name, self.other.machine.name, reason)
+        self._reason = self._reason or reason
+        self.abort()

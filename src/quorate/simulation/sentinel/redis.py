@@ -261,6 +261,8 @@ class RedisServer:
         """Called before EXEC runs its requests."""
         self.priority = priority
         self._published = published
+        self._handlers: dict[bytes, Callable[..., Value] | None] = {}
+        """The method of each command name seen so far, or None for an unknown command."""
         self.run_id = self.backlog.id[::-1]
         self._link_down_at = 0
         self._paused_until = 0
@@ -395,8 +397,10 @@ class RedisServer:
         """Return whether the request must wait for the end of a pause."""
         if self._paused_all and not session.replica_port:
             return True
+        if not self._paused_until:
+            return False
         requests = session.transaction if request[0].upper() == b"EXEC" and session.transaction else [request]
-        return self._paused_until > 0 and any(other[0].upper() in _WRITES for other in requests)
+        return any(other[0].upper() in _WRITES for other in requests)
 
     def execute(self, session: RedisConnection, request: list[bytes]) -> Value:
         name = request[0] = request[0].upper()
@@ -414,11 +418,12 @@ class RedisServer:
         if session.transaction is not None and name != b"EXEC":
             session.transaction.append(request)
             return "QUEUED"
-        method = getattr(self, f"_on_{name.decode('latin-1').lower()}", None)
-        if method is None:
+        if name not in self._handlers:
+            self._handlers[name] = getattr(self, f"_on_{name.decode('latin-1').lower()}", None)
+        handler = self._handlers[name]
+        if handler is None:
             return ReplyError(f"ERR unknown command '{name.decode('latin-1')}', with args beginning with: ")
-        value: Value = method(session, *request[1:])
-        return value
+        return handler(session, *request[1:])
 
     def _may_run(self, user: bytes, request: list[bytes]) -> bool:
         if self.denied and self.denied & {request[0], b"|".join(request[:2]).upper()}:
@@ -562,7 +567,8 @@ class RedisServer:
             self._become_replica(host.decode(), int(port))
         return "OK"
 
-    _on_slaveof = _on_replicaof
+    def _on_slaveof(self, session: RedisConnection, host: bytes, port: bytes) -> Value:
+        return self._on_replicaof(session, host, port)
 
     def _on_replconf(self, session: RedisConnection, what: bytes, value: bytes) -> Value:
         if what == b"listening-port":
@@ -665,4 +671,4 @@ class RedisServer:
         lines += [f"master_replid:{backlog.id}", f"master_replid2:{backlog.id2}", f"master_repl_offset:{offset}"]
         lines.append(f"second_repl_offset:{backlog.until2 + 1 if backlog.until2 >= 0 else -1}")
         lines += ["# Keyspace", f"db0:keys={len(self.disk.data)}"] if self.disk.data else ["# Keyspace"]
-        return "".join([f"{line}\r\n" for line in lines]).encode()
+        return "\r\n".join(lines).encode() + b"\r\n"

@@ -48,6 +48,21 @@ class _File(ConfigFile):
         return self._given
 
 
+class _CheckedMonitor(Monitor):
+    """A monitor whose votes pass through ``on_vote``, which returns the leader and the epoch to report."""
+
+    on_vote: Callable[[str, int], tuple[str, int]]
+
+    def is_master_down(
+        self, ip: str, port: int, epoch: int, runid: str, reply: Callable[[int, str, int], None]
+    ) -> None:
+        def on_reply(down: int, leader: str, leader_epoch: int) -> None:
+            leader, leader_epoch = self.on_vote(leader, leader_epoch)
+            reply(down, leader, leader_epoch)
+
+        super().is_master_down(ip, port, epoch, runid, on_reply)
+
+
 class SentinelIncarnation:
     """One run of a sentinel process. ``monitor`` is None until ``begin``."""
 
@@ -63,7 +78,7 @@ class SentinelIncarnation:
     def begin(self) -> None:
         world, config = self.world, self._file.config
         world.invariants.started(self.sid, config)
-        self.monitor = monitor = Monitor(
+        self.monitor = monitor = _CheckedMonitor(
             self.env,
             config,
             self._save,
@@ -72,21 +87,15 @@ class SentinelIncarnation:
             lambda path, words: None,
             self._crash,
         )
-        original = monitor.is_master_down
-
-        def is_master_down(ip: str, port: int, epoch: int, runid: str, reply: Callable[[int, str, int], None]) -> None:
-            def on_reply(down: int, leader: str, leader_epoch: int) -> None:
-                world.invariants.voted(self.sid, leader, leader_epoch)
-                if stream := world.byzantine_stream(self.sid):
-                    leader, leader_epoch = byzantine.corrupt_vote(stream, config.my_id, leader, leader_epoch)
-                reply(down, leader, leader_epoch)
-
-            original(ip, port, epoch, runid, on_reply)
-
-        monitor.is_master_down = is_master_down  # type: ignore[method-assign]
+        monitor.on_vote = self._voted
         clients = SentinelServer(self.env, config, monitor, self._channels, ServerProcess(), self._run)
         self.env.listen(address_of(self.sid), PORT, clients.accept)
         monitor.start()
+
+    def _voted(self, leader: str, epoch: int) -> tuple[str, int]:
+        self.world.invariants.voted(self.sid, leader, epoch)
+        stream = self.world.byzantine_stream(self.sid)
+        return byzantine.corrupt_vote(stream, self._file.config.my_id, leader, epoch) if stream else (leader, epoch)
 
     def _run(self, client: Client, request: list[bytes]) -> CommandResult:
         if len(request) > 3 and request[1].upper() == b"RECOVER":

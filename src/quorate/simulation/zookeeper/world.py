@@ -142,7 +142,10 @@ class _Patchable:
         self._replaced = replaced
 
     def __getattr__(self, name: str) -> object:
-        return getattr(self._replaced, name)
+        value = getattr(self._replaced, name)
+        if getattr(value, "__self__", None) is self._replaced:
+            setattr(self, name, value)  # A method does not change, and this fallback is slow.
+        return value
 
 
 class _Observer:
