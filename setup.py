@@ -50,6 +50,7 @@ COMPILED = {
         zookeeper/tree/outstanding_changes
         zookeeper/server/connection
         zookeeper/tree/digest
+        zookeeper/server/local_sessions
         zookeeper/server/member
         zookeeper/tree/data_node
         zookeeper/protocol/paths

@@ -83,6 +83,8 @@ class RawClient:
         reader = Reader(response)
         reader.int32()
         self.handshake = Handshake(reader.int32(), reader.int64(), reader.buffer() or b"", len(response))
+        self.read_only = bool(reader.remaining()) and reader.boolean()
+        """Whether the server said that it is in read-only mode."""
 
     def __enter__(self) -> "RawClient":
         return self

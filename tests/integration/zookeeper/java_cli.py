@@ -2,7 +2,7 @@
 
 import re
 import subprocess
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -41,11 +41,13 @@ class CommandLine:
 
 
 @contextmanager
-def command_line(addresses: str, log: Path, properties: Mapping[str, str] | None = None) -> Iterator[CommandLine]:
-    """Start the client with the Java system properties ``properties``."""
+def command_line(
+    addresses: str, log: Path, properties: Mapping[str, str] | None = None, arguments: Sequence[str] = ()
+) -> Iterator[CommandLine]:
+    """Start the client with the Java system properties ``properties`` and further command-line ``arguments``."""
     defines = {"org.slf4j.simpleLogger.defaultLogLevel": "off", **(properties or {})}
     options = ["-Xmx128m", *QUICK_JAVA, *[f"-D{key}={value}" for key, value in defines.items()], "-cp", classpath()]
-    command = ["java", *options, "org.apache.zookeeper.ZooKeeperMain", "-server", addresses]
+    command = ["java", *options, "org.apache.zookeeper.ZooKeeperMain", "-server", addresses, *arguments]
     with log.open("w") as out:
         process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=out, stderr=out, text=True)
     try:

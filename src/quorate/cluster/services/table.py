@@ -192,6 +192,8 @@ class Service(NamedTuple):
     """The delay in seconds before a member that died is restarted."""
     internal_errors: Callable[[Sequence[bytes]], int] = lambda responses: 0
     """Extracts the member's ``common.internal_errors.repeated()`` from the responses to ``probes``."""
+    lacks_quorum: Callable[[Sequence[bytes]], bool] = lambda responses: False
+    """Tells from the responses to ``probes`` whether a member that has a role serves without a quorum."""
     managed: str = ""
     """A regular expression for the keys that ``--set`` refuses, because the supervisor depends on their values."""
     credentials: Callable[[MemberLayout], Mapping[str, str]] = lambda layout: {}
@@ -211,7 +213,9 @@ class Service(NamedTuple):
         return ports.get(endpoint) or ports[self.endpoints[endpoint]]
 
     def failing(self, responses: Sequence[bytes]) -> str:
-        """Return the suffix for the role of a member with repeated internal errors, or ""."""
+        """Return the suffix for the role of a member with repeated internal errors or without a quorum, or ""."""
+        if self.lacks_quorum(responses):
+            return "no quorum"
         errors = self.internal_errors(responses)
         return f"failing: {errors} recent internal errors" if errors else ""
 

@@ -125,6 +125,7 @@ SERVICE = Service(
     probes=(StatusProbe(b"mntr", until_closed, 2181), StatusProbe(b"srvr", until_closed, 2181)),
     status=_status,
     internal_errors=partial(number_after, b"\nInternal errors:"),
+    lacks_quorum=lambda responses: any(b"\nMode: read-only\n" in response for response in responses),
     credentials=_credentials,
     managed=r"data(Log)?Dir|clientPort(Address)?|admin\.server(Address|Port)|server\..*|dynamicConfigFile",
     measure=LagMeasure("transactions", _progress),

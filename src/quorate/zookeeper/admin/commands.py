@@ -230,7 +230,10 @@ def _watch_summary(view: MemberView, arguments: Arguments) -> Fields:
 
 
 def _dump(view: MemberView, arguments: Arguments) -> Fields:
-    expiries = view.session_expiries() or {}
+    expiries: dict[int, list[int]] = {}
+    for tracked in (view.local_session_expiries(), view.session_expiries()):
+        for when, sessions in (tracked or {}).items():
+            expiries.setdefault(when, []).extend(sessions)
     ephemerals = view.ephemerals()
     return {
         "expiry_time_to_session_ids": {str(when): sorted(expiries[when]) for when in sorted(expiries)},

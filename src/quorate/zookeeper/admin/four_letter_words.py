@@ -4,7 +4,7 @@ Programs parse the output, so the layouts are those of Apache ZooKeeper 3.8 (ser
 in hash order are sorted here.
 """
 
-from collections.abc import Callable, Iterable, Set
+from collections.abc import Callable, Collection, Iterable, Mapping, Set
 from datetime import date
 
 from quorate.common import internal_errors
@@ -204,14 +204,15 @@ def _crst(view: MemberView) -> str:
 
 def _dump(view: MemberView) -> str:
     lines = ["SessionTracker dump:"]
-    expiries = view.session_expiries()
+    local, expiries = view.local_session_expiries(), view.session_expiries()
+    if local is not None:
+        lines += _session_sets(view, "Local Session", local)
     if expiries is None:
         sessions = view.sessions()
         lines.append(f"Global Sessions({len(sessions)}):")
         lines += [f"{_hex(session)}\t{sessions[session]}ms" for session in sorted(sessions)]
     else:
-        sets = [(when, [_hex(session) for session in sorted(expiries[when])]) for when in sorted(expiries)]
-        lines += _expiry_sets(view, "Session", sets)
+        lines += _session_sets(view, "Session" if local is None else "Global Session", expiries)
     ephemerals = view.ephemerals()
     lines += ["ephemeral nodes dump:", f"Sessions with Ephemerals ({len(ephemerals)}):"]
     for session in sorted(ephemerals):
@@ -224,6 +225,11 @@ def _dump(view: MemberView) -> str:
     lines.append("Connections dump:")
     lines += _expiry_sets(view, "Connections", sorted(by_time.items()))
     return _text(lines)
+
+
+def _session_sets(view: MemberView, kind: str, expiries: Mapping[int, Collection[int]]) -> list[str]:
+    sets = [(when, [_hex(session) for session in sorted(expiries[when])]) for when in sorted(expiries)]
+    return _expiry_sets(view, kind, sets)
 
 
 def _expiry_sets(view: MemberView, kind: str, sets: Iterable[tuple[int, list[str]]]) -> list[str]:

@@ -11,6 +11,7 @@ from quorate.consensus.zab.messages import State, first_zxid
 from quorate.zookeeper.config.member_config import MemberConfig
 from quorate.zookeeper.server import status
 from quorate.zookeeper.server.member import ZooKeeperMember
+from quorate.zookeeper.server.session_tracker import SessionTracker
 from quorate.zookeeper.server.stats import ServerStats
 from quorate.zookeeper.server.status import (
     ConnectionInfo,
@@ -22,6 +23,10 @@ from quorate.zookeeper.server.status import (
     ZxidDigest,
 )
 from quorate.zookeeper.tree.digest import DIGEST_VERSION
+
+
+def _expiries(tracker: SessionTracker) -> dict[int, list[int]]:
+    return {expiry // MILLISECOND: sessions for expiry, sessions in tracker.expiries().items()}
 
 
 class MemberStatus:
@@ -57,7 +62,7 @@ class MemberStatus:
 
     @property
     def serving(self) -> bool:
-        return self._member is not None and self._member.server.serving
+        return self._member is not None and (self._member.server.serving or self._member.server.read_only)
 
     @property
     def role(self) -> Role:
@@ -65,7 +70,7 @@ class MemberStatus:
         if member.peer is None:
             return Role.STANDALONE
         if not member.server.serving:
-            return Role.LOOKING
+            return Role.READ_ONLY if member.server.read_only else Role.LOOKING
         return {State.LEADING: Role.LEADER, State.FOLLOWING: Role.FOLLOWER, State.OBSERVING: Role.OBSERVER}[
             member.role.state
         ]
@@ -180,11 +185,16 @@ class MemberStatus:
     def sessions(self) -> Mapping[int, int]:
         return self.member.server.tree.sessions
 
+    def local_session_expiries(self) -> Mapping[int, Collection[int]] | None:
+        server = self.member.server
+        return _expiries(server.local_sessions) if server.settings.local_sessions else None
+
+    def local_session_count(self) -> int:
+        return len(self.member.server.local_sessions)
+
     def session_expiries(self) -> Mapping[int, Collection[int]] | None:
         tracker = self.member.server.tracker
-        if tracker is None:
-            return None
-        return {expiry // MILLISECOND: sessions for expiry, sessions in tracker.expiries().items()}
+        return None if tracker is None else _expiries(tracker)
 
     def connections(self) -> Sequence[ConnectionInfo]:
         return [

@@ -19,6 +19,7 @@ PEER_STATES = {
     Role.FOLLOWER: "following",
     Role.OBSERVER: "observing",
     Role.LOOKING: "looking",
+    Role.READ_ONLY: "looking",
 }
 
 Number = int | float
@@ -51,7 +52,7 @@ def gauges(view: MemberView) -> list[tuple[str, Number]]:
         ("max_file_descriptor_count", process.max_files),
         ("approximate_data_size", view.data_size()),
         ("open_file_descriptor_count", process.open_files),
-        ("local_sessions", 0),
+        ("local_sessions", view.local_session_count()),
         ("uptime", view.uptime_ms()),
         ("max_latency", stats.max_latency_ms()),
         ("outstanding_tls_handshake", 0),

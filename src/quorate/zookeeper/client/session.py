@@ -75,6 +75,8 @@ class ClientSession:
         self.out: list[bytes] = []
         self.must_close = False
         """True if the connection is unusable and must be closed."""
+        self.accepts_read_only = False
+        """True if the handshake also accepts a server without a quorum, which rejects all writes."""
         self.xid = 0
         """The xid of the latest request."""
         self._watcher = watcher
@@ -154,7 +156,7 @@ class ClientSession:
         self._unset_watches = 0
         self._logins = []
         hello = _CONNECT.pack(0, self.last_zxid, self._requested_timeout_ms, self.id)
-        self.out = [pack_buffer(hello + pack_buffer(self.password) + BOOL.pack(False))]
+        self.out = [pack_buffer(hello + pack_buffer(self.password) + BOOL.pack(self.accepts_read_only))]
 
     def tick(self, now: int) -> int:
         """Send a ping if one is due, or abandon a silent server. Return the time of the next tick."""

@@ -63,6 +63,10 @@ class MemberConfig:
     """The limit per client address; 0 or less means no limit."""
     min_session_timeout: int = -1
     max_session_timeout: int = -1
+    local_sessions_enabled: bool = False
+    """Whether new sessions are local. As in Apache, a standalone server ignores this and the next two settings."""
+    local_sessions_upgrading_enabled: bool = False
+    read_only_mode_enabled: bool = False
     max_buffer: int = 0xFFFFF
     """jute.maxbuffer: the maximum size of a request."""
     global_outstanding_limit: int = 1000

@@ -415,9 +415,7 @@ class _Parser:
                 self.fail_at("datadir.autocreate", f"{folder} does not exist, and datadir.autocreate is false")
         self.at = Setting("", "", self.dynamic_file or self.file)
         config.ensemble = self.checked(self.members.build)
-        read_only = self.seen.get("readonlymode.enabled")
-        if read_only is not None and read_only.value.lower() == "true":
-            config.four_letter_words |= {"isro"}  # read-only clients send it
+        self.finish_local_sessions()
         self.finish_sessions()
         self.finish_members()
         self.finish_client_addresses()
@@ -429,6 +427,18 @@ class _Parser:
     def fail_at(self, key: str, message: str) -> NoReturn:
         self.at = self.seen.get(key, Setting(key, "", self.file))
         self.fail(message)
+
+    def finish_local_sessions(self) -> None:
+        config = self.config
+        if config.read_only_mode_enabled:
+            config.four_letter_words |= {"isro"}  # read-only clients send it
+        if config.standalone or config.local_sessions_enabled:
+            return
+        if config.read_only_mode_enabled:
+            message = "read-only mode serves no client without localSessionsEnabled=true, as in Apache"
+            self.warn(message, self.seen["readonlymode.enabled"])
+        if config.local_sessions_upgrading_enabled:
+            self.ignore("it applies only with localSessionsEnabled=true", self.seen["localSessionsUpgradingEnabled"])
 
     def finish_sessions(self) -> None:
         config = self.config
@@ -761,6 +771,9 @@ _SUPPORTED: dict[str, _Setter] = {
     "maxClientCnxns": _field("max_client_connections", _number(-_INT_MAX)),
     "minSessionTimeout": _field("min_session_timeout", _Parser.session_bound),
     "maxSessionTimeout": _field("max_session_timeout", _Parser.session_bound),
+    "localSessionsEnabled": _field("local_sessions_enabled", _Parser.strict_boolean),
+    "localSessionsUpgradingEnabled": _field("local_sessions_upgrading_enabled", _Parser.strict_boolean),
+    "readonlymode.enabled": _field("read_only_mode_enabled", _Parser.boolean),
     "jute.maxbuffer": _property("max_buffer", 1024),
     "globalOutstandingLimit": _property("global_outstanding_limit", 1),
     "leaderServes": _field("leader_serves", lambda parser, value: parser.yes(value, otherwise=True)),

@@ -14,16 +14,20 @@ class RequestSettings:
         super_digest: The superuser's ``user:base64(sha1("user:password"))``, or None.
         logins: The ways in which clients may authenticate.
         x509_super_user: The certificate subject that bypasses all ACLs.
+        local_sessions: Whether new sessions are local.
+        upgrade_local_sessions: Whether a local session becomes global when it creates an ephemeral node.
     """
 
     __slots__ = (
         "digest_enabled",
         "enforce_quota",
         "extended_types_enabled",
+        "local_sessions",
         "logins",
         "max_buffer",
         "skip_acl",
         "super_digest",
+        "upgrade_local_sessions",
         "x509_super_user",
     )
 
@@ -37,6 +41,8 @@ class RequestSettings:
         skip_acl: bool = False,
         logins: Logins = NO_LOGINS,
         x509_super_user: str | None = None,
+        local_sessions: bool = False,
+        upgrade_local_sessions: bool = False,
     ) -> None:
         self.super_digest = super_digest
         self.extended_types_enabled = extended_types_enabled
@@ -46,3 +52,5 @@ class RequestSettings:
         self.skip_acl = skip_acl
         self.logins = logins
         self.x509_super_user = x509_super_user
+        self.local_sessions = local_sessions
+        self.upgrade_local_sessions = upgrade_local_sessions

@@ -86,9 +86,6 @@ UNSUPPORTED: dict[str, Unsupported] = {
     "multiAddress.reachabilityCheckTimeoutMs": Unsupported(WARN, IN_TURN),
     "observerMasterPort": Unsupported(WARN, "observers connect to the leader; the port is not opened", ("0",)),
     "observerMaster.sizeLimit": Unsupported(WARN, "observers connect to the leader"),
-    "localSessionsEnabled": Unsupported(WARN, "every session is global", OFF),
-    "localSessionsUpgradingEnabled": Unsupported(WARN, "every session is global", OFF),
-    "readonlymode.enabled": Unsupported(WARN, "a member without a quorum refuses clients; isro is enabled", OFF),
     "syncEnabled": Unsupported(WARN, "observers always write their log and snapshots", ON),
     "observer.syncEnabled": Unsupported(WARN, "observers always write their log and snapshots", ON),
     "observer.reconnectDelayMs": Unsupported(

@@ -101,9 +101,10 @@ class Recovered:
 
     ``tail`` holds the transactions logged after ``snapshot_zxid``. They are not applied, and may not be committed.
     ``incomplete`` is true if the disk has lost history or epochs that were durable (see ``watermark``).
+    ``committed`` is the last zxid in ``tail`` that is known to be committed (see ``Store.record_committed``), or 0.
     """
 
-    __slots__ = ("accepted_epoch", "current_epoch", "incomplete", "snapshot_zxid", "tail", "tree")
+    __slots__ = ("accepted_epoch", "committed", "current_epoch", "incomplete", "snapshot_zxid", "tail", "tree")
 
     def __init__(
         self, tree: DataTree, snapshot_zxid: int, tail: list[ZabEntry], accepted_epoch: int, current_epoch: int
@@ -114,6 +115,7 @@ class Recovered:
         self.accepted_epoch = accepted_epoch
         self.current_epoch = current_epoch
         self.incomplete = False
+        self.committed = 0
 
 
 class _Job:
@@ -175,6 +177,7 @@ class Store:
         if watermark is not None:
             watermark.recover(found, settings.log_folder)
             recovered.incomplete = watermark.incomplete
+            recovered.committed = watermark.committed
             if watermark.accepted_epoch > found.accepted_epoch:
                 recovered.accepted_epoch = watermark.accepted_epoch
                 repair = epoch_operations(ACCEPTED_EPOCH, watermark.accepted_epoch)
@@ -206,6 +209,11 @@ class Store:
             self._watermark.flush()
 
     # ---- the watermark
+
+    def record_committed(self, zxid: int) -> None:
+        """Record, with a delay and without an fsync, that the history up to ``zxid`` is committed."""
+        if self._watermark is not None:
+            self._watermark.applied(zxid, self._watermark_written)
 
     def _recording(self, record: Callable[[HistoryWatermark], None], done: Done) -> Done:
         """Return a callback that updates the watermark after a successful write, and then calls ``done``."""

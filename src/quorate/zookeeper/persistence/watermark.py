@@ -4,7 +4,8 @@ Apache's formats cannot reveal three kinds of loss: the end of the log, the end 
 (the next file starts a later epoch), and a change in an epoch file, which has no checksum. The body is:
 
     u64 accepted epoch, u64 current epoch, u8 incomplete, u64 zxid of the newest snapshot received from a leader,
-    then u64 for each of the newest epochs: its last logged zxid
+    then u64 for each of the newest epochs: its last logged zxid,
+    then, for read-only mode only, u64 with the highest bit set: a zxid that is known to be committed
 
 The file is in ``dataDir``, outside ``version-2``, so it also reveals that ``version-2`` was emptied or replaced.
 """
@@ -27,13 +28,21 @@ _HEADER: Final = Struct(">QQ?Q")
 _ZXID: Final = Struct(">Q")
 _EPOCHS: Final = 56
 """The number of epochs whose last zxids fit in the file."""
+_COMMITTED: Final = 1 << 63
+
+
+def _zxids(body: bytes) -> tuple[list[int], int]:
+    """Return the last zxid of each epoch, and the committed zxid or 0."""
+    zxids = [zxid for (zxid,) in _ZXID.iter_unpack(body[_HEADER.size :])]
+    committed = zxids.pop() - _COMMITTED if zxids and zxids[-1] >= _COMMITTED else 0
+    return zxids, committed
 
 
 def check_copy(body: bytes, found: Recovery, folder: str) -> None:
     """Raise CorruptionError if a copy of a member's directory lacks a transaction that the watermark ``body`` names."""
     if not body or found.current_epoch > _HEADER.unpack_from(body)[1]:
         return
-    claimed = {_HEADER.unpack_from(body)[3], *(zxid for (zxid,) in _ZXID.iter_unpack(body[_HEADER.size :]))}
+    claimed = {_HEADER.unpack_from(body)[3], *_zxids(body)[0]}
     missing = {zxid for zxid in claimed if zxid > max(found.snapshot_zxid, 0)} - {entry.zxid for entry in found.tail}
     if missing:
         raise CorruptionError(
@@ -55,6 +64,7 @@ class HistoryWatermark:
     def __init__(self, file: Watermark, voter: bool) -> None:
         self.accepted_epoch = 0
         self.incomplete = False
+        self.committed = 0
         self._file = file
         self._voter = voter
         self._current_epoch = 0
@@ -70,7 +80,10 @@ class HistoryWatermark:
         body = self._file.read()
         if body:
             self.accepted_epoch, self._current_epoch, self.incomplete, self._installed = _HEADER.unpack_from(body)
-            self._ends = [zxid for (zxid,) in _ZXID.iter_unpack(body[_HEADER.size :])]
+            self._ends, committed = _zxids(body)
+            # The log may end before that transaction. A tail of an older epoch may then have been discarded.
+            known = [entry.zxid for entry in found.tail if committed & ~LAST_COUNTER <= entry.zxid <= committed]
+            self.committed = max(known, default=0)
         if found.current_epoch > self._current_epoch:
             # The file is outdated: a crash came before its update, or an Apache server has used the directory since.
             self.incomplete, self._installed, self._ends = False, 0, []
@@ -133,6 +146,12 @@ class HistoryWatermark:
         self._installed = zxid
         self.logged(entries, done)
 
+    def applied(self, zxid: int, done: Done) -> None:
+        """Record that the history up to ``zxid`` is committed."""
+        if zxid > self.committed:
+            self.committed = zxid
+            self._file.advance(self._body, done)
+
     def truncated(self, zxid: int, done: Done) -> None:
         """Record that the log now ends at ``zxid``."""
         self._advance_to([zxid])
@@ -182,4 +201,5 @@ class HistoryWatermark:
 
     def _body(self) -> bytes:
         header = _HEADER.pack(self.accepted_epoch, self._current_epoch, self.incomplete, self._installed)
-        return header + b"".join([_ZXID.pack(zxid) for zxid in self._ends])
+        zxids = [*self._ends, _COMMITTED + self.committed] if self.committed else self._ends
+        return header + b"".join([_ZXID.pack(zxid) for zxid in zxids])

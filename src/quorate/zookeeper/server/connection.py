@@ -38,6 +38,7 @@ from quorate.zookeeper.protocol.session_password import session_password
 from quorate.zookeeper.protocol.txns import CreateSession, Txn
 from quorate.zookeeper.server import login
 from quorate.zookeeper.server.auth import certificate_identities, ip_identity
+from quorate.zookeeper.server.local_sessions import creates_ephemeral
 from quorate.zookeeper.server.reads import LISTS, QUICK, READS, may_take_long
 from quorate.zookeeper.server.responses import reply_body, sync_body
 from quorate.zookeeper.server.session_tracker import SessionTracker
@@ -51,6 +52,7 @@ log = getLogger(__name__)
 _CLOSE_SESSION: Final = int(Op.CLOSE_SESSION)
 _PING: Final = int(Op.PING)
 _SYNC: Final = int(Op.SYNC)
+_EXPIRED: Final = int(Code.SESSION_EXPIRED)
 _MOVED: Final = int(Code.SESSION_MOVED)
 _NO_NODE: Final = int(Code.NO_NODE)
 
@@ -99,11 +101,13 @@ _CONNECTING: Final = 1
 _UNAUTHENTICATED: Final = 2
 _REVALIDATING: Final = 3
 _ESTABLISHED: Final = 4
-_CLOSED: Final = 5
-"""The states that involve authentication.
+_CLOSING: Final = 5
+_CLOSED: Final = 6
+"""The states that involve authentication or a local session.
 
 In _UNAUTHENTICATED, the session is established, but the client must log in before any other request. In _REVALIDATING,
-a client that resumed its session has logged in, and the leader is validating the session.
+a client that resumed its session has logged in, and the leader is validating the session. In _CLOSING, the close
+of a local session waits for earlier writes.
 """
 
 
@@ -135,12 +139,14 @@ class ConnectionServer(ABC):
     arrivals: TimeSlicer
     batch_time: int
     env: Environment
+    epoch_zxid: int
+    local_sessions: SessionTracker
     max_buffer: int
     max_session_timeout: int
     min_session_timeout: int
     now: Callable[[], int]
     outstanding: int
-    serving: bool
+    read_only: bool
     settings: RequestSettings
     stats: ServerStats
     accepts_clients: bool
@@ -214,6 +220,7 @@ class ClientConnection:
         "identities",
         "identity_bytes",
         "last_heard",
+        "local",
         "pending",
         "read_only_aware",
         "secure",
@@ -255,6 +262,8 @@ class ClientConnection:
         self._timer: Timer | None = None
         self.address = ("", 0)
         self.session = 0
+        self.local = False
+        """True while the session is a local session of this member."""
         self.timeout = 0
         """The negotiated session timeout, in ms."""
         self.identities: tuple[Id, ...] = ()
@@ -408,7 +417,7 @@ class ClientConnection:
             self._rest = data
             return
         self._rest = data[4 + size :]
-        if not server.serving or not server.accepts_clients:
+        if not server.accepts_clients:
             server.stats.cnxn_closed_without_zk_server_running += 1
             self.close()
             return
@@ -417,7 +426,12 @@ class ClientConnection:
     def _connect(self, request: ConnectRequest) -> None:
         server = self.server
         server.stats.connection_request_count += 1
-        if request.last_zxid > server.tree.last_zxid:
+        if server.read_only and not self._may_read_only(request):
+            log.debug("refusing the session of %s:%d: it needs a quorum, and this member is read-only", *self.address)
+            self.close()
+            return
+        # An Apache leader reports counter 0 of its epoch until the first transaction, which local sessions never cause.
+        if request.last_zxid > max(server.tree.last_zxid, server.epoch_zxid):
             log.info(
                 "refusing the session of %s:%d: it has seen zxid %#x, but this member is at %#x; it must try another "
                 "member",
@@ -441,11 +455,18 @@ class ClientConnection:
         if request.password != session_password(request.session):
             log.warning("client %s:%d gave a wrong password for session %#x", *self.address, request.session)
             self.established(False)
-        elif login.is_missing(self) and request.session in server.tree.sessions:
+        elif login.is_missing(self) and (self.session in server.tree.sessions or self.session in server.local_sessions):
             self._reattach_deferred = True
             self.established(True)
         else:
             server.reopen_session(self)
+
+    def _may_read_only(self, request: ConnectRequest) -> bool:
+        """Return whether a read-only member may reply. It can neither create nor renew a global session."""
+        server = self.server
+        return (
+            bool(request.read_only) and server.settings.local_sessions and request.session not in server.tree.sessions
+        )
 
     def established(self, valid: bool) -> None:
         """Tell the client whether its session is valid."""
@@ -457,14 +478,14 @@ class ClientConnection:
                 self.close()  # the client learns of the expiry in its next handshake
         if self._state != _CONNECTING:
             return
+        read_only = None if self.read_only_aware is None else self.server.read_only
         if not valid:
-            self._send(encode_expired_response(None if self.read_only_aware is None else False))
+            self._send(encode_expired_response(read_only))
             self.close()
             return
         self._state = _UNAUTHENTICATED if login.is_missing(self) else _ESTABLISHED
         if self._timer is not None and not self._reattach_deferred:
             self._timer.cancel()
-        read_only = None if self.read_only_aware is None else False
         self._send(encode_connect_response(self.timeout, self.session, session_password(self.session), read_only))
         self.server.soon(self._resume)
 
@@ -583,7 +604,7 @@ class ClientConnection:
             else:
                 self._request(xid, op, body, started)
                 if self._state != _ESTABLISHED:
-                    return
+                    break
                 if self.identity_bytes > _LARGE_IDENTITY_BYTES and server.overloaded:
                     break
         else:
@@ -627,6 +648,9 @@ class ClientConnection:
         """Handle a request that cannot be served at once."""
         if op in _WRITES:
             self.server.stats.ops[op] += 1
+            if self.local and (op == _CLOSE_SESSION or self.server.read_only):
+                self._without_leader(xid, op, now)
+                return
             cxid = xid + self._first_cxid & _CXID_MASK if self._first_cxid else xid
             self.pending.append(PendingRequest(xid, cxid, op, body, True, now))
             self.server.submit(self, cxid, op, body)
@@ -638,6 +662,14 @@ class ClientConnection:
             log.warning("client %s:%d session %#x sent unknown request type %d", *self.address, self.session, op)
             self.respond(xid, -1, Code.UNIMPLEMENTED, b"")
             self.close()
+
+    def _without_leader(self, xid: int, op: int, now: int) -> None:
+        """Queue the close of a local session, or a write that read-only mode rejects, like a read."""
+        if op == _CLOSE_SESSION:
+            self.server.local_sessions.remove(self.session)
+            self._state = _CLOSING
+        self.pending.append(PendingRequest(xid, 0, op, b"", False, now))
+        self._drain()
 
     # ---- replies
 
@@ -651,7 +683,8 @@ class ClientConnection:
         if not pending:
             return
         waiting = pending[0]
-        if waiting.cxid != txn.cxid or not waiting.write:
+        # The createSession of an upgrade has cxid 0, which a client may use too.
+        if waiting.cxid != txn.cxid or not waiting.write or type(txn.record) is CreateSession:
             return
         pending.pop(0)
         self.server.outstanding -= 1
@@ -661,6 +694,8 @@ class ClientConnection:
             log.info("session %#x has moved to another member; closing its old connection", self.session)
             self.close()
             return
+        if code == _EXPIRED and self.local and creates_ephemeral(op, waiting.body):
+            code = Code.EPHEMERAL_ON_LOCAL_SESSION  # the leader knows only that the session is not global
         body = b"" if code else reply_body(op, result, txn.record, waiting.body)
         self.respond(waiting.xid, self.server.tree.last_zxid, code, body)
         self._responded += 1
@@ -693,6 +728,11 @@ class ClientConnection:
             waiting = pending.pop(0)
             if waiting.op == _PING:
                 self._reply(waiting.xid, 0, b"")
+            elif waiting.op == _CLOSE_SESSION:
+                self._reply(waiting.xid, 0, b"")
+                self.close()
+            elif waiting.op in _WRITES:
+                self._reply(waiting.xid, Code.NOT_READ_ONLY, b"")
             else:
                 self._read(waiting.xid, waiting.op, waiting.body)
             self._responded += 1

@@ -63,6 +63,7 @@ from quorate.zookeeper.persistence.store import Store
 from quorate.zookeeper.protocol.constants import CONFIG_NODE, Op
 from quorate.zookeeper.protocol.txns import reconfig_data, unpack_proposed
 from quorate.zookeeper.server.membership import MembershipError, MembershipGuard
+from quorate.zookeeper.server.read_only import ReadOnlyMode
 from quorate.zookeeper.server.reconfig import Reconfigurer
 from quorate.zookeeper.server.server import Server
 from quorate.zookeeper.tree.data_tree import DataTree
@@ -137,6 +138,8 @@ class ZooKeeperMember(Driver):
             skip_acl=config.skip_acl,
             logins=config.logins,
             x509_super_user=config.x509_super_user,
+            local_sessions=config.local_sessions_enabled and not config.standalone,
+            upgrade_local_sessions=config.local_sessions_upgrading_enabled,
         )
         self.server = Server(
             env,
@@ -197,6 +200,9 @@ class ZooKeeperMember(Driver):
         self._batching = Batching()
         self._deferred: deque[ServiceEvent] = deque()
         """The events that wait for a later drain, while a learner applies its history before it serves."""
+        self._read_only: ReadOnlyMode | None = None
+        if config.read_only_mode_enabled and not config.standalone:
+            self._read_only = ReadOnlyMode(config.tick_time, recovered.committed)
         self._containers_at = NEVER
         self.last_snapshot: tuple[int, int] | None = None
         """The zxid and wall-clock time (in seconds) of the newest snapshot that this process took."""
@@ -251,6 +257,8 @@ class ZooKeeperMember(Driver):
         events = drained.events if server.serving and not self._deferred else self._next_slice(drained.events)
         if events:
             self._handle_events(events)
+            if self._read_only is not None:
+                self.store.record_committed(server.tree.last_zxid)
         # Skip the check if this drain only has writes, because another drain follows them.
         if (events or not drained.writes) and server.serving and self.store.should_snapshot(server.tree.last_zxid):
             self._snapshot()
@@ -376,13 +384,14 @@ class ZooKeeperMember(Driver):
     # ---- time
 
     def _deadlines(self) -> Iterable[int]:
-        tracker = self.server.tracker
-        expiry = NEVER if tracker is None else tracker.next_expiry()
-        return self.core.deadline(), expiry, self._containers_at, self._batching.deadline
+        read_only = NEVER if self._read_only is None else self._read_only.deadline
+        return self.core.deadline(), self.server.next_expiry(), self._containers_at, self._batching.deadline, read_only
 
     def _tick(self, now: int) -> None:
         self.core.tick(now)
         self.server.expire(now)
+        if self._read_only is not None and self.peer is not None:
+            self._read_only.tick(self.server, self.peer, now)
         if self._containers_at != NEVER and now >= self._containers_at:
             self._containers_at = now + self.config.container_check_interval * MILLISECOND
             if self.core.leading and self.server.reap_containers(self.env.wall_ms()):
@@ -439,6 +448,8 @@ class ZooKeeperMember(Driver):
             self._measure_role(role, now)
         self.role = role
         self.role_since = now
+        if self._read_only is not None:
+            self._read_only.role_changed(server, role.state, now)
         if not role.serving:
             if server.serving:
                 server.stop_serving()

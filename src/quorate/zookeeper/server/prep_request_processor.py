@@ -297,7 +297,9 @@ class PrepRequestProcessor:
             raise RequestError(Code.BAD_ARGUMENTS)
         ephemeral = flags == EPHEMERAL or flags == EPHEMERAL_SEQUENTIAL
         if ephemeral and request.session not in self._tree.sessions and request.session not in self._opening:
-            raise RequestError(Code.SESSION_EXPIRED)
+            # As in Apache, the leader names the cause only to its own clients.
+            own = self._settings.local_sessions and request.origin == 0
+            raise RequestError(Code.EPHEMERAL_ON_LOCAL_SESSION if own else Code.SESSION_EXPIRED)
         slash = path.rfind("/")
         if slash < 0 or "\0" in path:
             raise RequestError(Code.BAD_ARGUMENTS)

@@ -18,8 +18,9 @@ from typing import Final, Protocol
 from quorate.common.environment import Environment
 from quorate.common.fast_bytes import BytesWriter, read_i32_be, read_i64_be, write_i32_be, write_i64_be
 from quorate.common.jute import BOOL, INT, LONG
+from quorate.consensus.contract import NEVER
 from quorate.consensus.zab.configuration import Configuration, parse
-from quorate.consensus.zab.messages import REQUEST, REVALIDATE, SYNC, Service, ZabEntry
+from quorate.consensus.zab.messages import REQUEST, REVALIDATE, SYNC, Service, ZabEntry, first_zxid
 from quorate.errors import RemoteProtocolError
 from quorate.net.time_slicing import TimeSlicer
 from quorate.zookeeper.config.request_settings import RequestSettings
@@ -27,6 +28,7 @@ from quorate.zookeeper.protocol.acl import Id
 from quorate.zookeeper.protocol.constants import Op
 from quorate.zookeeper.protocol.txns import CloseSession, CreateSession, Error, SetData, Txn, unpack_txn
 from quorate.zookeeper.server.connection import ClientConnection, ConnectionServer
+from quorate.zookeeper.server.local_sessions import ClosedSessions, creates_ephemeral
 from quorate.zookeeper.server.prep_request_processor import PrepRequestProcessor
 from quorate.zookeeper.server.reconfig import Reconfigurer
 from quorate.zookeeper.server.request import ServerRequest
@@ -63,6 +65,9 @@ class Replication(Protocol):
 
     @property
     def following(self) -> bool: ...
+
+    @property
+    def epoch(self) -> int: ...
 
     @property
     def next_zxid(self) -> int: ...
@@ -127,9 +132,15 @@ class Server(ConnectionServer):
         self.applied_ms = 0
         """The creation time of the last applied transaction, by the leader's wall clock."""
         self.serving = False
+        self.read_only = False
+        """True while this member serves reads without a quorum. ``serving`` is then false."""
         self.accepts_clients = False
+        self.epoch_zxid = 0
+        """Counter 0 of the last epoch in which this member served. The tree includes that epoch's initial history."""
         self.tracker: SessionTracker | None = None
-        """All sessions and their deadlines, on the leader. It is None on a learner."""
+        """All global sessions and their deadlines, on the leader. It is None on a learner."""
+        self.local_sessions = SessionTracker(tick_ms)
+        self._closed_sessions = ClosedSessions()
         self.outstanding = 0
         """The number of writes from our clients that have no reply yet."""
         self.run_command = run_command
@@ -170,6 +181,7 @@ class Server(ConnectionServer):
         self.tree.watches.fired = self.stats.fired
         self.accepts_clients = clients
         self._preparer = PrepRequestProcessor(self.tree, self.settings, reconfigurer)
+        self.epoch_zxid = first_zxid(core.epoch)
         self._applied_zxid = self.tree.last_zxid
         tracker = self.tracker = SessionTracker(self._tick_ms)
         now = self.env.now()
@@ -182,11 +194,19 @@ class Server(ConnectionServer):
         self._core = core
         self.tree.watches.fired = self.stats.fired
         self.accepts_clients = True
+        self.epoch_zxid = first_zxid(core.epoch)
         self.serving = True
 
+    def serve_read_only(self) -> None:
+        """Start serving reads to local sessions, without a leader."""
+        self.tree.watches.fired = self.stats.fired
+        self.accepts_clients = self.read_only = True
+
     def stop_serving(self) -> None:
-        """Disconnect all clients when no leader is known, so that they try other members. Their sessions stay valid."""
-        self.serving = False
+        """Disconnect all clients when no leader is known, so that they try other members. Local sessions end."""
+        self.serving = self.read_only = self.accepts_clients = False
+        self.local_sessions = SessionTracker(self._tick_ms)
+        self._closed_sessions = ClosedSessions()
         self._core = None
         self._preparer = None
         self.tracker = None
@@ -202,6 +222,7 @@ class Server(ConnectionServer):
     def adopt(self, tree: DataTree) -> None:
         """Replace the tree with the snapshot from the leader."""
         assert not self.serving, "cannot replace the tree while serving"
+        assert not self.read_only, "cannot replace the tree in read-only mode"
         self.tree = tree
 
     # ---- connections
@@ -272,7 +293,9 @@ class Server(ConnectionServer):
     # ---- sessions
 
     def touch(self, connection: ClientConnection) -> None:
-        if self.tracker is None:
+        if connection.local:
+            self.local_sessions.touch(connection.session, connection.timeout, connection.last_heard)
+        elif self.tracker is None:
             self._touched.touch(connection.session, connection.timeout)
         else:
             self.tracker.touch(connection.session, connection.timeout, connection.last_heard)
@@ -295,9 +318,25 @@ class Server(ConnectionServer):
             session = self._ids.next()
         connection.session = session
         self.by_session[session] = connection
-        self._route(
-            ServerRequest(session, 0, _CREATE_SESSION, INT.pack(connection.timeout), connection.identities, LOCAL)
-        )
+        if self.settings.local_sessions:
+            self._attach_local(connection)
+        else:
+            self._create_global(connection)
+
+    def _create_global(self, connection: ClientConnection) -> None:
+        body = INT.pack(connection.timeout)
+        self._route(ServerRequest(connection.session, 0, _CREATE_SESSION, body, connection.identities, LOCAL))
+
+    def _attach_local(self, connection: ClientConnection) -> None:
+        self.local_sessions.add(connection.session, connection.timeout, self.env.now())
+        connection.local = True
+        connection.established(True)
+
+    def _upgrade(self, connection: ClientConnection) -> None:
+        """Make a local session global. The leader gets the createSession before the session's next request."""
+        self.local_sessions.remove(connection.session)
+        connection.local = False
+        self._create_global(connection)
 
     def reopen_session(self, connection: ClientConnection) -> None:
         """Attach a reconnecting client to its session, and close any older connection of that session here."""
@@ -306,6 +345,12 @@ class Server(ConnectionServer):
         if old is not None and old is not connection:
             old.close()
         self.by_session[session] = connection
+        if session in self.local_sessions:
+            self._attach_local(connection)
+            return
+        if self.read_only:
+            connection.established(False)  # a global session was refused in the handshake
+            return
         if self.tracker is not None:
             valid = self.tracker.touch(session, connection.timeout, self.env.now())
             if valid:
@@ -318,8 +363,21 @@ class Server(ConnectionServer):
             self._core.send_to_leader(Service(REVALIDATE, _VALIDATION.pack(session, connection.timeout), zxid=-1))
             self._schedule()
 
+    def next_expiry(self) -> int:
+        """Return the time at which ``expire`` must next be called, or NEVER."""
+        local = self.local_sessions.next_expiry()
+        other = NEVER if self.tracker is None else self.tracker.next_expiry()
+        return other if local == NEVER or (other != NEVER and other < local) else local
+
     def expire(self, now: int) -> None:
-        """Close the expired sessions, on the leader."""
+        """Close the expired local sessions and, on the leader, the expired global ones."""
+        for session in self.local_sessions.expired(now):
+            log.info("local session %#x expired", session)
+            self.stats.stale_sessions_expired += 1
+            self.local_sessions.remove(session)
+            connection = self.by_session.get(session)
+            if connection is not None:
+                connection.close()
         tracker = self.tracker
         if tracker is None:
             return
@@ -336,6 +394,7 @@ class Server(ConnectionServer):
         """
         if self.tracker is not None:
             self.tracker.age(duration, earliest)
+        self.local_sessions.age(duration, earliest)
         self.touch_connected()
 
     def touch_connected(self) -> None:
@@ -347,6 +406,8 @@ class Server(ConnectionServer):
 
     def submit(self, connection: ClientConnection, cxid: int, op: int, body: bytes) -> None:
         self.outstanding += 1
+        if connection.local and self.settings.upgrade_local_sessions and creates_ephemeral(op, body):
+            self._upgrade(connection)
         request = ServerRequest(connection.session, cxid, op, body, connection.identities, LOCAL)
         if self._preparer is None:
             self._route(request)
@@ -421,13 +482,19 @@ class Server(ConnectionServer):
             return
         else:
             code = tracker.check(session, request.origin)
-            if code:
+            if code and not self._is_local(session, tracker):
                 self._propose_txn(Txn(session, request.cxid, core.next_zxid, time, Error(code)))
                 return
         if op == _SYNC:
             core.sync(request.origin, (session, request.cxid))
             return
         self._propose_txn(preparer.prepare(request, core.next_zxid, time))
+
+    def _is_local(self, session: int, tracker: SessionTracker) -> bool:
+        """Return whether a request's session counts as a local session of its member, on the leader."""
+        if not self.settings.local_sessions or session == 0:
+            return False
+        return session not in tracker and session not in self._closed_sessions
 
     def _begin_turn(self) -> int:
         self._schedule()
@@ -513,6 +580,8 @@ class Server(ConnectionServer):
         if type(record) is CloseSession:
             if self.tracker is not None:
                 self.tracker.remove(txn.session)
+                if self.settings.local_sessions:
+                    self._closed_sessions.add(txn.session)
             self._touched.forget(txn.session)
         elif type(record) is CreateSession and self.tracker is not None:
             self.tracker.add(txn.session, record.timeout, self.batch_time)

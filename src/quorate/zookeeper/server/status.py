@@ -134,7 +134,7 @@ class MemberView(Protocol):
 
     @property
     def serving(self) -> bool:
-        """Whether clients are being served. It is False during an election."""
+        """Whether clients are being served. It is False during an election, except in read-only mode."""
 
     @property
     def role(self) -> Role: ...
@@ -211,10 +211,15 @@ class MemberView(Protocol):
     # ---- sessions and connections
 
     def sessions(self) -> Mapping[int, int]:
-        """Return the timeout of every session in the ensemble, by id."""
+        """Return the timeout of every global session in the ensemble, by id."""
+
+    def local_session_expiries(self) -> Mapping[int, Collection[int]] | None:
+        """Return this member's local sessions by their elapsed expiry time, or None if they are not enabled."""
+
+    def local_session_count(self) -> int: ...
 
     def session_expiries(self) -> Mapping[int, Collection[int]] | None:
-        """Return the sessions by their elapsed expiry time, or None on a learner, which does not track it."""
+        """Return the global sessions by their elapsed expiry time, or None on a learner, which does not track it."""
 
     def connections(self) -> Sequence[ConnectionInfo]: ...
 

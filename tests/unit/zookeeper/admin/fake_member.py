@@ -160,6 +160,12 @@ class Member(MemberView):
     def sessions(self) -> Mapping[int, int]:
         return {SECOND: 10000, FIRST: 4000}
 
+    def local_session_expiries(self) -> Mapping[int, Collection[int]] | None:
+        return None
+
+    def local_session_count(self) -> int:
+        return 0
+
     def session_expiries(self) -> Mapping[int, Collection[int]] | None:
         if self._role in (Role.LEADER, Role.STANDALONE):
             return {1830000: {SECOND, FIRST}, 1828000: set()}

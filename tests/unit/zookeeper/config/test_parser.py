@@ -250,6 +250,20 @@ def test_four_letter_words() -> None:
 # The ensemble
 
 
+def test_read_only_mode_and_upgrading_need_local_sessions() -> None:
+    text = "readonlymode.enabled=true\nlocalSessionsUpgradingEnabled=true" + THREE
+    assert warnings_of(text, "1") == [
+        "zoo.cfg:3: read-only mode serves no client without localSessionsEnabled=true, as in Apache",
+        "zoo.cfg:4: localSessionsUpgradingEnabled: has no effect: it applies only with localSessionsEnabled=true",
+    ]
+    config = read(text + "localSessionsEnabled=true", "1")
+    assert config.warnings == []
+    assert config.four_letter_words == {"srvr", "isro"}
+    assert config.local_sessions_enabled
+    assert config.local_sessions_upgrading_enabled
+    assert config.read_only_mode_enabled
+
+
 def test_three_members() -> None:
     config = read(THREE, "2\n")
     assert not config.standalone

@@ -23,7 +23,7 @@ def connected() -> tuple[Clock, Server, ClientConnection, Line]:
     """Connect a client to a follower that never commits."""
     clock = Clock()
     server = Server(clock, 1, RequestSettings(), 2000, (4000, 40_000), 0, 1000, lambda *_: None, lambda: None)
-    server.follow(cast(Replication, SimpleNamespace(following=False)))
+    server.follow(cast(Replication, SimpleNamespace(following=False, epoch=0)))
     client = server.accept()
     line = Line(clock, client)
     client.received(pack_buffer(struct.pack(">iqiq", 0, 0, 30_000, 0) + pack_buffer(bytes(16))))
