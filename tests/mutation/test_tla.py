@@ -254,7 +254,7 @@ SEED = 1
 
 def modelled_options(seed: int) -> dict[str, Any]:
     """Return the seed's options without the faults that the specification omits: disk damage and faulty peers."""
-    options = swarm.complete(seed, None)
+    options = swarm.complete(seed, swarm.GLOBAL_SESSIONS)  # a read-only member commits outside an epoch
     options["enabled"] = [fault for fault in options["enabled"] if fault not in ("wipe", "bit_flip", "liar")]
     return options
 

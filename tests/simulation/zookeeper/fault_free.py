@@ -6,7 +6,7 @@ from quorate.simulation.zookeeper.world import World
 from quorate.verification.history import Operation
 
 
-def quiet(seed: int, members: int) -> World:
+def quiet(seed: int, members: int, **changes: object) -> World:
     options = swarm.complete(
         seed,
         {
@@ -20,6 +20,8 @@ def quiet(seed: int, members: int) -> World:
             "drift_ppm": 0,
             "blind": False,
             "enabled": [],
+            **swarm.GLOBAL_SESSIONS,
+            **changes,
         },
     )
     return World(seed, options, keep_trace=False)

@@ -39,6 +39,13 @@ def test_fixed_seeds_keep_invariants_and_hit_all_probes() -> None:
     assert totals.commits > 20 * FIXED
 
 
+def test_local_sessions_and_read_only_mode_keep_invariants() -> None:
+    totals = passed(
+        "zab", range(1, 7), local_sessions=True, read_only=True, voters=3, tick=2_000_000_000, duration=120_000_000_000
+    )
+    assert "read-only" in totals.probes
+
+
 def test_regression_seeds() -> None:
     found_again("zab")
 

@@ -15,8 +15,8 @@ from quorate.verification.history import NEVER, History
 class Ensemble:
     """Three serving members, with clients that each know one of them."""
 
-    def __init__(self, seed: int) -> None:
-        self.world = quiet(seed, 3)
+    def __init__(self, seed: int, **changes: object) -> None:
+        self.world = quiet(seed, 3, **changes)
         self.history = History(clock=lambda: self.world.scheduler.now)
         for sid in self.world.members:
             self.world.start(sid)

@@ -19,6 +19,7 @@ def draw(seed: int) -> dict[str, Any]:
     stream = RandomStream(seed, "registry")
     return {
         **ensemble.draw(seed),
+        **ensemble.GLOBAL_SESSIONS,
         "tick": 500 * MILLISECOND,
         "duration": _DURATION,
         "nodes": stream.choice((1, 2, 3, 3, 4)),

@@ -15,7 +15,7 @@ from quorate.simulation.zookeeper import requests
 from quorate.verification.history import History, Operation
 from quorate.zookeeper import client
 from quorate.zookeeper.client.requests import Reply, WatchedEvent
-from quorate.zookeeper.protocol.constants import Event, KeeperState
+from quorate.zookeeper.protocol.constants import Code, Event, KeeperState
 
 BACKOFF = 20 * MILLISECOND
 """The typical pause after all servers have been tried."""
@@ -43,6 +43,8 @@ class ZooKeeperClient(client.Client):
         super().__init__(env, servers, self._on_event, timeout_ms=timeout_ms)
         self.servers = stream.shuffled(servers)
         self.history = history
+        self.local_sessions = False
+        """True if the servers create local sessions."""
         self.chunks_received = 0
         self._env = env
         self._stream = stream
@@ -82,7 +84,14 @@ class ZooKeeperClient(client.Client):
     # ---- history
 
     def _replied(self, operation: Operation, reply: Reply) -> None:
-        self.history.end(operation, *requests.completion(operation.name, operation.value, reply))
+        outcome, result = requests.completion(operation.name, operation.value, reply)
+        if (
+            result is not None
+            and self.local_sessions
+            and (operation.name == "close" or reply.code == Code.NOT_READ_ONLY)
+        ):
+            del result["zxid"]  # the member may have replied alone, so this is not the zxid of a transaction
+        self.history.end(operation, outcome, result)
         self._ended(operation)
 
     def _note(self, name: str, key: str | None, value: object, result: object) -> None:

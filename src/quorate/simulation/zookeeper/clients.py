@@ -31,6 +31,10 @@ class ZooKeeperClients:
             self._clients.append(
                 ZooKeeperClient(env, stream, f"c{number}", servers, timeout_ms, self.history, self._ended, resets_xid)
             )
+        read_only = RandomStream(world.seed, "read-only clients")
+        for client in self._clients:
+            client.local_sessions = options["local_sessions"]
+            client.session.accepts_read_only = options["read_only"] and read_only.chance(0.7)
         self._by_name = {f"c{number}": client for number, client in enumerate(self._clients, 1)}
         interval = max(options["duration"] // max(options["requests"], 1), 1)
         watch_stream = RandomStream(world.seed, "watches that stay") if options["lasting_watches"] else None
@@ -42,7 +46,7 @@ class ZooKeeperClients:
         """Pass a completed operation to the checker and the workload. An acknowledged write must never be lost."""
         world = self._world
         if operation.outcome == "ok":
-            if operation.name in WRITES:
+            if operation.name in WRITES and "zxid" in operation.result:
                 world.checker.acknowledged(operation.result["zxid"])
             self._workload.seen(self._by_name[operation.process.partition(".")[0]], operation)
         if world.trace.events is not None:

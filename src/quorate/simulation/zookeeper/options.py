@@ -24,6 +24,9 @@ FAULTS: Final = (
     "liar",
 )
 
+GLOBAL_SESSIONS: Final = {"local_sessions": False, "upgrading": False, "read_only": False}
+"""The options that turn off local sessions and read-only mode."""
+
 
 def draw(seed: int) -> dict[str, Any]:
     stream = RandomStream(seed, "options")
@@ -58,7 +61,13 @@ def draw(seed: int) -> dict[str, Any]:
         "lasting_watches": RandomStream(seed, "addWatch").chance(0.3),
         "schedule": None,
     }
-    return options
+    return options | _draw_sessions(RandomStream(seed, "local sessions"))
+
+
+def _draw_sessions(stream: RandomStream) -> dict[str, bool]:
+    if not stream.chance(0.25):
+        return GLOBAL_SESSIONS
+    return {"local_sessions": True, "upgrading": stream.chance(0.8), "read_only": stream.chance(0.7)}
 
 
 def complete(seed: int, changes: Mapping[str, object] | None) -> dict[str, Any]:
@@ -85,6 +94,8 @@ def smaller(options: Mapping[str, Any]) -> list[tuple[str, dict[str, Any]]]:
     change("no split data", split=0.0)
     change("no batching", batching=0.0)
     change("no persistent watches", lasting_watches=False)
+    change("no read-only mode", read_only=False)
+    change("no local sessions", **GLOBAL_SESSIONS)
     change("honest votes", blind=False)
     change("no quorum-only recovery", core_only=False)
     change("no wait for sessions to expire", expiry=False)

@@ -109,6 +109,9 @@ class Run(run.Run[World]):
             world.members,
         )
         held, expiries, before = clients.sessions(), clients.expiries, clients.chunks_received()
+        local = self.options["local_sessions"]
+        if local:
+            held &= self._sessions()  # local sessions end when their client moves, or at an election
         for end in [end for end in world.network.ends if end.open and end.machine in world.client_machines]:
             world.network.reset(end)
         self._until(
@@ -118,22 +121,36 @@ class Run(run.Run[World]):
             "clients do not reconnect",
             world.members,
         )
+        self._until(
+            lambda: self._local_sessions() <= clients.sessions(),
+            "local sessions without a client do not expire",
+            world.members,
+        )
         leader = world.leader()
         if leader and len(world.members) > 2:
             world.kill(leader, powered=True)
             world.scheduler.after(self.options["tick"], world.start, leader)
         self._until(
-            lambda: self._sessions() == held and clients.idle() and world.converged(world.members),
+            lambda: (
+                self._sessions() | self._local_sessions() == (clients.sessions() if local else held)
+                and clients.idle()
+                and world.converged(world.members)
+            ),
             "sessions without a client do not expire",
             world.members,
         )
-        if not world.failure and (clients.expiries != expiries or clients.sessions() != held):
+        if not world.failure and ((clients.expiries != expiries and not local) or not held <= clients.sessions()):
             world.report_violation("sessions: a client lost its session, though it could have reconnected in time")
 
     def _sessions(self) -> set[int]:
         """Return the sessions that the leader knows."""
         leader = self.world.member(self.world.leader())
         return set() if leader is None else set(leader.server.tree.sessions)
+
+    def _local_sessions(self) -> set[int]:
+        """Return the local sessions of all running members."""
+        members = [member for sid in self.world.members if (member := self.world.member(sid)) is not None]
+        return {session for member in members for session in member.server.local_sessions.timeouts()}
 
     def _until(self, condition: Callable[[], bool], failure: str, members: tuple[int, ...]) -> None:
         def describe() -> str:
@@ -156,7 +173,7 @@ class Run(run.Run[World]):
         world = self.world
         log = [(zxid, unpack_txn(payload)) for zxid, payload in world.checker.log()]
         history = self.clients.history
-        replay = guarantees.Replay(history, log)
+        replay = guarantees.Replay(history, log, self.options["local_sessions"])
         violations = [*guarantees.check(history, replay), *guarantees.differences(replay.tree, self._visible_tree())]
         if violations:
             more = f" (and {len(violations) - 1} more)" if len(violations) > 1 else ""

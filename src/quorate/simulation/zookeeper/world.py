@@ -159,6 +159,7 @@ class _Observer:
         server, core = member.server, member.core
         self._apply = server.apply
         self._adopt = server.adopt
+        self._serve_read_only = server.serve_read_only
         self._propose = core.propose
         self._change_role = member._change_role
         self._send = member._send
@@ -172,6 +173,7 @@ class _Observer:
         for owner, name in (
             (server, "apply"),
             (server, "adopt"),
+            (server, "serve_read_only"),
             (core, "propose"),
             (core, "persisted"),
             (member, "_change_role"),
@@ -199,6 +201,11 @@ class _Observer:
     def adopt(self, tree: DataTree) -> None:
         self._world.checker.adopted(self._sid, tree.last_zxid)
         self._adopt(tree)
+
+    def serve_read_only(self) -> None:
+        self._world.probe("read-only")
+        self._world.note(kinds.ROLE, self._sid, f"read-only at {self._member.server.tree.last_zxid:#x}")
+        self._serve_read_only()
 
     def propose(self, payload: bytes, decoded: object = None) -> int:
         zxid = self._propose(payload, decoded)

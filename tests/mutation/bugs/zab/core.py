@@ -26,6 +26,7 @@ from quorate.consensus.zab.messages import (
 )
 from quorate.consensus.zab.peer import Peer
 from quorate.consensus.zab.replica import StoreAcceptedEpoch, StoreCurrentEpoch, ZabReplica, ZabSettings
+from quorate.simulation.zookeeper.options import GLOBAL_SESSIONS
 from quorate.simulation.zookeeper.run import SIMULATION
 
 _peer = Peer.__init__
@@ -350,6 +351,7 @@ BUGS: Final = (
         "A learner treats its whole log as committed when synchronisation begins.",
         Patch(Learner, "_open", _commit_the_tail),
         issue="ZK-4394",
+        options=GLOBAL_SESSIONS,
     ),
     _bug(
         "delivered-before-uptodate",
@@ -391,7 +393,13 @@ BUGS: Final = (
         "When a leader steps down, its unwritten proposals stay in memory.",
         Patch(Leader, "resign", _leader_resigns_without_writing),
         issue="ZK-2845",
-        options={**SLOW_WRITES, "voters": 3, "enabled": ["reset", "crash", "slow_disk"], "faults": 30},
+        options={
+            **SLOW_WRITES,
+            **GLOBAL_SESSIONS,
+            "voters": 3,
+            "enabled": ["reset", "crash", "slow_disk"],
+            "faults": 30,
+        },
     ),
     _bug(
         "observers-informed-early",

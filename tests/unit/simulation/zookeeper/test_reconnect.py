@@ -12,7 +12,9 @@ from quorate.verification.history import History, Operation
 
 
 def quiet_world(seed: int, **changes: object) -> World:
-    options = swarm.complete(seed, {"enabled": [], "drift_ppm": 0, "blind": False, "batching": 0.0, **changes})
+    options = swarm.complete(
+        seed, {"enabled": [], "drift_ppm": 0, "blind": False, "batching": 0.0, **swarm.GLOBAL_SESSIONS, **changes}
+    )
     return World(seed, options, keep_trace=False)
 
 

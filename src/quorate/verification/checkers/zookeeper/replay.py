@@ -32,7 +32,7 @@ from quorate.zookeeper.protocol.txns import (
 )
 
 _READS = frozenset(("get", "exists", "children"))
-_OF_SESSIONS = (Code.SESSION_EXPIRED, Code.SESSION_MOVED)
+_OF_SESSIONS = (Code.SESSION_EXPIRED, Code.SESSION_MOVED, Code.EPHEMERAL_ON_LOCAL_SESSION)
 _COUNTER = 0xFFFFFFFF
 
 Log = Sequence[tuple[int, Txn]]
@@ -47,7 +47,9 @@ class Replay:
         changes: The changes that can trigger watches.
     """
 
-    def __init__(self, history: History, log: Log) -> None:
+    def __init__(self, history: History, log: Log, local_sessions: bool = False) -> None:
+        """Replay ``log``. With ``local_sessions``, only the owners of ephemeral nodes must be created in it."""
+        self._local_sessions = local_sessions
         self.tree = Tree()
         self.changes = Changes(complete=True)
         self.findings: list[str] = []
@@ -100,8 +102,9 @@ class Replay:
 
     def _sessions_are_committed(self) -> None:
         created = {txn.session for _, txn in self._log if isinstance(txn.record, CreateSession)}
+        owners = {txn.session for _, txn in self._log if _creates_ephemeral(txn.record)}
         for session, process in self._sessions.items():
-            if session not in created:
+            if session not in created and (session in owners or not self._local_sessions):
                 self._find(f"durability: {process} was given session {session:#x}, but the log does not create it")
 
     # ---- Transactions
@@ -129,6 +132,8 @@ class Replay:
         if self._sessions.get(txn.session) != op.process or not (isinstance(txn.record, Error) or _failed(txn.record)):
             return  # It was rejected without a transaction, so the zxid is only the server's last applied one.
         got = op.result["results"] if op.name == "multi" and "results" in op.result else op.result["error"]
+        if self._local_sessions and isinstance(got, list) and any(code in _OF_SESSIONS for code in got):
+            return  # a part of a local session's multi is an ephemeral create
         if got != expected_code and got not in _OF_SESSIONS:
             self._find(f"writes: {describe_op(op)} failed with {got}, but should have returned {expected_code}")
 
@@ -250,6 +255,11 @@ class Replay:
                 continue
             if op.outcome == "ok" and not (op.name == "close" and zxid_of(op) == end):
                 self._find(f"sessions: {describe_op(op)} succeeded, but the session was closed at {end:#x}")
+
+
+def _creates_ephemeral(record: Record) -> bool:
+    parts = record.parts if isinstance(record, Multi) else [record]
+    return any(isinstance(part, Create) and part.ephemeral for part in parts)
 
 
 def _failed(record: Record) -> bool:
