@@ -80,3 +80,8 @@ def replaced(path: Path, content: bytes) -> Path:
     new = path.with_name(f"{path.name}.new")
     new.write_bytes(content)
     return new.replace(path)
+
+
+def java_name(holder: Holder) -> str:
+    """Return the subject of the holder's certificate as Java formats it."""
+    return load_pem_x509_certificate(holder.pem.read_bytes()).subject.rfc4514_string().replace("#", "\\#")

@@ -20,11 +20,13 @@ from quorate.node import config as nodeconfig
 from quorate.node.backup import opened, sync, write
 from quorate.node.config import KvConfig
 from quorate.runtime.disk.file_disk import LOCK_FILE, FileDisk
-from quorate.runtime.disk.secret_files import restrict_umask, switch_to_owner
+from quorate.runtime.disk.secret_files import describe_access_error, restrict_umask, switch_to_owner
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.zookeeper.config import environment as zoocfg
 from quorate.zookeeper.persistence.backup import BackupReader
+from quorate.zookeeper.persistence.snapshot import FUZZY, is_fuzzy, load_unnamed_snapshot
 from quorate.zookeeper.persistence.txn_log import FOLDER
+from quorate.zookeeper.tree.data_tree import DataTree
 
 _PROBE_SECONDS: Final = 2.0
 _NO_DATA: Final = frozenset((LOCK_FILE, "lost+found"))
@@ -36,14 +38,14 @@ def restore(service: str, file: str, backup: str, restored: int) -> str:
     Args:
         service: ``zookeeper`` or ``kv``.
         file: The new member's configuration file.
-        backup: The directory that holds the backup.
+        backup: The directory that holds the backup. For ZooKeeper it may also be a snapshot file.
         restored: How often this backup or a later one has been restored before.
 
     Raises:
         UsageError: The backup is incomplete, the data directory is not empty, or a member is running.
         QuorateError: The backup cannot be read or the data cannot be written.
     """
-    if not os.path.isdir(backup):
+    if not os.path.isdir(backup) and not (service == "zookeeper" and os.path.isfile(backup)):
         raise UsageError(f"{backup} is not a folder, expected a backup")
     restrict_umask()
     return (_zookeeper if service == "zookeeper" else _kv)(file, backup, restored + 1)
@@ -95,6 +97,28 @@ def _zookeeper(file: str, backup: str, times: int) -> str:
     for folder in (config.data_dir, config.data_log_dir):
         _require_empty(os.path.join(folder, FOLDER), ())
     _require_stopped([address for server in config.ensemble.servers for address in server.election_addresses])
+    if os.path.isdir(backup):
+        tree, warning = _read_folder(backup), ""
+    else:
+        tree = _read_snapshot(backup)
+        warning = f"; warning: {FUZZY}" if is_fuzzy(tree) else ""
+    for _ in range(times):
+        tree.renew()
+    with _atomic_folder(config.data_dir, FOLDER) as folder:
+        write(folder, tree)
+    summary = f"{config.data_dir}: {len(tree.nodes)} znodes; the ensemble continues after zxid {tree.last_zxid:#x}"
+    return summary + warning
+
+
+def _read_snapshot(path: str) -> DataTree:
+    try:
+        with open(path, "rb") as file:
+            return load_unnamed_snapshot(file.read(), path)
+    except OSError as error:
+        raise UsageError(f"{path}: {describe_access_error(path, error)}") from None
+
+
+def _read_folder(backup: str) -> DataTree:
     if not os.path.isdir(os.path.join(backup, FOLDER)):
         raise UsageError(f"{backup} has no folder {FOLDER}, expected a backup of an ensemble")
     with opened(backup) as disk:
@@ -104,11 +128,7 @@ def _zookeeper(file: str, backup: str, times: int) -> str:
         files.check_complete()
         tree = files.tree()
     assert tree is not None
-    for _ in range(times):
-        tree.renew()
-    with _atomic_folder(config.data_dir, FOLDER) as folder:
-        write(folder, tree)
-    return f"{config.data_dir}: {len(tree.nodes)} znodes; the ensemble continues after zxid {tree.last_zxid:#x}"
+    return tree
 
 
 def _kv(file: str, backup: str, times: int) -> str:

@@ -14,9 +14,10 @@ from quorate.common.histogram import Histogram
 from quorate.consensus.watermark import Watermark
 from quorate.consensus.zab.configuration import WILDCARD
 from quorate.errors import UsageError
-from quorate.net.http.message import Router
+from quorate.net.http.message import OversizeHandler, Router
 from quorate.net.http.origin_check import OriginCheck
 from quorate.net.http.server import HttpServer
+from quorate.net.http.server_state import MAX_UNHANDLED_BYTES
 from quorate.node import open_ports as exposure
 from quorate.node.open_ports import OpenPort
 from quorate.runtime import loop
@@ -35,6 +36,7 @@ from quorate.zookeeper.admin.commands import AdminCommands
 from quorate.zookeeper.admin.four_letter_words import execute
 from quorate.zookeeper.admin.member_status import MemberStatus
 from quorate.zookeeper.admin.metrics import MetricsEndpoint
+from quorate.zookeeper.admin.privileged_commands import RESTORE_MAX_BYTES, PrivilegedCommands
 from quorate.zookeeper.config.dynamic_files import FALLBACK_ACTIVE, DynamicFiles
 from quorate.zookeeper.config.member_config import MemberConfig
 from quorate.zookeeper.persistence.purge import Purger
@@ -114,6 +116,8 @@ class MemberProcess:
         self._purger = Purger(log_disk, data_disk, env, config.purge_snapshots_kept, config.purge_interval)
         log_disk.syncs = _SyncTimes(self.member.server.stats)
         self._pauses = _Pauses(env, self.member.server.stats.jvm_pause_time_ms)
+        commands = AdminCommands(report, config.admin_command_url)
+        self._commands = PrivilegedCommands(self.member, commands)
         try:
             self.member.start()
             self._purger.start()
@@ -124,11 +128,10 @@ class MemberProcess:
             )
             origin_check = OriginCheck(address.host for address in named if address is not None)
             if config.admin_enabled:
-                commands = AdminCommands(report, config.admin_command_url)
                 host, port = config.admin_address.bind_host, config.admin_address.port
-                self._serve_http(
-                    self._admin, host, port, origin_check.protect_monitoring(host, commands, commands.changes)
-                )
+                router = origin_check.protect_monitoring(host, self._commands, commands.changes)
+                upload_bytes = RESTORE_MAX_BYTES if config.admin_privileged and config.standalone else 0
+                self._serve_http(self._admin, host, port, router, self._commands.check_oversize, upload_bytes)
             if config.metrics_address is not None:
                 host, port = config.metrics_address.bind_host, config.metrics_address.port
                 self._serve_http(env, host, port, origin_check.protect_monitoring(host, MetricsEndpoint(report)))
@@ -218,9 +221,23 @@ class MemberProcess:
         self._disks.append(disk)
         return DynamicFiles(disk, config, path)
 
-    def _serve_http(self, env: AsyncioEnvironment, host: str, port: int, router: Router) -> None:
+    def _serve_http(
+        self,
+        env: AsyncioEnvironment,
+        host: str,
+        port: int,
+        router: Router,
+        on_oversize: OversizeHandler | None = None,
+        upload_bytes: int = 0,
+    ) -> None:
         idle = self._config.admin_idle_timeout
-        server = HttpServer(env, router, idle_ms=idle if idle > 0 else _FOR_EVER_MS)
+        server = HttpServer(
+            env,
+            router,
+            on_oversize=on_oversize,
+            max_unhandled=MAX_UNHANDLED_BYTES + upload_bytes,
+            idle_ms=idle if idle > 0 else _FOR_EVER_MS,
+        )
         self._listeners.append(env.listen(host, port, server.accept))
 
     def _fail(self, reason: str) -> None:
@@ -233,6 +250,7 @@ class MemberProcess:
         # A process that embeds the member may start another one. This one's tree must not stay in memory.
         self._env.advancing[:] = [age for age in self._env.advancing if age != self.member.age]
         self._env.advanced[:] = [advanced for advanced in self._env.advanced if advanced != self._advanced]
+        self._commands.stop()
         self._purger.stop()
         self._pauses.stop()
         self.member.stop()
@@ -258,7 +276,8 @@ def open_ports(config: MemberConfig) -> Iterator[OpenPort]:
             yield OpenPort(host, port, "impersonate a member", f"quorum.auth.serverRequireSasl or {by_tls}")
     if config.admin_enabled and not (config.admin_https and config.admin_client_auth):
         host, port = config.admin_address
-        yield OpenPort(host, port, "see settings and sessions", "admin.serverAddress=127.0.0.1")
+        privileges = ", and copy or replace all data if the ACL of / allows it," if config.admin_privileged else ""
+        yield OpenPort(host, port, f"see settings and sessions{privileges}", "admin.serverAddress=127.0.0.1")
     if config.metrics_address is not None:
         host, port = config.metrics_address
         yield OpenPort(host, port, "read metrics", "metricsProvider.httpHost=127.0.0.1")

@@ -22,8 +22,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     kv.add_argument("config", metavar="FILE.toml", help="the new member's configuration file")
     for sub in (zookeeper, kv):
         output.add_argument(sub)
+        snapshot = ", or a file from the admin server's snapshot command" if sub is zookeeper else ""
         sub.add_argument(
-            "backup", metavar="BACKUP", help="a folder created by `quorate backup`, or a copy of a data folder"
+            "backup", metavar="BACKUP", help=f"a folder from `quorate backup`, or a copy of a data folder{snapshot}"
         )
         sub.add_argument(
             "--restored",

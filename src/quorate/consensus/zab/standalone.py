@@ -11,7 +11,18 @@ from quorate.consensus.zab.configuration import Configuration
 from quorate.consensus.zab.history import History
 from quorate.consensus.zab.messages import Message, Service, State, ZabEntry, epoch_of
 from quorate.consensus.zab.peer import ZabOutput
-from quorate.consensus.zab.replica import Append, RoleChange, ServiceEvent, Synced, WriteRequest, write_state
+from quorate.consensus.zab.replica import (
+    Adopt,
+    Append,
+    InstallSnapshot,
+    RoleChange,
+    ServiceEvent,
+    StoreAcceptedEpoch,
+    StoreCurrentEpoch,
+    Synced,
+    WriteRequest,
+    write_state,
+)
 from quorate.errors import LocalProtocolError
 
 
@@ -47,6 +58,26 @@ class Standalone:
             self._events.extend(self.history.commit(self.history.last))
             self._events.append(RoleChange(State.LEADING, 0, self.epoch, True))
             self.leading = True
+
+    def replace(self, zxid: int, snapshot: object) -> None:
+        """Replace the history with ``snapshot``, the state as of ``zxid``, which must be in a later epoch.
+
+        Serving stops until the snapshot is durable. Uncommitted proposals are never acknowledged.
+        """
+        epoch, token = epoch_of(zxid), self.outbox.token
+        assert epoch > self.epoch, "a restored state must not reuse zxids"
+        self.leading = False
+        self.reason = "a snapshot is being restored"
+        self.history = self.history.replacement(zxid)
+        self.next_zxid = zxid + 1
+        self._proposed, self._logged, self._syncs = [], [], []
+        # In this order, recovery accepts every prefix of the writes.
+        self._writes += (
+            StoreAcceptedEpoch(epoch, token()),
+            InstallSnapshot(zxid, snapshot, [], token()),
+            StoreCurrentEpoch(epoch, token()),
+        )
+        self._events += (RoleChange(State.LOOKING, -1, 0, False), Adopt(zxid, snapshot))
 
     def tick(self, now: int) -> None:
         """Do nothing: a standalone core has no timeouts."""

@@ -142,7 +142,7 @@ class HttpConnection:
             from quorate.net.http.parser import RequestParser
 
             assert self._connection is not None, "received data without a connection"
-            self._parser = RequestParser(self._connection.peer, self._server.max_body, self._server.on_oversize)
+            self._parser = RequestParser(self._connection, self._server.max_body, self._server.on_oversize)
         self._parser.feed(data)
         if self._pending is not None or self._turn:
             self._stop_reading()
@@ -268,7 +268,9 @@ class HttpConnection:
                 method = "GET" if self._without_body else head.method
                 body = data[head.end : end] if head.body else b""
                 data = data[end:]
-                self._handle(Request(method, head.path, head.query, head.headers, body, connection.peer))
+                self._handle(
+                    Request(method, head.path, head.query, head.headers, body, connection.peer, connection.certificate)
+                )
                 if data and server.slicer.full():
                     self._postpone(data)
                     return b""

@@ -28,10 +28,11 @@ class Request:
         path: The percent-decoded path, without the query.
         query: The query parameters, in order.
         headers: The headers by lower-case name.
+        certificate: The client's verified TLS certificate (DER), or empty.
         authorizer: The client's permissions. Only routers that check ACLs set this attribute.
     """
 
-    __slots__ = ("_first", "authorizer", "body", "headers", "method", "path", "peer", "query")
+    __slots__ = ("_first", "authorizer", "body", "certificate", "headers", "method", "path", "peer", "query")
     authorizer: Any
 
     def __init__(
@@ -42,6 +43,7 @@ class Request:
         headers: dict[str, str],
         body: bytes,
         peer: tuple[str, int],
+        certificate: bytes = b"",
     ) -> None:
         self.method = method
         self.path = path
@@ -50,10 +52,11 @@ class Request:
         self.headers = headers
         self.body = body
         self.peer = peer
+        self.certificate = certificate
 
     def with_query(self, query: list[tuple[str, str]]) -> "Request":
         """Return a copy of the request with another query."""
-        other = Request(self.method, self.path, query, self.headers, self.body, self.peer)
+        other = Request(self.method, self.path, query, self.headers, self.body, self.peer, self.certificate)
         other.authorizer = self.authorizer
         return other
 

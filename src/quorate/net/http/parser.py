@@ -4,6 +4,7 @@ from enum import Enum, auto
 
 import h11
 
+from quorate.common.environment import Connection
 from quorate.net.http.fast_parser import target
 from quorate.net.http.message import OversizeHandler, Request, Response, error_response
 
@@ -39,10 +40,10 @@ class RequestParser:
     It rejects a body of more than ``max_body`` bytes unless ``on_oversize`` accepts it.
     """
 
-    __slots__ = ("_body", "_chunks", "_h11", "_max_body", "_on_oversize", "_peer", "_request")
+    __slots__ = ("_body", "_chunks", "_connection", "_h11", "_max_body", "_on_oversize", "_request")
 
-    def __init__(self, peer: tuple[str, int], max_body: int, on_oversize: OversizeHandler | None) -> None:
-        self._peer = peer
+    def __init__(self, connection: Connection, max_body: int, on_oversize: OversizeHandler | None) -> None:
+        self._connection = connection
         self._max_body = max_body
         self._on_oversize = on_oversize
         self._h11 = h11.Connection(h11.SERVER, max_incomplete_event_size=MAX_HEADER_BYTES)
@@ -91,7 +92,7 @@ class RequestParser:
             elif isinstance(event, h11.EndOfMessage):
                 assert self._request is not None, "end of a body without a request"
                 body, self._body = bytes(self._body), bytearray()
-                return _decode(self._request, body, self._peer)
+                return _decode(self._request, body, self._connection)
             else:
                 return Pause.MORE
 
@@ -119,7 +120,7 @@ class RequestParser:
             413, f"request body too large: expected at most {self._max_body} bytes"
         )
         if self._on_oversize is not None:
-            rejection = self._on_oversize(_decode(self._request, b"", self._peer), size)
+            rejection = self._on_oversize(_decode(self._request, b"", self._connection), size)
         if rejection is not None:
             raise InvalidRequestError(rejection, sending=not self._h11.they_are_waiting_for_100_continue)
 
@@ -146,7 +147,7 @@ class RequestParser:
         return True
 
 
-def _decode(request: h11.Request, body: bytes, peer: tuple[str, int]) -> Request:
+def _decode(request: h11.Request, body: bytes, connection: Connection) -> Request:
     """Convert an h11 request. Raises InvalidRequestError if the target is not a UTF-8 path."""
     method = request.method.decode("ascii")
     if not request.target.startswith(b"/"):
@@ -160,4 +161,6 @@ def _decode(request: h11.Request, body: bytes, peer: tuple[str, int]) -> Request
     for name, value in request.headers:
         key, text = name.decode("ascii"), value.decode("latin-1")
         headers[key] = f"{headers[key]}, {text}" if key in headers else text
-    return Request("GET" if method == "HEAD" else method, path, query, headers, body, peer)
+    return Request(
+        "GET" if method == "HEAD" else method, path, query, headers, body, connection.peer, connection.certificate
+    )

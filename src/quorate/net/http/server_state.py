@@ -28,6 +28,7 @@ class ServerState:
     Args:
         max_body: The maximum size of a request body in bytes.
         larger: May accept individual bodies that exceed ``max_body``.
+        max_unhandled: The budget in bytes of all connections for incomplete bodies and queued requests.
         max_connections: The connection limit. No single address can use all of it.
     """
 
@@ -45,6 +46,7 @@ class ServerState:
         "limiter",
         "max_body",
         "max_connections",
+        "max_unhandled",
         "on_oversize",
         "router",
         "slicer",
@@ -58,6 +60,7 @@ class ServerState:
         *,
         max_body: int = MAX_BODY_BYTES,
         on_oversize: OversizeHandler | None = None,
+        max_unhandled: int = MAX_UNHANDLED_BYTES,
         idle_ms: int = IDLE_MS,
         max_connections: int = 256,
         backlog: Backlog | None = None,
@@ -69,6 +72,7 @@ class ServerState:
         self._watchdog = Watchdog(environment, lambda: [partial(self._fail, pending) for pending in self.waiting])
         self.max_body = max_body
         self.on_oversize = on_oversize
+        self.max_unhandled = max_unhandled
         self.idle = idle_ms * MILLISECOND
         self.max_connections = max_connections
         self.connections = 0
@@ -104,5 +108,5 @@ class ServerState:
             return
         self._unhandled_bytes += size - unhandled.get(connection, 0)
         unhandled[connection] = size
-        while self._unhandled_bytes > MAX_UNHANDLED_BYTES:
-            next(iter(unhandled)).evict(MAX_UNHANDLED_BYTES)
+        while self._unhandled_bytes > self.max_unhandled:
+            next(iter(unhandled)).evict(self.max_unhandled)

@@ -1,7 +1,7 @@
 """The AdminServer's commands: the data of the four-letter words, as JSON over HTTP (server/admin/Commands.java).
 
-As in Apache ZooKeeper 3.8, errors have status 200 and an ``error`` field, and commands that change state use GET. The
-field names are also those of 3.8. ``/metrics`` is served on the same port.
+As in Apache ZooKeeper 3.10, errors have status 200 and an ``error`` field, and commands that change state use GET. The
+field names are also Apache's. ``/metrics`` is served on the same port. ``privileged_commands`` has the other commands.
 """
 
 from collections.abc import Callable
@@ -14,6 +14,8 @@ from quorate.zookeeper.server.stats import MILLISECONDS, OPERATIONS, BufferStats
 from quorate.zookeeper.server.status import VERSION, ConnectionInfo, EnsembleMember, MemberView, Role
 
 COMMAND_URL = "/commands"
+PRIVILEGED_METHODS = {"restore": "POST", "shed_connections": "POST", "snapshot": "GET"}
+"""The HTTP method of each command that needs authorization."""
 
 Arguments = Callable[[str], str | None]
 """A function that returns the value of a query parameter, or None if it is absent."""
@@ -62,11 +64,17 @@ class AdminCommands:
 
     def changes(self, request: Request) -> bool:
         """Return whether the request is for a command that changes state."""
-        name = request.path[len(self._url) + 1 :]
-        return _ALIASES.get(name, name) in _MUTATING_COMMANDS
+        name = self.command_name(request)
+        return name in _MUTATING_COMMANDS or PRIVILEGED_METHODS.get(name) == "POST"
+
+    def command_name(self, request: Request) -> str:
+        """Return the primary name of the requested command, or an empty string if the path is not a command's."""
+        name = request.path[len(self._url) + 1 :] if request.path.startswith(self._url + "/") else ""
+        return _ALIASES.get(name, name)
 
     def _index(self) -> str:
-        return "".join([f'<a href="{self._url}/{name}">{name}</a>\n<br/>\n' for name in sorted(COMMANDS)])
+        names = sorted([*COMMANDS, *PRIVILEGED_METHODS])
+        return "".join([f'<a href="{self._url}/{name}">{name}</a>\n<br/>\n' for name in names])
 
 
 # ---- the server
@@ -432,6 +440,9 @@ _ALIASES = {
     "mntr": "monitor",
     "obsr": "observers",
     "orst": "observer_connection_stat_reset",
+    "rest": "restore",
+    "shed": "shed_connections",
+    "snap": "snapshot",
     "srst": "stat_reset",
     "srvr": "server_stats",
     "stat": "stats",

@@ -1,6 +1,6 @@
 """The four-letter words: a client sends four bytes in place of a frame length, gets text, and is disconnected.
 
-Programs parse the output, so the layouts are those of Apache ZooKeeper 3.8 (server/command). Lists that Apache prints
+Programs parse the output, so the layouts are those of Apache ZooKeeper 3.10 (server/command). Lists that Apache prints
 in hash order are sorted here.
 """
 

@@ -1,13 +1,14 @@
 """The typed configuration of one member, which ``parser`` reads from Apache ZooKeeper's zoo.cfg.
 
 Times are in milliseconds unless the name says ticks, and sizes are in bytes. The defaults are those of Apache ZooKeeper
-3.8 (QuorumPeerConfig.java and the server's system properties).
+3.10 (QuorumPeerConfig.java and the server's system properties).
 """
 
 from dataclasses import dataclass, field
 
 from quorate.consensus.zab.configuration import WILDCARD, Address, Configuration, ServerSpec
 from quorate.security.tls_settings import TlsSettings
+from quorate.zookeeper.config.request_settings import CONTAINER_NEVER_USED_MS, MULTI_READ_MAX_BYTES, MULTI_READ_MAX_OPS
 from quorate.zookeeper.config.sasl import NO_LOGINS, Logins
 from quorate.zookeeper.persistence.compression import PLAIN
 
@@ -96,8 +97,17 @@ class MemberConfig:
     super_digest: str | None = None
     """The digest identity (``super:hash``) that bypasses all ACLs."""
     container_check_interval: int = 60_000
+    container_never_used_ms: int = CONTAINER_NEVER_USED_MS
+    multi_read_max_ops: int = MULTI_READ_MAX_OPS
+    multi_read_max_bytes: int = MULTI_READ_MAX_BYTES
 
     admin_enabled: bool = True
+    admin_privileged: bool = False
+    """Whether admin.enableServer is set to true. As in 3.10, the privileged commands are never on by default."""
+    admin_snapshot: bool = True
+    admin_restore: bool = True
+    admin_rate_limit: int | None = None
+    """The minimum interval between two snapshot commands or two restore commands. None means their defaults."""
     admin_address: Address = _DEFAULT_ADMIN_ADDRESS
     admin_https: bool = False
     """Whether the admin server accepts only HTTPS, using ``members_tls``."""

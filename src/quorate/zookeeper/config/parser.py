@@ -1,6 +1,6 @@
 """Parses Apache ZooKeeper's configuration file, zoo.cfg, into a :class:`MemberConfig`.
 
-The syntax, units, defaults and validation are those of Apache ZooKeeper 3.8 (QuorumPeerConfig.java,
+The syntax, units, defaults and validation are those of Apache ZooKeeper 3.10 (QuorumPeerConfig.java,
 QuorumPeer.QuorumServer). A member starts with every file that Apache starts with, unless that would be unsafe. Each key
 is in one of three classes:
 
@@ -307,12 +307,6 @@ class _Parser:
             self.warn(f"{self.at.key} is {value!r}, which Apache takes as false, as does Quorate")
         return value.lower() == "true"
 
-    def unless_false(self, value: str) -> bool:
-        """Parse a switch that only ``false`` turns off."""
-        if value.lower() not in ("true", "false"):
-            self.warn(f"{self.at.key} is {value!r}, which Apache takes as true, as does Quorate")
-        return value.lower() != "false"
-
     def yes(self, value: str, otherwise: bool) -> bool:
         """Parse a ``yes`` or ``no`` property. Any other value means ``otherwise``."""
         if value not in ("yes", "no"):
@@ -382,6 +376,9 @@ class _Parser:
         """Parse a session timeout in milliseconds; -1 selects the default."""
         timeout = self.integer(value, -_INT_MAX)
         return timeout if timeout == -1 else self.at_least(timeout, 0)
+
+    def set_admin_enabled(self, value: str) -> None:
+        self.config.admin_enabled = self.config.admin_privileged = self.boolean(value)
 
     def set_admin_port(self, value: str) -> None:
         number = decode_int(value)
@@ -797,7 +794,13 @@ _SUPPORTED: dict[str, _Setter] = {
     "skipACL": _field("skip_acl", lambda parser, value: parser.yes(value, otherwise=False)),
     "DigestAuthenticationProvider.superDigest": _Parser.set_super_digest,
     "znode.container.checkIntervalMs": _property("container_check_interval", 1),
-    "admin.enableServer": _field("admin_enabled", _Parser.unless_false),
+    "znode.container.maxNeverUsedIntervalMs": _property("container_never_used_ms", 0, _LONG_MAX),
+    "multiRead.maxOps": _property("multi_read_max_ops", -_INT_MAX),
+    "multiRead.maxResponseBytes": _property("multi_read_max_bytes", -_LONG_MAX, _LONG_MAX),
+    "admin.enableServer": _Parser.set_admin_enabled,
+    "admin.snapshot.enabled": _field("admin_snapshot", _Parser.boolean),
+    "admin.restore.enabled": _field("admin_restore", _Parser.boolean),
+    "admin.rateLimiterIntervalInMS": _property("admin_rate_limit", 0, read=parse_int),
     "admin.forceHttps": _field("admin_https", _Parser.boolean),
     "admin.portUnification": _field("admin_port_unification", _Parser.boolean),
     "admin.needClientAuth": _field("admin_client_auth", _Parser.boolean),

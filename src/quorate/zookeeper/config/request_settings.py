@@ -4,6 +4,9 @@ from quorate.zookeeper.config.sasl import NO_LOGINS, Logins
 
 MAX_BUFFER = 0xFFFFF
 """The default of jute.maxbuffer, in bytes."""
+MULTI_READ_MAX_OPS = 1000
+MULTI_READ_MAX_BYTES = 64 << 20
+CONTAINER_NEVER_USED_MS = 300_000
 
 
 class RequestSettings:
@@ -16,15 +19,21 @@ class RequestSettings:
         x509_super_user: The certificate subject that bypasses all ACLs.
         local_sessions: Whether new sessions are local.
         upgrade_local_sessions: Whether a local session becomes global when it creates an ephemeral node.
+        multi_read_max_ops: The most reads in a multiRead; 0 or less means no limit.
+        multi_read_max_bytes: The most bytes of data and names in its response; 0 or less means no limit.
+        container_never_used_ms: The age at which a container that never had a child is removed; 0 means never.
     """
 
     __slots__ = (
+        "container_never_used_ms",
         "digest_enabled",
         "enforce_quota",
         "extended_types_enabled",
         "local_sessions",
         "logins",
         "max_buffer",
+        "multi_read_max_bytes",
+        "multi_read_max_ops",
         "skip_acl",
         "super_digest",
         "upgrade_local_sessions",
@@ -43,6 +52,9 @@ class RequestSettings:
         x509_super_user: str | None = None,
         local_sessions: bool = False,
         upgrade_local_sessions: bool = False,
+        multi_read_max_ops: int = MULTI_READ_MAX_OPS,
+        multi_read_max_bytes: int = MULTI_READ_MAX_BYTES,
+        container_never_used_ms: int = CONTAINER_NEVER_USED_MS,
     ) -> None:
         self.super_digest = super_digest
         self.extended_types_enabled = extended_types_enabled
@@ -54,3 +66,6 @@ class RequestSettings:
         self.x509_super_user = x509_super_user
         self.local_sessions = local_sessions
         self.upgrade_local_sessions = upgrade_local_sessions
+        self.multi_read_max_ops = multi_read_max_ops
+        self.multi_read_max_bytes = multi_read_max_bytes
+        self.container_never_used_ms = container_never_used_ms

@@ -1,7 +1,7 @@
 """The zoo.cfg keys that Apache ZooKeeper knows and Quorate does not support.
 
 Apache turns every key that its parser does not know into the Java property ``zookeeper.<key>``. So this list covers
-both QuorumPeerConfig.parseProperties and every property that the server reads (3.8, 3.9 and master). Keys are listed
+both QuorumPeerConfig.parseProperties and every property that the server reads (3.8, 3.9 and 3.10). Keys are listed
 without the prefix, and both spellings are accepted.
 
 With a ``WARN`` key, the member starts and says what happens instead. Such a key tunes or adds an optional feature, or a
@@ -61,6 +61,7 @@ UNSUPPORTED: dict[str, Unsupported] = {
     "kerberos.removeRealmFromPrincipal": Unsupported(WARN, KERBEROS, OFF),
     "kerberos.canonicalizeHostNames": Unsupported(WARN, KERBEROS, OFF),
     "kerberos.minReLoginTimeMs": Unsupported(WARN, KERBEROS),
+    "kerberos.shutdownTimeoutMs": Unsupported(WARN, KERBEROS),
     "kinit": Unsupported(WARN, KERBEROS),
     # keys that guides mention but no server reads
     "jaasLoginRenew": Unsupported(WARN, NEVER_READ),
@@ -178,15 +179,11 @@ UNSUPPORTED: dict[str, Unsupported] = {
     "closeSessionTxn.enabled": Unsupported(WARN, "closing a session always names its ephemerals", ON),
     "emulate353TTLNodes": Unsupported(WARN, "TTL nodes of 3.5.3 are read as ephemerals", OFF),
     "znode.container.maxPerMinute": Unsupported(WARN, "empty containers are removed as they are found"),
-    "znode.container.maxNeverUsedIntervalMs": Unsupported(WARN, "containers that never had a child stay", ("0",)),
-    "serializeLastProcessedZxid.enabled": Unsupported(WARN, "snapshots are written as 3.8 writes them", OFF),
+    "serializeLastProcessedZxid.enabled": Unsupported(WARN, "snapshots always record their last zxid", ON),
     "txnLogSizeLimitInKb": Unsupported(WARN, "a log file ends with a snapshot (snapCount, snapSizeLimitInKb)", ("-1",)),
     "db.autocreate": Unsupported(REFUSE, "a member with an empty data folder would vote as if it had lost nothing", ON),
     # monitoring
     "admin.httpVersion": Unsupported(WARN, "the admin server speaks HTTP/1.1", ("11",)),
-    "admin.rateLimiterIntervalInMS": Unsupported(WARN, "the admin server takes and restores no snapshots"),
-    "admin.snapshot.enabled": Unsupported(WARN, "use `quorate backup` instead of the admin server", OFF),
-    "admin.restore.enabled": Unsupported(WARN, "use `quorate restore` instead of the admin server", OFF),
     "jvm.pause.monitor": Unsupported(WARN, PAUSES, ON),
     "jvm.pause.sleep.time.ms": Unsupported(WARN, PAUSES, ("500",)),
     "jvm.pause.warn-threshold.ms": Unsupported(WARN, PAUSES),

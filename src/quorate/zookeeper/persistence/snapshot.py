@@ -21,7 +21,7 @@ from zlib import adler32, crc32
 
 from quorate.common.jute import INT, LONG
 from quorate.errors import CorruptionError, RemoteProtocolError
-from quorate.zookeeper.persistence.compression import PLAIN, decompress
+from quorate.zookeeper.persistence.compression import GZIP, PLAIN, SNAPPY, decompress, has_magic
 from quorate.zookeeper.protocol.acl import OPEN_ACL, Acl, AclEntry, intern_acl, pack_acl
 from quorate.zookeeper.tree.data_node import DataNode
 from quorate.zookeeper.tree.data_tree import DataTree
@@ -49,6 +49,12 @@ _OPEN_KEY: Final = -1
 """The number that stands for the open ACL without a table entry."""
 _DENY_ALL_ACL: Final[Acl] = intern_acl((AclEntry(0, "world", "anyone"),))
 """The ACL that denies everything. A node has it if the snapshot lacks its own ACL, until replay sets that."""
+
+FUZZY: Final = (
+    "the snapshot does not match its own digest, because the tree changed while it was written: writes from that time "
+    "may be missing or incomplete"
+)
+"""The warning about a snapshot that is restored without the log that would make it exact."""
 
 _NAME = re.compile(r"(?:.*/)?(?:installed\.[0-9a-f]+\.)?snapshot\.([0-9a-fA-F]{1,16})(\.gz|\.snappy)?\Z")
 
@@ -467,6 +473,30 @@ def load_snapshot_file(data: bytes | Iterable[bytes], name: str, max_record: int
     if match is None:
         raise CorruptionError(name, 0, "the name of a snapshot is snapshot.<zxid>, with .gz or .snappy if compressed")
     pieces = decompress(iter((data,)) if isinstance(data, bytes) else iter(data), match[2] or PLAIN, name)
+    return _load(pieces, name, int(match[1], 16), max_record)[0]
+
+
+def load_unnamed_snapshot(data: bytes, shown: str) -> DataTree:
+    """Load a snapshot file, such as a download from the admin server, whose contents must give zxid and compression.
+
+    ``shown`` names it in messages. Raises CorruptionError.
+    """
+    compression = next((extension for extension in (GZIP, SNAPPY) if has_magic(data, extension)), PLAIN)
+    pieces = (data[at : at + CHUNK_BYTES] for at in range(0, len(data), CHUNK_BYTES))
+    tree, recorded = _load(decompress(pieces, compression, shown), shown, 0, MAX_RECORD)
+    # Releases before 3.9 do not record the zxid.
+    tree.last_zxid = max(recorded, max(max(node.mzxid, node.pzxid) for node in tree.nodes.values()))
+    return tree
+
+
+def is_fuzzy(tree: DataTree) -> bool:
+    """Return whether a tree that was just loaded differs from the digest in its file, if the file has one."""
+    zxid, digest = tree.snapshot_digest or (0, 0)
+    return zxid > 0 and digest != tree.digest
+
+
+def _load(pieces: Iterator[bytes], name: str, zxid: int, max_record: int) -> tuple[DataTree, int]:
+    """Return the tree as of ``zxid`` from a file's decompressed contents, and the zxid recorded there, or 0."""
     parser = SnapshotParser(max_record)
     check = 1
     header = end = b""
@@ -498,13 +528,15 @@ def load_snapshot_file(data: bytes | Iterable[bytes], name: str, max_record: int
         damage = CorruptionError if end == SEAL_END else IncompleteSnapshotError
         raise damage(name, len(header) + parser.position, "the file ends within the tree")
     tree = parser.tree
-    tree.last_zxid = int(match[1], 16)
-    _read_tail(tree, parser.leftover, pieces, check, name, _HEADER.size + parser.position)
-    return tree
+    tree.last_zxid = zxid
+    return tree, _read_tail(tree, parser.leftover, pieces, check, name, _HEADER.size + parser.position)
 
 
-def _read_tail(tree: DataTree, tail: bytes, pieces: Iterator[bytes], check: int, name: str, offset: int) -> None:
-    """Verify the data after the stream, at ``offset`` in the file. ``check`` is the checksum of all earlier bytes."""
+def _read_tail(tree: DataTree, tail: bytes, pieces: Iterator[bytes], check: int, name: str, offset: int) -> int:
+    """Verify the data after the stream, at ``offset`` in the file, and return the last zxid that it records, or 0.
+
+    ``check`` is the checksum of all earlier bytes.
+    """
     seal, longest = _SEAL.size, 3 * _SEAL.size + _DIGEST.size + LONG.size
     while len(tail) <= longest:
         piece = next(pieces, None)
@@ -529,9 +561,10 @@ def _read_tail(tree: DataTree, tail: bytes, pieces: Iterator[bytes], check: int,
                 offset + end - seal,
                 f"the stored checksum is {value:#x}, but the computed checksum is {expected:#x}",
             )
+    last = 0
     if with_zxid:
         at = len(tail) - seal - LONG.size
-        last: int = LONG.unpack_from(tail, at)[0]
+        last = LONG.unpack_from(tail, at)[0]
         if last < tree.last_zxid:
             raise CorruptionError(
                 name, offset + at, f"it holds the state as of zxid {last:#x}, but its name says {tree.last_zxid:#x}"
@@ -541,3 +574,4 @@ def _read_tail(tree: DataTree, tail: bytes, pieces: Iterator[bytes], check: int,
         if version == DIGEST_VERSION and zxid >= tree.last_zxid:
             # An older digest predates the snapshot, and cannot verify what follows.
             tree.snapshot_digest = (zxid, digest)
+    return last

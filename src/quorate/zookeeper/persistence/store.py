@@ -35,7 +35,7 @@ from quorate.zookeeper.persistence.recovery import (
 from quorate.zookeeper.persistence.snapshot import size_of, snapshot_file
 from quorate.zookeeper.persistence.snapshot_install import PREFIX, Installation
 from quorate.zookeeper.persistence.snapshot_writer import TURN_BYTES, SnapshotWriter
-from quorate.zookeeper.persistence.txn_log import FOLDER, SNAPSHOT_PREFIX, TxnLog, cut_after
+from quorate.zookeeper.persistence.txn_log import FOLDER, SNAPSHOT_PREFIX, TxnLog, cut_after, zxid_of
 from quorate.zookeeper.persistence.watermark import HistoryWatermark
 from quorate.zookeeper.tree.data_tree import DataTree
 
@@ -377,6 +377,15 @@ class Store:
     def snapshotting(self) -> bool:
         return self._writer is not None
 
+    def check_room(self, tree: DataTree) -> None:
+        """Raise StorageError unless the disk has room for two snapshots of ``tree``."""
+        size, room = size_of(tree), self._data_disk.free_bytes()
+        if room < 2 * size:
+            raise StorageError(
+                f"{self._settings.data_folder}{FOLDER}: no snapshot is written: it takes {size} bytes, and the disk "
+                f"has {room} left, expected {2 * size}"
+            )
+
     def take_snapshot(self, tree: DataTree, done: Done) -> None:
         """Write a snapshot of ``tree`` in small slices, while the tree keeps changing.
 
@@ -389,12 +398,10 @@ class Store:
             self._end_later(done, self._error)
             return
         self._reset_due()
-        size, room = size_of(tree), self._data_disk.free_bytes()
-        if room < 2 * size:
-            problem = (
-                f"no snapshot is written: it takes {size} bytes, and the disk has {room} left, expected {2 * size}"
-            )
-            self._end_later(done, StorageError(f"{self._settings.data_folder}{FOLDER}: {problem}"))
+        try:
+            self.check_room(tree)
+        except StorageError as error:
+            self._end_later(done, error)
             return
         self._txn_log.roll()
         started_at = self._env.now()
@@ -472,6 +479,12 @@ class Store:
     def log_size(self) -> int:
         """Return the bytes in the log directory, including preallocated space."""
         return _folder_size(self._log_disk)
+
+    def snapshot_size(self) -> int:
+        """Return the bytes of the newest snapshot."""
+        disk = self._data_disk
+        names = [name for name in disk.list(FOLDER) if zxid_of(name, SNAPSHOT_PREFIX) == self.snapshot_zxid]
+        return max([disk.size(f"{FOLDER}/{name}") for name in names], default=0)
 
     def data_size(self) -> int:
         """Return the bytes in the data directory, which may be the same as the log directory."""

@@ -226,6 +226,7 @@ class ClientConnection:
         "secure",
         "server",
         "session",
+        "settings",
         "skip_acl",
         "stats",
         "timeout",
@@ -277,6 +278,7 @@ class ClientConnection:
         """
         self.acceptor: DigestServer | None = None
         """The server side of the client's SASL login."""
+        self.settings = server.settings
         self.skip_acl = server.settings.skip_acl
         self.stats = ConnectionStats()
         self.established_ms = 0
@@ -447,6 +449,7 @@ class ClientConnection:
         assert self._connection is not None
         self._connection.pause_reading()
         if request.session == 0:
+            server.stats.ops[Op.CREATE_SESSION] += 1
             server.create_session(self)
             return
         server.stats.connection_revalidate_count += 1
@@ -585,6 +588,7 @@ class ClientConnection:
                     if self._paused or self._yield_if_due():
                         break
             elif op == _PING and not pending:
+                ops[op] += 1
                 out.append(_pack_reply(16, xid, tree.last_zxid, 0))
                 self._out_bytes += 20
                 responded += 1
@@ -657,10 +661,12 @@ class ClientConnection:
         elif op in login.LOGINS:
             login.log_in(self, xid, op, body)
         elif op == _PING or op in READS:
+            self.server.stats.ops[op] += 1
             self.pending.append(PendingRequest(xid, 0, op, body, False, now))
         else:
             log.warning("client %s:%d session %#x sent unknown request type %d", *self.address, self.session, op)
-            self.respond(xid, -1, Code.UNIMPLEMENTED, b"")
+            if op != Op.DELETE_CONTAINER:  # Apache does not respond to this internal request.
+                self.respond(xid, -1, Code.UNIMPLEMENTED, b"")
             self.close()
 
     def _without_leader(self, xid: int, op: int, now: int) -> None:

@@ -140,6 +140,9 @@ class ZooKeeperMember(Driver):
             x509_super_user=config.x509_super_user,
             local_sessions=config.local_sessions_enabled and not config.standalone,
             upgrade_local_sessions=config.local_sessions_upgrading_enabled,
+            multi_read_max_ops=config.multi_read_max_ops,
+            multi_read_max_bytes=config.multi_read_max_bytes,
+            container_never_used_ms=config.container_never_used_ms,
         )
         self.server = Server(
             env,

@@ -28,6 +28,7 @@ from quorate.zookeeper.protocol.constants import (
     PERSISTENT_SEQUENTIAL,
     PERSISTENT_SEQUENTIAL_WITH_TTL,
     PERSISTENT_WITH_TTL,
+    QUOTA_ROOT,
     READ,
     TTL_OWNER_MASK,
     WRITE,
@@ -69,7 +70,7 @@ from quorate.zookeeper.tree.data_tree import DataTree
 from quorate.zookeeper.tree.digest import node_digest
 from quorate.zookeeper.tree.outstanding_changes import ChangeRecord, change_of, copy_change
 from quorate.zookeeper.tree.permissions import permitted
-from quorate.zookeeper.tree.quota import exceeds
+from quorate.zookeeper.tree.quota import exceeds, is_valid_write
 
 # Plain ints, because looking up an enum member costs more than the comparison.
 _OP_CHECK: Final = int(Op.CHECK)
@@ -243,6 +244,8 @@ class PrepRequestProcessor:
             raise RequestError(Code.NO_NODE if valid_path(path) else Code.BAD_ARGUMENTS)
         if change.acl is not OPEN_ACL:
             self._require(change.acl, WRITE, request)
+        if path.startswith(QUOTA_ROOT) and not is_valid_write(path, data):
+            raise RequestError(Code.BAD_ARGUMENTS)
         if self._quotas:
             old = change.data
             self._check_quota(path, (0 if data is None else len(data)) - (0 if old is None else len(old)), 0)
@@ -322,6 +325,8 @@ class PrepRequestProcessor:
             raise RequestError(Code.NODE_EXISTS)
         if parent.owner != 0 and self._is_session(parent.owner):
             raise RequestError(Code.NO_CHILDREN_FOR_EPHEMERALS)
+        if path.startswith(QUOTA_ROOT) and not is_valid_write(path, data):
+            raise RequestError(Code.BAD_ARGUMENTS)
         if self._quotas:
             self._check_quota(path, 0 if data is None else len(data), 1)
         owner = 0

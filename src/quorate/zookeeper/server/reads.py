@@ -16,6 +16,7 @@ from typing import Final, Protocol
 from quorate.common.fast_bytes import read_i32_be
 from quorate.common.jute import INT, Reader, pack_string
 from quorate.errors import RemoteProtocolError
+from quorate.zookeeper.config.request_settings import RequestSettings
 from quorate.zookeeper.protocol.acl import OPEN_ACL, Acl, pack_acl
 from quorate.zookeeper.protocol.constants import ADMIN, READ, Code, Event, Op, WatcherType
 from quorate.zookeeper.protocol.requests import RequestError, read_int, read_multi_read, read_path
@@ -23,7 +24,7 @@ from quorate.zookeeper.server.auth import mask_acl, user_name
 from quorate.zookeeper.tree.data_node import DataNode
 from quorate.zookeeper.tree.data_tree import DataTree
 from quorate.zookeeper.tree.permissions import permitted
-from quorate.zookeeper.tree.watches import NO_ZXID, Watcher, event_frame
+from quorate.zookeeper.tree.watches import NO_ZXID, Watcher, event_frame, may_watch
 
 _pack_int: Final = INT.pack
 _RESULT: Final = Struct(">i?i")
@@ -31,17 +32,15 @@ _RESULT: Final = Struct(">i?i")
 _WATCHER_TYPES = frozenset(WatcherType)
 _TRIMMED = "".join(map(chr, range(0x21)))
 """The characters that Java's String.trim removes."""
-MULTI_READ_MAX: Final = 64 << 20
-"""The maximum bytes of data and names in a multiRead reply. A 1 MB request can name one node 40,000 times."""
 PERSISTENT_MODE: Final = 0
 RECURSIVE_MODE: Final = 1
 _END_OF_RESULTS = _RESULT.pack(-1, True, -1)
 
 
 class ReadClient(Watcher, Protocol):
-    """The client that reads, and that receives the events of its watches. With ``skip_acl``, ACLs do not apply."""
+    """The client that reads, and that receives the events of its watches."""
 
-    skip_acl: bool
+    settings: RequestSettings
 
 
 Read = Callable[[DataTree, bytes, ReadClient], bytes | None]
@@ -268,6 +267,11 @@ def _path_list(reader: Reader) -> list[str]:
     return paths
 
 
+def _report_missed(node: DataNode, path: str, event: int, client: ReadClient) -> None:
+    if may_watch(node.acl, client):
+        client.notify(event_frame(path, event, NO_ZXID))
+
+
 def _restore_watches(tree: DataTree, body: bytes, client: ReadClient, kinds: int) -> bytes:
     """Restore a reconnecting client's watches, and trigger those that it missed since its last zxid."""
     try:
@@ -283,12 +287,12 @@ def _restore_watches(tree: DataTree, body: bytes, client: ReadClient, kinds: int
         if node is None:
             client.notify(event_frame(path, Event.DELETED, NO_ZXID))
         elif node.mzxid > seen:
-            client.notify(event_frame(path, Event.DATA_CHANGED, NO_ZXID))
+            _report_missed(node, path, Event.DATA_CHANGED, client)
         else:
             watches.add_data(path, client)
     for path in lists[1]:
         if path in nodes:
-            client.notify(event_frame(path, Event.CREATED, NO_ZXID))
+            _report_missed(nodes[path], path, Event.CREATED, client)
         else:
             watches.add_data(path, client)
     for path in lists[2]:
@@ -296,7 +300,7 @@ def _restore_watches(tree: DataTree, body: bytes, client: ReadClient, kinds: int
         if node is None:
             client.notify(event_frame(path, Event.DELETED, NO_ZXID))
         elif node.pzxid > seen:
-            client.notify(event_frame(path, Event.CHILDREN_CHANGED, NO_ZXID))
+            _report_missed(node, path, Event.CHILDREN_CHANGED, client)
         else:
             watches.add_child(path, client)
     if kinds == 5:
@@ -331,11 +335,12 @@ def _multi_read(tree: DataTree, body: bytes, client: ReadClient) -> bytes:
         reads = read_multi_read(body)
     except struct.error:
         raise RequestError(Code.MARSHALLING_ERROR) from None
+    settings = client.settings
+    if 0 < settings.multi_read_max_ops < len(reads):
+        raise RequestError(Code.BAD_ARGUMENTS)
     parts: list[bytes] = []
     size = 0
     for op, path in reads:
-        if size > MULTI_READ_MAX:
-            raise RequestError(Code.BAD_ARGUMENTS)
         try:
             node = _readable(tree, path, client)
             code: int = Code.NO_NODE
@@ -347,7 +352,7 @@ def _multi_read(tree: DataTree, body: bytes, client: ReadClient) -> bytes:
         parts.append(_RESULT.pack(op, False, 0))
         if op == Op.GET_CHILDREN:
             children = _children(node)
-            size += len(children)
+            size += len(children) - INT.size
             parts.append(children)
         else:
             data = node.data
@@ -357,6 +362,8 @@ def _multi_read(tree: DataTree, body: bytes, client: ReadClient) -> bytes:
                 size += len(data)
                 parts += (_pack_int(len(data)), data)
             parts.append(node.stat())
+        if 0 < settings.multi_read_max_bytes < size:
+            raise RequestError(Code.BAD_ARGUMENTS)
     parts.append(_END_OF_RESULTS)
     return b"".join(parts)
 

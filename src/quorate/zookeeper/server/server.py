@@ -179,6 +179,7 @@ class Server(ConnectionServer):
         """
         self._core = core
         self.tree.watches.fired = self.stats.fired
+        self.tree.ttl_counts = self.stats.ttl_counts
         self.accepts_clients = clients
         self._preparer = PrepRequestProcessor(self.tree, self.settings, reconfigurer)
         self.epoch_zxid = first_zxid(core.epoch)
@@ -193,6 +194,7 @@ class Server(ConnectionServer):
         """Start serving as a follower or an observer."""
         self._core = core
         self.tree.watches.fired = self.stats.fired
+        self.tree.ttl_counts = self.stats.ttl_counts
         self.accepts_clients = True
         self.epoch_zxid = first_zxid(core.epoch)
         self.serving = True
@@ -633,7 +635,7 @@ class Server(ConnectionServer):
     # ---- the leader's ContainerManager
 
     def reap_containers(self, wall_ms: int) -> bool:
-        """Propose the deletion of empty containers that once had a child, and of expired TTL nodes without children.
+        """Propose the deletion of empty containers that had a child or are old, and of empty, expired TTL nodes.
 
         Returns:
             True if some are left. The next call continues with those.
@@ -654,5 +656,5 @@ class Server(ConnectionServer):
         if node is None or node.children:
             return False
         if path in tree.containers:
-            return node.cversion > 0
+            return node.cversion > 0 or 0 < self.settings.container_never_used_ms < wall_ms - node.mtime
         return path in tree.ttl_nodes and wall_ms - node.mtime > node.owner & ((1 << 40) - 1)

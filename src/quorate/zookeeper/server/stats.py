@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from quorate.common.histogram import Histogram
 from quorate.zookeeper.protocol.constants import Event, Op
+from quorate.zookeeper.tree.data_tree import TtlCounts
 
 MILLISECONDS = 1e-6
 """The number of milliseconds in a nanosecond."""
@@ -76,10 +77,13 @@ COUNTERS = (
     "proposal_count",
     "request_throttle_wait_count",
     "response_bytes",
+    "restore_error_count",
+    "restore_rate_limited_count",
     "revalidate_count",
     "sessionless_connections_expired",
     "snap_count",
     "snapshot_error_count",
+    "snapshot_rate_limited_count",
     "stale_replies",
     "stale_sessions_expired",
     "unsuccessful_handshake",
@@ -127,6 +131,7 @@ LATENCIES = (
     "quorum_ack_latency",
     "read_commitproc_time_ms",
     "read_final_proc_time_ms",
+    "restore_time",
     "snapshottime",
     "sync_process_time",
     "unavailable_time",
@@ -192,6 +197,7 @@ class ServerStats:
         "packets_received",
         "packets_sent",
         "proposal_size",
+        "ttl_counts",
     )
 
     def __init__(self) -> None:
@@ -204,6 +210,7 @@ class ServerStats:
         """The number of requests of each type, indexed by ``zookeeper.protocol.constants.Op``."""
         self.client_response_size = BufferStats()
         self.proposal_size = BufferStats()
+        self.ttl_counts = TtlCounts()
 
         self.bytes_received_count = 0
         self.cnxn_closed_without_zk_server_running = 0
@@ -221,10 +228,13 @@ class ServerStats:
         self.proposal_count = 0
         self.request_throttle_wait_count = 0
         self.response_bytes = 0
+        self.restore_error_count = 0
+        self.restore_rate_limited_count = 0
         self.revalidate_count = 0
         self.sessionless_connections_expired = 0
         self.snap_count = 0
         self.snapshot_error_count = 0
+        self.snapshot_rate_limited_count = 0
         self.stale_replies = 0
         self.stale_sessions_expired = 0
         self.unsuccessful_handshake = 0
@@ -247,6 +257,7 @@ class ServerStats:
         self.quorum_ack_latency = Histogram()
         self.read_commitproc_time_ms = Histogram()
         self.read_final_proc_time_ms = Histogram()
+        self.restore_time = Histogram()
         self.snapshottime = Histogram()
         self.sync_process_time = Histogram()
         self.unavailable_time = Histogram()
@@ -289,6 +300,7 @@ class ServerStats:
         self.ops[:] = [0] * OPS
         self.client_response_size.reset()
         self.proposal_size.reset()
+        self.ttl_counts.created = self.ttl_counts.deleted = 0
 
     # ---- reading
 
@@ -308,6 +320,8 @@ class ServerStats:
             ("prep_processor_request_queued", self.proposal_count),
             ("request_commit_queued", self.commit_commit_proc_req_queued.total),
             ("sync_processor_request_queued", self.sync_processor_batch_size.total),
+            ("ttl_node_created_count", self.ttl_counts.created),
+            ("ttl_node_deleted_count", self.ttl_counts.deleted),
         ]
         return counted + [(name, 0) for name in UNUSED_COUNTERS]
 

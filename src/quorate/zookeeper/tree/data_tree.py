@@ -113,6 +113,15 @@ def is_ttl_owner(owner: int) -> bool:
     return TTL_OWNER_MASK <= owner <= TTL_OWNER_MASK + MAX_TTL
 
 
+class TtlCounts:
+    """The numbers of TTL nodes that transactions have created and deleted."""
+
+    __slots__ = ("created", "deleted")
+
+    def __init__(self) -> None:
+        self.created = self.deleted = 0
+
+
 class DataTree:
     """The znodes and sessions. ``nodes`` is keyed by path, starts with ``/``, and has parents before children."""
 
@@ -128,6 +137,7 @@ class DataTree:
         "nodes",
         "sessions",
         "snapshot_digest",
+        "ttl_counts",
         "ttl_nodes",
         "watches",
     )
@@ -141,6 +151,7 @@ class DataTree:
         """The ephemeral paths of each session that has any."""
         self.containers: set[str] = set()
         self.ttl_nodes: set[str] = set()
+        self.ttl_counts = TtlCounts()
         self.last_zxid = 0
         self.digest = 0
         self.digest_log: deque[tuple[int, int]] = deque(maxlen=DIGEST_LOG_LIMIT)
@@ -290,6 +301,7 @@ class DataTree:
             owner = CONTAINER_OWNER
         elif op == _CREATE_TTL:
             owner = TTL_OWNER_MASK | record.ttl
+            self.ttl_counts.created += 1
         else:
             owner = 0
         acl = record.acl
@@ -483,6 +495,7 @@ class DataTree:
             self.containers.discard(path)
         elif is_ttl_owner(owner):
             self.ttl_nodes.discard(path)
+            self.ttl_counts.deleted += 1
         else:
             paths = self.ephemerals.get(owner)
             if paths is not None:

@@ -6,7 +6,7 @@ else to that of its deepest ancestor that has one.
 
 Both nodes hold text such as ``count=1,bytes=2``, or with hard limits
 ``count=-1,bytes=-1=;byteHardLimit=2;countHardLimit=1``; -1 means no limit. Only hard limits are enforced, and only with
-``enforceQuota``. Any client with write permission can change these nodes, and malformed text means no limit.
+``enforceQuota``. Malformed text is rejected in writes. Older releases stored it, and it then means no limit.
 """
 
 import re
@@ -33,6 +33,24 @@ def parse_stats(data: bytes | None) -> dict[str, int]:
         if match is not None:
             stats[match[1]] = int(match[2] or -1)
     return stats
+
+
+def is_valid_write(path: str, data: bytes | None) -> bool:
+    """Return whether a client may write ``data`` to ``path`` (PrepRequestProcessor.validateQuotaData, since 3.10).
+
+    A limits or stats node must belong to a path other than the root, and hold only well-formed pairs.
+    """
+    if not path.startswith(_PREFIX) or not path.endswith(("/" + LIMITS, "/" + STATS)):
+        return True
+    if data is None or path.rindex("/") == len(QUOTA_ROOT):
+        return False
+    text = data.decode("utf-8", "replace").rstrip(",;")
+    return not text or all(map(_is_valid_pair, _SEPARATORS.split(text)))
+
+
+def _is_valid_pair(pair: str) -> bool:
+    match = _PAIR.match(pair)
+    return match is not None and "=" in pair.rstrip("=") and -(1 << 63) <= int(match[2] or 0) < 1 << 63
 
 
 def format_stats(stats: dict[str, int]) -> bytes:

@@ -49,11 +49,18 @@ class Watcher(Protocol):
 
     session: int
     identities: tuple[Id, ...]
+    skip_acl: bool
+    """Whether ACLs do not apply (skipACL)."""
 
     def notify(self, frame: bytes) -> None:
         """Queue a shared frame for the client. The call may remove watches, but must not change the tree."""
 
     def __hash__(self) -> int: ...
+
+
+def may_watch(acl: Acl, watcher: Watcher) -> bool:
+    """Return whether the watcher may get the events of a node with this ACL."""
+    return permitted(acl, READ, watcher.identities) or watcher.skip_acl
 
 
 def event_frame(path: str, event: int, zxid: int) -> bytes:
@@ -226,7 +233,7 @@ class WatchManager:
                 watcher.notify(frame)
         else:
             for watcher in recipients:
-                if permitted(acl, READ, watcher.identities):
+                if may_watch(acl, watcher):
                     watcher.notify(frame)
 
     def _add_recursive_above(self, path: str, recipients: dict[Watcher, int]) -> None:

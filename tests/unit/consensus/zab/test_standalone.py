@@ -5,7 +5,15 @@ from tests.unit.consensus.zab.harness import Solo, entries, zxid
 
 from quorate.consensus.contract import NEVER
 from quorate.consensus.zab.messages import REQUEST, Ping, Service, State, ZabEntry
-from quorate.consensus.zab.replica import Append, RoleChange, StoreAcceptedEpoch, StoreCurrentEpoch, Synced
+from quorate.consensus.zab.replica import (
+    Adopt,
+    Append,
+    InstallSnapshot,
+    RoleChange,
+    StoreAcceptedEpoch,
+    StoreCurrentEpoch,
+    Synced,
+)
 from quorate.consensus.zab.standalone import Standalone
 from quorate.errors import LocalProtocolError
 
@@ -34,6 +42,23 @@ def test_recovered_entries_are_not_served_until_durable() -> None:
     core.persisted(recovered)
     assert zxids([*core.drain().events]) == [1, 2]
     assert core.leading
+
+
+def test_a_replacement_is_served_only_when_durable_and_commits_no_old_proposal() -> None:
+    core = Standalone(0, [], 10)
+    core.start(0)
+    core.propose(b"logged")
+    (append,) = core.drain().writes
+    core.propose(b"waiting")
+    core.replace(zxid(7, 0), "tree")
+    drained = core.drain()
+    assert [type(write) for write in drained.writes] == [StoreAcceptedEpoch, InstallSnapshot, StoreCurrentEpoch]
+    assert drained.events == [RoleChange(State.LOOKING, -1, 0, False), Adopt(zxid(7, 0), "tree")]
+    for write in (append, *drained.writes):
+        assert (core.leading, core.drain().events) == (False, [])
+        core.persisted(write.token)
+    assert core.drain().events == [RoleChange(State.LEADING, 0, 7, True)]
+    assert core.propose(b"new") == zxid(7, 1)
 
 
 def test_nothing_is_committed_before_it_is_durable() -> None:

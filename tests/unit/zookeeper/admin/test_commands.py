@@ -8,10 +8,10 @@ from tests.unit.zookeeper.admin.fake_member import FIRST, SECOND, WALL, Member
 
 from quorate import __version__
 from quorate.net.http.message import Request, Response
-from quorate.zookeeper.admin.commands import COMMANDS, AdminCommands, run
+from quorate.zookeeper.admin.commands import COMMANDS, PRIVILEGED_METHODS, AdminCommands, run
 from quorate.zookeeper.server.status import Phase, Role
 
-VERSION = f"3.8.0-quorate-{__version__}, built on 11/23/2026 00:00 UTC"
+VERSION = f"3.10.0-quorate-{__version__}, built on 11/23/2026 00:00 UTC"
 SIZES = {"last_buffer_size": -1, "min_buffer_size": -1, "max_buffer_size": -1}
 
 
@@ -303,7 +303,7 @@ def test_the_index_links_every_command() -> None:
         response = http(Member(), path)
         assert response.content_type == "text/html; charset=utf-8"
         assert response.body.decode().startswith('<a href="/commands/configuration">configuration</a>\n<br/>\n')
-        assert response.body.count(b"<a href=") == len(COMMANDS) == 26
+        assert response.body.count(b"<a href=") == len(COMMANDS) + len(PRIVILEGED_METHODS) == 29
 
 
 def test_other_paths_and_methods() -> None:

@@ -16,7 +16,7 @@ from quorate.zookeeper.server.status import Phase, Role
 TESTDATA = Path(__file__).parent / "testdata"
 
 EVERY = frozenset([word.decode() for word in FOUR_LETTER_WORDS])
-VERSION = f"3.8.0-quorate-{__version__}, built on 11/23/2026 00:00 UTC"
+VERSION = f"3.10.0-quorate-{__version__}, built on 11/23/2026 00:00 UTC"
 NOT_SERVING = "This ZooKeeper instance is not currently serving requests\n"
 
 
@@ -301,7 +301,7 @@ def test_only_srvr_is_allowed_by_default(word: bytes) -> None:
 def test_kazoo_reads_the_version_from_envi() -> None:
     # This is the logic of KazooClient.server_version.
     lines = dict(line.split("=", 1) for line in run_word("envi").splitlines() if "=" in line)
-    assert ENVI_VERSION.match(lines[ENVI_VERSION_KEY]).group(1) == "3.8.0"
+    assert ENVI_VERSION.match(lines[ENVI_VERSION_KEY]).group(1) == "3.10.0"
 
 
 def test_go_zookeeper_reads_srvr() -> None:

@@ -485,7 +485,7 @@ def test_values_that_apache_reinterprets_warn() -> None:
     assert warnings_of("snapCount=5000 # often") == [
         "zoo.cfg:3: snapCount is '5000 # often', expected a whole number up to 2147483647; the default is used"
     ]
-    assert read("admin.enableServer=no").admin_enabled
+    assert not read("admin.enableServer=no").admin_enabled
 
 
 @pytest.mark.parametrize(

@@ -22,11 +22,13 @@ from tests.unit.zookeeper.tree_history import (
 
 from quorate.common.jute import INT, LONG, pack_buffer, pack_string
 from quorate.errors import CorruptionError, RemoteProtocolError
-from quorate.zookeeper.persistence.compression import SNAPPY, compress
+from quorate.zookeeper.persistence.compression import GZIP, PLAIN, SNAPPY, compress
 from quorate.zookeeper.persistence.snapshot import (
     MalformedSnapshotError,
     SnapshotParser,
+    is_fuzzy,
     load_snapshot_file,
+    load_unnamed_snapshot,
     snapshot_file,
     snapshot_stream,
 )
@@ -504,3 +506,15 @@ def test_corrupt_stream_is_rejected_or_yields_consistent_tree(seed: int, chance:
         tree = parser.tree
         tree.apply(Txn(1, 1, 1 << 40, 1, SetData("/", b"", 1)))
         check(tree)
+
+
+@pytest.mark.parametrize("compression", [PLAIN, GZIP, SNAPPY])
+def test_a_snapshot_without_a_name_gives_its_zxid_and_shows_whether_it_is_fuzzy(compression: str) -> None:
+    tree = DataTree()
+    tree.apply(Txn(1, 0, 5, 0, CreateSession(1000)))
+    exact = load_unnamed_snapshot(b"".join(compress(snapshot_file(tree), compression)), "upload")
+    assert (exact.last_zxid, is_fuzzy(exact)) == (5, False)
+    pieces = snapshot_file(tree, 1)
+    with_root = next(pieces) + next(pieces)
+    tree.apply(Txn(1, 0, 6, 0, SetData("/", b"late", 1)))
+    assert is_fuzzy(load_unnamed_snapshot(with_root + b"".join(pieces), "upload"))

@@ -8,6 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorate.common.jute import INT, LONG, Reader, pack_buffer, pack_string
+from quorate.zookeeper.config.request_settings import RequestSettings
 from quorate.zookeeper.protocol.acl import OPEN_ACL, Acl, AclEntry, Id, pack_acl, read_acl
 from quorate.zookeeper.protocol.constants import Code, Event, Op, WatcherType
 from quorate.zookeeper.protocol.requests import RequestError
@@ -28,6 +29,7 @@ class Client:
         self.session = session
         self.identities = identities
         self.skip_acl = skip_acl
+        self.settings = RequestSettings()
         self.frames: list[bytes] = []
 
     def notify(self, frame: bytes) -> None:
@@ -152,6 +154,15 @@ def test_malformed_paths(world: World, op: int, body: Callable[[str | None], byt
 @pytest.mark.parametrize("op", [Op.EXISTS, Op.GET_DATA, Op.GET_CHILDREN, Op.GET_CHILDREN2])
 def test_watch_flag_is_required(world: World, op: int) -> None:
     assert error_code(world, op, pack_string("/a")) == Code.MARSHALLING_ERROR
+
+
+def test_with_skip_acl_a_watcher_gets_the_events_of_unreadable_nodes(world: World) -> None:
+    world.apply(SetAcl("/a", (AclEntry(31, "digest", ALICE.id),), 1))
+    clients = Client(), Client(skip_acl=True)
+    for client in clients:
+        read(world, Op.ADD_WATCH, typed("/a", 0), client)
+    world.create("/a/new")
+    assert [len(client.events()) for client in clients] == [0, 1]
 
 
 def test_access(world: World) -> None:

@@ -36,6 +36,7 @@ class Events:
 
     def __init__(self) -> None:
         self.session = 1
+        self.skip_acl = False
         self.identities: tuple[Id, ...] = ()
         self.received: list[tuple[int, str]] = []
         self.zxids: list[int] = []

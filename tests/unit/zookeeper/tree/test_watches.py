@@ -19,6 +19,7 @@ class Client:
     def __init__(self, session: int = 1, *identities: Id) -> None:
         self.session = session
         self.identities: tuple[Id, ...] = identities
+        self.skip_acl = False
         self.frames: list[bytes] = []
 
     def notify(self, frame: bytes) -> None:
