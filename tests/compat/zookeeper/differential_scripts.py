@@ -1,9 +1,4 @@
-"""The request scripts of the differential suite, by subject. Each script uses its own path.
-
-The scripts omit behavior that Apache changed after Debian's 3.8.0, where Quorate follows the newer release: exists
-requires READ (3.8.4), events are withheld from watchers without READ (3.8.4), and one watcher may watch a path in
-several modes.
-"""
+"""The request scripts of the differential suite, by subject. Each script uses its own path."""
 
 import struct
 from base64 import b64encode
@@ -614,11 +609,69 @@ SCRIPTS: dict[str, Script] = {
         Step(P, Op.RECONFIG, pack_string("x") + pack_string(None) + pack_string(None) + struct.pack(">q", -1)),
     ],
     "sasl without configuration": [Step(P, Op.SASL, pack_buffer(b"token"))],
+    "quota nodes must be well formed": [
+        create(P, "/zookeeper/quota/v"),
+        create(P, "/zookeeper/quota/zookeeper_limits", b"count=1"),
+        create(P, "/zookeeper/quota/v/zookeeper_limits", b"count"),
+        create(P, "/zookeeper/quota/v/zookeeper_limits", b""),
+        *[
+            put(P, "/zookeeper/quota/v/zookeeper_limits", text)
+            for text in (
+                None,
+                b"a=1,",
+                b",a=1",
+                b";",
+                b"a=",
+                b"a==",
+                b"a==x",
+                b"=1",
+                b"a=x",
+                b"a=+1=x",
+                b"a=" + b"9" * 19,
+            )
+        ],
+        multi(P, m_set("/zookeeper/quota/v/zookeeper_limits", b"count")),
+        delete(P, "/zookeeper/quota/v/zookeeper_limits"),
+        delete(P, "/zookeeper/quota/v"),
+    ],
+    "multiRead has at most 1000 reads": [multi_read(P, *[(Op.GET_DATA, "/none")] * count) for count in (1000, 1001)],
+    "deleteContainer closes the connection": [Step("a", Op.DELETE_CONTAINER, pack_string("/none")), exists("b", "/")],
+    "exists and events need READ": [
+        add_watch("b", "/hidden", 1),
+        create(P, "/hidden", acl=[(30, "world", "anyone")]),
+        exists("b", "/hidden", True),
+        put(P, "/hidden", b"x"),
+        create(P, "/hidden/open"),
+        set_watches("c", 0, ["/hidden", "/hidden/open"], ["/hidden"], ["/hidden", "/none"]),
+        delete(P, "/hidden/open"),
+        delete(P, "/hidden"),
+    ],
+    "watch modes on one path are checked and removed by type": [
+        create(P, "/modes"),
+        *[
+            step
+            for removed in range(1, 6)
+            for step in (
+                get("b", "/modes", True),
+                children("b", "/modes", True),
+                add_watch("b", "/modes", 0),
+                add_watch("b", "/modes", 1),
+                check_watches("c", "/modes", removed),
+                remove_watches("b", "/modes", removed),
+                *[check_watches("b", "/modes", type_) for type_ in range(1, 6)],
+                put(P, "/modes", b""),
+                create(P, "/modes/child"),
+                delete(P, "/modes/child"),
+                *[check_watches("b", "/modes", type_) for type_ in range(1, 6)],
+            )
+        ],
+        delete(P, "/modes"),
+    ],
     "unknown operations close the connection": [Step("a", 98), Step("b", -5), Step("c", 1000), exists("d", "/")],
-    "malformed bodies": [
+    "malformed reads": [
         Step("a", Op.GET_DATA, b""),
-        Step("b", Op.CREATE, b"\0\0"),
-        Step("c", Op.SET_DATA, struct.pack(">i", 100) + b"/x"),
+        Step("b", Op.GET_ACL, b"\0\0"),
+        Step("c", Op.EXISTS, struct.pack(">i", 100) + b"/x"),
         Step("d", Op.GET_CHILDREN, struct.pack(">i", -5)),
         exists("e", "/"),
     ],

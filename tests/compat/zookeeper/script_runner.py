@@ -137,7 +137,7 @@ class Run:
     def event(self, frame: Frame) -> str:
         reader = Reader(frame.body)
         type_, state, path = reader.int32(), reader.int32(), reader.text()
-        return f"{Event(type_).name} {path} ({KeeperState(state).name})"
+        return f"{Event(type_).name} {path} ({KeeperState(state).name}) {self.zxid(frame.zxid)}"
 
     def reply(self, step: Step, frame: Frame) -> str:
         head = f"xid {frame.xid} {self.zxid(frame.zxid)} err {frame.err}"

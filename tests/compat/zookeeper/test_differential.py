@@ -1,4 +1,4 @@
-"""Sends the same requests to Apache ZooKeeper 3.8 and to Quorate, and compares the responses field by field."""
+"""Sends the same requests to Apache ZooKeeper 3.10 and to Quorate, and compares the responses field by field."""
 
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,11 +1,6 @@
-"""Sends the same random requests to Apache ZooKeeper 3.8 and to Quorate, and compares responses, events and stats.
+"""Sends the same random requests to Apache ZooKeeper 3.10 and to Quorate, and compares responses, events and stats.
 
 The seeds are fixed. Set QUORATE_DIFFERENTIAL_SEEDS=first..last to run others.
-
-The generator avoids the intentional differences (see differential_scripts): ACLs always allow READ, and no connection
-watches one path in two modes. It also avoids two requests for which Quorate follows the newer release: checkWatches,
-which succeeds in 3.8.0 if any connection watches the path, and removeWatches by type for a persistent watch, which
-3.8.0 only half removes.
 """
 
 import os
@@ -27,10 +22,6 @@ Server = tuple[str, int]
 FIRST, _, LAST = os.environ.get("QUORATE_DIFFERENTIAL_SEEDS", "1..12").partition("..")
 SEEDS = range(int(FIRST), int(LAST or FIRST) + 1)
 STEPS = 150
-ONCE = "ab"
-"""The connections with one-time watches."""
-FOREVER = "c"
-"""The connection with persistent watches, which are recursive at the script's root and non-recursive below it."""
 
 ACLS = [
     OPEN,
@@ -40,6 +31,8 @@ ACLS = [
     [(31, "ip", "127.0.0.1")],
     [(1 | 2 | 16, "world", "anyone")],
     [(31, "ip", "10.0.0.0/8"), (1, "world", "anyone")],
+    [(30, "world", "anyone")],
+    [(31, "digest", d.digest("ann", "secret"))],
     [],
 ]
 
@@ -67,7 +60,7 @@ class Generator:
             (3, self.ephemerals),
             (2, self.auth),
             (4, self.add_watch),
-            (3, self.unwatch),
+            (6, self.unwatch),
             (2, self.rewatch),
             (1, self.sync),
             (1, self.reconnect),
@@ -118,7 +111,7 @@ class Generator:
     def read(self) -> Step:
         name = self.connection()
         read = self.random.choice([d.get, d.exists, d.children, d.children2])
-        return read(name, self.path(), name in ONCE and self.random.random() < 0.6)
+        return read(name, self.path(), self.random.random() < 0.6)
 
     def multi(self) -> Step:
         return d.multi(self.connection(), *[self.part() for _ in range(self.random.randrange(1, 5))])
@@ -159,18 +152,15 @@ class Generator:
         return d.auth(self.connection(), "digest", self.random.choice([b"ann:secret", b"bob:pw"]))
 
     def add_watch(self) -> Step:
-        if self.random.random() < 0.3:
-            return d.add_watch(FOREVER, self.root, 1)
-        return d.add_watch(FOREVER, self.path(), 0)
+        return d.add_watch(self.connection(), self.random.choice([self.root, self.path()]), self.random.randrange(2))
 
     def unwatch(self) -> Step:
-        name = self.connection()
-        type_ = self.random.choice([1, 2, 3]) if name in ONCE else 3
-        return d.remove_watches(name, self.random.choice([self.root, self.path()]), type_)
+        make = self.random.choice([d.remove_watches, d.check_watches])
+        return make(self.connection(), self.random.choice([self.root, self.path()]), self.random.randint(1, 5))
 
     def rewatch(self) -> Step:
         lists = [[self.path()] for _ in range(3)]
-        return d.set_watches(self.random.choice(ONCE), self.random.choice([0, 1 << 60]), *lists)
+        return d.set_watches(self.connection(), self.random.choice([0, 1 << 60]), *lists)
 
     def sync(self) -> Step:
         return d.sync(self.connection(), self.path())

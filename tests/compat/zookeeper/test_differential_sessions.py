@@ -1,4 +1,4 @@
-"""Compares session behavior of Apache ZooKeeper 3.8 and Quorate: reconnects, old connections and cleanup.
+"""Compares session behavior of Apache ZooKeeper 3.10 and Quorate: reconnects, old connections and cleanup.
 
 These scenarios need more than one request and response: two connections of one session, expiry, passwords, and zxids
 from the future. Each scenario returns a transcript, and the transcripts of both servers must be equal.

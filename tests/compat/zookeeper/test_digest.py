@@ -20,7 +20,7 @@ from kazoo.client import KazooClient
 from kazoo.exceptions import BadVersionError, NoAuthError, NodeExistsError, NoNodeError, NotEmptyError, RolledBackError
 from kazoo.security import make_acl, make_digest_acl
 from tests.support.fields import fields_of
-from tests.support.processes import QUICK_JAVA
+from tests.support.processes import QUICK_JAVA, classpath, why_no_apache
 from tests.support.zookeeper_trees import STAT
 
 from quorate.common.jute import INT, LONG, pack_buffer, pack_string
@@ -31,14 +31,13 @@ from quorate.zookeeper.protocol.txns import Multi, Txn, unpack_txn
 from quorate.zookeeper.tree.data_node import DataNode
 from quorate.zookeeper.tree.data_tree import DataTree
 
-JAR = Path("/usr/share/java/zookeeper.jar")
 JAVA = shutil.which("java")
 TIMEOUT = 60.0
 """The timeout in seconds for any wait on the server."""
 PROBE_TIMEOUT = 2.0
 """The timeout in seconds for one probe. A connection made during startup is sometimes never served."""
 
-pytestmark = pytest.mark.skipif(JAVA is None or not JAR.exists(), reason="Apache ZooKeeper (Debian) is not installed")
+pytestmark = pytest.mark.skipif(bool(why_no_apache()), reason=why_no_apache())
 
 
 class Apache:
@@ -58,7 +57,7 @@ class Apache:
             "admin.enableServer=false\n4lw.commands.whitelist=*\n"
         )
         self.output = (self.folder.parent / f"output-{self.port}.txt").open("wb")
-        options = ["-Dzookeeper.extendedTypesEnabled=true", "-Xmx256m", "-cp", str(JAR)]
+        options = ["-Dzookeeper.extendedTypesEnabled=true", "-Xmx256m", "-cp", classpath()]
         main = "org.apache.zookeeper.server.quorum.QuorumPeerMain"
         self.process = subprocess.Popen(
             [JAVA, *QUICK_JAVA, *options, main, str(config)],

@@ -75,7 +75,5 @@ def test_create2_in_a_multi(server: Member) -> None:
         path = reader.text() if op in (Op.CREATE, Op.CREATE2) else ""
         found.append((op, path, read_stat(reader) if op == Op.CREATE2 else []))
     assert [path for _, path, _ in found] == ["/two", "/two/child", "/two/other0000000001", ""]
-    if server.kind == THEIRS and found[0][0] == Op.CREATE:
-        return  # before 3.8.2
     assert [op for op, _, _ in found] == [Op.CREATE2, Op.CREATE, Op.CREATE2, Op.DELETE]
     assert found[0][2][8:10] == [3, 0]  # dataLength and numChildren

@@ -1,4 +1,4 @@
-"""Mixed ensembles of Apache ZooKeeper 3.8 and Quorate: each syncs from the other by SNAP, DIFF and TRUNC.
+"""Mixed ensembles of Apache ZooKeeper and Quorate: each syncs from the other by SNAP, DIFF and TRUNC.
 
 Each implementation also acknowledges the other's writes. After every scenario, all members have the same tree,
 including every stat field, and no member has seen a digest mismatch.
@@ -6,6 +6,7 @@ including every stat field, and no member has seen a digest mismatch.
 
 from pathlib import Path
 
+import pytest
 from tests.compat.zookeeper.mixed_ensemble import (
     DIFF,
     SNAP,
@@ -18,7 +19,7 @@ from tests.compat.zookeeper.mixed_ensemble import (
     write,
 )
 from tests.compat.zookeeper.uncommitted_txn import append_uncommitted_create
-from tests.support.ensembles import OURS, THEIRS, Ensemble, Member
+from tests.support.ensembles import OURS, THEIRS, THEIRS_3_8, Ensemble, Member
 from tests.support.processes import wait_until
 from tests.support.zookeeper_trees import assert_equal_trees, metrics
 from tests.support.zookeeper_wire import RawClient, create_body, path_version_body, path_watch_body, set_body
@@ -39,9 +40,10 @@ def rejoin_with_uncommitted_tail(ensemble: Ensemble, member: Member, path: str) 
     start(member)
 
 
-def test_quorate_follows_apache(tmp_path: Path) -> None:
+@pytest.mark.parametrize("apache", [THEIRS, THEIRS_3_8])
+def test_quorate_follows_apache(tmp_path: Path, apache: str) -> None:
     """Sid 1 never wins against an equal history, so Apache leads."""
-    with mixed(tmp_path, OURS, THEIRS, THEIRS) as ensemble:
+    with mixed(tmp_path, OURS, apache, apache) as ensemble:
         ours, *theirs = ensemble.members
         start(*theirs)
         leader = ensemble.leader()
@@ -80,9 +82,10 @@ def test_quorate_follows_apache(tmp_path: Path) -> None:
         start(other)
 
 
-def test_quorate_leads_apache(tmp_path: Path) -> None:
+@pytest.mark.parametrize("apache", [THEIRS, THEIRS_3_8])
+def test_quorate_leads_apache(tmp_path: Path, apache: str) -> None:
     """The Quorate members, sids 2 and 3, win against an equal history."""
-    with mixed(tmp_path, THEIRS, OURS, OURS) as ensemble:
+    with mixed(tmp_path, apache, OURS, OURS) as ensemble:
         theirs, *ours = ensemble.members
         start(*ours)
         leader = ensemble.leader()
@@ -176,7 +179,7 @@ def test_sessions_move_between_kinds(tmp_path: Path) -> None:
 
 
 def test_observers_of_both_kinds(tmp_path: Path) -> None:
-    with mixed(tmp_path, THEIRS, OURS, THEIRS, OURS, THEIRS, observers=(4, 5)) as ensemble:
+    with mixed(tmp_path, THEIRS_3_8, OURS, THEIRS, OURS, THEIRS_3_8, observers=(4, 5)) as ensemble:
         voters, (our_observer, their_observer) = ensemble.members[:3], ensemble.members[3:]
         start(voters[0], voters[2])
         start(voters[1], our_observer, their_observer)
@@ -203,7 +206,7 @@ def test_observers_of_both_kinds(tmp_path: Path) -> None:
 
 def test_members_are_replaced_one_by_one(tmp_path: Path) -> None:
     """An Apache ensemble is migrated to Quorate and back, on the same data directories and without downtime."""
-    with mixed(tmp_path, THEIRS, THEIRS, THEIRS) as ensemble:
+    with mixed(tmp_path, THEIRS_3_8, THEIRS_3_8, THEIRS_3_8) as ensemble:
         ensemble.start()
         write(ensemble.leader(), "/theirs")
         for kind in (OURS, THEIRS):

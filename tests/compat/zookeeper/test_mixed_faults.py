@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from kazoo.client import KazooClient
 from tests.compat.zookeeper.mixed_ensemble import TRUNC, call, exists, mixed, new_output, start, write
-from tests.support.ensembles import OURS, THEIRS, Ensemble, Member
+from tests.support.ensembles import OURS, THEIRS, THEIRS_3_8, Ensemble, Member
 from tests.support.processes import four_letter_word, wait_until
 from tests.support.zookeeper_trees import assert_equal_trees
 from tests.support.zookeeper_wire import RawClient, create_body
@@ -63,10 +63,10 @@ def leave_uncommitted_tail(leader: Member, followers: list[Member]) -> None:
 @pytest.mark.parametrize(
     ("survivors", "old", "writes", "log_line"),
     [
-        pytest.param(THEIRS, OURS, False, TRUNCATED, id="ours-rejoins-theirs"),
+        pytest.param(THEIRS_3_8, OURS, False, TRUNCATED, id="ours-rejoins-theirs"),
         pytest.param(THEIRS, OURS, True, REPLACED, id="ours-rejoins-theirs-in-a-later-epoch"),
         pytest.param(OURS, THEIRS, False, TRUNC, id="theirs-rejoins-ours"),
-        pytest.param(OURS, THEIRS, True, TRUNC, id="theirs-rejoins-ours-in-a-later-epoch"),
+        pytest.param(OURS, THEIRS_3_8, True, TRUNC, id="theirs-rejoins-ours-in-a-later-epoch"),
         pytest.param(OURS, OURS, True, TRUNCATED, id="ours-rejoins-ours-in-a-later-epoch"),
     ],
 )

@@ -4,7 +4,8 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
-from tests.support.ensembles import OURS, THEIRS, Ensemble, Member
+from tests.integration.zookeeper.sasl_ensemble import java_login
+from tests.support.ensembles import OURS, THEIRS, THEIRS_3_8, Ensemble, Member
 from tests.support.processes import wait_until
 from tests.support.zookeeper_trees import assert_equal_trees
 from tests.support.zookeeper_wire import RawClient, create_body
@@ -23,7 +24,7 @@ def with_logins(kinds: Sequence[str], folder: Path, *switches: str) -> Ensemble:
         f'QuorumServer {{ {MODULE} required user_member="secret"; }};\n'
         f'QuorumLearner {{ {MODULE} required username="member" password="secret"; }};\n'
     )
-    ensemble = Ensemble(kinds, folder / "members", properties={"java.security.auth.login.config": str(file)})
+    ensemble = Ensemble(kinds, folder / "members", properties=java_login(file))
     for member in ensemble.members:
         if member.kind == OURS:
             member.config.write_text(f"{member.config.read_text()}java.security.auth.login.config={file}\n")
@@ -41,7 +42,9 @@ def create(member: Member, path: str) -> None:
         assert client.call(Op.CREATE, create_body(path, b"x"))[-1].err == 0
 
 
-@pytest.mark.parametrize("kinds", [[OURS, OURS, THEIRS], [THEIRS, OURS, OURS]], ids=["Apache leads", "Quorate leads"])
+@pytest.mark.parametrize(
+    "kinds", [[OURS, OURS, THEIRS_3_8], [THEIRS, OURS, OURS]], ids=["Apache leads", "Quorate leads"]
+)
 def test_members_authenticate_each_other(tmp_path: Path, kinds: list[str]) -> None:
     with with_logins(kinds, tmp_path, ENABLED, LEARNER, SERVER) as ensemble:
         # With equal histories the highest sid wins, if all members started in time.

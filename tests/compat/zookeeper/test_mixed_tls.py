@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 import trustme
-from tests.support.ensembles import OURS, THEIRS, Ensemble, Member
+from tests.support.ensembles import OURS, THEIRS, THEIRS_3_8, Ensemble, Member
 from tests.support.key_stores import PASSWORD, Holder, trust_store
 from tests.support.processes import wait_until
 from tests.support.zookeeper_trees import assert_equal_trees
@@ -33,7 +33,7 @@ def create(member: Member, path: str) -> None:
         assert client.call(Op.CREATE, create_body(path, b"x" * 500_000))[-1].err == 0
 
 
-@pytest.mark.parametrize("kinds", [[OURS, THEIRS], [THEIRS, OURS]], ids=["Apache leads", "Quorate leads"])
+@pytest.mark.parametrize("kinds", [[OURS, THEIRS], [THEIRS_3_8, OURS]], ids=["Apache leads", "Quorate leads"])
 def test_each_follows_the_other(tmp_path: Path, kinds: list[str]) -> None:
     with secured(kinds, tmp_path, trustme.CA()) as ensemble:
         # With equal histories the highest sid wins.

@@ -14,7 +14,7 @@ from kazoo.handlers.threading import KazooTimeoutError
 from kazoo.security import ACL, Id, make_acl
 from puresasl.client import SASLClient
 from tests.integration.zookeeper.java_cli import command_line
-from tests.integration.zookeeper.sasl_ensemble import MODULE, USERS, logins, quoted
+from tests.integration.zookeeper.sasl_ensemble import MODULE, USERS, java_login, logins, quoted
 from tests.support.ensembles import OURS, THEIRS, Ensemble
 from tests.support.zookeeper_wire import RawClient, ServerClosedError, create_body, path_watch_body
 
@@ -86,7 +86,7 @@ def test_kazoo_is_rejected_with_wrong_password(connect: Connect) -> None:
 def test_apache_java_client_logs_in(ensemble: Ensemble, connect: Connect, tmp_path: Path) -> None:
     jaas = tmp_path / "client.conf"
     jaas.write_text(f"Client {{ {MODULE} required username=bob password={quoted(USERS['bob'])}; }};")
-    login = {"java.security.auth.login.config": str(jaas)}
+    login = java_login(jaas)
     with command_line(ensemble.addresses, tmp_path / "java.log", login) as java:
         java.type("create /java one sasl:bob:cdrwa", "get /java", "whoami")
         java.wait_for("^one$")

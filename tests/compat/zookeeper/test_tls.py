@@ -16,8 +16,8 @@ from kazoo.exceptions import NoAuthError, SessionClosedRequireSaslError
 from kazoo.security import ACL, Id, make_acl
 from tests.integration.zookeeper.java_cli import command_line
 from tests.support.ensembles import OURS, THEIRS, Ensemble, Member
-from tests.support.key_stores import PASSWORD, Holder, replaced, trust_store
-from tests.support.processes import SMALL_JAVA, four_letter_word, free_ports, wait_until
+from tests.support.key_stores import PASSWORD, Holder, java_name, replaced, trust_store
+from tests.support.processes import four_letter_word, free_ports, wait_until
 
 TIMEOUT = 60.0
 SESSION_SECONDS = 40.0
@@ -50,7 +50,7 @@ class Secured:
             "admin.portUnification": "true",
             "admin.enableServer": "true",
             "admin.serverAddress": "127.0.0.1",
-            "X509AuthenticationProvider.superUser": name_of(self.root),
+            "X509AuthenticationProvider.superUser": java_name(self.root).replace("\\", "\\\\"),
         }
         (folder / "password").write_text(PASSWORD + "\n")
         members = folder / "members"
@@ -60,8 +60,6 @@ class Secured:
             members,
             settings=settings,
             properties={"zookeeper.admin.enableServer": "true"},
-            # Debian's Jetty fails to find a class at startup unless bytecode verification is on.
-            java_options=(*SMALL_JAVA, "-XX:+BytecodeVerificationRemote"),
         )
         self.ports: dict[int, int] = {}
         self.admin: dict[int, int] = {}
@@ -87,14 +85,6 @@ class Secured:
         with urllib.request.urlopen(address, timeout=TIMEOUT, context=context) as response:
             found: dict[str, object] = json.load(response)
             return found
-
-
-def name_of(holder: Holder) -> str:
-    """Return the subject as Java formats it, with backslashes doubled for a properties file."""
-    from cryptography.x509 import load_pem_x509_certificate
-
-    subject = load_pem_x509_certificate(holder.pem.read_bytes()).subject.rfc4514_string()
-    return subject.replace("#", "\\#").replace("\\", "\\\\")
 
 
 @pytest.fixture(scope="module", params=[OURS, THEIRS])
@@ -297,7 +287,7 @@ def test_reports_distinguish_plain_and_secure_connections(secured: Secured, conn
         assert client.client_id[0] in [info["session_id"] for info in infos]
 
 
-@QUORATE_ONLY  # Apache ZooKeeper 3.8.0 does not reload the stores
+@QUORATE_ONLY  # Apache ZooKeeper reloads the stores only on request
 def test_changed_stores_are_reloaded_without_restart(secured: Secured, connect: Connect) -> None:
     port = secured.ports[1]
 
@@ -331,7 +321,7 @@ def test_changed_stores_are_reloaded_without_restart(secured: Secured, connect: 
     wait_until(lambda: bool(send_word(port, secured.context(secured.client))), TIMEOUT, "the CA is trusted again")
 
 
-@QUORATE_ONLY  # Apache ZooKeeper 3.8.0 shows the passwords
+@QUORATE_ONLY
 def test_no_password_is_shown(secured: Secured) -> None:
     (member, *_) = secured.ensemble.members
     for command in ("system_properties", "initial_configuration"):

@@ -1,4 +1,4 @@
-"""Upgrades: on the data directories of an old ZooKeeper, Quorate recovers the same tree as Apache ZooKeeper 3.8."""
+"""Upgrades: on the data directories of an old ZooKeeper, Quorate recovers the same tree as Apache ZooKeeper 3.10."""
 
 import shutil
 from pathlib import Path

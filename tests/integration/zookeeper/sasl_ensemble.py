@@ -14,6 +14,11 @@ def quoted(text: str) -> str:
     return '"' + text.replace('"', '\\"') + '"'
 
 
+def java_login(jaas: Path) -> dict[str, str]:
+    """Return the Java properties for DIGEST-MD5, which Apache's default FIPS mode forbids."""
+    return {"java.security.auth.login.config": str(jaas), "zookeeper.fips-mode": "false"}
+
+
 def logins(kind: str, folder: Path, settings: dict[str, str], members: int = 1) -> Ensemble:
     """Return an ensemble with USERS and the additional ``settings``."""
     users = "\n".join([f"    user_{name}={quoted(password)}" for name, password in USERS.items()])
@@ -25,5 +30,5 @@ def logins(kind: str, folder: Path, settings: dict[str, str], members: int = 1) 
         [kind] * members,
         folder / "members",
         {"authProvider.1": PROVIDER, "superUser": "root", **settings},
-        properties={"java.security.auth.login.config": str(jaas)},
+        properties=java_login(jaas),
     )
