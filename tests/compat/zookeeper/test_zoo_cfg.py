@@ -204,7 +204,8 @@ def results(tmp_path_factory: pytest.TempPathFactory) -> dict[str, ParseResults]
         paths[name].write_bytes(f"dataDir={folder}\n{text.replace('{folder}', str(folder))}".encode())
     jars = [str(APACHE_LIBRARY / f"{name}-{APACHE_VERSION}.jar") for name in ("zookeeper", "zookeeper-jute")]
     libraries = ":".join([jar for jar in classpath().split(":") if jar not in jars])
-    options = ["-Dorg.slf4j.simpleLogger.defaultLogLevel=off", *QUICK_JAVA]
+    # Quorate's admin server is on by default, as Apache's was before 3.10.
+    options = ["-Dorg.slf4j.simpleLogger.defaultLogLevel=off", "-Dzookeeper.admin.enableServer=true", *QUICK_JAVA]
     process = subprocess.run(
         ["java", *options, "-cp", libraries, str(PROBE), *jars],
         input="".join([f"{path}\n" for path in paths.values()]),
