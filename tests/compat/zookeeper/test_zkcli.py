@@ -174,7 +174,12 @@ def run(member: Member, commands: list[str]) -> tuple[list[str], list[str]]:
         check=False,
     )
     lines = [unordered(line) for line in result.stdout.splitlines() if line and line != "WATCHER::"]
-    events = sorted(line for line in lines if line.startswith("WatchedEvent") and "state:Closed" not in line)
+    # An event shows its zxid, which depends on the epoch. ``test_differential`` compares those.
+    events = sorted(
+        re.sub(r" zxid: -?\d+", "", line)
+        for line in lines
+        if line.startswith("WatchedEvent") and "state:Closed" not in line
+    )
     return normalized([line for line in lines if not line.startswith("WatchedEvent")]), events
 
 

@@ -172,9 +172,14 @@ REFUSED = {
     "SASL for clients": "authProvider.1 needs java.security.auth.login.config",
     "an audit log": "audit.enable is refused: there is no audit log yet",
     "a misspelled protection": "did you mean sslQuorum?",
-    "weights": "group.1 is refused: only plain majorities are supported",
 }
 """The files that Apache accepts, with the reason why Quorate rejects each."""
+
+ACCEPTED = {
+    "client port 0 and an address": "is different from client address",  # 3.8 accepts it
+    "several addresses with the switch": "Multiple address feature is disabled",  # Apache needs a Java property
+}
+"""The files that only Quorate accepts, with Apache's error."""
 
 MY_ID = {"a member's number above 255": "1012", "a number with TTL nodes": "1012"}
 
@@ -300,6 +305,9 @@ def test_file_is_parsed_like_apache(name: str, results: dict[str, ParseResults])
         assert "error" not in apache
         assert REFUSED[name] in ours["error"]
         assert "zoo.cfg:" in ours["error"], "the error names the line"
+    elif name in ACCEPTED:
+        assert ACCEPTED[name] in apache["error"]
+        assert "error" not in ours
     elif "error" in apache:
         assert "error" in ours, f"Apache rejects the file: {apache['error']}"
     else:

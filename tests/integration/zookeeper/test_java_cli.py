@@ -87,6 +87,7 @@ def masked(lines: list[str]) -> list[str]:
     text = re.sub(r"(127\.0\.0\.1:\d+,?)+", "HOSTS", text)
     text = re.sub(r"time = .*", "time = TIME", text)
     text = re.sub(r"Zxid = 0x\w+", "Zxid = ZXID", text)
+    text = re.sub(r"zxid: \d+", "zxid: ZXID", text)
     text = re.sub(r"ephemeralOwner = 0x(?!0\n)\w+", "ephemeralOwner = SESSION", text)
     return text.splitlines()
 
