@@ -17,8 +17,7 @@ EXTENDS Zab, Recorded
 
 VARIABLE line  \* The index of the next event.
 
-traced == <<history, acceptedEpoch, currentEpoch, leading, delivered,
-            messages, initial, acked, proposed, committed, line>>
+traced == <<vars, line>>
 
 (* The prefixes of whole that end with zxid. *)
 Beginnings(whole, zxid) ==
@@ -75,8 +74,7 @@ NewestIsComplete ==
 
 NewestIsDurable ==
     LET established == {e \in BegunEpochs : Established(e)}
-    IN  established # {} =>
-            LET h == Committed(Newest(established)) IN IsQuorum({s \in Server : IsPrefix(h, history[s])})
+    IN  established # {} => Durable(Newest(established))
 
 TraceSpec == TraceInit /\ [][TraceNext]_traced
 =============================================================================

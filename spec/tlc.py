@@ -62,7 +62,13 @@ def find_tlc() -> tuple[str, Path]:
 
 
 def run(
-    module: Path, config: Path, *libraries: Path, memory_mb: int = 1024, timeout: float = 600, workers: int = 1
+    module: Path,
+    config: Path,
+    *libraries: Path,
+    memory_mb: int = 1024,
+    timeout: float = 600,
+    workers: int = 1,
+    short: bool = False,
 ) -> TlcResult:
     """Check a TLA+ module. Deadlocks are not errors.
 
@@ -73,6 +79,7 @@ def run(
         memory_mb: The heap limit of the JVM.
         timeout: The time limit in seconds.
         workers: The number of TLC's worker threads.
+        short: Whether the check takes only seconds. The JVM's optimising compiler then costs more than it saves.
 
     Raises:
         TlcMissingError: Java or the jar is not installed.
@@ -85,6 +92,7 @@ def run(
             f"-Xmx{memory_mb}m",
             "-Xss16m",
             "-XX:+UseParallelGC",
+            f"-XX:TieredStopAtLevel={1 if short else 4}",
             f"-Djava.io.tmpdir={scratch}",
             f"-DTLA-Library={':'.join(str(folder.resolve()) for folder in libraries)}",
             *("-cp", str(jar), "tlc2.TLC"),

@@ -37,16 +37,19 @@ def _tlc() -> None:
 # ---- Specification
 
 
-def explore(folder: Path, *replacements: tuple[str, str], invariant: str = "") -> tlc.TlcResult:
-    """Run TLC on the edited specification with two epochs and one transaction. ``invariant`` replaces all others."""
-    for name in ("Zab.tla", "MCZab.tla", "MCZab.cfg"):
-        shutil.copy(SPEC / name, folder)
-    text = (folder / "Zab.tla").read_text()
+def copy_zab(folder: Path, *replacements: tuple[str, str]) -> None:
+    text = (SPEC / "Zab.tla").read_text()
     for old, new in replacements:
         assert text.count(old) == 1, f"{old!r} is not in the specification once"
         text = text.replace(old, new)
     (folder / "Zab.tla").write_text(text)
-    config = (folder / "MCZab.cfg").read_text().replace("MaxTxns = 2", "MaxTxns = 1")
+
+
+def explore(folder: Path, *replacements: tuple[str, str], invariant: str = "") -> tlc.TlcResult:
+    """Run TLC on the edited specification with two epochs and one transaction. ``invariant`` replaces all others."""
+    copy_zab(folder, *replacements)
+    shutil.copy(SPEC / "MCZab.tla", folder)
+    config = (SPEC / "MCZab.cfg").read_text().replace("MaxTxns = 2", "MaxTxns = 1")
     if invariant:
         config = config[: config.index("INVARIANTS")] + f"INVARIANT {invariant}\n"
     (folder / "MCZab.cfg").write_text(config)
@@ -64,8 +67,8 @@ def test_all_states_within_bounds_are_safe(tmp_path: Path) -> None:
     ("old", "new", "invariants"),
     [
         pytest.param(
-            "2 * Cardinality(servers) > Cardinality(Server)",
-            "2 * Cardinality(servers) >= Cardinality(Server) - 1",
+            "> Cardinality(c.voters)",
+            ">= Cardinality(c.voters) - 1",
             {"Leadership"},
             id="a minority is enough",
         ),
@@ -76,8 +79,8 @@ def test_all_states_within_bounds_are_safe(tmp_path: Path) -> None:
             id="an epoch is accepted twice",
         ),
         pytest.param(
-            "/\\ n.epoch = e /\\ AsRecent(s, n)",
-            "/\\ n.epoch = e",
+            ": AsRecent(s, n)",
+            ": TRUE",
             {"LeaderCompleteness"},
             id="a leader ignores a more recent history",
             marks=pytest.mark.soak,
@@ -90,8 +93,8 @@ def test_all_states_within_bounds_are_safe(tmp_path: Path) -> None:
             marks=pytest.mark.soak,
         ),
         pytest.param(
-            "/\\ IsQuorum(Acknowledged(e, n))\n",
-            "",
+            "\\A k \\in (committed[e] + 1)..n :",
+            "\\A k \\in {} :",
             {"Durability"},
             id="a leader commits without acknowledgements",
         ),
@@ -114,6 +117,122 @@ def test_bounds_reach_commit_after_leader_change(tmp_path: Path) -> None:
 def test_syntax_error_in_specification_raises(tmp_path: Path) -> None:
     with pytest.raises(tlc.TlcError, match=r"line \d+"):
         explore(tmp_path, ("Safety ==", "Safety == /\\"))
+
+
+# ---- Reconfiguration
+
+
+def explore_reconfig(folder: Path, model: str, *replacements: tuple[str, str], invariant: str = "") -> tlc.TlcResult:
+    """Run TLC on the edited specification with reconfiguration. ``invariant`` replaces all others.
+
+    A server is a digit. The model "123 > 1 24; 2; 1:2:0 23:14" starts with the voters 1, 2 and 3, and a reconfig may
+    propose the voters {1} or {2, 4}. There are two transactions. Each further word is an epoch: the servers that may
+    lead it, the others that may accept it, and optionally the number of transactions that it must commit before the
+    next one starts (0: it must be established). The epochs run one after another.
+    """
+
+    def servers(digits: str) -> str:
+        return "{" + ", ".join(sorted(set(digits))) + "}"
+
+    change, transactions, epochs = model.split("; ")
+    voters, targets = change.split(" > ")
+    roles = [[*epoch.split(":"), "-1"][:3] for epoch in epochs.split()]
+    cast = ", ".join(
+        f"[leaders |-> {servers(leaders)}, learners |-> {servers(learners)}, goal |-> {goal}]"
+        for leaders, learners, goal in roles
+    )
+    constants = {
+        "Server": "= " + servers(re.sub(r"\D", "", change)),
+        "Voters": "= " + servers(voters),
+        "Targets": "= {" + ", ".join(map(servers, targets.split())) + "}",
+        "MaxEpoch": f"= {len(roles)}",
+        "MaxTxns": f"= {transactions}",
+        "Cast": "<- Roles",
+        "Serial": "= TRUE",
+    }
+    config = (SPEC / "MCZabReconfig.cfg").read_text()
+    for name, value in constants.items():
+        config = re.sub(rf" {name} .*", f" {name} {value}", config)
+    if invariant:
+        config = config[: config.index("INVARIANTS")] + f"INVARIANT {invariant}\n"
+    copy_zab(folder, *replacements)
+    (folder / "Model.tla").write_text(f"---- MODULE Model ----\nEXTENDS MCZabReconfig\nRoles == <<{cast}>>\n====\n")
+    (folder / "Model.cfg").write_text(config)
+    shutil.copy(SPEC / "MCZabReconfig.tla", folder)
+    return tlc.run(folder / "Model.tla", folder / "Model.cfg", timeout=3600, short=bool(replacements))
+
+
+def test_reconfiguration_is_safe() -> None:
+    """One voter grows to three, so the old and the new quorum can be disjoint. Two epochs run at the same time."""
+    outcome = tlc.run(SPEC / "MCZabReconfig.tla", SPEC / "MCZabReconfig.cfg", short=True)
+    assert (outcome.violated, outcome.distinct) == ("", 18_353)
+
+
+GROW = "1 > 123; 2; 1:2 2:3"
+SHRINK = "123 > 1; 2; 1:23 2:13"
+TWO_CHANGES = "123 > 1 2; 2; 1:2 2:3 1:"
+OLD_ACKS = "IsQuorum(Acknowledged(e, k), Joint(e, k).old)"
+NEW_ACKS = "IsQuorum(Acknowledged(e, k), Joint(e, k).new)"
+PENDING_EPOCH_ACKS = "IsQuorum({m.from : m \\in acks}, Pending(s))"
+
+RECONFIG_BUGS = {
+    "ACKEPOCH needs only the old quorum": ("1 > 123; 2; 1:23:2 1: 1:2", PENDING_EPOCH_ACKS, "TRUE"),
+    "a reconfig needs only the new quorum": ("123 > 1; 1; 1:2:1 2:3", OLD_ACKS, f"IsReconfig(<<e, k>>) \\/ {OLD_ACKS}"),
+    "a reconfig needs only the old quorum": (GROW, NEW_ACKS, f"IsReconfig(<<e, k>>) \\/ {NEW_ACKS}"),
+    "an entry behind a reconfig needs only the old quorum": (GROW, NEW_ACKS, f"IsReconfig(<<e, k>>) => {NEW_ACKS}"),
+    "a leader synchronises a learner with an older configuration": (
+        "1 > 123; 2; 1:2 2:3 1:3",
+        "Admitted(s, e, h) == ",
+        "Admitted(s, e, h) == TRUE \\/ ",
+    ),
+    "NEWLEADER needs only the new quorum": (
+        "123 > 1; 1; 1:2:0 1:2:0 2:3",
+        "IsQuorum(Acknowledged(e, 0), NewLeader(e).old)",
+        "TRUE",
+    ),
+    "NEWLEADER needs only the old quorum": (
+        "1 > 123; 1; 1::0 1:2:0 2:3",
+        "IsQuorum(Acknowledged(e, 0), NewLeader(e).new)",
+        "TRUE",
+    ),
+    "a learner enters an epoch before it stores the configuration": (
+        "123 > 1; 2; 1:2:0 1:2:1 2:3",
+        "pending[s] = Announced(s, e)",
+        "TRUE",
+    ),
+    "a server activates an uncommitted configuration": (
+        "123 > 1; 1; 1:2:0 1::0 2:3",
+        "\\E c \\in Chosen :",
+        "\\E c \\in Chosen \\union {Pending(s)} :",
+    ),
+    "a second reconfig does not activate the first": (TWO_CHANGES, "Activated(s, Proposal(zxid).old)", "TRUE"),
+    "an entry behind a reconfig needs only the new quorum": (
+        SHRINK,
+        OLD_ACKS,
+        f"IsReconfig(<<e, k>>) => {OLD_ACKS}",
+    ),
+}
+"""The model and the replacement of each bug. The first four also run outside ``make soak``."""
+
+
+@pytest.mark.parametrize(
+    "bug", [pytest.param(bug, marks=pytest.mark.soak if n >= 4 else ()) for n, bug in enumerate(RECONFIG_BUGS)]
+)
+def test_planted_reconfig_bug_loses_a_commit(tmp_path: Path, bug: str) -> None:
+    model, old, new = RECONFIG_BUGS[bug]
+    assert explore_reconfig(tmp_path, model, (old, new), invariant="NoCommitIsLost").violated == "NoCommitIsLost"
+
+
+def test_epoch_has_two_leaders_without_the_pending_quorum(tmp_path: Path) -> None:
+    model = "123 > 1; 1; 1:2:1 12:3"
+    outcome = explore_reconfig(tmp_path, model, (PENDING_EPOCH_ACKS, "TRUE"), invariant="Leadership")
+    assert outcome.violated == "Leadership"
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("model", [SHRINK, TWO_CHANGES])
+def test_reconfiguration_with_two_transactions_is_safe(tmp_path: Path, model: str) -> None:
+    assert explore_reconfig(tmp_path, model).violated == ""
 
 
 # ---- The list of Consul servers
