@@ -49,6 +49,7 @@ nav:
   - Home: index.md
   - Services:
       - ZooKeeper: zookeeper.md
+      - ZooKeeper membership: zookeeper-membership.md
       - Kafka: kafka.md
       - Kafka configuration: kafka-configuration.md
       - Kafka settings: kafka-settings.md

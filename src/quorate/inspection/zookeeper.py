@@ -3,11 +3,12 @@
 import asyncio
 import ssl
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from typing import Any, Final, Self
 
 from quorate.common.address import split_host_port
+from quorate.consensus.zab.configuration import Configuration, parse
 from quorate.errors import UsageError
 from quorate.inspection.addresses import split_addresses
 from quorate.inspection.errors import (
@@ -21,7 +22,7 @@ from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.zookeeper.client import Client, Reply, Request, WatchedEvent, requests
 from quorate.zookeeper.client.requests import Stat
 from quorate.zookeeper.client.session import UnsentError
-from quorate.zookeeper.protocol.constants import Code, KeeperState, Op
+from quorate.zookeeper.protocol.constants import CONFIG_NODE, Code, KeeperState, Op
 from quorate.zookeeper.protocol.paths import parent_path, valid_path
 
 __all__ = ["Permission", "Stat", "Znode", "ZooKeeperClient"]
@@ -36,11 +37,21 @@ _ERRORS: Final[dict[int, tuple[type[InspectionError], str]]] = {
     Code.NO_CHILDREN_FOR_EPHEMERALS: (InspectionError, "its parent is ephemeral"),
     Code.CONNECTION_LOSS: (UnreachableError, "the connection was lost, so the outcome is unknown"),
 }
+_RECONFIG_ERRORS: Final[dict[int, tuple[type[InspectionError], str]]] = {
+    Code.RECONFIG_DISABLED: (InspectionError, "the leader's zoo.cfg lacks reconfigEnabled=true"),
+    Code.UNIMPLEMENTED: (InspectionError, "the server is standalone, expected standaloneEnabled=false"),
+    Code.RECONFIG_IN_PROGRESS: (InspectionError, "another change is in progress"),
+    Code.BAD_VERSION: (InspectionError, "another change came first"),
+    Code.BAD_ARGUMENTS: (InspectionError, "the new member list is invalid; the leader's log has the reason"),
+    Code.NEW_CONFIG_NO_QUORUM: (InspectionError, "the running followers would not be a quorum of the new member list"),
+    Code.NO_AUTH: (AccessDeniedError, f"it requires the super user, or write permission on {CONFIG_NODE}"),
+}
 _READS: Final = (Op.GET_DATA, Op.GET_CHILDREN2, Op.GET_ACL, Op.EXISTS, Op.SYNC)
 _PERMISSIONS: Final = (("c", 4), ("d", 8), ("r", 1), ("w", 2), ("a", 16))
 _PIPELINE: Final = 200
 """The number of requests in flight while a tree is read or deleted."""
 _CLOSE_TIMEOUT_S: Final = 2.0
+_SRVR_MAX: Final = 64 << 10
 
 
 @dataclass(frozen=True)
@@ -171,7 +182,8 @@ class ZooKeeperClient:
             raise UnreachableError(f"no response within {self._timeout:g} s from ZooKeeper at {reason}") from None
         if reply.code:
             name = next((code.name for code in Code if code == reply.code), f"error {reply.code}")
-            kind, reason = _ERRORS.get(reply.code, (InspectionError, name))
+            errors = _ERRORS | _RECONFIG_ERRORS if request.op == Op.RECONFIG else _ERRORS
+            kind, reason = errors.get(reply.code, (InspectionError, name))
             if reply.code == Code.NO_NODE and request.op == Op.CREATE:
                 reason = "its parent does not exist"
             raise kind(f"cannot {action}: {reason}")
@@ -283,6 +295,55 @@ class ZooKeeperClient:
             for at in range(0, len(found), _PIPELINE):
                 await asyncio.gather(*map(delete_descendant, found[at : at + _PIPELINE]))
         await self._call(requests.delete(self._full(path), version), f"delete znode {path}")
+
+    # ---- the ensemble
+
+    @property
+    def secure(self) -> bool:
+        """Whether this client uses TLS."""
+        return self._tls is not None
+
+    def at(self, hosts: str) -> "ZooKeeperClient":
+        """Return a client of other servers, with this client's TLS context, credentials and timeout."""
+        return ZooKeeperClient(hosts, tls=self._tls, credentials=self._credentials, timeout=self._timeout)
+
+    async def mode(self, host: str, port: int, timeout_s: float) -> str:
+        """Return one server's mode as ``srvr`` reports it, or "" if it does not serve. Raises UnreachableError."""
+        try:
+            async with asyncio.timeout(timeout_s):
+                reader, writer = await asyncio.open_connection(host, port, ssl=self._tls)
+                with closing(writer):
+                    writer.write(b"srvr")
+                    text = b""
+                    while len(text) < _SRVR_MAX and (more := await reader.read(_SRVR_MAX)):
+                        text += more
+        except (OSError, TimeoutError) as error:
+            raise UnreachableError(f"cannot reach ZooKeeper at {host}:{port}: {str(error) or 'no response'}") from None
+        return text.decode("latin-1").partition("\nMode: ")[2].partition("\n")[0]
+
+    async def configuration(self) -> Configuration:
+        """Return the ensemble's newest configuration. Raises InspectionError for a standalone server."""
+        await self.sync()
+        data, _ = await self._call(requests.get_data(CONFIG_NODE), "read the ensemble's configuration")
+        return self._parsed(data)
+
+    async def reconfig(
+        self, *, joining: Sequence[str] = (), leaving: Sequence[int] = (), version: int = -1
+    ) -> Configuration:
+        """Add or replace ``server.N=…`` lines and remove ids, if the configuration has this version (-1: any).
+
+        Returns the new configuration. A change of the leader may raise UnreachableError although it was made.
+        """
+        request = requests.reconfig(",".join(joining) or None, ",".join(map(str, leaving)) or None, None, version)
+        data, _ = await self._call(request, "change the ensemble's members")
+        return self._parsed(data)
+
+    def _parsed(self, data: bytes) -> Configuration:
+        try:
+            return parse(data)
+        except ValueError as error:
+            reason = f"{CONFIG_NODE} is invalid: {error}" if data else "it is standalone"
+            raise InspectionError(f"ZooKeeper at {self._hosts} has no member list: {reason}") from None
 
 
 def _checked(path: str) -> str:

@@ -26,7 +26,7 @@ _COMMANDS = {
     "registry": "register, look up and watch services",
     "lock": "run a command while holding a lock",
     "txn": "list and resolve in-doubt transactions",
-    "member": "list and change the members of a key-value store cluster",
+    "member": "list and change the members of a key-value store or a ZooKeeper ensemble",
     "status": "show the health and role of each member",
     "backup": "back up a running ZooKeeper ensemble or key-value store",
     "restore": "restore a backup into a member of a new ensemble or store",

@@ -1,13 +1,13 @@
-"""``quorate member``: lists and changes the members of a key-value store cluster.
+"""``quorate member``: lists and changes the members of a key-value store cluster or a ZooKeeper ensemble.
 
-It contacts a member on this machine through the unix socket in its data directory. Each shard has its own Paxos group
-and leader, and a change is applied to one group after another. After a failure, running the same command again skips
-the completed groups and continues with the rest.
+For the store, it contacts a member on this machine through the unix socket in its data directory. Each shard has its
+own Paxos group and leader, and a change is applied to one group after another. After a failure, running the same
+command again skips the completed groups and continues with the rest. ``cli.ensemble_members`` has ZooKeeper's part.
 """
 
 import argparse
 
-from quorate.cli import output
+from quorate.cli import connection, output
 from quorate.cluster import discovery
 from quorate.cluster.admin_client import AdminClient, sockets
 from quorate.common.address import is_host_port
@@ -16,36 +16,32 @@ from quorate.kv.protocol.coordinator_auth import coordinators_key
 from quorate.runtime.disk.secret_files import make_key, read_keys
 
 _DAY_SECONDS = 86_400
+_STORE_ONLY = ("file", "http")
+_ZOOKEEPER_ONLY = ("address", "tls", "user", "password_file", "mechanism", "secure_client", "observer")
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    where = argparse.ArgumentParser(add_help=False)
-    place = where.add_mutually_exclusive_group()
-    place.add_argument(
-        "--data-dir",
-        metavar="DIR",
-        help="the data folder of `quorate up`, or of a member on this machine (default: the running cluster)",
-    )
-    place.add_argument("--file", metavar="FILE.toml", help="the configuration of a member on this machine")
+    where = connection.zookeeper_options()
+    where.add_argument("--file", metavar="FILE.toml", help="the configuration of a store's member on this machine")
     where.add_argument(
-        "--timeout",
-        type=float,
-        default=30.0,
-        metavar="SECONDS",
-        help="time allowed for a new member to catch up, per group (default: %(default)g)",
+        "--zookeeper", action="store_true", help="act on a ZooKeeper ensemble, which the connection options select"
     )
-    output.add_argument(where)
     actions = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
-    actions.add_parser("list", parents=[where], help="show the members and the leader of every group")
+    actions.add_parser("list", parents=[where], help="show the members and their roles")
     add = actions.add_parser("add", parents=[where], help="add a member, which must already be running")
-    replace = actions.add_parser("replace", parents=[where], help="add a member, then remove the one that it replaces")
+    replace = actions.add_parser("replace", parents=[where], help="add a member, and remove the one that it replaces")
     replace.add_argument("old", type=int, metavar="OLD", help="the ID of the member to remove; it may be dead")
     for sub in (add, replace):
-        sub.add_argument("id", type=int, metavar="ID", help="the new member's ID, which must never have been used")
-        for name in ("peer", "client", "http"):
-            sub.add_argument(f"--{name}", metavar="HOST:PORT", required=True, help=f"its {name} address")
+        sub.add_argument("id", type=int, metavar="ID", help="the new member's ID; a store's must never have been used")
+        sub.add_argument(
+            "--peer", metavar="HOST:PORT", required=True, help="its peer address (ZooKeeper: HOST:QUORUM:ELECTION)"
+        )
+        sub.add_argument("--client", metavar="HOST:PORT", help="its client address")
+        sub.add_argument("--http", metavar="HOST:PORT", help="its HTTP address (the store only)")
+        sub.add_argument("--secure-client", metavar="HOST:PORT", help="its TLS client address (ZooKeeper only)")
+        sub.add_argument("--observer", action="store_true", help="make it an observer (ZooKeeper only)")
     remove = actions.add_parser("remove", parents=[where], help="remove a member; it may be dead")
-    remove.add_argument("id", type=int, metavar="ID")
+    remove.add_argument("old", type=int, metavar="ID")
     lead = actions.add_parser(
         "lead", parents=[where], help="transfer the leadership of all groups to a member, for example before a restart"
     )
@@ -65,6 +61,24 @@ def run(arguments: argparse.Namespace) -> int:
         cluster = arguments.for_coordinators
         make_key(arguments.key, [coordinators_key(key) for key in read_keys(cluster)] if cluster else ())
         return 0
+    for name in _STORE_ONLY if arguments.zookeeper else _ZOOKEEPER_ONLY:
+        if getattr(arguments, name, None):
+            raise UsageError(
+                f"--{name.replace('_', '-')} applies only {'without' if arguments.zookeeper else 'with'} --zookeeper"
+            )
+    if arguments.zookeeper:
+        if arguments.action == "lead":
+            raise UsageError(
+                "a ZooKeeper ensemble cannot transfer its leadership; it elects a leader when that one stops"
+            )
+        from quorate.cli import ensemble_members
+
+        ensemble_members.run(arguments)
+        return 0
+    if arguments.file and arguments.data_dir:
+        raise UsageError("--file and --data-dir exclude each other")
+    if arguments.action in ("add", "replace") and not (arguments.client and arguments.http):
+        raise UsageError("a member of the store needs --peer, --client and --http")
     if not 0 < arguments.timeout <= _DAY_SECONDS:
         raise UsageError(
             f"--timeout: expected more than 0 and at most {_DAY_SECONDS} seconds, found {arguments.timeout:g}"
@@ -82,8 +96,7 @@ def run(arguments: argparse.Namespace) -> int:
                     raise UsageError(f"{text!r} is not an address, expected host:port")
             cluster.change(group, "PUT", f"groups/{group}/members/{arguments.id}{query}", given)
         if arguments.action in ("remove", "replace"):
-            gone = arguments.old if arguments.action == "replace" else arguments.id
-            cluster.change(group, "DELETE", f"groups/{group}/members/{gone}{query}")
+            cluster.change(group, "DELETE", f"groups/{group}/members/{arguments.old}{query}")
         if arguments.action == "lead" and cluster.leader(group) != arguments.id:
             cluster.change(group, "PUT", f"groups/{group}/leader/{arguments.id}")
     _list(cluster, arguments.json)

@@ -1,5 +1,7 @@
 """The service table entry for ZooKeeper."""
 
+import os
+import re
 from collections.abc import Mapping, Sequence
 from functools import partial
 
@@ -19,8 +21,11 @@ from quorate.cluster.services.table import (
     properties_file,
     until_closed,
 )
+from quorate.common import properties
 
 _FILE = "zoo.cfg"
+_MEMBERSHIP = re.compile(r"server\..*|(secureC|c)lientPort(Address)?|dynamicConfigFile|unlistedServer|reconfigEnabled")
+_INITIAL = "00000000"
 _JAAS = "jaas.conf"
 DIGEST_MODULE = "org.apache.zookeeper.server.auth.DigestLoginModule"
 _SESSION_COUNTS = ("zk_global_sessions", "zk_local_sessions")
@@ -63,7 +68,18 @@ def _files(layout: MemberLayout) -> dict[str, str]:
             "sessionRequireClientSASLAuth": "true",
         }
     settings.update(layout.options.settings.get("zookeeper", {}))
+    if reconfigured := _reconfigured(layout):
+        settings = {key: value for key, value in settings.items() if not _MEMBERSHIP.fullmatch(key)} | reconfigured
     return {**files, _FILE: properties_file(settings)}
+
+
+def _reconfigured(layout: MemberLayout) -> dict[str, str]:
+    """Return the membership keys of the member's present zoo.cfg if a reconfig has written them, and else none."""
+    path = layout.path(_FILE)
+    found = properties.parse(properties.read(path), path) if os.path.exists(path) else []
+    kept = {key: value for key, value, _ in found if _MEMBERSHIP.fullmatch(key)}
+    # The initial configuration has counter 0 in its version, and may be replaced, for example for other ports.
+    return {} if kept.get("dynamicConfigFile", _INITIAL).endswith(_INITIAL) else kept
 
 
 def _credentials(layout: MemberLayout) -> dict[str, str]:

@@ -22,6 +22,7 @@ from quorate.common.jute import BOOL, INT, LONG, Reader, pack_buffer, pack_strin
 from quorate.errors import RemoteProtocolError
 from quorate.zookeeper.protocol.acl import OPEN_ACL, Acl, pack_acl, read_acl
 from quorate.zookeeper.protocol.constants import (
+    CONFIG_NODE,
     CONTAINER,
     EPHEMERAL,
     PERSISTENT_SEQUENTIAL,
@@ -162,6 +163,16 @@ def set_data(path: str, data: bytes, version: int = -1) -> Request:
     return Request(Op.SET_DATA, path, pack_string(path) + pack_buffer(data) + INT.pack(version))
 
 
+def reconfig(joining: str | None, leaving: str | None, members: str | None = None, version: int = -1) -> Request:
+    """Change the ensemble's members, if its configuration has this version. Version -1 matches any version.
+
+    ``joining`` and ``members`` are ``server.N=…`` lines, and ``leaving`` are ids, separated by commas. ``members``
+    replaces the whole list. The reply has the new data and Stat of ``/zookeeper/config``.
+    """
+    lists = [pack_buffer(None if text is None else text.encode()) for text in (joining, leaving, members)]
+    return Request(Op.RECONFIG, CONFIG_NODE, b"".join(lists) + LONG.pack(version))
+
+
 def check(path: str, version: int = -1) -> Request:
     """Make the enclosing multi fail unless the node exists and has this version. It is valid only in a multi."""
     return Request(Op.CHECK, path, pack_string(path) + INT.pack(version))
@@ -231,7 +242,7 @@ def _stat(reader: Reader) -> Stat:
 
 
 def _value(op: int, reader: Reader) -> Any:
-    if op == Op.GET_DATA:
+    if op in (Op.GET_DATA, Op.RECONFIG):
         return reader.buffer() or b"", _stat(reader)
     if op in (Op.SET_DATA, Op.EXISTS):
         return _stat(reader)

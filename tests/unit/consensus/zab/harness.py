@@ -78,9 +78,13 @@ class Solo:
         accepted_epoch: int = 0,
         current_epoch: int = 0,
         window: int = WINDOW,
+        given: ZabSettings | None = None,
     ) -> None:
+        """Start the peer. ``given`` replaces the settings that the first three arguments describe."""
         self.now = 0
-        self.peer = Peer(settings(sid, voters, observers), base, list(tail), accepted_epoch, current_epoch, window)
+        self.peer = Peer(
+            given or settings(sid, voters, observers), base, list(tail), accepted_epoch, current_epoch, window
+        )
         self.writes: list[WriteRequest] = []
         self.events: list[ServiceEvent] = []
         self.disconnects: list[int] = []
@@ -173,10 +177,10 @@ class Solo:
             self.look(sid, own, self.peer.election.round)
         assert self.peer.leader is not None
 
-    def inform(self, link: int, sid: int, accepted_epoch: int = 0, observer: bool = False) -> None:
+    def inform(self, link: int, sid: int, accepted_epoch: int = 0, observer: bool = False, version: int = 0) -> None:
         """Accept a learner's connection and receive its FOLLOWERINFO."""
         self.peer.accepted(self.now, link)
-        self.receive(link, FollowerInfo(sid, accepted_epoch, observer))
+        self.receive(link, FollowerInfo(sid, accepted_epoch, observer, version))
 
     def establish(self, link: int = -1, sid: int = 1) -> int:
         """Establish an epoch as leader, with one follower that has the same history. Return the epoch."""

@@ -1,0 +1,218 @@
+"""The rules of docs/decisions/0043, each on one core."""
+
+from tests.unit.consensus.zab.harness import INIT_LIMIT, SYNC_LIMIT, TICK, Solo, entries, entry, zxid
+
+from quorate.consensus.zab.configuration import Configuration
+from quorate.consensus.zab.messages import (
+    AckEpoch,
+    Acks,
+    Activate,
+    Commits,
+    Diff,
+    LeaderInfo,
+    NewLeader,
+    Notification,
+    Proposals,
+    State,
+    UpToDate,
+    Vote,
+    ZabEntry,
+    first_zxid,
+)
+from quorate.consensus.zab.replica import Append, StoreConfiguration, StoreCurrentEpoch, ZabSettings
+from quorate.verification.explorer.zab_node import configuration_of
+
+OLD = configuration_of((1, 2, 3), version=zxid(1, 1))
+EPOCH = 2
+RECONFIG = zxid(EPOCH, 1)
+NEW = configuration_of((3, 4, 5), version=RECONFIG)
+
+
+def member(sid: int, active: Configuration = OLD, pending: Configuration | None = None, epoch: int = 1) -> Solo:
+    given = ZabSettings(sid, active, TICK, INIT_LIMIT, SYNC_LIMIT, reconfigurable=True, pending=pending)
+    return Solo(sid, accepted_epoch=epoch, current_epoch=epoch, given=given)
+
+
+def join(solo: Solo, *sids: int) -> None:
+    """Take learners through discovery and synchronisation. Each has its negated sid as its link."""
+    for sid in sids:
+        solo.inform(-sid, sid, version=solo.peer.replica.active.version)
+    solo.persist()
+    for sid in sids:
+        solo.receive(-sid, AckEpoch(0, 0))
+    solo.persist()
+    assert solo.peer.leader is not None
+    acknowledge(solo, first_zxid(solo.peer.leader.epoch), *sids)
+
+
+def acknowledge(solo: Solo, last: int, *sids: int) -> None:
+    for sid in sids:
+        solo.receive(-sid, Acks(last, last))
+
+
+def reconfiguring(new: Configuration = NEW) -> Solo:
+    """Return leader 3, which has logged a reconfig and one more entry. Members 4 and 5 follow without a vote."""
+    solo = member(3)
+    solo.lead()
+    join(solo, 1, 2, 4, 5)
+    solo.peer.reconfigure(b"reconfig", None, new)
+    solo.peer.propose(b"joint")
+    solo.drain()
+    assert [type(write) for write in solo.persist()] == [StoreConfiguration, Append]
+    return solo
+
+
+def reconfig_entry(new: Configuration) -> ZabEntry:
+    found = ZabEntry(new.version, b"reconfig")
+    found.config = new.text
+    return found
+
+
+def test_a_reconfig_needs_both_quorums() -> None:
+    for first, second in ((1, 4), (4, 1)):
+        solo = reconfiguring()
+        acknowledge(solo, RECONFIG, first)
+        assert (solo.applied(), solo.peer.replica.active) == ([], OLD)
+        acknowledge(solo, RECONFIG, second)
+        assert (solo.applied(), solo.peer.replica.active) == ([RECONFIG], NEW)
+        assert solo.take(-5)[-1] == Activate(RECONFIG, 3)
+
+
+def test_only_entries_from_before_the_commit_still_need_the_old_quorum() -> None:
+    solo = reconfiguring()
+    acknowledge(solo, RECONFIG, 1, 4)
+    solo.peer.propose(b"new")
+    solo.drain()
+    solo.persist()
+    acknowledge(solo, RECONFIG + 2, 4, 5)
+    assert solo.applied() == [RECONFIG]
+    acknowledge(solo, RECONFIG + 1, 1)
+    assert solo.applied() == [RECONFIG, RECONFIG + 1, RECONFIG + 2]
+
+
+def test_a_removed_leader_names_its_successor_and_commits_nothing_more() -> None:
+    solo = reconfiguring(configuration_of((1, 2, 4), version=RECONFIG))
+    acknowledge(solo, RECONFIG + 1, 2)
+    acknowledge(solo, RECONFIG, 4)
+    assert solo.take(-1)[-1] == Activate(RECONFIG, 2)
+    acknowledge(solo, RECONFIG + 1, 1, 4)
+    assert (solo.applied(), solo.peer.leading, solo.disconnects) == ([RECONFIG], False, [])
+    for link in (-1, -2, -4, -5):
+        solo.peer.disconnected(solo.now, link)
+    solo.drain()
+    assert (solo.role.state, solo.dialled) == (State.FOLLOWING, [2])
+
+
+def test_a_pending_configuration_is_needed_for_the_epoch_and_activated_by_it() -> None:
+    solo = member(3, pending=NEW, epoch=EPOCH)
+    solo.lead()
+    solo.inform(-1, 1, version=OLD.version)
+    assert solo.persist() == []
+    solo.inform(-4, 4, version=OLD.version)
+    solo.persist()
+    solo.receive(-1, AckEpoch(0, 0))
+    assert solo.persist() == [], "the epoch must not be entered with the old quorum alone"
+    solo.receive(-4, AckEpoch(0, 0))
+    assert [type(write) for write in solo.persist()] == [StoreCurrentEpoch]
+    assert solo.take(-4)[-1] == NewLeader(first_zxid(EPOCH + 1), NEW.text)
+    acknowledge(solo, first_zxid(EPOCH + 1), 1)
+    assert not solo.role.serving
+    acknowledge(solo, first_zxid(EPOCH + 1), 4)
+    assert (solo.role.serving, solo.peer.replica.active) == (True, NEW)
+
+
+def test_a_leader_refuses_a_learner_with_a_newer_configuration() -> None:
+    solo = member(3, pending=NEW, epoch=EPOCH)
+    solo.lead()
+    solo.inform(-4, 4, version=NEW.version)
+    assert solo.disconnects == [-4]
+
+
+def test_a_learner_is_not_synchronised_during_a_reconfig_or_without_the_last_one() -> None:
+    solo = reconfiguring()
+    solo.inform(-6, 6, version=OLD.version)
+    solo.inform(-7, 7, version=OLD.version)
+    solo.receive(-6, AckEpoch(0, 0))
+    acknowledge(solo, RECONFIG, 1, 4)
+    solo.receive(-7, AckEpoch(0, 0))
+    assert solo.disconnects == [-6, -7]
+
+
+def test_the_first_leader_gives_the_initial_configuration_a_version() -> None:
+    solo = member(3, configuration_of((1, 2, 3)), epoch=0)
+    solo.lead()
+    join(solo, 1)
+    assert solo.peer.replica.active.version == first_zxid(1)
+
+
+def test_a_follower_stores_each_configuration_before_the_entries_that_depend_on_it() -> None:
+    solo = member(1)
+    solo.serve(3, EPOCH, Diff(0))
+    solo.receive(-1, Proposals([reconfig_entry(NEW)]))
+    solo.receive(-1, Activate(RECONFIG, 3), Proposals([entry(EPOCH, 2)]))
+    pending, _, active, _ = solo.persist()
+    assert (pending, active) == (
+        StoreConfiguration(OLD, NEW, pending.token),
+        StoreConfiguration(NEW, None, active.token),
+    )
+    assert solo.role.serving, "a removed follower goes on without a vote"
+
+
+def test_a_follower_acknowledges_no_proposal_until_it_activates_the_configuration_of_newleader() -> None:
+    solo = member(1, epoch=EPOCH)
+    newleader = first_zxid(EPOCH + 1)
+    solo.follow(3)
+    solo.receive(-1, LeaderInfo(EPOCH + 1))
+    solo.persist()
+    solo.take(-1)
+    solo.receive(-1, Diff(0), NewLeader(newleader, NEW.text), Proposals(entries(EPOCH + 1, 1, 2)))
+    solo.persist()
+    assert (solo.take(-1), solo.peer.replica.active) == ([Acks(newleader, newleader)], OLD)
+    solo.receive(-1, UpToDate())
+    assert solo.take(-1) == [Acks(newleader, newleader)]
+    assert [type(write) for write in solo.persist()] == [StoreConfiguration]
+    assert (solo.take(-1), solo.peer.replica.active) == ([Acks(newleader + 1, newleader + 2)], NEW)
+
+
+def test_uptodate_does_not_activate_an_uncommitted_reconfig_that_an_apache_leader_announces() -> None:
+    solo = member(1)
+    solo.follow(3)
+    solo.receive(-1, LeaderInfo(EPOCH))
+    solo.persist()
+    solo.receive(-1, Diff(0), Proposals([reconfig_entry(NEW)]), NewLeader(first_zxid(EPOCH), NEW.text))
+    solo.persist()
+    solo.receive(-1, UpToDate())
+    assert (solo.peer.replica.active, solo.peer.replica.pending) == (OLD, NEW)
+
+
+def test_a_second_reconfig_in_the_history_activates_the_first() -> None:
+    solo, later = member(1), configuration_of((3, 4, 6), version=RECONFIG + 1)
+    solo.follow(3)
+    solo.receive(-1, LeaderInfo(EPOCH + 1))
+    solo.receive(-1, Diff(0), Proposals([reconfig_entry(NEW), reconfig_entry(later)]), Commits(RECONFIG, later.version))
+    assert (solo.peer.replica.active, solo.peer.replica.pending) == (NEW, later)
+
+
+def test_a_new_leader_without_the_reconfig_discards_the_pending_configuration() -> None:
+    solo = member(1, pending=NEW, epoch=EPOCH)
+    solo.follow(2)
+    solo.receive(-1, LeaderInfo(EPOCH + 1))
+    solo.persist()
+    solo.receive(-1, Diff(0), NewLeader(first_zxid(EPOCH + 1), OLD.text))
+    assert [type(write) for write in solo.persist()] == [StoreConfiguration, StoreCurrentEpoch]
+    assert solo.peer.replica.pending is None
+
+
+def test_votes_spread_the_newest_configuration() -> None:
+    solo = member(1)
+    solo.receive(5, Notification(State.LOOKING, Vote(5, 0, 0), 1, config=NEW.text))
+    assert solo.peer.replica.active == NEW
+    solo.sent.clear()
+    solo.receive(2, Notification(State.LOOKING, Vote(2, 0, 0), 1, config=OLD.text))
+    assert [message.config for message in solo.take(2) if isinstance(message, Notification)] == [NEW.text]
+
+
+def test_members_without_a_vote_do_not_reply_to_each_other() -> None:
+    solo = member(4)
+    solo.receive(5, Notification(State.LOOKING, Vote(5, 0, 0), 1, config=OLD.text))
+    assert solo.take(5) == []
