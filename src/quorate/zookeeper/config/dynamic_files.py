@@ -47,6 +47,13 @@ class DynamicFiles:
         self._name = FALLBACK if path is None else os.path.basename(path)
         self._stored = config.ensemble
 
+    def settle(self, done: Done) -> None:
+        """Call ``done`` when the files that the member has started with are durable.
+
+        A killed process may have left its last rename or removal only in the page cache.
+        """
+        self._disk.submit([Sync("")], done)
+
     def store(self, active: Configuration, pending: Configuration | None, myself: ServerSpec, done: Done) -> None:
         """Store both configurations, and call ``done`` when they are durable. ``myself`` is this member's last line.
 

@@ -199,7 +199,11 @@ class ZooKeeperMember(Driver):
         self._secure_port = Listeners(self._ports.secured or env, self.server.accept_secure, backlog)
         self._writing: deque[tuple[int, list[bool]]] = deque()
         """The (token, [done]) of each write that was submitted to the store, in order."""
-        store.settle(self._done(self.core.recovering()))
+        settled = self._done(self.core.recovering())
+        if dynamic_files is None:
+            store.settle(settled)
+        else:
+            store.in_order(dynamic_files.settle, settled)
         self._batching = Batching()
         self._deferred: deque[ServiceEvent] = deque()
         """The events that wait for a later drain, while a learner applies its history before it serves."""
