@@ -374,7 +374,8 @@ SEED = 1
 def modelled_options(seed: int) -> dict[str, Any]:
     """Return the seed's options without the faults that the specification omits: disk damage and faulty peers."""
     options = swarm.complete(seed, swarm.GLOBAL_SESSIONS)  # a read-only member commits outside an epoch
-    options["enabled"] = [fault for fault in options["enabled"] if fault not in ("wipe", "bit_flip", "liar")]
+    omitted = ("wipe", "bit_flip", "liar", "reconfig")  # a trace has a fixed set of voters
+    options["enabled"] = [fault for fault in options["enabled"] if fault not in omitted]
     return options
 
 

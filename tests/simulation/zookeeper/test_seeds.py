@@ -26,6 +26,9 @@ PROBES = (
     "looking: the elected member is looking for a leader again",
     "looking: too few voters still support this leader",
     "looking: too few voters are connected",
+    "looking: a reconfig has changed the leader",
+    "looking: a reconfig has changed this member's role",
+    *[f"reconfig: {what}" for what in ("OK", "BAD_VERSION", "RECONFIG_IN_PROGRESS", "groups", "all voters replaced")],
     *[f"fault: {fault}" for fault in SIMULATION.faults],
 )
 """The probes that a batch of seeds must hit to be meaningful."""

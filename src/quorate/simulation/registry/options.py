@@ -8,7 +8,7 @@ from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStrea
 from quorate.simulation.zookeeper import options as ensemble
 
 FAULTS: Final = (
-    *(fault for fault in ensemble.FAULTS if fault not in ("bit_flip", "wipe", "sniper")),
+    *(fault for fault in ensemble.FAULTS if fault not in ("bit_flip", "wipe", "sniper", "reconfig")),
     "node_dies",
     "node_cut",
 )

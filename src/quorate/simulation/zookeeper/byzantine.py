@@ -78,7 +78,7 @@ def _absurd(stream: RandomStream, peer: Peer, message: Message) -> list[Message]
     if isinstance(message, FollowerInfo):
         # An epoch that is far ahead but not absurd is accepted, and the ensemble continues from it.
         ahead = message.accepted_epoch + stream.log_uniform(1, _EPOCH_JUMP_MAX)
-        return [FollowerInfo(message.sid, stream.choice((epoch, ahead)), message.observer)]
+        return [FollowerInfo(message.sid, stream.choice((epoch, ahead)), message.observer, message.config_version)]
     if isinstance(message, LeaderInfo):
         return [LeaderInfo(epoch)]
     if isinstance(message, AckEpoch):

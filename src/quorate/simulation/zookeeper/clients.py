@@ -6,7 +6,6 @@ from random import Random
 from quorate.simulation.engine import trace as kinds
 from quorate.simulation.engine.scheduler import MILLISECOND, RandomStream
 from quorate.simulation.zookeeper.client import ZooKeeperClient
-from quorate.simulation.zookeeper.member import CLIENT_PORT, address_of
 from quorate.simulation.zookeeper.workload import ZooKeeperWorkload
 from quorate.simulation.zookeeper.world import World
 from quorate.verification.checkers.zookeeper.order import WRITES
@@ -20,7 +19,7 @@ class ZooKeeperClients:
         options = world.options
         self._world = world
         self.history = History(clock=lambda: world.scheduler.now)
-        servers = [(address_of(sid), CLIENT_PORT) for sid in world.members]
+        servers = world.client_addresses()
         timeout_ms = options["session_ticks"] * options["tick"] // MILLISECOND
         self._clients: list[ZooKeeperClient] = []
         for number in range(1, options["clients"] + 1):

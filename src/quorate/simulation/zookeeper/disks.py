@@ -12,9 +12,12 @@ from quorate.zookeeper.persistence.txn_log import FOLDER, LOG_PREFIX, SNAPSHOT_P
 
 
 class MemberDisks(WatermarkedVolumes):
-    """The log disk and the data disk. ``trusted`` is False while a file may contain a flipped bit."""
+    """The log disk and the data disk. ``trusted`` is False while a file may contain a flipped bit.
 
-    def __init__(self, world: World, sid: int, machine: Machine) -> None:
+    With ``configured``, a third disk holds zoo.cfg. It has all faults except wipes and bit flips.
+    """
+
+    def __init__(self, world: World, sid: int, machine: Machine, configured: bool) -> None:
         options = world.options
         count = 2 if options["two_disks"] else 1
         files = [VirtualFiles(RandomStream(world.seed, f"volume {number} of {sid}")) for number in range(count)]
@@ -27,6 +30,11 @@ class MemberDisks(WatermarkedVolumes):
             )
             for number, name in enumerate(("log", "data"))
         ]
+        self._data_files = files[:]
+        if configured:
+            stream = RandomStream(world.seed, f"configuration disk of {sid}")
+            files.append(VirtualFiles(stream))
+            disks.append(VirtualDisk(world.scheduler, stream, files[-1], options["disk_latency"]))
         super().__init__(machine, files, disks, world.scheduler, RandomStream(world.seed, f"watermark of {sid}"))
         self.trusted = True
         self._flips: list[tuple[VirtualFiles, BitFlip]] = []
@@ -62,7 +70,9 @@ class MemberDisks(WatermarkedVolumes):
     def wipe(self) -> None:
         self.trusted = True
         self._flips.clear()
+        volumes, self.files = self.files, self._data_files
         super().wipe()
+        self.files = volumes
 
     # ---- for the checker
 
@@ -73,7 +83,7 @@ class MemberDisks(WatermarkedVolumes):
             The last zxid, the zxids of the snapshot and the entries after it, the accepted epoch and the current epoch.
             None if recovery would fail.
         """
-        log, data = self.files[0].durable(), self.files[-1].durable()
+        log, data = self._data_files[0].durable(), self._data_files[-1].durable()
         try:
             found = Recovery(log, data, "", "", False)
         except QuorateError:

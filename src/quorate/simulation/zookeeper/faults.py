@@ -9,14 +9,28 @@ everything on it. Any data loss is therefore a bug.
 
 from typing import Any, Final
 
-from quorate.consensus.zab.messages import AckEpoch, Acks, Diff, LeaderInfo, Message, NewLeader, Snap, Trunc, UpToDate
-from quorate.consensus.zab.replica import Append, WriteRequest
+from quorate.consensus.zab.messages import (
+    AckEpoch,
+    Acks,
+    Activate,
+    Diff,
+    LeaderInfo,
+    Message,
+    NewLeader,
+    Snap,
+    Trunc,
+    UpToDate,
+)
+from quorate.consensus.zab.replica import Append, StoreConfiguration, WriteRequest
 from quorate.simulation.engine import nemesis
 from quorate.simulation.engine import trace as kinds
 from quorate.simulation.engine.scheduler import RandomStream
+from quorate.simulation.zookeeper.reconfigs import Operator
 from quorate.simulation.zookeeper.world import World
 
-SYNC_MESSAGES: Final = (AckEpoch, LeaderInfo, Diff, Trunc, Snap, NewLeader, UpToDate)
+SYNC_MESSAGES: Final = (AckEpoch, LeaderInfo, Diff, Trunc, Snap, NewLeader, UpToDate, Activate)
+_CONFIGURATION_STEPS: Final = 30
+"""About the number of disk steps that activate a configuration."""
 
 
 class Nemesis(nemesis.Nemesis):
@@ -26,8 +40,12 @@ class Nemesis(nemesis.Nemesis):
         super().__init__(world)
         self._world = world
         self._stream = RandomStream(world.seed, "sniper")
+        self.operator: Operator | None = None
 
     def start(self) -> None:
+        if self._world.roster is not None:
+            self.operator = Operator(self._world, self._world.roster)
+            self.operator.start()
         super().start()
         if self._options["schedule"] is None and "sniper" in self._options["enabled"]:
             self._world.sniper = self
@@ -36,6 +54,28 @@ class Nemesis(nemesis.Nemesis):
         self._world.faults_active = False
         self._world.sniper = None
         super().stop(up)
+        if self.operator is not None:
+            self.operator.stop()
+
+    def _may_destroy(self, sid: int) -> bool:
+        """Return whether the member's data is redundant, and no request is under way that may change that."""
+        return (self.operator is None or self.operator.idle) and self._world.is_redundant(sid)
+
+    # ---- reconfiguration
+
+    def _next(self, kind: str, stream: RandomStream) -> None:
+        if kind == "reconfig":
+            mean = self._options["duration"] // max(self._options["reconfigs"], 1)
+            self._world.scheduler.after(stream.around(mean), self._draw, kind, stream)
+        else:
+            super()._next(kind, stream)
+
+    def _draw_reconfig(self, stream: RandomStream) -> list[int]:
+        return [stream.between(0, 1 << 30)]
+
+    def _reconfig(self, seed: int) -> None:
+        if self.operator is not None:
+            self.operator.burst(seed)
 
     # ---- disks
 
@@ -44,7 +84,7 @@ class Nemesis(nemesis.Nemesis):
 
     def _bit_flip(self, sid: int, draw: int) -> None:
         world = self._world
-        if world.is_redundant(sid):
+        if self._may_destroy(sid):
             stream = RandomStream(draw, "bit")
             for _ in range(RandomStream(draw, "bits").choice((1, 1, 8))):
                 what = world.disks[sid].flip_bit(stream)
@@ -57,7 +97,7 @@ class Nemesis(nemesis.Nemesis):
 
     def _wipe(self, sid: int, down: int) -> None:
         world = self._world
-        if world.is_redundant(sid):
+        if self._may_destroy(sid):
             world.kill(sid, powered=True)
             world.wipe(sid)
             self._restart_after(sid, down)
@@ -133,8 +173,23 @@ class Nemesis(nemesis.Nemesis):
         share = 0.1 if isinstance(write, Append) else 1.0
         if self._stream.chance(self._options["sniper"] * share):
             self._aim(sid)
+        elif isinstance(write, StoreConfiguration) and self._stream.chance(self._options["sniper"]):
+            self._aim_at_configuration(sid)
 
-    def _later(self, delay: int, kind: str, *arguments: int) -> None:
+    def _aim_at_configuration(self, sid: int) -> None:
+        """Split the ensemble in the middle of a reconfig, or crash the member at any step of its file writes."""
+        stream = self._stream
+        if stream.chance(0.3):
+            delay = stream.around(4 * max(self._options["delay"], self._options["disk_latency"]))
+            self._later(delay, "partition", *self._draw_partition(stream))
+            return
+        steps, down = stream.between(0, _CONFIGURATION_STEPS), self._downtime(stream)
+        self._later(0, "crash_at_disk", sid, steps, int(stream.chance(0.7)), down)
+        if stream.chance(0.5):
+            # The next process has read what the killed one left in the page cache.
+            self._later(down + stream.around(20 * self._options["disk_latency"]), "power", sid, self._downtime(stream))
+
+    def _later(self, delay: int, kind: str, *arguments: object) -> None:
         # Never inject in the same instant: a schedule records the time, but not the order within an instant.
         self._world.scheduler.after(max(delay, 1), self._replay, [0, kind, *arguments])
 

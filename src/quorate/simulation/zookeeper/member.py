@@ -21,7 +21,7 @@ def address_of(sid: int) -> str:
 class MemberPromises:
     """The state that a member has reported as durable, across all its incarnations. Recovery must find it."""
 
-    __slots__ = ("accepted_epoch", "current_epoch", "entries", "synced", "zxid")
+    __slots__ = ("accepted_epoch", "active", "configurations", "current_epoch", "entries", "synced", "zxid")
 
     def __init__(self) -> None:
         self.zxid = 0
@@ -32,6 +32,10 @@ class MemberPromises:
         """The zxids written since the latest snapshot, synced or not."""
         self.synced = 0
         """The last entry that the member knows to be durable."""
+        self.active = 0
+        """The version of the active configuration that it knows to be durable."""
+        self.configurations: set[int] = set()
+        """The versions that have been durable, as active or pending. No fault destroys configuration files."""
 
     def forget(self) -> None:
         """Drop all promises, because the disk was damaged or wiped through no fault of the member."""

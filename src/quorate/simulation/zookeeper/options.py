@@ -22,7 +22,9 @@ FAULTS: Final = (
     "lagging",
     "failing_read",
     "liar",
+    "reconfig",
 )
+"""The fault kinds. ``reconfig`` also turns on reconfigEnabled, and adds spare machines and an operator."""
 
 GLOBAL_SESSIONS: Final = {"local_sessions": False, "upgrading": False, "read_only": False}
 """The options that turn off local sessions and read-only mode."""
@@ -59,6 +61,8 @@ def draw(seed: int) -> dict[str, Any]:
         "blind": stream.chance(0.25),
         "expiry": stream.chance(0.3),
         "lasting_watches": RandomStream(seed, "addWatch").chance(0.3),
+        "spares": RandomStream(seed, "spares").between(1, 3 if voters < 5 else 1),
+        "reconfigs": RandomStream(seed, "reconfigs").log_uniform(4, 40),
         "schedule": None,
     }
     return options | _draw_sessions(RandomStream(seed, "local sessions"))
@@ -86,6 +90,8 @@ def smaller(options: Mapping[str, Any]) -> list[tuple[str, dict[str, Any]]]:
     if options["duration"] > 5 * options["tick"]:
         change("half as long", duration=options["duration"] // 2)
         change("a tenth shorter", duration=options["duration"] * 9 // 10)
+    if "reconfig" in options["enabled"] and options["schedule"] is None and options["reconfigs"] > 1:
+        change("half the reconfigs", reconfigs=options["reconfigs"] // 2)
     if options["clients"] > 1:
         change("one client", clients=1)
     if options["requests"] > 4:

@@ -9,6 +9,7 @@ from quorate.simulation.engine.result import Result
 from quorate.simulation.engine.scheduler import SECOND, RandomStream
 from quorate.simulation.zookeeper import options as swarm
 from quorate.simulation.zookeeper.clients import ZooKeeperClients
+from quorate.simulation.zookeeper.configurations import is_quorum
 from quorate.simulation.zookeeper.faults import Nemesis
 from quorate.simulation.zookeeper.requests import stat_fields
 from quorate.simulation.zookeeper.world import World
@@ -71,8 +72,14 @@ class Run(run.Run[World]):
 
     def _recover(self) -> None:
         world, options = self.world, self.options
-        if options["core_only"] and len(world.voters) > 1:
-            core = tuple(sorted(self._core.shuffled(world.voters)[: len(world.voters) // 2 + 1]))
+        if options["core_only"] and world.roster is not None:
+            # An unfinished reconfig also needs the old members, so only a finished one is tested with a bare quorum.
+            self.nemesis.stop(world.members)
+            self._recovered(world.members)
+        if options["core_only"] and len(world.members) > 1 and not world.failure:
+            order, current = self._core.shuffled(world.voters), world.configurations.current
+            size = next(size for size in range(1, len(order) + 1) if is_quorum(current, order[:size]))
+            core = tuple(sorted(order[:size]))
             # A member with a damaged disk abstains, so it does not count toward a quorum.
             if world.damaged.isdisjoint(core):
                 world.trace.note(world.scheduler.now, kinds.PHASE, "", text=f"only {core} stay up")
@@ -91,7 +98,12 @@ class Run(run.Run[World]):
         write = self.clients.write()
         self._until(write, "no write succeeds", members)
         self.recovery = max(self.recovery, world.scheduler.now - healed)
-        self._until(lambda: self.clients.idle() and world.converged(members), "the members do not converge", members)
+        operator = self.nemesis.operator
+        self._until(
+            lambda: self.clients.idle() and (operator is None or operator.idle) and world.converged(members),
+            "the members do not converge",
+            members,
+        )
         if not world.failure:
             world.compare_trees(members)
 
@@ -127,7 +139,7 @@ class Run(run.Run[World]):
             world.members,
         )
         leader = world.leader()
-        if leader and len(world.members) > 2:
+        if leader and len(world.listed(world.members)) > 2:
             world.kill(leader, powered=True)
             world.scheduler.after(self.options["tick"], world.start, leader)
         self._until(
@@ -181,7 +193,7 @@ class Run(run.Run[World]):
 
     def _visible_tree(self) -> dict[str, tuple[bytes, dict[str, int]]]:
         """Return a member's tree as a client would see it."""
-        member = self.world.member(self.world.members[0])
+        member = self.world.member(self.world.voters[0])
         assert member is not None
         nodes = member.server.tree.nodes
         return {path: (node.data or b"", stat_fields(unpack_stat(node.stat()))) for path, node in nodes.items()}

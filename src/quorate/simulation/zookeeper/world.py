@@ -10,10 +10,28 @@ from collections import deque
 from typing import Any, Final, Protocol, cast
 
 from quorate.consensus.watermark import Watermark
+from quorate.consensus.zab.configuration import Configuration, PeerType
 from quorate.consensus.zab.election import Election
-from quorate.consensus.zab.messages import AckEpoch, Acks, LeaderInfo, Message, State, ZabEntry, first_zxid
+from quorate.consensus.zab.messages import (
+    LAST_COUNTER,
+    AckEpoch,
+    Acks,
+    LeaderInfo,
+    Message,
+    State,
+    ZabEntry,
+    epoch_of,
+    first_zxid,
+)
 from quorate.consensus.zab.peer import Peer, ZabOutput
-from quorate.consensus.zab.replica import Append, InstallSnapshot, RoleChange, Truncate, WriteRequest
+from quorate.consensus.zab.replica import (
+    Append,
+    InstallSnapshot,
+    RoleChange,
+    StoreConfiguration,
+    Truncate,
+    WriteRequest,
+)
 from quorate.consensus.zab.standalone import Standalone
 from quorate.errors import QuorateError
 from quorate.runtime.process.usage import host_environment, usage
@@ -22,6 +40,7 @@ from quorate.simulation.engine.cluster import Cluster
 from quorate.simulation.engine.machine import SimulatedEnvironment
 from quorate.simulation.engine.scheduler import RandomStream
 from quorate.simulation.zookeeper import byzantine
+from quorate.simulation.zookeeper.configurations import Configurations, is_quorum
 from quorate.simulation.zookeeper.disks import MemberDisks
 from quorate.simulation.zookeeper.member import (
     CLIENT_PORT,
@@ -31,6 +50,7 @@ from quorate.simulation.zookeeper.member import (
     address_of,
     member_config,
 )
+from quorate.simulation.zookeeper.roster import MOVED, Roster, server_line
 from quorate.simulation.zookeeper.trace_format import PortKind, ZooKeeperFormatter
 from quorate.verification.checkers.log_agreement import LogAgreement
 from quorate.zookeeper.admin.four_letter_words import execute
@@ -38,11 +58,13 @@ from quorate.zookeeper.admin.member_status import MemberStatus
 from quorate.zookeeper.persistence.purge import Purger
 from quorate.zookeeper.persistence.store import Store, StoreSettings
 from quorate.zookeeper.persistence.watermark import HistoryWatermark
+from quorate.zookeeper.protocol.constants import CONFIG_NODE
 from quorate.zookeeper.server.member import ZooKeeperMember
 from quorate.zookeeper.server.server import Server
 from quorate.zookeeper.tree.data_tree import DataTree
 
 _PORT_KINDS: Final[dict[int, PortKind]] = {CLIENT_PORT: "client", QUORUM_PORT: "quorum", ELECTION_PORT: "election"}
+_PORT_KINDS.update({port + MOVED: kind for port, kind in _PORT_KINDS.items()})
 
 
 class Sniper(Protocol):
@@ -74,7 +96,10 @@ class MemberIncarnation:
         """Recover and start. This runs inside the process, and raises the errors of recovery."""
         world, env = self.world, self.env
         config = member_config(world.options, self.sid, world.members, world.voters)
-        log_disk, data_disk = world.disks[self.sid].disks
+        log_disk, data_disk, *others = world.disks[self.sid].disks
+        dynamic_files = None
+        if world.roster is not None:
+            config, dynamic_files = world.roster.load(self.sid, others[0], config)
         settings = StoreSettings(
             preallocate=config.preallocate, snap_count=config.snap_count, snapshot_turn=world.options["snapshot_turn"]
         )
@@ -87,6 +112,7 @@ class MemberIncarnation:
             store,
             lambda word, argument, secure: execute(word, report, config.four_letter_words, argument, secure),
             self._failed,
+            dynamic_files=dynamic_files,
         )
         report.attach(member)
         if world.options["blind"] and member.peer is not None:
@@ -132,6 +158,13 @@ class MemberIncarnation:
             history = member.peer.replica.history
             promises.entries[:] = [history.base, *[entry.zxid for entry in history.tail()]]
             promises.synced = min(promises.synced, history.last)
+            config = member.config
+            # Until the first reconfig, a zoo.cfg that cannot be rewritten takes precedence, with version 0.
+            if promises.active > config.ensemble.version and promises.active & LAST_COUNTER:
+                world.report_violation(
+                    f"durability: member {sid} activated version={promises.active:x}, but recovers {config.ensemble}"
+                )
+            world.configurations.stored(sid, config.ensemble, config.pending)
         world.checker.restarted(sid, tree.last_zxid)
 
 
@@ -167,9 +200,15 @@ class _Observer:
         self._persisted = core.persisted
         self._unsynced: deque[tuple[int, int]] = deque()
         """The (token, last entry) of each write that the member does not yet know to be durable."""
+        self._configuring: deque[StoreConfiguration] = deque()
+        """The writes of configurations that the member does not yet know to be durable."""
         if member.peer is not None:
             # The recovered state is durable once the first token is.
-            self._unsynced.append((member.peer.outbox.issued, member.peer.replica.history.last))
+            replica, token = member.peer.replica, member.peer.outbox.issued
+            self._unsynced.append((token, replica.history.last))
+            self._configuring.append(StoreConfiguration(replica.active, replica.pending, token))
+            self._reconfigure = member.peer.reconfigure
+            setattr(member.peer, "reconfigure", self.reconfigure)  # noqa: B010  # mypy rejects the assignment
         for owner, name in (
             (server, "apply"),
             (server, "adopt"),
@@ -185,8 +224,10 @@ class _Observer:
     def apply(self, entry: ZabEntry) -> None:
         world, sid = self._world, self._sid
         server = self._member.server
-        if self._member.peer is not None and not world.checker.committed(entry.zxid):
-            world.check_first_commit(sid, entry.zxid)
+        peer = self._member.peer
+        if peer is not None and not world.checker.committed(entry.zxid):
+            inherited = epoch_of(entry.zxid) != self._member.role.epoch or not self._member.role.serving
+            world.configurations.entry_committed(sid, entry.zxid, peer.replica.active if inherited else None)
         world.checker.applied(sid, entry.zxid, entry.payload)
         self._apply(entry)
         world.applied(sid, entry.zxid, server.tree)
@@ -196,6 +237,10 @@ class _Observer:
         promises = self._world.promises[self._sid]
         while unsynced and unsynced[0][0] <= token:
             promises.synced = max(promises.synced, unsynced.popleft()[1])
+        while self._configuring and self._configuring[0].token <= token:
+            write = self._configuring.popleft()
+            promises.active = max(promises.active, write.active.version)
+            promises.configurations |= {write.active.version, (write.pending or write.active).version}
         self._persisted(token)
 
     def adopt(self, tree: DataTree) -> None:
@@ -209,8 +254,20 @@ class _Observer:
 
     def propose(self, payload: bytes, decoded: object = None) -> int:
         zxid = self._propose(payload, decoded)
-        self._world.checker.proposed(self._sid, zxid, payload)
+        self._proposed(zxid, payload)
         return zxid
+
+    def reconfigure(self, payload: bytes, decoded: object, configuration: Configuration) -> int:
+        zxid = self._reconfigure(payload, decoded, configuration)
+        self._world.configurations.proposed(self._sid, configuration)
+        self._proposed(zxid, payload)
+        return zxid
+
+    def _proposed(self, zxid: int, payload: bytes) -> None:
+        world, peer = self._world, self._member.peer
+        world.checker.proposed(self._sid, zxid, payload)
+        if peer is not None:
+            world.configurations.entry_proposed(zxid, peer.replica.active, peer.replica.pending)
 
     def change_role(self, role: RoleChange) -> None:
         world, sid, member = self._world, self._sid, self._member
@@ -289,6 +346,10 @@ class _Observer:
             self._unsynced.append((write.token, write.entries[-1].zxid))
         elif isinstance(write, Truncate | InstallSnapshot):
             self._check_truncation(promises, write)
+        elif isinstance(write, StoreConfiguration):
+            world.note(kinds.ROLE, self._sid, f"active: {write.active}; pending: {write.pending}")
+            world.configurations.stored(self._sid, write.active, write.pending)
+            self._configuring.append(write)
         if world.sniper is not None:
             world.sniper.written(self._sid, write)
         world.probe(type(write).__name__)
@@ -331,20 +392,40 @@ class World(Cluster[MemberIncarnation, MemberDisks]):
                 _PORT_KINDS[port], toward_server
             )
         voters, observers = options["voters"], options["observers"]
-        self.voters = tuple(range(1, voters + 1))
-        self.members = tuple(range(1, voters + observers + 1))
+        self.roster = Roster(seed, options) if "reconfig" in options["enabled"] else None
+        self.members = tuple(range(1, voters + observers + 1)) if self.roster is None else self.roster.machines
+        """The ids of all machines, including those that are not in the configuration."""
         self.faults_active = True
         """Whether the fault phase is still running."""
         self.sniper: Sniper | None = None
         self.spec: SpecRecorder | None = None
         """If set, this records the members' steps for validation against the TLA+ specification."""
-        self.checker = LogAgreement(self.voters)
+        self.checker = LogAgreement(range(1, voters + 1) if self.roster is None else self.members)
         self.promises = {sid: MemberPromises() for sid in self.members}
         self.damaged: set[int] = set()
         """The members that lost data through an injected disk fault."""
+        lines = [server_line(sid, PeerType.OBSERVER if sid > voters else PeerType.PARTICIPANT) for sid in self.members]
+        initial = Configuration(tuple(lines)) if self.roster is None else self.roster.initial
+        self.configurations = Configurations(initial, self.promises, self.damaged)
         for sid in self.members:
             machine = self.machine(f"m{sid}", address_of(sid), f"machine m{sid}")
-            self.register_member(sid, machine, MemberDisks(self, sid, machine))
+            self.register_member(sid, machine, MemberDisks(self, sid, machine, self.roster is not None))
+            if self.roster is not None:
+                self.roster.install(sid, self.disks[sid].files[-1])
+
+    @property
+    def voters(self) -> tuple[int, ...]:
+        """The voters of the newest committed configuration."""
+        return self.configurations.current.voters
+
+    def listed(self, sids: tuple[int, ...]) -> tuple[int, ...]:
+        """Return those of ``sids`` that are in the newest committed configuration."""
+        return tuple([server.id for server in self.configurations.current.servers if server.id in sids])
+
+    def client_addresses(self) -> list[tuple[str, int]]:
+        """Return every address at which a member may serve clients."""
+        moved = [] if self.roster is None else [(address_of(self.roster.mover), CLIENT_PORT + MOVED)]
+        return [*[(address_of(sid), CLIENT_PORT) for sid in self.members], *moved]
 
     @property
     def member_ids(self) -> tuple[int, ...]:
@@ -395,9 +476,10 @@ class World(Cluster[MemberIncarnation, MemberDisks]):
 
         This is so if enough other voters durably hold all that it holds or has promised.
         """
-        if sid not in self.voters:
-            return True
         promises = self.promises[sid]
+        relying = [other for other in self.configurations.since(promises.active) if sid in other.voters]
+        if not relying:
+            return True
         last, accepted, current = max(promises.zxid, promises.written), promises.accepted_epoch, promises.current_epoch
         member = self.member(sid)
         mine = self.disks[sid].durable()
@@ -407,8 +489,8 @@ class World(Cluster[MemberIncarnation, MemberDisks]):
             last = max(last, member.store.last_zxid)
             if member.peer is not None:
                 accepted = max(accepted, member.peer.replica.accepted_epoch)
-        holders = 0
-        for other in self.voters:
+        lacking = {voter for configuration in relying for voter in configuration.voters}
+        for other in sorted(lacking):
             if other != sid and other not in self.damaged:
                 durable = self.disks[other].durable()
                 # A member that has not entered the epoch may still hold a tail that the epoch discarded.
@@ -416,22 +498,14 @@ class World(Cluster[MemberIncarnation, MemberDisks]):
                     continue
                 # An entry below another member's snapshot is committed, and so is everything before it.
                 if last in durable[1] or last < min(durable[1]):
-                    holders += 1
-        return holders > len(self.voters) - (len(self.voters) // 2 + 1)
+                    lacking.remove(other)
+        return not any(is_quorum(configuration, lacking) for configuration in relying)
 
     # ---- events
 
     def applied(self, sid: int, zxid: int, tree: DataTree) -> None:
         self.commits += 1
         self.note(kinds.COMMIT, sid, f"{zxid:#x}")
-
-    def check_first_commit(self, sid: int, zxid: int) -> None:
-        """Check that an entry is durable on a quorum when it is first applied. A damaged voter counts as a holder."""
-        holders = sum(voter in self.damaged or self.promises[voter].holds(zxid) for voter in self.voters)
-        if holders <= len(self.voters) // 2:
-            self.report_violation(
-                f"durability: member {sid} applies {zxid:#x}, which {holders} of {len(self.voters)} voters have on disk"
-            )
 
     def looking(self, reason: str) -> None:
         self.probe(f"looking: {re.sub('[0-9]+.*', '', reason)}")
@@ -459,13 +533,14 @@ class World(Cluster[MemberIncarnation, MemberDisks]):
             ):
                 continue
             epoch = member.role.epoch
-            followers = 0
-            for other in self.voters:
-                peer = self.member(other)
-                followers += peer is not None and peer.role.serving and peer.role.epoch == epoch
-            if followers > len(self.voters) // 2:
+            followers = [
+                other
+                for other in self.voters
+                if (peer := self.member(other)) is not None and peer.role.serving and peer.role.epoch == epoch
+            ]
+            if is_quorum(self.configurations.current, followers):
                 return sid
-        if len(self.voters) == 1 and (alone := self.member(1)) is not None and alone.server.serving:
+        if len(self.members) == 1 and (alone := self.member(1)) is not None and alone.server.serving:
             return 1
         return 0
 
@@ -476,8 +551,10 @@ class World(Cluster[MemberIncarnation, MemberDisks]):
             return False
         first = self.member(leader)
         assert first is not None
+        if first.peer is not None and first.peer.replica.pending is not None:
+            return False
         last = first.store.last_zxid
-        for sid in sids:
+        for sid in self.listed(sids):
             member = self.member(sid)
             if member is None or not member.server.serving or member.role.epoch != first.role.epoch:
                 return False
@@ -486,8 +563,16 @@ class World(Cluster[MemberIncarnation, MemberDisks]):
         return True
 
     def compare_trees(self, sids: tuple[int, ...]) -> None:
-        """Check that members with the same history have the same tree and the same sessions."""
-        trees = [(sid, member.server.tree) for sid in sids if (member := self.member(sid)) is not None]
+        """Check that members with the same history have the same tree, sessions and configuration."""
+        members = [(sid, member) for sid in self.listed(sids) if (member := self.member(sid)) is not None]
+        current = self.configurations.current.text
+        for sid, member in members if self.roster is not None else ():
+            shown = member.server.tree.nodes[CONFIG_NODE].data
+            if not shown == member.configuration.text == current:
+                self.report_violation(
+                    f"configuration: member {sid} has {member.configuration} and shows {shown!r}, expected {current!r}"
+                )
+        trees = [(sid, member.server.tree) for sid, member in members]
         first, tree = trees[0]
         for sid, other in trees[1:]:
             if other.digest != tree.digest or sorted(other.nodes) != sorted(tree.nodes):

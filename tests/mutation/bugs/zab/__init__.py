@@ -8,7 +8,9 @@ from typing import Final
 
 from tests.mutation.bugs import Catalog
 from tests.mutation.bugs.zab import byzantine as lies
-from tests.mutation.bugs.zab import core, local_sessions, server, sessions, store
+from tests.mutation.bugs.zab import core, local_sessions, reconfig, server, sessions, store
 
-BUGS: Final = Catalog(*core.BUGS, *store.BUGS, *server.BUGS, *sessions.BUGS, *local_sessions.BUGS, *lies.BUGS)
+BUGS: Final = Catalog(
+    *core.BUGS, *store.BUGS, *server.BUGS, *sessions.BUGS, *local_sessions.BUGS, *reconfig.BUGS, *lies.BUGS
+)
 __getattr__ = BUGS.attribute

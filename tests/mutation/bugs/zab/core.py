@@ -250,7 +250,7 @@ def _inform_before_commit(self: Leader) -> None:
                 self._replica.outbox.send(learner.link, Proposals(proposed, inform=True))
 
 
-_bug = partial(Bug, SIMULATION, without=("liar",))
+_bug = partial(Bug, SIMULATION, without=("liar", "reconfig"))
 
 BUGS: Final = (
     _bug(

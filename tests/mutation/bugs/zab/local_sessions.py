@@ -31,7 +31,7 @@ def _stays_local(self: Server, connection: ClientConnection) -> None:
 
 
 _LOCAL: Final = {"voters": 3, "local_sessions": True, "upgrading": True}
-_bug = partial(Bug, SIMULATION, without=("liar",))
+_bug = partial(Bug, SIMULATION, without=("liar", "reconfig"))
 
 BUGS: Final = (
     _bug(

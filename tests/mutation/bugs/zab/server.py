@@ -206,7 +206,7 @@ def _silent_multi(self: DataTree, multi: Multi, txn: Txn, reply: bool) -> TxnRes
         self.watches = watches
 
 
-_bug = partial(Bug, SIMULATION, without=("liar",))
+_bug = partial(Bug, SIMULATION, without=("liar", "reconfig"))
 
 BUGS: Final = (
     _bug(
@@ -310,6 +310,6 @@ BUGS: Final = (
         "recursive-watch-of-one-level",
         "A recursive watch covers only the direct children of its node.",
         Patch(WatchManager, "_add_recursive_above", _notify_parent_only),
-        without=("failing_read", "liar"),
+        without=("failing_read", "liar", "reconfig"),
     ),
 )

@@ -134,7 +134,7 @@ def _without_sessions(tree: DataTree, chunk_bytes: int = snapshot.CHUNK_BYTES) -
         tree.sessions = sessions
 
 
-_bug = partial(Bug, SIMULATION, without=("liar",))
+_bug = partial(Bug, SIMULATION, without=("liar", "reconfig"))
 
 BUGS: Final = (
     _bug(
@@ -160,7 +160,7 @@ BUGS: Final = (
         issue="ZK-417",
         faults=("oneway", "cut_client", "reset", "pause"),
         options={"clients": 5, "requests": 600, "voters": 3, "faults": 40, "session_ticks": 4},
-        without=("failing_read", "liar"),
+        without=("failing_read", "liar", "reconfig"),
     ),
     _bug(
         "touches-dropped",

@@ -173,7 +173,7 @@ def _read_while_possible(self: LogReader) -> Iterator[ZabEntry]:
         self.size = self.end
 
 
-_bug = partial(Bug, SIMULATION, without=("liar",))
+_bug = partial(Bug, SIMULATION, without=("liar", "reconfig"))
 
 BUGS: Final = (
     _bug(

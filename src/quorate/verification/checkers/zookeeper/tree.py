@@ -113,10 +113,10 @@ class Tree:
             yield from self._delete(record.path, zxid)
         elif isinstance(record, SetData):
             node = self.node(record.path)
-            if record.version != node.version + 1:
+            if record.version != node.version + 1 and record.op != Op.RECONFIG:
                 raise InvalidTransactionError(f"{record.path} has version {node.version}, not {record.version - 1}")
             node.data = record.data or b""
-            node.version += 1
+            node.version = record.version
             node.mzxid = zxid
             yield "changed", record.path
         elif not isinstance(record, Error | CreateSession | Check):
