@@ -64,9 +64,15 @@ class Nemesis(nemesis.Nemesis):
         world.scheduler.after(delay, lambda: second() if self._active else None)
 
     def discard_conflicting_data(self) -> None:
-        """Act as the operator whom a sentinel asks to decide about a server's data: point it at the master."""
+        """Act as the operator whom a sentinel asks to decide about a server's data: point it at the master.
+
+        The operator waits during a failover. A report may be out of date, and that server may just have been promoted.
+        """
         world = self._world
-        for monitor in filter(None, map(world.monitor, world.sentinels)):
+        monitors = list(filter(None, map(world.monitor, world.sentinels)))
+        if any(monitor.masters[MASTER].failover_state for monitor in monitors):
+            return
+        for monitor in monitors:
             for replica in monitor.masters[MASTER].replicas.values():
                 sid = int(replica.address.ip.rpartition(".")[2]) if replica.has_conflict else 0
                 server = world.server(sid)
