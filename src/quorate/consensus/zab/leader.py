@@ -498,8 +498,6 @@ class Leader:
                 self._consider_commit()
             return
         self._commit_with_syncs(zxid)
-        if self._replaced:
-            self._replaced = [(last, replaced) for last, replaced in self._replaced if last > replica.history.committed]
 
     def _commit_with_syncs(self, zxid: int) -> None:
         if zxid <= first_zxid(self.epoch):
@@ -510,6 +508,9 @@ class Leader:
             self._commit(syncs[0][0])
             self._synced(syncs.popleft()[1])
         self._commit(zxid)
+        if self._replaced:
+            committed = self._replica.history.committed
+            self._replaced = [(last, replaced) for last, replaced in self._replaced if last > committed]
 
     def _commit(self, zxid: int) -> None:
         replica = self._replica

@@ -90,6 +90,23 @@ def test_only_entries_from_before_the_commit_still_need_the_old_quorum() -> None
     assert solo.applied() == [RECONFIG, RECONFIG + 1, RECONFIG + 2]
 
 
+def test_a_replaced_configuration_is_released_while_the_next_reconfig_is_pending() -> None:
+    solo = reconfiguring(configuration_of((3, 4), version=RECONFIG))
+    joint, second = RECONFIG + 1, RECONFIG + 2
+    acknowledge(solo, RECONFIG, 1, 4)
+    solo.peer.reconfigure(b"second", None, configuration_of((3, 5), version=second))
+    solo.drain()
+    solo.persist()
+    acknowledge(solo, second, 4)
+    acknowledge(solo, joint, 1)
+    assert solo.applied() == [RECONFIG, joint]
+    for removed in (1, 2):
+        solo.peer.disconnected(solo.now, -removed)
+    assert solo.peer.leading
+    acknowledge(solo, second, 5)
+    assert solo.applied() == [RECONFIG, joint, second]
+
+
 def test_a_removed_leader_names_its_successor_and_commits_nothing_more() -> None:
     solo = reconfiguring(configuration_of((1, 2, 4), version=RECONFIG))
     acknowledge(solo, RECONFIG + 1, 2)
