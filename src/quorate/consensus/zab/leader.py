@@ -228,8 +228,10 @@ class Leader:
             if self._votes(learner):
                 self._accepted[info.sid] = info.accepted_epoch
             self._consider_epoch()
-        elif info.accepted_epoch > self.epoch and self._votes(learner):
+        elif info.accepted_epoch > self.epoch and (self._votes(learner) or self._replica.active.reconfigured):
             # It cannot follow a leader of this epoch. A new election yields an epoch that all can accept.
+            if not self._votes(learner):
+                self._replica.accept_epoch(info.accepted_epoch)  # a former voter has no say in the next epoch
             self.failed = (
                 f"member {info.sid} accepted epoch {info.accepted_epoch}, newer than this leader's {self.epoch}"
             )
@@ -417,8 +419,13 @@ class Leader:
         return zxid
 
     def in_sync(self, configuration: Configuration) -> bool:
-        """Return whether we and our synchronised followers are a quorum of ``configuration``."""
-        return configuration.is_quorum(self._followers(SyncPhase.SYNCED))
+        """Return whether we and our synchronised followers are a quorum of ``configuration``.
+
+        A follower that the last reconfig has made an observer does not count. It will return as an observer, and no
+        leader could then commit a change that needs its acknowledgement.
+        """
+        active = self._replica.active
+        return configuration.is_quorum([sid for sid in self._followers(SyncPhase.SYNCED) if not active.observes(sid)])
 
     def sync(self, link: int, key: Hashable) -> None:
         """Signal when everything proposed so far is committed, before any later commit.

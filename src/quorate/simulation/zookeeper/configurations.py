@@ -3,6 +3,7 @@
 - One version has one text, and a member stores only configurations that a leader has proposed.
 - A configuration becomes active only when a quorum of it, and of the one before it, has it on disk.
 - An entry is committed only when a quorum of each configuration that it needs has it on disk.
+- A member accepts no epoch from a leader whose active configuration is older than its own.
 
 The quorum rule is written again here, so that a bug in the production rule cannot hide itself.
 """
@@ -39,6 +40,8 @@ class Configurations:
         self._promises = promises
         self._damaged = damaged
         self._proposed: dict[int, Configuration] = {}
+        self._activated: dict[int, int] = {}
+        """The newest version that each member has activated, durably or not."""
         self._needed: dict[int, tuple[Configuration, ...]] = {}
         """The configurations whose quorums each uncommitted entry needs, the active one first."""
 
@@ -73,6 +76,11 @@ class Configurations:
                 raise InvariantError(f"configuration: member {sid} has {configuration}, but the proposal is {known}")
         if active.version and active not in self.committed:
             self._commit(sid, active)
+        self._activated[sid] = max(self._activated.get(sid, 0), active.version)
+
+    def epoch_accepted(self, sid: int, active: Configuration, leader: int) -> None:
+        if active.version > self._activated.get(leader, 0):
+            raise InvariantError(f"configuration: member {sid} with {active} joins leader {leader}, which lacks it")
 
     def _commit(self, sid: int, new: Configuration) -> None:
         old = self.current

@@ -76,6 +76,18 @@ class MemberDisks(WatermarkedVolumes):
 
     # ---- for the checker
 
+    def unsynced_configuration(self) -> list[str]:
+        """Return the names of the configuration files that a power loss may change now."""
+        files = self.files[-1]
+        durable = files.durable()
+        names = sorted({*files.list(""), *durable.list("")})
+        return [
+            name
+            for name in names
+            if not name.endswith(".tmp")
+            and not (files.exists(name) and durable.exists(name) and files.file(name).read(0, -1) == durable.read(name))
+        ]
+
     def durable(self) -> tuple[int, set[int], int, int] | None:
         """Return the state that is certain to survive a power loss now.
 

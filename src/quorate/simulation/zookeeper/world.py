@@ -200,6 +200,8 @@ class _Observer:
         self._persisted = core.persisted
         self._unsynced: deque[tuple[int, int]] = deque()
         """The (token, last entry) of each write that the member does not yet know to be durable."""
+        self._settled = False
+        """Whether the member has learnt that its recovered state is durable."""
         self._configuring: deque[StoreConfiguration] = deque()
         """The writes of configurations that the member does not yet know to be durable."""
         if member.peer is not None:
@@ -237,6 +239,12 @@ class _Observer:
         promises = self._world.promises[self._sid]
         while unsynced and unsynced[0][0] <= token:
             promises.synced = max(promises.synced, unsynced.popleft()[1])
+        if not self._settled and self._world.roster is not None:
+            self._settled = True
+            if names := self._world.disks[self._sid].unsynced_configuration():
+                self._world.report_violation(
+                    f"durability: member {self._sid} relies on {names[0]}, which is not synced"
+                )
         while self._configuring and self._configuring[0].token <= token:
             write = self._configuring.popleft()
             promises.active = max(promises.active, write.active.version)
@@ -311,6 +319,7 @@ class _Observer:
         elif kind is AckEpoch:
             if peer.learner is not None:
                 promises.accepted_epoch = max(promises.accepted_epoch, peer.learner.epoch)
+                self._world.configurations.epoch_accepted(self._sid, peer.replica.active, peer.learner.leader)
         elif kind is LeaderInfo:
             assert isinstance(message, LeaderInfo)
             promises.accepted_epoch = max(promises.accepted_epoch, message.epoch)

@@ -139,7 +139,7 @@ BUGS: Final = (
         "entry-before-pending",
         "A reconfig is logged while its configuration is still being written (rule 1).",
         Patch(Store, "in_order", _unordered),
-        options=_with("sniper"),
+        options=_with("blackout", disk_latency=10 * MILLISECOND, reconfigs=60, duration=6000 * MILLISECOND, faults=60),
     ),
     _bug(
         "old-quorum-commits-reconfig",
@@ -212,6 +212,6 @@ BUGS: Final = (
         "recovered-files-not-synced",
         "A restarted member treats configuration files in the page cache as durable.",
         Patch(DynamicFiles, "settle", _not_settled),
-        options=_with("sniper", "power", "crash_at_disk", "blackout", faults=40),
+        options=_with("sniper"),
     ),
 )

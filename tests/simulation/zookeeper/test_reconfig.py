@@ -1,0 +1,66 @@
+"""Directed runs of reconfigs that random faults rarely produce."""
+
+from collections.abc import Callable
+from random import Random
+
+from tests.simulation.zookeeper.fault_free import quiet
+
+from quorate.consensus.zab.configuration import PeerType
+from quorate.simulation.engine.run import Run
+from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
+from quorate.simulation.zookeeper.member import CLIENT_PORT, address_of
+from quorate.simulation.zookeeper.roster import SUPER_USER, server_line
+from quorate.zookeeper.client import Client, Reply, requests
+from quorate.zookeeper.protocol.constants import Code
+
+
+class Ensemble:
+    """Three serving voters, and an operator's client that is connected to the leader."""
+
+    def __init__(self) -> None:
+        self.world = world = quiet(1, 3, enabled=["reconfig"], spares=0)
+        for sid in world.members:
+            world.start(sid)
+        self.until(lambda: world.converged(world.members))
+        self.leader = world.leader()
+        self.followers = [sid for sid in world.members if sid != self.leader]
+        self.env = env = world.client_machine(1).start(Random(1))
+        servers = [(address_of(self.leader), CLIENT_PORT)]
+        self.client = Client(env, servers, credentials=[("digest", SUPER_USER.encode())])
+        self.client.start()
+        self.until(lambda: self.client.ready)
+
+    def until(self, condition: Callable[[], bool]) -> None:
+        Run(self.world, {}).wait_until(condition, 2 * SECOND, MILLISECOND, lambda: "timeout")
+        assert not self.world.failure, self.world.failure
+
+    def reconfig(self, sid: int, role: PeerType, leaving: str | None = None) -> int:
+        """Give a member a role, and return the code of the reply."""
+        replies: list[Reply] = []
+        request = requests.reconfig(f"server.{sid}={server_line(sid, role)}", leaving)
+        self.env.machine.enter(self.env, self.client.send, request, replies.append)
+        self.until(lambda: bool(replies))
+        return replies[0].code
+
+
+def test_follower_that_is_becoming_an_observer_does_not_count_for_the_next_reconfig() -> None:
+    ensemble = Ensemble()
+    world, (slow, other) = ensemble.world, ensemble.followers
+    world.machines[slow].pause(world.scheduler.now + SECOND)
+    assert ensemble.reconfig(slow, PeerType.OBSERVER) == Code.OK
+    # It will return as an observer, which acknowledges nothing, so no leader could ever commit this change.
+    assert ensemble.reconfig(slow, PeerType.PARTICIPANT, leaving=str(other)) == Code.NEW_CONFIG_NO_QUORUM
+    ensemble.until(lambda: world.converged(world.members))
+
+
+def test_former_voter_with_a_newer_accepted_epoch_joins_again() -> None:
+    ensemble = Ensemble()
+    world, former = ensemble.world, ensemble.followers[0]
+    member = world.member(former)
+    assert member is not None
+    assert member.peer is not None
+    # A member has such an epoch after its own attempts to lead have failed.
+    member.peer.replica.accept_epoch(member.peer.epoch + 1000)
+    assert ensemble.reconfig(former, PeerType.OBSERVER) == Code.OK
+    ensemble.until(lambda: member.configuration.observes(former) and not member.role.serving)
+    ensemble.until(lambda: world.converged(world.members))
