@@ -79,6 +79,26 @@ class Nemesis(nemesis.Nemesis):
                 if server is not None and sid != world.leader() and server.master != world.address(world.leader()):
                     self._send(sid, "REPLICAOF", *world.address(world.leader()))
 
+    def demote_apparent_strangers(self) -> None:
+        """Act as the operator of an old master that has restarted and whose replica no sentinel has ever known.
+
+        INFO cannot tell that pair from another deployment's, so docs/sentinel.md leaves the decision to the operator.
+        """
+        world, known = self._world, self._world.invariants.known_replicas
+        unknown = [world.server(sid) for sid in world.servers if f"{address_of(sid)}:{redis.PORT}" not in known]
+        followed = [server.master for server in unknown if server is not None and server.link and server.link.up]
+        monitors = list(filter(None, map(world.monitor, world.sentinels)))
+        if any(monitor.masters[MASTER].failover_state for monitor in monitors):
+            return
+        replicas = [replica for monitor in monitors for replica in monitor.masters[MASTER].replicas.values()]
+        accepted = {replica.address.ip for replica in replicas if not replica.stranger}
+        for sid in world.servers:
+            server = world.server(sid)
+            if server is None or server.master is not None or sid == world.leader() or address_of(sid) in accepted:
+                continue
+            if world.address(sid) in followed:
+                self._send(sid, "REPLICAOF", *world.address(world.leader()))
+
     def _draw_lagging(self, stream: RandomStream) -> list[int]:
         duration, down = stream.log_uniform(50 * MILLISECOND, 5 * SECOND), self._downtime(stream)
         return [self._world.leader(), self._replica(stream), duration, down, int(stream.chance(0.4))]

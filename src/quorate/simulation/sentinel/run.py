@@ -22,6 +22,8 @@ _INITIAL_SYNC = 5 * SECOND
 """The time for the replicas to synchronize. A sentinel only discovers replicas that are connected to the master."""
 _DISCOVERY = 3 * SECOND
 """The time for the sentinels to discover each other, and to see that all replicas are healthy."""
+_OPERATOR_DELAY = 30 * SECOND
+"""The time in which the sentinels must recognize a restarted server by themselves, if they can."""
 _QUIET_PERIOD = 5 * SECOND
 """The time after a failover in which no second one may happen."""
 
@@ -93,9 +95,13 @@ class Run(run.Run[World]):
 
     def _until(self, wrong: Callable[[], str], what: str) -> None:
         """Wait until ``wrong``, which describes what is still wrong, returns an empty string."""
+        scheduler = self.world.scheduler
+        noticed_at = scheduler.now + _OPERATOR_DELAY
 
         def settled() -> bool:
             self.nemesis.discard_conflicting_data()
+            if scheduler.now > noticed_at:
+                self.nemesis.demote_apparent_strangers()
             return not wrong()
 
         self.wait_until(settled, self.world.recovery_timeout(), 20 * MILLISECOND, lambda: f"{what}: {wrong()}")
