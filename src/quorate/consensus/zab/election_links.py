@@ -148,7 +148,6 @@ class ElectionLinks:
             old.abort()
             self._report(frozenset(self._links))  # the peer then reappears and is sent our vote again
         self._links[sid] = link
-        self._pauses.pop(sid, None)
         timer = self._timers.pop(sid, None)
         if timer is not None:
             timer.cancel()
@@ -173,6 +172,10 @@ class ElectionLinks:
         sid = link.peer
         if self._links.get(sid) is link:
             del self._links[sid]
+            # Apache replaces its link whenever a smaller sid dials. If we dialled again before the replacement arrives,
+            # that would go on forever. So the backoff keeps growing until a link lasts.
+            if sid < self.sid or self.env.now() - link.since >= SIMULTANEOUS_DIAL_WINDOW:
+                self._pauses.pop(sid, None)
             self._report(frozenset(self._links))
         if sid in self.addresses and sid not in self._links and sid not in self._timers and not self._closed:
             pause = self._pauses.get(sid, RETRY_MIN)
