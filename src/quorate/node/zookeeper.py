@@ -216,8 +216,8 @@ class MemberProcess:
                 os.path.join(config.data_dir, FALLBACK_ACTIVE),
             )
             return DynamicFiles(self._disks[0], config, None)
-        # The file may hold passwords, so its replacement and its backup get its permissions.
-        disk = FileDisk(folder, self._env.loop, sync=config.force_sync, mode=stat.S_IMODE(os.stat(path).st_mode))
+        # The file may hold passwords, and other users may need to read it. So new files get its owner and permissions.
+        disk = FileDisk(folder, self._env.loop, sync=config.force_sync, like=os.stat(path))
         self._disks.append(disk)
         return DynamicFiles(disk, config, path)
 

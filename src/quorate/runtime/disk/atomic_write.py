@@ -19,10 +19,10 @@ def replace(path: str, data: bytes, mode: int = 0o644) -> None:
     """
     path = os.path.realpath(path)
     new = path + NEW
-    owner = None
+    before = None
     with contextlib.suppress(FileNotFoundError):
         before = os.stat(path)
-        mode, owner = stat.S_IMODE(before.st_mode), (before.st_uid, before.st_gid)
+        mode = stat.S_IMODE(before.st_mode)
     with contextlib.suppress(FileNotFoundError):
         # A crash may have left it behind, possibly with another owner.
         os.unlink(new)
@@ -31,10 +31,8 @@ def replace(path: str, data: bytes, mode: int = 0o644) -> None:
         with open(descriptor, "wb") as file:
             file.write(data)
             file.flush()
-            if owner is not None:
-                with contextlib.suppress(PermissionError):
-                    os.fchown(descriptor, *owner)
-                os.fchmod(descriptor, mode)
+            if before is not None:
+                copy_access(descriptor, before)
             else:
                 os.fchmod(descriptor, mode & ~_umask())
             syscalls.fsync(descriptor)
@@ -48,6 +46,13 @@ def replace(path: str, data: bytes, mode: int = 0o644) -> None:
         syscalls.fsync(folder)
     finally:
         os.close(folder)
+
+
+def copy_access(descriptor: int, original: os.stat_result) -> None:
+    """Give an open file the permissions of another, and its owner if this process may. Raises OSError."""
+    with contextlib.suppress(PermissionError):
+        os.fchown(descriptor, original.st_uid, original.st_gid)
+    os.fchmod(descriptor, stat.S_IMODE(original.st_mode))
 
 
 def _umask() -> int:

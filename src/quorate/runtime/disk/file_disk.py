@@ -138,7 +138,7 @@ class FileDisk:
 
     Args:
         sync: False skips every sync, like ZooKeeper's ``forceSync=no``. This is fast but unsafe.
-        mode: The permissions of new files, before the umask is applied.
+        like: The status of a file whose owner and permissions new files get, whatever the umask is.
         slow_sync_ms: A sync that takes longer is logged.
         on_slow_sync: Called with the path and the milliseconds of a slow sync, on the thread that runs the batch.
         asynchronous: False runs every batch on the worker thread.
@@ -153,7 +153,7 @@ class FileDisk:
         slow_sync_ms: float = 1000.0,
         on_slow_sync: Callable[[str, float], None] | None = None,
         asynchronous: bool = True,
-        mode: int = 0o644,
+        like: os.stat_result | None = None,
     ) -> None:
         self.root = os.path.abspath(root)
         self.syncs = SyncStatistics()
@@ -170,7 +170,7 @@ class FileDisk:
         """The running batch, or [] if the disk is idle."""
         self._error: StorageError | None = None
         file_limits.reserve()
-        self._files = FileOperations(self.root, self._sync_now, mode)
+        self._files = FileOperations(self.root, self._sync_now, like)
         """Used only by the thread that runs the current batch."""
         self._asynchronous = asynchronous
         """Whether a batch may run on the event loop's thread."""

@@ -23,10 +23,10 @@ _MAX_PIECES: Final = 1024
 class FileOperations:
     """Executes disk operations under ``root``. ``sync(path, file)`` makes a file durable, and may raise OSError."""
 
-    def __init__(self, root: str, sync: Callable[[str, OpenFile], None], mode: int = 0o644) -> None:
+    def __init__(self, root: str, sync: Callable[[str, OpenFile], None], like: os.stat_result | None = None) -> None:
         self._root = root
         self._sync = sync
-        self._open = OpenFiles(root, os.O_RDWR, file_limits.for_written_files(), mode)
+        self._open = OpenFiles(root, os.O_RDWR, file_limits.for_written_files(), like)
         self._to_sync: dict[str, None] = {}
         self._run_path = ""
         self._run_offset = 0

@@ -5,6 +5,7 @@ import os
 from collections import OrderedDict
 from typing import Final
 
+from quorate.runtime.disk.atomic_write import copy_access
 from quorate.runtime.process import file_limits, syscalls
 
 _READ_AHEAD: Final = 1 << 16
@@ -52,13 +53,13 @@ class OpenFiles:
     """The cache of the files under ``root``, opened with ``flags``.
 
     Descriptors below ``spare`` do not count towards its capacity. Only one thread may use the cache at a time, but any
-    thread may use a file from it.
+    thread may use a file from it. With ``like``, new files get that owner and those permissions.
     """
 
-    __slots__ = ("_below", "_counted", "_flags", "_max_open", "_mode", "_open", "_root", "_spare")
+    __slots__ = ("_below", "_counted", "_flags", "_like", "_max_open", "_open", "_root", "_spare")
 
-    def __init__(self, root: str, flags: int, spare: int = 0, mode: int = 0o644) -> None:
-        self._mode = mode
+    def __init__(self, root: str, flags: int, spare: int = 0, like: os.stat_result | None = None) -> None:
+        self._like = like
         self._root = root
         self._flags = flags
         self._spare = spare
@@ -80,7 +81,9 @@ class OpenFiles:
         flags = os.O_RDONLY if folder else self._flags | os.O_CREAT if create else self._flags
         keep = file_limits.KEPT_FOR_WRITES if self._flags == os.O_RDONLY else 0
         flags |= os.O_CLOEXEC
-        fd = file_limits.open_with_reserve(lambda: os.open(full, flags, self._mode), self._close_oldest, keep)
+        like = self._like if flags & os.O_CREAT else None
+        mode = 0o644 if like is None else 0o600
+        fd = file_limits.open_with_reserve(lambda: os.open(full, flags, mode), self._close_oldest, keep)
         if fd >= self._spare:
             while self._counted >= self._max_open:
                 self._close_oldest()
@@ -89,6 +92,8 @@ class OpenFiles:
         for ancestor in _ancestors(path):
             self._below.setdefault(ancestor, set()).add(path)
         file_limits.reserve()
+        if like is not None:
+            copy_access(fd, like)
         return file
 
     def get_file(self, path: str, create: bool = False) -> OpenFile:
