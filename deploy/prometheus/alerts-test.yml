@@ -8,7 +8,8 @@ tests:
       - {series: 'up{job="zookeeper", instance="one"}', values: "1x20"}
       - {series: 'up{job="zookeeper", instance="two"}', values: "1x4 0x15"}
       - {series: 'quorate_role{job="zookeeper", instance="one", role="leader"}', values: "1x12 0x7"}
-      - {series: 'synced_followers{job="zookeeper", instance="one"}', values: "2x4 1x15"}
+      - {series: 'synced_followers{job="zookeeper", instance="one"}', values: "3x4 2x15"}
+      - {series: 'synced_non_voting_followers{job="zookeeper", instance="one"}', values: "1x20"}
       - {series: 'quorum_size{job="zookeeper", instance="one"}', values: "3x20"}
     alert_rule_test:
       - {eval_time: 2m, alertname: FollowerMissing}

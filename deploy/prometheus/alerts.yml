@@ -36,7 +36,7 @@ groups:
           summary: "{{ $labels.job }} has no leader and cannot serve requests"
           action: "Start a majority of the members, and check that their quorum and election ports are reachable."
       - alert: FollowerMissing
-        expr: synced_followers < quorum_size - 1
+        expr: synced_followers - synced_non_voting_followers < quorum_size - 1
         for: 2m
         labels: {severity: warning}
         annotations:

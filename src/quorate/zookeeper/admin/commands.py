@@ -11,7 +11,7 @@ from quorate.net.http.message import Request, Response, json_response, method_no
 from quorate.zookeeper.admin.four_letter_words import NOT_SERVING, environment
 from quorate.zookeeper.admin.metrics import exposition, monitor
 from quorate.zookeeper.server.stats import MILLISECONDS, OPERATIONS, BufferStats, ServerStats
-from quorate.zookeeper.server.status import VERSION, ConnectionInfo, EnsembleMember, MemberView, Role
+from quorate.zookeeper.server.status import VERSION, ConnectionInfo, MemberView, Role
 
 COMMAND_URL = "/commands"
 PRIVILEGED_METHODS = {"restore": "POST", "shed_connections": "POST", "snapshot": "GET"}
@@ -350,7 +350,7 @@ def _voting_view(view: MemberView, arguments: Arguments) -> Fields:
 
 def _zabstate(view: MemberView, arguments: Arguments) -> Fields:
     phase = view.phase
-    own = _own(view)
+    own = view.myself()
     if phase is None or own is None:
         return {"voting": False, "zabstate": ""}
     zxid = view.last_zxid()
@@ -360,16 +360,12 @@ def _zabstate(view: MemberView, arguments: Arguments) -> Fields:
         "quorum_address": _addresses(own.quorum),
         "election_address": _addresses(own.election),
         "client_address": None if own.client is None else _address(own.client),
-        "voting": not own.observer,
+        "voting": not own.observer and own in view.ensemble(),
         "last_zxid": f"0x{zxid:x}",
         "zab_epoch": zxid >> 32,
         "zab_counter": zxid & 0xFFFFFFFF,
         "zabstate": phase.value,
     }
-
-
-def _own(view: MemberView) -> EnsembleMember | None:
-    return next((member for member in view.ensemble() if member.sid == view.config.server_id), None)
 
 
 def _addresses(address: tuple[str, int]) -> Fields:

@@ -78,13 +78,11 @@ def _conf(view: MemberView) -> str:
         f"clientPortListenBacklog={config.client_port_listen_backlog}",
         f"serverId={config.server_id}",
     ]
-    ensemble = view.ensemble()
-    if not ensemble:
+    own = view.myself()
+    if own is None:
         return _text(lines)
     lines += [f"initLimit={config.init_limit}", f"syncLimit={config.sync_limit}", "electionAlg=3"]
-    for member in ensemble:
-        if member.sid == config.server_id:
-            lines += [f"electionPort={member.election[1]}", f"quorumPort={member.quorum[1]}"]
+    lines += [f"electionPort={own.election[1]}", f"quorumPort={own.quorum[1]}"]
     lines += [f"peerType={int(config.observer)}", "membership: "]
     # The membership has no final newline.
     return _text(lines) + view.membership()

@@ -4,7 +4,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 
 from quorate.common.environment import MILLISECOND
 from quorate.common.process_usage import ProcessUsage
-from quorate.consensus.zab.configuration import PeerType
+from quorate.consensus.zab.configuration import PeerType, ServerSpec
 from quorate.consensus.zab.leader import SyncPhase
 from quorate.consensus.zab.learner import LearnerPhase
 from quorate.consensus.zab.messages import State, first_zxid
@@ -227,16 +227,11 @@ class MemberStatus:
     def ensemble(self) -> Sequence[EnsembleMember]:
         if self.member.peer is None:
             return []
-        return [
-            EnsembleMember(
-                sid=server.id,
-                quorum=server.quorum,
-                election=server.election,
-                client=server.client,
-                observer=server.peer_type is PeerType.OBSERVER,
-            )
-            for server in self.member.configuration.servers
-        ]
+        return [_ensemble_member(server) for server in self.member.configuration.servers]
+
+    def myself(self) -> EnsembleMember | None:
+        member = self.member
+        return None if member.peer is None or member.myself is None else _ensemble_member(member.myself)
 
     def membership(self) -> str:
         return self.member.configuration.text.decode()
@@ -287,3 +282,13 @@ class MemberStatus:
     def reset_observer_stats(self) -> None:
         for link in self.member.quorum_links.links.values():
             link.reset_counts()
+
+
+def _ensemble_member(server: ServerSpec) -> EnsembleMember:
+    return EnsembleMember(
+        sid=server.id,
+        quorum=server.quorum,
+        election=server.election,
+        client=server.client,
+        observer=server.peer_type is PeerType.OBSERVER,
+    )

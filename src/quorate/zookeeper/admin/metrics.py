@@ -77,7 +77,7 @@ def _leader_gauges(view: MemberView, voters: set[int]) -> list[tuple[str, Number
     proposal = view.stats.proposal_size
     return [
         ("learners", len(learners)),
-        ("synced_followers", voting),
+        ("synced_followers", len(followers)),
         ("synced_non_voting_followers", len(followers) - voting),
         ("synced_observers", len(synced) - len(followers)),
         ("pending_syncs", view.pending_syncs()),

@@ -165,7 +165,7 @@ class ZooKeeperMember(Driver):
         guard = MembershipGuard(config)
         self._guard = None if config.reconfig_enabled else guard
         self._dynamic_files = dynamic_files
-        self._myself = config.myself
+        self.myself = config.myself
         """This member's line in the newest active configuration that has one."""
         self.client_address, self.secure_address = config.client_address, config.secure_address
         self.peer: Peer | None = None
@@ -349,11 +349,11 @@ class ZooKeeperMember(Driver):
             ports.append((self._secure_port, self.secure_address))
         found = [(listeners, [] if at is None else [Address(at.bind_host, at.port)]) for listeners, at in ports]
         if self.peer is not None:
-            assert self._myself is not None
+            assert self.myself is not None
             everywhere = self.config.quorum_listen_on_all_ips
             for listeners, addresses in (
-                (self.quorum_links.listeners, self._myself.quorum_addresses),
-                (self.election_links.listeners, self._myself.election_addresses),
+                (self.quorum_links.listeners, self.myself.quorum_addresses),
+                (self.election_links.listeners, self.myself.election_addresses),
             ):
                 found.append((listeners, [Address(WILDCARD, at.port) if everywhere else at for at in addresses]))
         return found
@@ -361,14 +361,14 @@ class ZooKeeperMember(Driver):
     def _connect_members(self) -> None:
         """Keep election links to the members of the active and the pending configuration."""
         if self.peer is not None:
-            assert self._myself is not None
+            assert self.myself is not None
             replica = self.peer.replica
-            servers = (*(replica.pending or replica.active).servers, *replica.active.servers, self._myself)
+            servers = (*(replica.pending or replica.active).servers, *replica.active.servers, self.myself)
             self.election_links.connect({server.id: server.election_addresses for server in servers})
 
     def _configure(self, write: StoreConfiguration, done: Done) -> None:
         """Store a change of the configurations, and move the ports and links."""
-        files, before = self._dynamic_files, self._myself
+        files, before = self._dynamic_files, self.myself
         assert files is not None, "a member with reconfigEnabled needs its dynamic files"
         assert before is not None
         if write.pending is None:
@@ -382,7 +382,7 @@ class ZooKeeperMember(Driver):
             )
         else:
             self.secure_address = listed.secure or self.secure_address
-        self._myself = listed
+        self.myself = listed
         self.store.in_order(lambda finished: files.store(write.active, write.pending, listed, finished), done)
         for listeners, addresses in self._listening():
             listeners.move(addresses)

@@ -234,6 +234,9 @@ class MemberView(Protocol):
     def ensemble(self) -> Sequence[EnsembleMember]:
         """Return the configured servers, sorted by sid. It is empty for a standalone server."""
 
+    def myself(self) -> EnsembleMember | None:
+        """Return this server, also while the configuration lacks it. It is None for a standalone server."""
+
     def membership(self) -> str:
         """Return the member list as servers exchange it: server.N lines and version=<hex>, without a final newline."""
 

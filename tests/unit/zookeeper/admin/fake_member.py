@@ -192,6 +192,9 @@ class Member(MemberView):
             for sid, (host, observer) in enumerate(hosts, 1)
         ]
 
+    def myself(self) -> EnsembleMember | None:
+        return next((member for member in self.ensemble() if member.sid == self.config.server_id), None)
+
     def membership(self) -> str:
         return "server.1=one:2888:3888:participant;one:2181\nversion=0"
 

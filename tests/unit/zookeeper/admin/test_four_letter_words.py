@@ -238,7 +238,7 @@ def test_mntr_of_a_leader() -> None:
         "zk_connection_drop_probability": "0.0",
         "zk_last_client_response_size": "-1",
         "zk_learners": "4",
-        "zk_synced_followers": "1",
+        "zk_synced_followers": "2",
         "zk_synced_non_voting_followers": "1",
         "zk_synced_observers": "1",
         "zk_pending_syncs": "1",

@@ -38,7 +38,7 @@ def test_names_and_values_match_apache() -> None:
         "avg_latency": 2.1111,
         "packets_received": 22,
         "watch_count": 5,
-        "synced_followers": 1,
+        "synced_followers": 2,
         "learners": 4,
         "quorum_size": 3,
         "open_file_descriptor_count": 41,
