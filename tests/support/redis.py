@@ -28,6 +28,8 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 from tests.support.processes import ROOT, ServerProcess, free_ports, wait_until
 
+from quorate.sentinel.monitor.strict.orders import REPLICATION_USER
+from quorate.sentinel.monitor.strict.requirements import REPLICATION_LINE
 from quorate.simulation.sentinel.persistence import SENTINEL_PASSWORD, STRICT_USERS
 
 REDIS, REDIS_8, VALKEY, OURS = "redis", "redis-8", "valkey", "quorate"
@@ -37,6 +39,8 @@ MASTER_NAME = "mymaster"
 TIMEOUT_S = 60.0
 UNPACKED = ROOT / ".deps" / "redis" / "bin"
 REDIS_8_SERVER = ROOT / ".deps" / "databases" / "redis-8" / "bin" / "redis-server"
+STRICT_RULES = {**STRICT_USERS, REPLICATION_USER: REPLICATION_LINE.split(maxsplit=2)[2]}
+"""The ACL rules of strict mode by user. Unlike simulated replicas, real ones may send SYNC."""
 
 Address = tuple[str, int]
 
@@ -328,7 +332,7 @@ class Fleet:
         """
         self.strict = STRICT in sentinels
         if self.strict:
-            settings = {**{f"user {name}": rules for name, rules in STRICT_USERS.items()}, **(settings or {})}
+            settings = {**{f"user {name}": rules for name, rules in STRICT_RULES.items()}, **(settings or {})}
         self.servers: list[DataServer] = []
         for index in range(1 + replicas):
             host, prefix = place(index)

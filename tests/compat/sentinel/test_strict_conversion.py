@@ -5,9 +5,20 @@ from pathlib import Path
 import pytest
 import redis
 from tests.support.processes import wait_until
-from tests.support.redis import MASTER_NAME, OURS, REDIS, TIMEOUT_S, DataServer, Fleet, why_no
+from tests.support.redis import (
+    MASTER_NAME,
+    OURS,
+    REDIS,
+    STRICT,
+    STRICT_RULES,
+    TIMEOUT_S,
+    VALKEY,
+    DataServer,
+    Fleet,
+    why_no,
+)
 
-from quorate.simulation.sentinel.persistence import SENTINEL_PASSWORD, STRICT_USERS
+from quorate.simulation.sentinel.persistence import SENTINEL_PASSWORD
 
 
 def test_running_servers_are_converted_and_get_another_replica(tmp_path: Path) -> None:
@@ -19,13 +30,13 @@ def test_running_servers_are_converted_and_get_another_replica(tmp_path: Path) -
         with pytest.raises(redis.ResponseError, match="needs 'auth-user quorate-sentinel'"):
             sentinel.execute("SENTINEL", "SET", MASTER_NAME, "consistency", "strict")
         for server in fleet.servers:
-            for name, rules in STRICT_USERS.items():
+            for name, rules in STRICT_RULES.items():
                 server.execute("ACL", "SETUSER", name, *rules.split())
         login = ("auth-user", "quorate-sentinel", "auth-pass", SENTINEL_PASSWORD)
         sentinel.execute("SENTINEL", "SET", MASTER_NAME, *login, "consistency", "strict")
         wait_until(lambda: sentinel.log().count("+in-sync") == 2, TIMEOUT_S, "both servers are in the set")
 
-        users = {f"user {name}": rules for name, rules in STRICT_USERS.items()}
+        users = {f"user {name}": rules for name, rules in STRICT_RULES.items()}
         added = DataServer(tmp_path / "added", REDIS, master.host, (), users, master.address)
         fleet.servers.append(added)
         added.start()
@@ -33,3 +44,17 @@ def test_running_servers_are_converted_and_get_another_replica(tmp_path: Path) -
         assert fleet.ready() is master
         assert added.execute("GET", "key") == "value"
         assert added.execute("CONFIG", "GET", "masterauth")[1] not in sentinel.log()
+
+
+def test_replica_joins_by_dual_channel_replication(tmp_path: Path) -> None:
+    if reason := why_no(VALKEY):
+        pytest.skip(reason)
+    with Fleet(tmp_path, [STRICT], 1, VALKEY, settings={"dual-channel-replication-enabled": "yes"}) as fleet:
+        with fleet.ready().client(single_connection_client=True, socket_timeout=None) as connection:
+            connection.set("key", "value")
+            assert connection.wait(1, int(TIMEOUT_S * 1000)) == 1
+        master, replica = fleet.servers
+        assert "dedicated RDB channel" in master.log()
+        master.kill()
+        assert fleet.switched(master) is replica
+        assert replica.execute("GET", "key") == "value"
