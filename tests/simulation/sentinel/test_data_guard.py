@@ -245,3 +245,16 @@ def test_snapshot_from_a_restarted_server_is_not_foreign() -> None:
     restart(scenario, other, disk)
     scenario.run_for(2 * SECOND)
     assert "+stranger" not in events(scenario)
+
+
+def test_replica_that_restarts_empty_and_then_loads_a_backup_is_promoted() -> None:
+    scenario = filled(1)
+    scenario.kill(FIRST)
+    restart(scenario, SECOND_SERVER, RedisDisk(scenario.world.address(FIRST)))
+    scenario.run_for(4 * SECOND)
+    assert scenario.world.leader() == FIRST
+    scenario.world.options["loading"] = 2 * SECOND
+    backup = RedisDisk(scenario.world.address(FIRST))
+    backup.data = {b"ours": b"1"}
+    restart(scenario, SECOND_SERVER, backup)
+    scenario.until(lambda: scenario.world.leader() == SECOND_SERVER)

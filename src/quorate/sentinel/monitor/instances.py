@@ -218,8 +218,8 @@ class RedisReplica(Instance):
         """The run id of the server at this address if it belongs to another deployment (``data_guard``)."""
         self.was_master = False
         """True if this process has known the server as a master."""
-        self.restarted_empty = False
-        """True if the server restarted without data, and has not synchronized since."""
+        self.restarted_empty = ""
+        """The run id of the server if it restarted without data, and has not synchronized since."""
         self.has_lost_data = False
         """True if the master has lost its data, and this server has not synchronized since. It may still have it."""
         self.has_conflict = False

@@ -115,15 +115,17 @@ class DataGuard:
         # Only the master's own INFO may introduce the history of a new process, which may have started empty.
         if related or (attached and master.link.connected_since(master.info_at)):
             master.histories = _extended(master.histories, info)
+        if attached or replica.restarted_empty != info.runid:
+            replica.restarted_empty = ""
         if attached:
-            replica.restarted_empty = replica.has_conflict = False
+            replica.has_conflict = False
             if info.replid == master.replid:
                 replica.has_lost_data = False
         if attached or same_process or related:
             self._accept(replica, info)
             return
-        seen_empty = replica.restarted_empty and info.runid == replica.runid  # The run id is that of the INFO before.
-        replica.restarted_empty = seen_empty or (before is not NO_REPORT and info.started_empty)
+        if before is not NO_REPORT and info.started_empty:
+            replica.restarted_empty = info.runid
         if not info.has_keys or not master.histories:
             self._mark(replica, "")
         elif replica.stranger != info.runid:
