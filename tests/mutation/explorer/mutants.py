@@ -3,7 +3,7 @@
 ``MUTANTS`` gives each bug's patches, the bounds that reach it, and the invariant that a shortest trace violates.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any
 
@@ -172,10 +172,85 @@ def _history_without_its_tail(self: Leader, learner: LearnerState) -> None:
         _synchronise(self, learner)
 
 
+_acknowledged = Configuration.acknowledged
+
+
+def _commit_with_one_quorum(old: bool) -> Callable[[Leader], None]:
+    """Return a commit rule that asks only the old or only the new configuration while a reconfig is pending."""
+
+    def consider_commit(self: Leader) -> None:
+        pending = self._replica.pending
+        if pending is None:
+            _consider_commit(self)
+            return
+        asked = self._replica.active if old else pending
+
+        def acknowledged(_: Configuration, zxids: Mapping[int, int]) -> int:
+            return _acknowledged(asked, zxids)
+
+        with mutated((Configuration, "acknowledged", acknowledged)):
+            _consider_commit(self)
+
+    return consider_commit
+
+
+def _has_the_old_quorum(self: Leader, sids: Collection[int]) -> bool:
+    return self._replica.active.is_quorum(sids)
+
+
+def _with_the_old_quorum(name: str) -> Patch:
+    """Return a patch that makes one method of the leader ignore the pending configuration."""
+    method = getattr(Leader, name)
+
+    def replacement(self: Leader) -> None:
+        with mutated((Leader, "_has_quorums", _has_the_old_quorum)):
+            method(self)
+
+    return Leader, name, replacement
+
+
+_consider_established = Leader._consider_established
+_has_quorums = Leader._has_quorums
+
+
+def _establish_with_both_quorums(self: Leader) -> None:
+    with mutated((Leader, "_has_quorums", _has_quorums)):
+        _consider_established(self)
+
+
+def _accept_newer_configurations(self: Leader, learner: LearnerState, info: FollowerInfo) -> None:
+    version = min(info.config_version, self._replica.active.version)
+    _receive_info(self, learner, FollowerInfo(info.sid, info.accepted_epoch, info.observer, version))
+
+
+def _forget_the_pending_configuration(self: Peer, settings: ZabSettings, *recovered: Any) -> None:
+    settings.pending = None
+    _peer(self, settings, *recovered)
+
+
+def _log_the_reconfig_first(self: Leader, payload: bytes, decoded: object, configuration: Configuration) -> int:
+    zxid = self.propose(payload, decoded)
+    self._proposed[-1].config = configuration.text
+    self._flush()
+    self._replica.set_pending(configuration)
+    return zxid
+
+
+def _ignore_the_reconfig(self: Learner, text: bytes) -> None:
+    """Log and acknowledge the entry, but store no pending configuration."""
+
+
 Bounds = dict[str, Any]
 QUIET: Bounds = {"transactions": 1, "crashes": 0, "epochs": 1}
 CRASH: Bounds = {"transactions": 1, "crashes": 1, "epochs": 2}
 RIVALS: Bounds = {"transactions": 0, "crashes": 2, "epochs": 2}
+REPLACE: Bounds = {"voters": (1, 2), "reconfigs": ((1, 3),), "established": True, "transactions": 1, "epochs": 1}
+"""The leader replaces its follower with another member, during a write."""
+HANDOVER: Bounds = {
+    "members": 2, "voters": (1,), "reconfigs": ((2,),), "established": True, "transactions": 0, "crashes": 1,
+    "epochs": 3,
+}  # fmt: skip
+"""The only voter hands over to another member. The two configurations have no member in common."""
 
 MUTANTS: dict[str, tuple[tuple[Patch, ...], Bounds, str]] = {
     "acknowledges before it is durable": (((Outbox, "send_after", _send_at_once),), QUIET, "CommittedLogDurability"),
@@ -231,5 +306,49 @@ MUTANTS: dict[str, tuple[tuple[Patch, ...], Bounds, str]] = {
         ((Leader, "_synchronise", _history_without_its_tail),),
         QUIET,
         "NoError",
+    ),
+    "commits a reconfig with only the old quorum": (
+        ((Leader, "_consider_commit", _commit_with_one_quorum(old=True)),),
+        REPLACE,
+        "CommittedLogDurability",
+    ),
+    "commits a reconfig with only the new quorum": (
+        ((Leader, "_consider_commit", _commit_with_one_quorum(old=False)),),
+        REPLACE | {"transactions": 0},
+        "JointQuorum",
+    ),
+    "discovers with only the old quorum": (
+        (
+            _with_the_old_quorum("_consider_epoch"),
+            _with_the_old_quorum("_consider_epoch_acks"),
+            (Leader, "_consider_established", _establish_with_both_quorums),
+        ),
+        HANDOVER,
+        "Leadership1",
+    ),
+    "establishes its epoch with only the old quorum": (
+        (_with_the_old_quorum("_consider_established"),),
+        HANDOVER,
+        "JointQuorum",
+    ),
+    "accepts a learner with a newer configuration": (
+        ((Leader, "_receive_info", _accept_newer_configurations),),
+        HANDOVER,
+        "ProcessConsistency",
+    ),
+    "forgets the pending configuration over a restart": (
+        ((Peer, "__init__", _forget_the_pending_configuration),),
+        HANDOVER,
+        "ReconfigIntegrity",
+    ),
+    "logs a reconfig before it is pending": (
+        ((Leader, "reconfigure", _log_the_reconfig_first),),
+        HANDOVER,
+        "JointQuorum",
+    ),
+    "acknowledges a reconfig that is not pending": (
+        ((Learner, "_receive_reconfig", _ignore_the_reconfig),),
+        REPLACE,
+        "JointQuorum",
     ),
 }

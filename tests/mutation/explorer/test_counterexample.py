@@ -136,6 +136,17 @@ def test_command_renders_violation_and_fails(
     assert parsed(page.read_text()).arrows > 5
 
 
+def test_command_explores_reconfigs(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("COLUMNS", "200")
+    patches, _, _ = MUTANTS["commits a reconfig with only the new quorum"]
+    words = ["--voters", "1,2", "--reconfig", "1,3", "--established", "--transactions", "0", "--crashes", "0"]
+    with mutated(*patches):
+        assert main(["explore", "zab", *words]) == 1
+    out = capsys.readouterr().out
+    assert "proposes a reconfig to voters 1,3" in out
+    assert "is on the disk of 1, 3 only: no old quorum" in out
+
+
 @pytest.mark.parametrize(
     ("words", "message"),
     [
@@ -143,6 +154,9 @@ def test_command_renders_violation_and_fails(
         (["zab", "--time-budget", "0"], "--time-budget '0' is not a duration"),
         (["zab", "--members", "9"], "the number of members must be from 1 to 7, not 9"),
         (["zab", "--depth", "-1"], "--depth must not be negative"),
+        (["zab", "--reconfig", "1;2"], "--reconfig is '1;2', expected member numbers with commas"),
+        (["zab", "--voters", "1,4"], "the voters must be different members from 1 to 3, not [1, 4]"),
+        (["zab", "--established", "--elections"], "cannot have --elections"),
         (["raft"], "invalid choice: 'raft'"),
     ],
 )

@@ -4,9 +4,15 @@ from typing import Any
 
 import pytest
 
+from quorate.consensus.zab.configuration import Configuration
 from quorate.consensus.zab.messages import ZabEntry
 from quorate.verification.explorer.zab_invariants import INVARIANTS, HistoryVariables, first_violation
-from quorate.verification.explorer.zab_node import FOLLOWING, LEADING, LOOKING, Entries, NodeView
+from quorate.verification.explorer.zab_node import FOLLOWING, LEADING, LOOKING, Entries, NodeView, configuration_of
+
+INITIAL = configuration_of((1, 2, 3))
+CHANGED = configuration_of((3, 4), version=1 << 32 | 1)
+RECONFIG = ZabEntry(CHANGED.version, CHANGED.text)
+RECONFIG.config = CHANGED.text
 
 
 def entries(*names: str) -> Entries:
@@ -23,7 +29,7 @@ def view(**fields: Any) -> NodeView:
     made = NodeView.__new__(NodeView)
     nothing: dict[str, Any] = {
         "role": LOOKING, "following": -1, "established": False, "serving": False, "synced": False, "epoch": 0,
-        "applied": (), "durable": (), "log_gap": "", "history": (),
+        "applied": (), "durable": (), "log_gap": "", "history": (), "active": INITIAL, "stored_version": 0,
     }  # fmt: skip
     for name, value in (nothing | fields).items():
         setattr(made, name, value)
@@ -40,7 +46,17 @@ def record(
     *agreed: str, proposers: dict[str, int] | None = None, leaders: tuple[tuple[int, int], ...] = ()
 ) -> HistoryVariables:
     made = [(e.zxid, e.payload, sid) for name, sid in (proposers or {}).items() for e in entries(name)]
-    return HistoryVariables(entries(*agreed), leaders, tuple(made))
+    return HistoryVariables((INITIAL,), entries(*agreed), leaders, tuple(made))
+
+
+def reconfigured(*active: Configuration) -> HistoryVariables:
+    """Return the variables after RECONFIG was proposed and applied, and these configurations became active."""
+    return HistoryVariables((INITIAL, *active), (RECONFIG,)).with_proposal(3, RECONFIG)
+
+
+def storing(*sids: int) -> list[NodeView]:
+    """Return four members, of which ``sids`` have RECONFIG and its configuration on disk."""
+    return [view(durable=(RECONFIG,), stored_version=CHANGED.version) if sid in sids else view() for sid in range(1, 5)]
 
 
 def leading(epoch: int, *names: str, established: bool = True) -> NodeView:
@@ -91,6 +107,17 @@ BROKEN: list[tuple[str, list[NodeView], HistoryVariables, str]] = [
         record(),
         "on the disk of member 2 the log goes",
     ),
+    ("CommittedLogDurability", storing(1, 2, 3), reconfigured(CHANGED), "is on the disk of 1, 2, 3 only"),
+    ("JointQuorum", storing(1, 2, 3), reconfigured(CHANGED), "1, 2, 3 only: no new quorum"),
+    (
+        "ProcessConsistency",
+        [leading(2), view(following=1, epoch=2, synced=True, active=CHANGED)],
+        record(),
+        "member 2 has activated voters 3, 4",
+    ),
+    ("JointQuorum", storing(3, 4), reconfigured(CHANGED), "3, 4 only: no old quorum"),
+    ("ReconfigIntegrity", storing(1, 2), reconfigured(), "the reconfig 1.1 was applied, but no member has activated"),
+    ("ReconfigIntegrity", storing(2, 3, 4), HistoryVariables((INITIAL, CHANGED)), "but no leader proposed it"),
 ]
 
 
@@ -122,6 +149,7 @@ SOUND: list[tuple[list[NodeView], HistoryVariables]] = [
     ),
     # A leader has no epoch until a quorum has acknowledged it.
     ([leading(0, established=False), leading(0, established=False)], record()),
+    (storing(2, 3, 4), reconfigured(CHANGED)),
 ]
 
 
@@ -132,8 +160,9 @@ def test_valid_state_is_accepted(case: int) -> None:
 
 
 def test_history_variables_keep_longest_history_and_all_leaders() -> None:
-    past = HistoryVariables().after(1, leading(2, "1.1")).after(3, leading(1, "1.1", "1.2")).after(2, having("1.1"))
+    past = record().after(1, leading(2, "1.1")).after(3, leading(1, "1.1", "1.2")).after(2, having("1.1"))
     assert past.agreed == entries("1.1", "1.2")
     assert past.leaders == ((1, 3), (2, 1))
     assert past.after(1, leading(2, "1.1")) is past
     assert past.after(2, leading(0)) is past
+    assert past.after(2, view(active=CHANGED)).after(1, view()).configurations == (INITIAL, CHANGED)

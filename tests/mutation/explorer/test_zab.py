@@ -7,13 +7,13 @@ from collections import Counter
 from typing import Any
 
 import pytest
-from tests.mutation.explorer.mutants import CRASH, MUTANTS, QUIET, mutated
+from tests.mutation.explorer.mutants import CRASH, HANDOVER, MUTANTS, QUIET, REPLACE, mutated
 
-from quorate.consensus.zab.messages import Diff, Snap, Trunc
+from quorate.consensus.zab.messages import Activate, Diff, Snap, Trunc
 from quorate.errors import UsageError
 from quorate.verification.explorer.explorer import Exploration, Explorer
 from quorate.verification.explorer.zab import Action, Bounds, Effect, Event, World, ZabSpace, freeze
-from quorate.verification.explorer.zab_node import ZabNode
+from quorate.verification.explorer.zab_node import LEADING, ZabNode
 from quorate.verification.explorer.zab_trace_format import format_trace
 
 
@@ -32,8 +32,10 @@ def explore(space: ZabSpace, max_states: int = 0) -> Exploration[World, Action]:
         Bounds(2, transactions=1, crashes=1, disconnects=1, epochs=3),
         Bounds(3, transactions=1, disconnects=1, epochs=1, window=0),
         Bounds(2, transactions=1, crashes=1, epochs=2, elections=True),
+        Bounds(**REPLACE),
+        Bounds(2, transactions=0, epochs=2, voters=(1,), reconfigs=((1, 2), (2,))),
     ],
-    ids=["quiet", "crash", "two members", "snapshots", "elections"],
+    ids=["quiet", "crash", "two members", "snapshots", "elections", "replace a follower", "two reconfigs from boot"],
 )
 def test_invariants_hold_within_bounds(bounds: Bounds) -> None:
     found = explore(ZabSpace(bounds))
@@ -49,6 +51,27 @@ def test_state_space_covers_recovery() -> None:
     assert any(view.serving and view.epoch == 2 and view.applied for view in space.views)
     # The second epoch truncated an unapplied entry of the first.
     assert any(view.serving and view.epoch == 2 and not view.history for view in space.views)
+
+
+def test_handover_is_safe_and_covers_each_outcome_of_a_reconfig() -> None:
+    space = ZabSpace(Bounds(**HANDOVER))
+    found = explore(space)
+    assert (found.end, found.violation) == ("complete", "")
+    assert Activate in {type(message) for message in space.messages}
+    # The new voter leads, the old one leads again without the change, or it recovers the pending change.
+    assert {view.active.voters for view in space.views if view.established and view.epoch == 2} == {(1,), (2,)}
+    assert any(view.role == LEADING and view.epoch == 2 and view.pending for view in space.views)
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize(
+    "limits",
+    [HANDOVER | {"transactions": 1}, REPLACE | {"transactions": 0, "crashes": 1, "epochs": 2}],
+    ids=["handover during a write", "replace a follower with a crash"],
+)
+def test_invariants_hold_for_larger_reconfigs(limits: dict[str, Any]) -> None:
+    found = explore(ZabSpace(Bounds(**limits)))
+    assert (found.end, found.violation) == ("complete", "")
 
 
 def test_leader_without_commit_log_sends_snapshots() -> None:
@@ -125,11 +148,19 @@ def test_members_in_equal_states_behave_equally(elections: bool) -> None:
     assert len(space.compared) > 5_000
 
 
+def test_members_in_equal_states_behave_equally_during_reconfigs() -> None:
+    space = ComparingSpace(Bounds(**HANDOVER | {"reconfigs": ((1, 2), (2,))}))
+    assert explore(space, max_states=3_000).violation == ""
+    assert any(view.active.voters == (2,) for view in space.views)
+
+
 @pytest.mark.parametrize(
     ("limits", "words"),
     [
         ({"members": 0}, "members must be from 1 to 7, not 0"),
         ({"epochs": 0}, "epochs must be from 1"),
+        ({"reconfigs": ((),)}, "voters must be different members from 1 to 3"),
+        ({"voters": (1, 1)}, "voters must be different members from 1 to 3"),
         ({"crashes": -1}, "crashes must be from 0"),
         ({"transactions": 256}, "transactions must be from 0 to 255"),
     ],
@@ -159,7 +190,8 @@ def test_mutant_yields_shortest_counterexample(name: str) -> None:
             state = step[1]
         counterexample = format_trace(space, found.trace, found.violation)
     causes = Counter(lines[0].split()[0] for row in counterexample.rows for lines in row.lines.values())
-    assert causes["<-"] == sum(len(row.arrows) for row in counterexample.rows) > 5
+    assert causes["<-"] == sum(len(row.arrows) for row in counterexample.rows)
+    assert "reconfigs" in limits or causes["<-"] > 5  # the others start at boot
     assert len(counterexample.rows) == len(found.trace.steps)
 
 

@@ -27,7 +27,15 @@ _WHY: Final = {
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     output.add_argument(parser)
     parser.add_argument("protocol", choices=["zab"], help="the protocol to explore")
-    parser.add_argument("--members", metavar="N", type=int, default=3, help="number of voting members (default: 3)")
+    parser.add_argument("--members", metavar="N", type=int, default=3, help="number of members (default: 3)")
+    parser.add_argument("--voters", metavar="IDS", help="members that vote at the start, such as 1,2 (default: all)")
+    parser.add_argument(
+        "--reconfig",
+        metavar="IDS",
+        action="append",
+        default=[],
+        help="let a leader change the voters to these members, such as 2,3; repeat it for further changes",
+    )
     parser.add_argument(
         "--transactions", metavar="N", type=int, default=1, help="maximum number of proposals (default: 1)"
     )
@@ -49,6 +57,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument(
         "--elections", action="store_true", help="run the real election (default: any quorum may elect any member)"
+    )
+    parser.add_argument(
+        "--established", action="store_true", help="start when all members follow the first voter (default: at boot)"
     )
     parser.add_argument(
         "--depth", metavar="N", type=int, default=0, help="maximum number of steps from the initial state"
@@ -73,6 +84,9 @@ def run(arguments: argparse.Namespace) -> int:
         epochs=arguments.epochs,
         window=arguments.window,
         elections=arguments.elections,
+        voters=None if arguments.voters is None else _sids("--voters", arguments.voters),
+        reconfigs=tuple([_sids("--reconfig", text) for text in arguments.reconfig]),
+        established=arguments.established,
     )
     space = ZabSpace(bounds)
     interactive = sys.stderr.isatty()
@@ -107,6 +121,13 @@ def run(arguments: argparse.Namespace) -> int:
     else:
         sys.stdout.write(text)
     return 0 if found.trace is None else 1
+
+
+def _sids(option: str, text: str) -> tuple[int, ...]:
+    try:
+        return tuple(sorted([int(sid) for sid in text.split(",")]))
+    except ValueError:
+        raise UsageError(f"{option} is {text!r}, expected member numbers with commas, such as 1,2") from None
 
 
 def _progress(depth: int, distinct: int, frontier: int) -> None:

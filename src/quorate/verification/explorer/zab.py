@@ -11,6 +11,10 @@ An oracle elects the leader, as in the published protocol specification. Any loo
 member, regardless of their histories, and others can join it. The discovery phase must handle that. With ``elections``,
 the members run their own fast leader election over separate channels.
 
+With ``reconfigs``, leaders also change the voters. The oracle then elects a member by a quorum of that member's own
+active configuration, however outdated it is. Real votes spread the active configuration and may be of any age, so any
+member can hear of any configuration that was ever active, at any time.
+
 Member states, messages, network states and history variables are interned as numbers. A state is a tuple of about seven
 such numbers, so states are compared exactly. The real core computes the effect of an event on a member state once, and
 the result is cached.
@@ -23,7 +27,7 @@ from typing import Any, Final
 from quorate.consensus.zab.messages import Message
 from quorate.errors import QuorateError, UsageError
 from quorate.verification.explorer.zab_invariants import HistoryVariables, first_violation
-from quorate.verification.explorer.zab_node import DOWN, LEADING, LOOKING, NodeView, ZabNode
+from quorate.verification.explorer.zab_node import DOWN, LEADING, LOOKING, NodeView, ZabNode, configuration_of
 
 CLOSE: Final = 0
 """The last item of a queue whose sender has closed the link."""
@@ -49,14 +53,17 @@ Event = tuple[Any, ...]
 Action = tuple[Any, ...]
 """An action's name and its location. See ``ZabSpace.successors``."""
 
-CRASHES, DISCONNECTS, ELECTIONS = 0, 8, 16
+CRASHES, DISCONNECTS, ELECTIONS, RECONFIGS = 0, 8, 16, 24
 """The bit offset of each counter in the number of the used bounds."""
 
 
 class Bounds:
     """The limits of an exploration."""
 
-    __slots__ = ("crashes", "disconnects", "elections", "epochs", "members", "transactions", "window")
+    __slots__ = (
+        "crashes", "disconnects", "elections", "epochs", "established", "members", "reconfigs", "transactions",
+        "voters", "window",
+    )  # fmt: skip
 
     def __init__(
         self,
@@ -67,20 +74,26 @@ class Bounds:
         epochs: int = 2,
         window: int = 500,
         elections: bool = False,
+        voters: tuple[int, ...] | None = None,
+        reconfigs: tuple[tuple[int, ...], ...] = (),
+        established: bool = False,
     ) -> None:
         """Validate the limits.
 
         Args:
-            members: The size of the ensemble.
-            transactions: The limit on proposals.
+            members: The number of members, with or without a vote. Their sids start at 1.
+            transactions: The limit on proposals other than reconfigs.
             crashes: The limit on crashes.
             disconnects: The limit on link failures and leader timeouts.
-            epochs: The limit on elections of a leader.
+            epochs: The limit on elections of a leader. A handover after a reconfig counts as one.
             window: The committed entries that a member keeps for learners. Beyond them, it sends a snapshot.
             elections: True to run fast leader election instead of the oracle.
+            voters: The sids that vote at the start, or None for all. The other members follow without a vote.
+            reconfigs: The voters after each reconfig. Each is proposed at most once, in this order.
+            established: True to start when all members follow the first voter in epoch 1. This needs the oracle.
 
         Raises:
-            UsageError: A limit is out of range.
+            UsageError: A limit is out of range, a list of voters is invalid, or the options conflict.
         """
         for name, value, least, most in (
             ("members", members, 1, MEMBERS_MAX),
@@ -88,9 +101,19 @@ class Bounds:
             ("crashes", crashes, 0, BOUND_MAX),
             ("disconnects", disconnects, 0, BOUND_MAX),
             ("epochs", epochs, 1, BOUND_MAX),
+            ("reconfigs", len(reconfigs), 0, BOUND_MAX),
         ):
             if not least <= value <= most:
                 raise UsageError(f"the number of {name} must be from {least} to {most}, not {value}")
+        everyone = tuple(range(1, members + 1))
+        self.voters = everyone if voters is None else voters
+        self.reconfigs = reconfigs
+        for sids in (self.voters, *reconfigs):
+            if not sids or len(set(sids) & set(everyone)) != len(sids):
+                raise UsageError(f"the voters must be different members from 1 to {members}, not {list(sids)}")
+        if established and elections:
+            raise UsageError("--established lets the oracle elect the first leader, so it cannot have --elections")
+        self.established = established
         self.members = members
         self.transactions = transactions
         self.crashes = crashes
@@ -134,7 +157,6 @@ class ZabSpace:
         self.bounds = bounds
         self.count = bounds.members
         self.sids = tuple(range(1, bounds.members + 1))
-        self.quorum = bounds.members // 2 + 1
         self.messages: list[Message] = [Message()]
         """The messages by number. Number 0 is CLOSE."""
         self.nets: list[Net] = []
@@ -158,7 +180,14 @@ class ZabSpace:
     # ---- Space
 
     def initial(self) -> list[World]:
-        return [self._start]
+        state = self._start
+        while self.bounds.established:
+            # Members come first among the successors, so all of them join the first leader before any message arrives.
+            steps = [after for action, after in self.successors(state) if action[0] in _FAULTLESS]
+            if not steps or self.violation(state):
+                break
+            state = steps[0]
+        return [state]
 
     def key(self, state: World) -> World:
         return state
@@ -200,6 +229,10 @@ class ZabSpace:
         if self._spent(state, CRASHES) < bounds.crashes:
             for torn in range(view.torn + 1):
                 self._add(found, state, ("crash", index, torn))
+        if bounds.reconfigs and not bounds.elections:
+            for known in self.records[state[self.count]].configurations:
+                if known.version > view.active.version:
+                    self._add(found, state, ("gossip", index, known.voters, known.version))
         if view.role == LOOKING:
             if bounds.elections:
                 if view.waiting:
@@ -210,31 +243,42 @@ class ZabSpace:
             leader = views[view.dialling - 1]
             self._add(found, state, ("connect" if leader.role == LEADING else "give up", index))
         elif view.role == LEADING:
-            if view.established:
-                if len(self.records[state[self.count]].proposed) < bounds.transactions:
-                    self._add(found, state, ("propose", index))
-            else:
+            if view.proposing:
+                self._proposals(found, state, index, view)
+            elif not view.established:
                 # Without enough followers, it can only wait for initLimit, so this uses no bound.
-                following = sum(other.following == index + 1 for other in views)
-                if following + 1 < self.quorum:
+                sids = [index + 1, *[sid for sid, other in enumerate(views, 1) if other.following == index + 1]]
+                if not view.active.is_quorum(sids) or (view.pending is not None and not view.pending.is_quorum(sids)):
                     self._add(found, state, ("give up", index))
             if self._spent(state, DISCONNECTS) < bounds.disconnects:
                 self._add(found, state, ("time out", index))
+
+    def _proposals(self, found: list[tuple[Action, World]], state: World, index: int, view: NodeView) -> None:
+        """Add a transaction, and the next reconfig if the server would accept it."""
+        bounds, reconfigs = self.bounds, self._spent(state, RECONFIGS)
+        if len(self.records[state[self.count]].proposed) - reconfigs < bounds.transactions:
+            self._add(found, state, ("propose", index))
+        if reconfigs < len(bounds.reconfigs) and view.pending is None:
+            voters = bounds.reconfigs[reconfigs]
+            if configuration_of(voters).is_quorum(view.in_sync):
+                self._add(found, state, ("reconfigure", index, voters))
 
     def _elect(self, found: list[tuple[Action, World]], state: World, views: list[NodeView], index: int) -> None:
         """Add the oracle's choices: join a leader, or be elected by a looking quorum."""
         for other, leader in enumerate(views):
             if leader.role == LEADING:
                 self._add(found, state, ("follow", index, other))
-        if self._spent(state, ELECTIONS) >= self.bounds.epochs:
+        voters = views[index].active.voters
+        if self._spent(state, ELECTIONS) >= self.bounds.epochs or index + 1 not in voters:
             return
-        if state == self._start:
+        needed = len(voters) // 2
+        if state == self._start and voters == self.sids and not self.bounds.reconfigs:
             # The oracle ignores sids, so all first elections are symmetric to this one.
             if index == 0:
-                self._add(found, state, ("elect", index, tuple(range(1, self.quorum))))
+                self._add(found, state, ("elect", index, tuple(range(1, needed + 1))))
             return
-        looking = [other for other, view in enumerate(views) if view.role == LOOKING and other != index]
-        for electors in _choices(looking, self.quorum - 1):
+        looking = [sid - 1 for sid in voters if views[sid - 1].role == LOOKING and sid != index + 1]
+        for electors in _choices(looking, needed):
             self._add(found, state, ("elect", index, electors))
 
     def _link_actions(self, found: list[tuple[Action, World]], state: World, link: Link, disconnects: bool) -> None:
@@ -266,7 +310,8 @@ class ZabSpace:
         if (step.spent >> ELECTIONS) & 0xFF > self.bounds.epochs:
             return
         net = tuple([(number, *step.net[number]) for number in sorted(step.net)])
-        world: World = (*step.nodes, self._record(step.record), self._net(net), step.spent)
+        record = state[count] if step.record is self.records[state[count]] else self._record(step.record)
+        world: World = (*step.nodes, record, self._net(net), step.spent)
         if step.error:
             world = (*world, 1)
             self._errors[world] = step.error
@@ -373,12 +418,19 @@ class ZabSpace:
         self._connect(step, index)
 
     def _propose(self, step: _Step, index: int) -> None:
-        record = step.record
-        payload = b"t%d" % (len(record.proposed) + 1)
-        self._event(step, index, "propose", payload)
-        zxid = self.views[step.nodes[index]].history[-1].zxid
-        record = step.record
-        step.record = HistoryVariables(record.agreed, record.leaders, (*record.proposed, (zxid, payload, index + 1)))
+        self._event(step, index, "propose", b"t%d" % (len(step.record.proposed) + 1))
+        self._record_proposal(step, index)
+
+    def _reconfigure(self, step: _Step, index: int, voters: tuple[int, ...]) -> None:
+        step.spent += 1 << RECONFIGS
+        self._event(step, index, "reconfigure", voters)
+        self._record_proposal(step, index)
+
+    def _record_proposal(self, step: _Step, index: int) -> None:
+        step.record = step.record.with_proposal(index + 1, self.views[step.nodes[index]].history[-1])
+
+    def _gossip(self, step: _Step, index: int, voters: tuple[int, ...], version: int) -> None:
+        self._event(step, index, "gossip", voters, version)
 
     def _give_up(self, step: _Step, index: int) -> None:
         self._event(step, index, "time_out")
@@ -478,10 +530,12 @@ class ZabSpace:
 
     def _first(self) -> World:
         """Return the initial state, in which all members start together with empty disks."""
+        bounds = self.bounds
         nodes = [
-            self.intern(ZabNode(sid, self.sids, self.bounds.window, not self.bounds.elections)) for sid in self.sids
+            self.intern(ZabNode(sid, bounds.voters, bounds.window, not bounds.elections, bool(bounds.reconfigs)))
+            for sid in self.sids
         ]
-        step = _Step(nodes, HistoryVariables(), {}, 0)
+        step = _Step(nodes, HistoryVariables((configuration_of(bounds.voters),)), {}, 0)
         for index in range(self.count):
             self._event(step, index, "start", ())
         for index in range(self.count):
@@ -489,6 +543,9 @@ class ZabSpace:
         net = tuple([(number, *step.net[number]) for number in sorted(step.net)])
         return (*step.nodes, self._record(step.record), self._net(net), step.spent)
 
+
+_FAULTLESS: Final = ("elect", "follow", "write", "receive")
+"""The actions that establish the first epoch."""
 
 _ACTIONS: dict[str, Callable[..., None]] = {
     "restart": ZabSpace._restart,
@@ -498,6 +555,8 @@ _ACTIONS: dict[str, Callable[..., None]] = {
     "follow": ZabSpace._follow,
     "connect": ZabSpace._connect,
     "propose": ZabSpace._propose,
+    "reconfigure": ZabSpace._reconfigure,
+    "gossip": ZabSpace._gossip,
     "give up": ZabSpace._give_up,
     "time out": ZabSpace._time_out,
     "settle": ZabSpace._settle,

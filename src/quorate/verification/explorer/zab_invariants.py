@@ -6,11 +6,14 @@ Their "delivered" is what a member's service has applied since its last start.
 
 Two invariants are stronger here. PrefixConsistency also compares with everything that any member ever applied.
 CommittedLogDurability requires a quorum to have the entries on disk, and not only that no truncation removes them.
-LogOrder is our own: the log on each disk has no gaps.
+
+LogOrder, JointQuorum and ReconfigIntegrity are our own. Apache's specifications have no reconfiguration.
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Sequence
+from itertools import pairwise
 
+from quorate.consensus.zab.configuration import Configuration
 from quorate.consensus.zab.messages import ZabEntry, epoch_of
 from quorate.verification.explorer.zab_node import LEADING, Entries, NodeView
 
@@ -18,14 +21,17 @@ from quorate.verification.explorer.zab_node import LEADING, Entries, NodeView
 class HistoryVariables:
     """The facts about past states that the invariants need."""
 
-    __slots__ = ("agreed", "leaders", "proposed")
+    __slots__ = ("agreed", "configurations", "leaders", "proposed")
 
     def __init__(
         self,
+        configurations: tuple[Configuration, ...],
         agreed: Entries = (),
         leaders: tuple[tuple[int, int], ...] = (),
         proposed: tuple[tuple[int, bytes, int], ...] = (),
     ) -> None:
+        self.configurations = configurations
+        """Every configuration that was active on any member, sorted by version. The first is the initial one."""
         self.agreed = agreed
         """The longest history that any member has applied."""
         self.leaders = leaders
@@ -33,19 +39,26 @@ class HistoryVariables:
         self.proposed = proposed
         """The ``(zxid, payload, sid)`` of every proposal, in order."""
 
-    def state(self) -> tuple[Entries, tuple[tuple[int, int], ...], tuple[tuple[int, bytes, int], ...]]:
-        return self.agreed, self.leaders, self.proposed
+    def state(self) -> Hashable:
+        return self.configurations, self.agreed, self.leaders, self.proposed
+
+    def with_proposal(self, sid: int, entry: ZabEntry) -> "HistoryVariables":
+        """Return the variables after leader ``sid`` has proposed ``entry``."""
+        proposed = (*self.proposed, (entry.zxid, entry.payload, sid))
+        return HistoryVariables(self.configurations, self.agreed, self.leaders, proposed)
 
     def after(self, sid: int, view: NodeView) -> "HistoryVariables":
         """Return the variables after member ``sid`` has changed to ``view``."""
-        agreed, leaders = self.agreed, self.leaders
+        configurations, agreed, leaders = self.configurations, self.agreed, self.leaders
+        if view.active.version and view.active not in configurations:
+            configurations = tuple(sorted((*configurations, view.active), key=lambda known: known.version))
         if len(view.applied) > len(agreed):
             agreed = view.applied
         if view.role == LEADING and view.epoch and (view.epoch, sid) not in leaders:
             leaders = tuple(sorted((*leaders, (view.epoch, sid))))
-        if agreed is self.agreed and leaders is self.leaders:
+        if configurations is self.configurations and agreed is self.agreed and leaders is self.leaders:
             return self
-        return HistoryVariables(agreed, leaders, self.proposed)
+        return HistoryVariables(configurations, agreed, leaders, self.proposed)
 
 
 Views = Sequence[NodeView]
@@ -154,7 +167,7 @@ def primary_integrity(views: Views, record: HistoryVariables) -> str:
 
 
 def process_consistency(views: Views, record: HistoryVariables) -> str:
-    """Check that after NEWLEADER, a follower's history is a prefix of its leader's."""
+    """Check that after NEWLEADER, a follower's history and active configuration are not ahead of its leader's."""
     for sid, view in enumerate(views, 1):
         if not view.synced or not view.following > 0:
             continue
@@ -166,6 +179,8 @@ def process_consistency(views: Views, record: HistoryVariables) -> str:
                     f"member {sid} has {text(history)}, its leader {view.following} of epoch {view.epoch}"
                     f" has {text(leader.history)}"
                 )
+            if view.active.version > leader.active.version:
+                return f"member {sid} has activated {view.active}, its leader {view.following} only {leader.active}"
     return ""
 
 
@@ -183,12 +198,35 @@ def leader_log_completeness(views: Views, record: HistoryVariables) -> str:
 
 
 def committed_log_durability(views: Views, record: HistoryVariables) -> str:
-    """Check that a quorum has on disk every entry that any member has applied."""
+    """Check that a quorum of the newest active configuration has on disk every entry that any member has applied."""
     agreed = record.agreed
     holders = [sid for sid, view in enumerate(views, 1) if view.durable[: len(agreed)] == agreed]
-    if len(holders) * 2 <= len(views):
-        where = f"on the disk of {', '.join(map(str, holders))} only" if holders else "on no disk"
-        return f"{text(agreed)} was applied and is {where}"
+    if not _is_majority(holders, record.configurations[-1]):
+        return f"{text(agreed)} was applied and is {_disks(holders)}"
+    return ""
+
+
+def joint_quorum(views: Views, record: HistoryVariables) -> str:
+    """Check that a configuration is active only if quorums of it and of its predecessor have it on disk."""
+    for old, new in pairwise(record.configurations):
+        holders = [sid for sid, view in enumerate(views, 1) if view.stored_version >= new.version]
+        for name, configuration in (("old", old), ("new", new)):
+            if not _is_majority(holders, configuration):
+                return f"the change from {old} to {new} is active, but is {_disks(holders)}: no {name} quorum"
+    return ""
+
+
+def reconfig_integrity(views: Views, record: HistoryVariables) -> str:
+    """Check that every applied reconfig has become active, and that every active one was proposed."""
+    active = [configuration.text for configuration in record.configurations]
+    for entry in record.agreed:
+        if entry.config is not None and entry.config not in active:
+            return f"the reconfig {text((entry,))} was applied, but no member has activated it"
+    proposed = [payload for _, payload, _ in record.proposed]
+    for old, new in pairwise(record.configurations):
+        # The first established leader gives the initial configuration a version, without a proposal.
+        if new.text not in proposed and (old.version or new.servers != old.servers):
+            return f"the change from {old} to {new} is active, but no leader proposed it"
     return ""
 
 
@@ -214,6 +252,8 @@ INVARIANTS: dict[str, Callable[[Views, HistoryVariables], str]] = {
     "LeaderLogCompleteness": leader_log_completeness,
     "CommittedLogDurability": committed_log_durability,
     "LogOrder": log_order,
+    "JointQuorum": joint_quorum,
+    "ReconfigIntegrity": reconfig_integrity,
 }
 
 
@@ -228,6 +268,15 @@ def first_violation(views: Views, record: HistoryVariables) -> str:
 def text(entries: Iterable[ZabEntry]) -> str:
     """Format entries as ``epoch.counter``."""
     return ", ".join([f"{epoch_of(e.zxid)}.{e.zxid & 0xFFFFFFFF}" for e in entries]) or "nothing"
+
+
+def _is_majority(sids: list[int], configuration: Configuration) -> bool:
+    """Count the voters here, so that a bug in ``Configuration.is_quorum`` cannot hide itself."""
+    return 2 * sum(sid in sids for sid in configuration.voters) > len(configuration.voters)
+
+
+def _disks(holders: list[int]) -> str:
+    return f"on the disk of {', '.join(map(str, holders))} only" if holders else "on no disk"
 
 
 def _sorted(entries: set[ZabEntry]) -> list[ZabEntry]:

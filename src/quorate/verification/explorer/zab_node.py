@@ -17,14 +17,16 @@ from quorate.consensus.contract import NEVER, Outbox
 from quorate.consensus.zab.configuration import Address, Configuration, PeerType, ServerSpec
 from quorate.consensus.zab.election import Election
 from quorate.consensus.zab.history import follows
+from quorate.consensus.zab.leader import SyncPhase
 from quorate.consensus.zab.learner import LearnerPhase
-from quorate.consensus.zab.messages import Message, NewLeader, Notification, Packet, Snap, Vote, ZabEntry
+from quorate.consensus.zab.messages import Message, NewLeader, Notification, Packet, Snap, State, Vote, ZabEntry
 from quorate.consensus.zab.peer import Peer, ZabOutput
 from quorate.consensus.zab.replica import (
     Adopt,
     Append,
     InstallSnapshot,
     StoreAcceptedEpoch,
+    StoreConfiguration,
     StoreCurrentEpoch,
     Truncate,
     WriteRequest,
@@ -74,18 +76,24 @@ class Oracle(Election):
         return NEVER
 
     def receive(self, now: int, sender: int, notification: Notification) -> None:
-        raise AssertionError("members do not exchange notifications when the oracle elects")
+        """Ignore the vote. The peer has already taken the configuration from it."""
 
-    def elect(self, leader: int) -> None:
-        self.settle(Vote(leader, 0, 0))
+    def notify(self, sid: int) -> None:
+        """Send nothing, because the explorer spreads the configurations."""
+
+    def settle(self, vote: Vote) -> None:
+        """Keep only the winner, so that an election and a handover lead to equal states."""
+        super().settle(Vote(vote.leader, 0, 0))
 
 
 class NodeDisk:
     """The state that survives a crash."""
 
-    __slots__ = ("accepted_epoch", "current_epoch", "log", "snapshot", "snapshot_zxid")
+    __slots__ = ("accepted_epoch", "active", "current_epoch", "log", "pending", "snapshot", "snapshot_zxid")
 
-    def __init__(self) -> None:
+    def __init__(self, active: Configuration) -> None:
+        self.active = active
+        self.pending: Configuration | None = None
         self.accepted_epoch = 0
         self.current_epoch = 0
         self.log: Entries = ()
@@ -102,6 +110,9 @@ class NodeDisk:
             self.accepted_epoch = write.epoch
         elif isinstance(write, StoreCurrentEpoch):
             self.current_epoch = write.epoch
+        elif isinstance(write, StoreConfiguration):
+            # A write changes only one of the two, or makes the pending one obsolete. So it cannot be torn.
+            self.active, self.pending = write.active, write.pending
         else:
             assert isinstance(write, InstallSnapshot)
             assert isinstance(write.snapshot, tuple)
@@ -127,33 +138,36 @@ class NodeDisk:
         return ""
 
     def state(self) -> Hashable:
-        return self.accepted_epoch, self.current_epoch, self.log, self.snapshot_zxid, self.snapshot
+        epochs = self.accepted_epoch, self.current_epoch
+        return epochs, self.log, self.snapshot_zxid, self.snapshot, self.active, self.pending
 
 
 class ZabNode:
     """A running or stopped member. ``take`` collects the output of an event."""
 
-    __slots__ = ("applied", "clock", "disk", "entered", "oracle", "peer", "sid", "voters", "window", "writes")
+    __slots__ = ("applied", "clock", "disk", "entered", "oracle", "peer", "reconfigurable", "sid", "window", "writes")
 
-    def __init__(self, sid: int, voters: tuple[int, ...], window: int, oracle: bool) -> None:
+    def __init__(self, sid: int, voters: tuple[int, ...], window: int, oracle: bool, reconfigurable: bool) -> None:
         """Create a member, which is down until ``start``. It keeps ``window`` committed entries for learners."""
         self.sid = sid
-        self.voters = voters
+        self.reconfigurable = reconfigurable
         self.window = window
         self.oracle = oracle
         self.clock = 0
-        self.disk = NodeDisk()
+        self.disk = NodeDisk(configuration_of(voters))
         self.peer: Peer | None = None
         self.writes: list[WriteRequest] = []
         self.applied: Entries = ()
         self.entered = 0
-        """The epoch for which a quorum acknowledged this leader and it has sent NEWLEADER, or 0."""
+        """The epoch that this leader has entered or sent NEWLEADER for, after a quorum acknowledged it; or 0."""
 
     # ---- Events
 
     def start(self, reachable: frozenset[int]) -> None:
         disk = self.disk
-        settings = ZabSettings(self.sid, configuration_of(self.voters), TICK, LIMIT, LIMIT)
+        settings = ZabSettings(
+            self.sid, disk.active, TICK, LIMIT, LIMIT, reconfigurable=self.reconfigurable, pending=disk.pending
+        )
         self.peer = peer = Peer(
             settings, disk.snapshot_zxid, list(disk.tail), disk.accepted_epoch, disk.current_epoch, self.window
         )
@@ -184,10 +198,13 @@ class ZabNode:
         self._core.receive(channel, message)
 
     def elect(self, leader: int) -> None:
-        election = self._core.election
-        assert isinstance(election, Oracle)
-        election.elect(leader)
+        self._core.election.settle(Vote(leader, 0, 0))
         self._core.tick(self.clock)
+
+    def gossip(self, voters: tuple[int, ...], version: int) -> None:
+        """Receive a vote that carries this configuration. Its sender does not matter to the oracle."""
+        text = configuration_of(voters, version=version).text
+        self._core.receive(0, Notification(State.FOLLOWING, Vote(0, 0, 0), 0, config=text))
 
     def reachable(self, sids: frozenset[int]) -> None:
         self._core.reachable(self.clock, sids)
@@ -219,6 +236,11 @@ class ZabNode:
     def propose(self, payload: bytes) -> None:
         self._core.propose(payload)
 
+    def reconfigure(self, voters: tuple[int, ...]) -> None:
+        """Propose a change to these voters. The entry's payload is the text of the configuration."""
+        configuration = configuration_of(voters, version=self._core.next_zxid)
+        self._core.reconfigure(configuration.text, None, configuration)
+
     @property
     def _core(self) -> Peer:
         assert self.peer is not None
@@ -241,6 +263,8 @@ class ZabNode:
         leader = self.peer.leader
         if leader is None:
             self.entered = 0
+        elif leader.epoch == self.peer.epoch:
+            self.entered = leader.epoch  # a leader that is a quorum by itself may have no learner
         for messages in drained.messages.values():
             for message in messages:
                 if isinstance(message, NewLeader) and leader is not None:
@@ -274,8 +298,8 @@ class NodeView:
     """The fields of a member that the invariants and the choice of actions use."""
 
     __slots__ = (
-        "applied", "dialling", "durable", "epoch", "established", "following", "history", "log_gap", "role", "serving",
-        "synced", "torn", "waiting", "writes",
+        "active", "applied", "dialling", "durable", "epoch", "established", "following", "history", "in_sync",
+        "log_gap", "pending", "proposing", "role", "serving", "stored_version", "synced", "torn", "waiting", "writes",
     )  # fmt: skip
 
     def __init__(self, node: ZabNode) -> None:
@@ -299,6 +323,15 @@ class NodeView:
         if peer is not None:
             committed = peer.replica.history.committed
             self.history = node.applied + tuple([e for e in peer.replica.history.tail() if e.zxid > committed])
+        source = node.disk if peer is None else peer.replica
+        self.active = source.active
+        self.pending = source.pending
+        self.stored_version = (node.disk.pending or node.disk.active).version
+        """The version of the newest configuration on disk, whether it is active or pending."""
+        self.proposing = peer is not None and peer.leading
+        learners = () if leader is None else leader.learners.values()
+        self.in_sync = (node.sid, *[other.sid for other in learners if other.phase == SyncPhase.SYNCED])
+        """The sids of this member and of its synchronised learners."""
         self.writes = len(node.writes)
         self.torn = node.torn
         self.dialling = node.dialling
@@ -308,5 +341,5 @@ class NodeView:
         """Return the fields that the invariants depend on."""
         return (
             self.role, self.following, self.established, self.serving, self.synced, self.epoch, self.applied,
-            self.durable, self.history, self.log_gap,
+            self.durable, self.history, self.log_gap, self.active, self.stored_version,
         )  # fmt: skip

@@ -1,8 +1,10 @@
 """The readable form of a Zab trace, in the terms of the Zab papers and of ZooKeeper's packets."""
 
+from quorate.consensus.zab.configuration import Configuration
 from quorate.consensus.zab.messages import (
     AckEpoch,
     Acks,
+    Activate,
     Commits,
     Diff,
     FollowerInfo,
@@ -21,6 +23,7 @@ from quorate.consensus.zab.replica import (
     Append,
     InstallSnapshot,
     StoreAcceptedEpoch,
+    StoreConfiguration,
     StoreCurrentEpoch,
     Truncate,
     WriteRequest,
@@ -115,6 +118,10 @@ class _TraceFormatter:
             row.add_line(where, f"is elected by {', '.join(str(elector + 1) for elector in action[2]) or 'itself'}")
         elif what == "follow":
             row.add_line(where, f"joins {action[2] + 1}")
+        elif what == "reconfigure":
+            row.add_line(where, f"proposes a reconfig to {_voters(action[2])}")
+        elif what == "gossip":
+            row.add_line(where, f"gets a vote with {_voters(action[2])} of {_zxid(action[3])}")
         elif what == "crash":
             torn = action[2]
             row.add_line(where, "CRASHES" + (f", with {torn} entries of the append on disk" if torn else ""))
@@ -128,6 +135,8 @@ class _TraceFormatter:
             row.add_line(index, f"epoch {after.epoch} is established")
         if after.serving and not before.serving:
             row.add_line(index, f"serves in epoch {after.epoch}")
+        if (after.active, after.pending) != (before.active, before.pending) and after.role != DOWN:
+            row.add_line(index, _configurations(after.active, after.pending))
         if after.applied != before.applied and after.role != DOWN:
             row.add_line(index, f"applied: {text(after.applied)}")
         if after.history != before.history and after.role != DOWN:
@@ -168,6 +177,15 @@ def _run(first: int, last: int) -> str:
     return _zxid(first) if first == last else f"{_zxid(first)} to {_zxid(last)}"
 
 
+def _voters(sids: tuple[int, ...]) -> str:
+    return f"voters {','.join(map(str, sids))}"
+
+
+def _configurations(active: Configuration, pending: Configuration | None) -> str:
+    named = [("active", active)] if pending is None else [("active", active), ("pending", pending)]
+    return ", ".join([f"{name} {_voters(known.voters)} of {_zxid(known.version)}" for name, known in named])
+
+
 def describe(message: Message) -> str:
     """Return a short description of a message, with zxids as ``epoch.counter``."""
     if isinstance(message, Notification):
@@ -177,7 +195,8 @@ def describe(message: Message) -> str:
             f" round {message.round}"
         )
     if isinstance(message, FollowerInfo):
-        return f"FOLLOWERINFO accepted epoch {message.accepted_epoch}"
+        version = f", configuration {_zxid(message.config_version)}" if message.config_version else ""
+        return f"FOLLOWERINFO accepted epoch {message.accepted_epoch}{version}"
     if isinstance(message, LeaderInfo):
         return f"LEADERINFO epoch {message.epoch}"
     if isinstance(message, AckEpoch):
@@ -192,6 +211,8 @@ def describe(message: Message) -> str:
         return f"PROPOSAL {text(message.entries)}"
     if isinstance(message, Acks | Commits):
         return f"{'ACK' if isinstance(message, Acks) else 'COMMIT'} {_run(message.first, message.last)}"
+    if isinstance(message, Activate):
+        return f"COMMITANDACTIVATE {_zxid(message.zxid)}, leader {message.leader}"
     return repr(message)
 
 
@@ -204,6 +225,8 @@ def _write(write: WriteRequest) -> str:
         return f"accepted epoch {write.epoch}"
     if isinstance(write, StoreCurrentEpoch):
         return f"current epoch {write.epoch}"
+    if isinstance(write, StoreConfiguration):
+        return _configurations(write.active, write.pending)
     assert isinstance(write, InstallSnapshot)
     after = f" and {text(write.entries)}" if write.entries else ""
     return f"snapshot as of {_zxid(write.zxid)}{after}, replacing all earlier state"
