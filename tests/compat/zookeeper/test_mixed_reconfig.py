@@ -1,198 +1,240 @@
-"""A reconfig by an Apache leader stops Quorate members and never splits the ensemble.
+"""Apache ZooKeeper and Quorate members reconfigure one ensemble together, whichever kind leads.
 
-See ``zookeeper.server.membership``.
+After every change, ``DynamicEnsemble`` compares /zookeeper/config, the dynamic files and the reports of all members.
 """
 
-import shutil
+import struct
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
-from tests.compat.zookeeper.mixed_ensemble import SETTINGS, exists, new_output, start, write
-from tests.support.ensembles import OURS, THEIRS, Ensemble, Member
-from tests.support.processes import free_ports, wait_until
-from tests.support.zookeeper_wire import RawClient, path_watch_body
+from tests.compat.zookeeper.dynamic_ensemble import (
+    OBSERVER,
+    SETTINGS,
+    TIMEOUT,
+    Change,
+    ConfigNode,
+    DynamicEnsemble,
+    absent_server,
+    assert_refused,
+    dynamic_files,
+    has_logged,
+    read_config,
+    server_line,
+    server_lines,
+    session,
+    sids,
+)
+from tests.compat.zookeeper.mixed_ensemble import call, start, write
+from tests.support.ensembles import OURS, THEIRS, THEIRS_3_8, Ensemble
+from tests.support.processes import four_letter_word, free_ports, wait_until
+from tests.support.zookeeper_trees import assert_equal_trees, metrics
+from tests.support.zookeeper_wire import is_event, path_watch_body
 
-from quorate.common.jute import LONG, Reader, pack_buffer
-from quorate.zookeeper.persistence.txn_log import FOLDER
-from quorate.zookeeper.protocol.constants import CONFIG_NODE, Op
+from quorate.common.jute import INT, pack_string
+from quorate.zookeeper.protocol.constants import CONFIG_NODE, Code, Op
 
-RECONFIG = {**SETTINGS, "reconfigEnabled": "true", "skipACL": "yes", "preAllocSize": "64"}
-
-
-def set_members(member: Member, lines: list[str]) -> None:
-    """Replace the member list in the zoo.cfg of a stopped member."""
-    replaced = ("server.", "version=", "dynamicConfigFile=")
-    kept = [line for line in member.config.read_text().splitlines() if not line.startswith(replaced)]
-    member.config.write_text("\n".join([*kept, *lines, ""]))
-
-
-def server_line(member: Member, role: str = "participant", host: str = "127.0.0.1") -> str:
-    return f"server.{member.sid}={host}:{member.quorum_port}:{member.election_port}:{role};{member.client_port}"
-
-
-def with_client_ports(ensemble: Ensemble, observers: tuple[int, ...] = ()) -> list[str]:
-    """Give every member the server list with client ports, which a reconfig requires."""
-    lines = [server_line(one, "observer" if one.sid in observers else "participant") for one in ensemble.members]
-    for member in ensemble.members:
-        set_members(member, lines)
-    return lines
-
-
-def absent_server(sid: int, role: str = "participant") -> str:
-    quorum, election, client = free_ports(3)
-    return f"server.{sid}=127.0.0.1:{quorum}:{election}:{role};{client}"
+DATA_CHANGED = INT.pack(3) + INT.pack(3) + pack_string(CONFIG_NODE)
+"""The body of a notification: NodeDataChanged, SyncConnected and the path."""
 
 
-def reconfig_body(joining: str | None = None, leaving: str | None = None) -> bytes:
-    return b"".join(pack_buffer(text.encode() if text else None) for text in (joining, leaving, None)) + LONG.pack(-1)
+class Cast:
+    """The four members by their part: the leader, a follower of the other kind, and one more of each kind."""
+
+    def __init__(self, ensemble: DynamicEnsemble) -> None:
+        self.leader = ensemble.leader()
+        (self.twin,) = [one for one in ensemble.members if one.kind == self.leader.kind and one is not self.leader]
+        self.extra, self.follower = [one for one in ensemble.members if one.kind != self.leader.kind]
+        self.pair = (self.twin, self.extra)
 
 
-def config_lines(member: Member) -> list[str]:
-    with RawClient(member.host, member.client_port) as client:
-        reply = client.call(Op.GET_DATA, path_watch_body(CONFIG_NODE))[-1]
-    return Reader(reply.body).text().splitlines()
-
-
-def assert_stops(member: Member, status: int, *phrases: str) -> None:
-    wait_until(lambda: not member.process.alive, 60, f"member {member.sid} stops")
-    output = member.process.output()
-    error = [line for line in output.splitlines() if "this member stops" in line][-1]
-    assert all(phrase in error for phrase in phrases), error
-    assert member.stop() == status
-    assert "Traceback" not in output
-
-
-def has_logged_a_reconfig(member: Member) -> bool:
-    return any(CONFIG_NODE.encode() in log.read_bytes() for log in (member.folder / FOLDER).glob("log.*"))
-
-
-@pytest.fixture
-def ours(tmp_path: Path) -> Iterator[Ensemble]:
-    """Five Quorate members that are not started."""
-    with closing(Ensemble([OURS] * 5, tmp_path, SETTINGS)) as ensemble:
+@pytest.fixture(params=[THEIRS, THEIRS_3_8])
+def ensemble(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[DynamicEnsemble]:
+    """Apache prints these ids in the order 32, 2, 19, 4, and sorts their lines as 19, 2, 32, 4."""
+    kinds = {2: request.param, 4: OURS, 19: request.param, 32: OURS}
+    hosts = ["::1", "::1", "127.0.0.1", "127.0.0.1"]
+    with closing(DynamicEnsemble(kinds, tmp_path, {"standaloneEnabled": "false"}, hosts)) as ensemble:
         yield ensemble
 
 
-def test_reconfig_that_needs_quorate_ack_does_not_commit(tmp_path: Path) -> None:
-    with closing(Ensemble([OURS, OURS, THEIRS], tmp_path, {**RECONFIG, "initLimit": "16"})) as ensemble:
-        one, two, apache = ensemble.members
-        lines = with_client_ports(ensemble)
-        start(apache, one)
-        start(two)
-        assert apache.mode == "leader"
-        write(one, "/before", 2)
-        ensemble.wait_converged()
-        with RawClient(apache.host, apache.client_port) as client:
-            client.send(Op.RECONFIG, reconfig_body(joining=f"{absent_server(4)},{absent_server(5)}"))
-            for member in (one, two):
-                assert_stops(member, 1, "leader 3 has a reconfig", "voters 1, 2, 3, 4, 5", "has voters 1, 2, 3 (")
-        wait_until(lambda: not apache.mode, 60, "the leader loses its quorum")
-        # The Apache member has the longest log, so it is elected and proposes the reconfig again.
-        before = one.process.output()
-        one.start()
-        wait_until(lambda: "FOLLOWING" in new_output(one, before), 60, "member 1 votes for the Apache member")
-        two.start()
-        for member in (one, two):
-            assert_stops(member, 1, "leader 3", "voters 1, 2, 3, 4, 5")
-            assert not has_logged_a_reconfig(member)
-
-        # The documented recovery is to give the Quorate members the proposed list.
-        proposed = Path(f"{apache.config}.dynamic.next").read_text().splitlines()
-        assert len(proposed) == len(lines) + 3, "two more servers, and the version"
-        for member in (one, two):
-            set_members(member, proposed)
-        start(one, two)
-        apache.wait_serving()
-        write(two, "/after", 2)
-        assert all(exists(member, "/before") and exists(member, "/after") for member in ensemble.members)
+@pytest.mark.timeout(900)
+def test_every_change_under_each_kind_of_leader(ensemble: DynamicEnsemble) -> None:
+    if ensemble.members[0].kind == THEIRS:  # The AdminServer does not start with the class path of Debian's 3.8.
+        ensemble.enable_admin_servers(*ensemble.members[1:3])
+    ensemble.found(*ensemble.members[2:])
+    ensemble.attach(*ensemble.members[:2])
+    assert ensemble.settle().version == 1 << 32
+    write(ensemble.members[0], "/before", 4)
+    led = set()
+    for _ in range(2):
+        cast = Cast(ensemble)
+        led.add(cast.leader.kind)
+        join_with_watches(ensemble, cast)
+        refuse_changes(ensemble, cast)
+        refuse_a_second_change(ensemble, cast)
+        make_empty_changes(ensemble, cast)
+        change_roles(ensemble, cast)
+        move_ports(ensemble, cast)
+        use_groups_and_weights(ensemble, cast)
+        assert ensemble.leader() is cast.leader
+        hand_over(ensemble, cast)
+    assert len(led) == 2
+    ensemble.change(ensemble.leader(), Change(server_lines(*ensemble.members)))
+    swap_programs_with_a_pending_change(ensemble)
+    write(ensemble.members[0], "/after", 4)
+    assert {"/before/3", "/after/3"} <= assert_equal_trees(ensemble).keys()
+    for member in ensemble.members:
+        assert metrics(member)["digest_mismatches_count"] == "0"
+        assert "Traceback" not in member.process.output()
 
 
-def test_committed_reconfig_stops_quorate_members_until_reconfigured(tmp_path: Path) -> None:
-    """Voters 2 and 3 run Apache. Voter 1, which is down during the change, and observer 4 run Quorate."""
-    with closing(Ensemble([OURS, THEIRS, THEIRS, OURS], tmp_path, RECONFIG, observers=(4,))) as ensemble:
-        voter, two, three, observer = ensemble.members
-        old = with_client_ports(ensemble, observers=(4,))
-        start(two, three)
-        start(voter, observer)
-        write(voter, "/before", 2)
-        voter.stop()
-        with RawClient(three.host, three.client_port) as client:
-            assert client.call(Op.RECONFIG, reconfig_body(joining=server_line(observer)))[-1].err != 0, "no quorum"
-            assert client.call(Op.RECONFIG, reconfig_body(leaving="1"))[-1].err == 0
-        assert_stops(observer, 1, "has a reconfig", "voters 2, 3 (")  # by INFORMANDACTIVATE
-        for member in (voter, observer):
-            member.start()
-            assert_stops(member, 1, "has voters 2, 3 (", "after a reconfig")  # by a vote
-
-        # The voters match the Quorate member's list again, but the DIFF contains two reconfigs.
-        with RawClient(three.host, three.client_port) as client:
-            assert client.call(Op.RECONFIG, reconfig_body(joining=absent_server(1)))[-1].err == 0
-            assert client.call(Op.RECONFIG, reconfig_body(joining=server_line(voter)))[-1].err == 0
-        voter.start()
-        assert_stops(voter, 1, "has a reconfig at zxid")
-        assert not has_logged_a_reconfig(voter)
-
-        current = config_lines(three)
-        for member in (voter, observer):
-            set_members(member, current)
-        start(voter, observer)
-        write(observer, "/after", 2)
-        assert exists(voter, "/after")
-
-        # Quorate can take over an Apache member's data directory only with the version of the last reconfig.
-        two.stop()
-        ensemble.replace(two, OURS)
-        shutil.copy(two.config, tmp_path / "rewritten.cfg")
-        set_members(two, old)
-        two.start()
-        assert_stops(two, 2, f"the data folder {two.folder} has a reconfig", current[-1])
-        shutil.copy(tmp_path / "rewritten.cfg", two.config)
-        start(two)
-        assert exists(two, "/after")
+def join_with_watches(ensemble: DynamicEnsemble, cast: Cast) -> None:
+    """No member drops its clients, and all have the same mtime because they apply the same transaction."""
+    with ExitStack() as stack:
+        clients = [stack.enter_context(session(member)) for member in ensemble.members]
+        for client in clients:
+            call(client, Op.GET_DATA, path_watch_body(CONFIG_NODE, watch=True))
+        version = read_config(cast.leader).version
+        node = ensemble.change(cast.follower, Change(server_lines(*cast.pair), version=version))
+        assert [line.partition("=")[0] for line in node.lines] == ["server.32", "server.2", "server.19", "server.4"]
+        frames = [client.call(Op.GET_DATA, path_watch_body(CONFIG_NODE)) for client in clients]
+    assert [[frame.body for frame in got if is_event(frame)] for got in frames] == [[DATA_CHANGED]] * len(clients)
+    assert len({got[-1].body for got in frames}) == 1
+    assert ConfigNode.of(frames[0][-1]) == node
 
 
-def test_a_rolling_restart_adds_one_voter_at_a_time(ours: Ensemble) -> None:
-    """Each member lists its own address as 0.0.0.0."""
+def refuse_changes(ensemble: DynamicEnsemble, cast: Cast) -> None:
+    everyone, own = server_lines(*ensemble.members), server_line(cast.leader)
+    absent = ",".join(absent_server(sid) for sid in range(50, 54))
+    stale = read_config(cast.leader).version - 1
+    all_ids = sids(*ensemble.members)
+    cases = {
+        Change(leaving="50", version=stale): Code.BAD_VERSION,
+        Change(joining="nonsense", version=stale): Code.BAD_VERSION,
+        Change(joining="nonsense"): Code.BAD_ARGUMENTS,
+        Change(joining="server.50=127.0.0.1:1;3"): Code.BAD_ARGUMENTS,
+        Change(joining="server.50=127.0.0.1:1:2"): Code.BAD_ARGUMENTS,
+        Change(joining="server.50=127.0.0.1:1:1;3"): Code.BAD_ARGUMENTS,
+        Change(joining="server.50=127.0.0.1:1:x;3"): Code.BAD_ARGUMENTS,
+        Change(joining="server.50=127.0.0.1:1:2:king;3"): Code.BAD_ARGUMENTS,
+        Change(joining="server.50=127.0.0.1:1:2|127.0.0.2:1:2;3"): Code.BAD_ARGUMENTS,
+        Change(joining="server.50=192.0.2.1:1:2:observer;3,server.51=192.0.2.1:1:4:observer;5"): Code.BAD_ARGUMENTS,
+        Change(members=f"{everyone},weight.2=2"): Code.BAD_ARGUMENTS,
+        Change(members=f"{everyone},group.1=2:4:19"): Code.BAD_ARGUMENTS,
+        Change(members=f"{everyone},group.1=2:4:19,group.2=19:32"): Code.BAD_ARGUMENTS,
+        Change(members=f"{everyone},tickTime=1"): Code.BAD_ARGUMENTS,
+        Change(leaving=all_ids): Code.BAD_ARGUMENTS,
+        Change(leaving="two"): Code.MARSHALLING_ERROR,
+        Change(joining="server.x=127.0.0.1:1:2;3"): Code.MARSHALLING_ERROR,
+        Change(members=""): Code.MARSHALLING_ERROR,
+        Change(members=server_line(cast.leader, OBSERVER)): Code.MARSHALLING_ERROR,
+        Change(joining=absent): Code.NEW_CONFIG_NO_QUORUM,
+        Change(members=f"{own},{absent_server(50)}"): Code.NEW_CONFIG_NO_QUORUM,
+        Change(members=f"{everyone},{absent_server(50)},group.1=2:4:19:32,group.2=50"): Code.NEW_CONFIG_NO_QUORUM,
+        Change(leaving=sids(cast.extra)): Code.NO_AUTH,
+    }
+    for via in (cast.leader, cast.follower):
+        assert_refused(ensemble, via, cases)
 
-    def restart(member: Member, count: int) -> None:
-        member.stop()
-        listed = ours.members[:count]
-        set_members(member, [server_line(one, host="0.0.0.0" if one is member else "localhost") for one in listed])
-        member.start()
 
-    for member in ours.members[:3]:
-        restart(member, 3)
-    for count in (4, 5):
-        restart(ours.members[count - 1], count)
-        ours.members[0].wait_serving()
-        # If the new voter becomes the leader, a member with the old list serves only after its own restart.
-        for member in ours.members[: count - 1]:
-            restart(member, count)
-            member.wait_serving()
-        write(ours.members[0], f"/with-{count}", 1)
-    assert all(exists(member, "/with-4") and exists(member, "/with-5") for member in ours.members)
-
-
-def test_a_member_does_not_follow_a_leader_whose_list_allows_a_separate_majority(ours: Ensemble) -> None:
-    one, two, three, *_ = ours.members
-    for member in (two, three):
-        set_members(member, [server_line(listed) for listed in (one, two, three)])
-    start(two, three)
-    one.start()
-    assert_stops(one, 1, "has voters 1, 2, 3 (", "has voters 1, 2, 3, 4, 5 (", "two leaders")
-    write(two, "/still-serving", 1)
+def refuse_a_second_change(ensemble: DynamicEnsemble, cast: Cast) -> None:
+    """The first change cannot commit while two of four voters are paused."""
+    before = read_config(cast.leader)
+    with session(cast.leader, super_user=True) as client:
+        for member in cast.pair:
+            member.pause()
+        client.send(Op.RECONFIG, Change().body)
+        second = client.send(Op.RECONFIG, Change(leaving=sids(cast.extra)).body)
+        # The follower gets the second proposal, which is the error, only after the leader has checked the request.
+        logged = struct.pack(">qi", client.handshake.session, second)
+        wait_until(lambda: has_logged(cast.follower, logged), TIMEOUT, "the refusal is logged")
+        for member in cast.pair:
+            member.resume()
+        assert [frame.err for frame in client.read_until(second)] == [Code.OK, Code.RECONFIG_IN_PROGRESS]
+    assert ensemble.settle(before.version).lines == before.lines
 
 
-def test_apache_follower_with_later_reconfig_stops_quorate_leader(tmp_path: Path) -> None:
-    with closing(Ensemble([THEIRS, OURS, OURS], tmp_path, RECONFIG)) as ensemble:
-        apache, two, three = ensemble.members
-        lines = with_client_ports(ensemble)
-        start(two, three)
-        leader = ensemble.leader()
-        dynamic = tmp_path / "1.cfg.dynamic.100000005"
-        dynamic.write_text("\n".join([*lines, absent_server(4), absent_server(5)]))
-        set_members(apache, [f"dynamicConfigFile={dynamic}"])
-        apache.start()
-        assert_stops(leader, 1, "server 1 has voters 1, 2, 3, 4, 5 (version=100000005)")
+def make_empty_changes(ensemble: DynamicEnsemble, cast: Cast) -> None:
+    """Each makes a new version with the same lines."""
+    lines = read_config(cast.leader).lines
+    for change in (
+        Change(),
+        Change(joining=server_line(cast.extra), leaving=f"{cast.extra.sid}, 50"),
+        Change(joining="nonsense", leaving="2", members=server_lines(*ensemble.members)),
+    ):
+        assert ensemble.change(cast.leader, change).lines == lines
+
+
+def change_roles(ensemble: DynamicEnsemble, cast: Cast) -> None:
+    ensemble.change(cast.leader, Change(server_lines(*cast.pair, role=OBSERVER)))
+    # An observer does not count as synchronised for the new quorum, so only one of two can get its vote at a time.
+    for member in cast.pair:
+        ensemble.change(cast.follower, Change(server_line(member)))
+
+
+def move_ports(ensemble: DynamicEnsemble, cast: Cast) -> None:
+    old = [(member.host, member.client_port) for member in cast.pair]
+    for member in cast.pair:
+        member.client_port, member.quorum_port, member.election_port = free_ports(3)
+    ensemble.change(cast.leader, Change(server_lines(*cast.pair)))
+    assert [four_letter_word(host, port, "ruok") for host, port in old] == ["", ""]
+
+
+def use_groups_and_weights(ensemble: DynamicEnsemble, cast: Cast) -> None:
+    everyone = server_lines(*ensemble.members)
+    groups = f"group.1={cast.leader.sid}:{cast.twin.sid},group.16={cast.follower.sid}:{cast.extra.sid}"
+    weights = f"weight.{cast.leader.sid}=3,weight.{cast.extra.sid}=0"
+    ensemble.change(cast.follower, Change(members=f"{everyone},{groups},{weights}"))
+    assert_refused(ensemble, cast.follower, {Change(leaving="50"): Code.BAD_ARGUMENTS})
+    # The other two are a quorum now, though they are no majority.
+    for member in cast.pair:
+        member.pause()
+    write(cast.follower, f"/weighted-{cast.leader.sid}", 1)
+    for member in cast.pair:
+        member.resume()
+    ensemble.change(cast.leader, Change(members=everyone))
+
+
+def hand_over(ensemble: DynamicEnsemble, cast: Cast) -> None:
+    """Remove both members of the leader's kind. Then leave one voter of each kind."""
+    epoch = cast.leader.zxid >> 32
+    ensemble.change(cast.follower, Change(leaving=sids(cast.leader, cast.twin)), disconnects=True)
+    cast = Cast(ensemble)
+    assert cast.leader.zxid >> 32 > epoch
+    ensemble.change(cast.leader, Change(server_line(cast.follower), sids(cast.twin)))
+
+
+def swap_programs_with_a_pending_change(ensemble: DynamicEnsemble) -> None:
+    """Kill all members while two of four have logged a change, and start the other program on each member's files."""
+    cast = Cast(ensemble)
+    logged = (cast.leader, cast.follower)
+    before = read_config(cast.leader)
+    added = absent_server(60, OBSERVER)
+    with session(cast.leader, super_user=True) as client:
+        for member in cast.pair:
+            member.pause()
+        client.send(Op.RECONFIG, Change(added).body)
+        addresses = added.partition(";")[0].encode()
+        wait_until(lambda: all(has_logged(member, addresses) for member in logged), TIMEOUT, "the change is logged")
+        assert dynamic_files(cast.leader)["next"] == dynamic_files(cast.follower)["next"]
+        for member in ensemble.members:
+            member.kill()
+    kinds = {member.kind for member in ensemble.members}
+    for member in ensemble.members:
+        (other,) = kinds - {member.kind}
+        ensemble.replace(member, other)
+    start(*ensemble.members)
+    assert len(ensemble.settle(before.version).lines) == len(before.lines) + 1
+
+
+@pytest.mark.parametrize("kind", [OURS, THEIRS])
+@pytest.mark.parametrize(("enabled", "code"), [("true", Code.UNIMPLEMENTED), ("false", Code.RECONFIG_DISABLED)])
+def test_a_standalone_server_refuses(tmp_path: Path, kind: str, enabled: str, code: Code) -> None:
+    with Ensemble([kind], tmp_path, {**SETTINGS, "reconfigEnabled": enabled}) as ensemble:
+        (member,) = ensemble.members
+        original = member.config.read_bytes()
+        with session(member) as client:
+            assert client.call(Op.RECONFIG, Change(absent_server(2)).body)[-1].err == code
+        assert read_config(member).text == ""
+        assert (member.config.read_bytes(), dynamic_files(member)) == (original, {})
