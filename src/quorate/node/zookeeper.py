@@ -24,6 +24,7 @@ from quorate.runtime import loop
 from quorate.runtime.disk.file_disk import FileDisk, SyncStatistics
 from quorate.runtime.disk.memory_disk import MemoryDisk, OpenDisk
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+from quorate.runtime.net.client_hosts import check_client_host
 from quorate.runtime.process.sd_notify import ELECTING
 from quorate.runtime.process.usage import host_environment, usage
 from quorate.runtime.tls.builder import ContextBuilder
@@ -121,12 +122,8 @@ class MemberProcess:
         try:
             self.member.start()
             self._purger.start()
-            named = (
-                config.admin_address,
-                config.metrics_address,
-                *[server.quorum for server in config.ensemble.servers],
-            )
-            origin_check = OriginCheck(address.host for address in named if address is not None)
+            named = [address.host for address in (config.admin_address, config.metrics_address) if address is not None]
+            origin_check = OriginCheck(named, current_names=self._member_hosts)
             if config.admin_enabled:
                 host, port = config.admin_address.bind_host, config.admin_address.port
                 router = origin_check.protect_monitoring(host, self._commands, commands.changes)
@@ -143,6 +140,10 @@ class MemberProcess:
         # Touch the sessions again: the leader may have advanced last, which discards the touches that it got earlier.
         self.member.server.touch_connected()
 
+    def _member_hosts(self) -> set[str]:
+        """Return all hosts in the current ``server.N`` lines, which a reconfig changes."""
+        return {address.host for server in self.member.servers for address in server.quorum_addresses}
+
     def _secure(self) -> Ports:
         """Return the environment of each port, with TLS where it is configured."""
         env, config = self._env, self._config
@@ -157,12 +158,15 @@ class MemberProcess:
         if tls_settings is not None:
             tls = self._watch(ContextBuilder(tls_settings))
             if config.ssl_quorum or config.quorum_port_unification:
-                hosts = frozenset(
-                    [server.quorum.host for server in config.ensemble.servers] if tls_settings.client_names else []
-                )
+                hosts: frozenset[str] = frozenset()
+                check_client = None
+                if tls_settings.client_names and config.reconfig_enabled:
+                    # A new server connects before it is listed.
+                    check_client = partial(check_client_host, tls, self._member_hosts)
+                elif tls_settings.client_names:
+                    hosts = frozenset([server.quorum.host for server in config.ensemble.servers])
                 calling = tls.client() if config.ssl_quorum else None
-                accepted = tls.server(hosts=hosts)
-                members = env.secured(accepted, calling, config.quorum_port_unification)
+                members = env.secured(tls.server(hosts=hosts), calling, config.quorum_port_unification, check_client)
             if config.admin_https or config.admin_port_unification:
                 context = tls.server(REQUIRED if config.admin_client_auth else NONE)
                 self._admin = env.secured(context, None, allow_plaintext=not config.admin_https)

@@ -41,18 +41,25 @@ def is_mutation(request: Request) -> bool:
 class OriginCheck:
     """Checks the Host, Origin and Sec-Fetch-Site headers of requests."""
 
-    def __init__(self, names: Iterable[str] = (), setting: str = f"{HOSTS} in the server's environment") -> None:
+    def __init__(
+        self,
+        names: Iterable[str] = (),
+        setting: str = f"{HOSTS} in the server's environment",
+        current_names: Callable[[], Iterable[str]] = tuple,
+    ) -> None:
         """Create a check for one process.
 
         Args:
             names: The host names by which clients reach the process. IP addresses, ``localhost`` and the machine's own
                 name are always accepted. ``*.example`` matches a whole domain.
             setting: The setting to which the error message asks the user to add a name.
+            current_names: Returns further host names, which may change while the process runs.
         """
         self._listed = os.environ.get(HOSTS, "").replace(",", " ").split()
         self._names = {_name(name) for name in (_LOCAL, f"*.{_LOCAL}", os.uname().nodename, *names, *self._listed)}
         self._domains = tuple(name[1:] for name in self._names if name.startswith("*."))
         self._setting = setting
+        self._current_names = current_names
         self._known: dict[str, bool] = {}
         """Cached results by Host header."""
         self._warnings = 0
@@ -96,7 +103,7 @@ class OriginCheck:
             if len(self._known) >= _KNOWN_MAX:
                 self._known.clear()
             self._known[host] = known
-        return known
+        return known or _name(host) in map(_name, self._current_names())
 
     def _is_trusted(self, name: str) -> bool:
         if not name or name in self._names or name.endswith(self._domains):

@@ -25,7 +25,7 @@ from quorate.runtime.process.sd_notify import ServiceManager
 if TYPE_CHECKING:
     import ssl
 
-    from quorate.runtime.net.tls_stream import TlsStream
+    from quorate.runtime.net.tls_stream import ClientCheck, TlsStream
 
 _log = logging.getLogger(__name__)
 
@@ -132,13 +132,18 @@ class AsyncioEnvironment:
         self._accepting: ssl.SSLContext | None = None
         self._connecting: ssl.SSLContext | None = None
         self._plain_too = False
+        self._check_client: ClientCheck | None = None
         self._tls_stream: type[TlsStream]
         """Set together with a context, so that a process without TLS does not load OpenSSL."""
         self.socket_options = SocketOptions()
         """The options of the sockets that are opened from now on. ``secured`` copies them."""
 
     def secured(
-        self, accepting: "ssl.SSLContext | None", connecting: "ssl.SSLContext | None", allow_plaintext: bool = False
+        self,
+        accepting: "ssl.SSLContext | None",
+        connecting: "ssl.SSLContext | None",
+        allow_plaintext: bool = False,
+        check_client: "ClientCheck | None" = None,
     ) -> "AsyncioEnvironment":
         """Return a copy of this environment whose connections use TLS.
 
@@ -146,9 +151,11 @@ class AsyncioEnvironment:
             accepting: The context for incoming connections, or None for plain TCP.
             connecting: The context for outgoing connections, or None for plain TCP.
             allow_plaintext: Whether TLS ports also accept clients without TLS.
+            check_client: A further check of the certificates of incoming connections.
         """
         other = copy.copy(self)
         other._accepting, other._connecting, other._plain_too = accepting, connecting, allow_plaintext
+        other._check_client = check_client
         if accepting is not None or connecting is not None:
             from quorate.runtime.net.tls_stream import TlsStream
 
@@ -212,7 +219,13 @@ class AsyncioEnvironment:
         def make() -> Stream:
             if self._accepting is None:
                 return Stream(accept, admission)
-            return self._tls_stream(accept, self._accepting, admission=admission, allow_plaintext=self._plain_too)
+            return self._tls_stream(
+                accept,
+                self._accepting,
+                admission=admission,
+                allow_plaintext=self._plain_too,
+                check_client=self._check_client,
+            )
 
         self._start(listener.serve(self.loop, make, backlog))
         return listener

@@ -7,8 +7,8 @@ admission control, and it costs more per request (docs/decisions/0033).
 import asyncio
 import contextlib
 import ssl
-from collections.abc import Callable
-from typing import Final
+from collections.abc import Awaitable, Callable
+from typing import Any, Final
 
 from quorate.common.environment import Handler
 from quorate.runtime.net.admission import Admission
@@ -23,11 +23,16 @@ _RECORD: Final = 1 << 14
 _CHUNK_BYTES: Final = 8 * _RECORD
 """The most that is encrypted at once. A connection's buffer in OpenSSL stays as large as its largest piece."""
 
+ClientCheck = Callable[[dict[str, Any], str], Awaitable[None]]
+"""Takes a client's verified certificate and its IP address, and raises ssl.SSLError to refuse the client."""
+
 
 class TlsStream(Stream):
     """A stream with TLS. The handler gets ``connected`` after the handshake."""
 
     __slots__ = (
+        "_check_client",
+        "_checking",
         "_context",
         "_incoming",
         "_outgoing",
@@ -46,6 +51,7 @@ class TlsStream(Stream):
         server: str | None = None,
         admission: Admission | None = None,
         allow_plaintext: bool = False,
+        check_client: ClientCheck | None = None,
     ) -> None:
         """Create a stream.
 
@@ -55,9 +61,13 @@ class TlsStream(Stream):
             server: The host name for an outgoing connection, or None for an incoming one.
             admission: The admission control for an incoming connection, or None.
             allow_plaintext: Whether the client may use plain TCP instead.
+            check_client: The last step of the handshake, if the client has presented a certificate.
         """
         super().__init__(accept, admission)
         self._context = context
+        self._check_client = check_client
+        self._checking: asyncio.Task[None] | None = None
+        """The running ``check_client``. Reading is paused meanwhile, and the handshake's timeout applies."""
         self._server = server
         self._plain_too = allow_plaintext
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
@@ -97,6 +107,8 @@ class TlsStream(Stream):
             self._catch_up()
             return
         self._incoming.write(data)
+        if self._checking is not None:
+            return
         try:
             if self._tls is None:
                 self._tls = self._context.wrap_bio(self._incoming, self._outgoing, self._server is None, self._server)
@@ -107,10 +119,30 @@ class TlsStream(Stream):
             self._broken(error)
         else:
             self._flush()
-            self._settle()
             self.certificate = self._tls.getpeercert(binary_form=True) or b""
-            self._open(self._encrypt)
-            self._catch_up()
+            if self._check_client is not None and self.certificate:
+                self._transport.pause_reading()
+                self._checking = self._loop.create_task(self._check(self._check_client, self._tls))
+            else:
+                self._admit()
+
+    async def _check(self, check_client: ClientCheck, tls: ssl.SSLObject) -> None:
+        assert self._transport is not None
+        try:
+            await check_client(tls.getpeercert() or {}, self.peer[0])
+        except ssl.SSLError as error:
+            self._broken(error)
+            return
+        finally:
+            self._checking = None
+        if not self._closed and not self._transport.is_closing():
+            self._transport.resume_reading()
+            self._admit()
+
+    def _admit(self) -> None:
+        self._settle()
+        self._open(self._encrypt)
+        self._catch_up()
 
     def _settle(self) -> None:
         self._settled.set()
@@ -243,5 +275,8 @@ class TlsStream(Stream):
         self._transport.close()
 
     def connection_lost(self, exc: Exception | None) -> None:
+        if self._checking is not None:
+            self._checking.cancel()
+            self._checking = None
         self._settle()
         super().connection_lost(exc)

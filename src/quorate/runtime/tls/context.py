@@ -7,7 +7,7 @@ know about TLS.
 import logging
 import os
 import ssl
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from ipaddress import ip_address
 from typing import Any, Protocol
 
@@ -97,6 +97,17 @@ class Tls:
         _log.warning("a connection is refused during the TLS handshake: %s", reason)
         self._refused()
 
+    def wrong_host(self, names: list[str], hosts: Collection[str], alternative: str = "") -> ssl.SSLError:
+        """Report a client whose certificate has ``names`` instead of one of ``hosts``, and return the exception."""
+        reason = (
+            f"the certificate is for {', '.join(names) or 'no host'}, expected one of "
+            f"{', '.join(sorted(hosts))}{alternative}"
+        )
+        self.refused(reason)
+        rejection = ssl.SSLError(reason)
+        rejection.reason = reason
+        return rejection
+
     def _fingerprint(self) -> list[tuple[int, int]]:
         """Return a value that changes when a file or its permissions change."""
         found = []
@@ -161,19 +172,17 @@ class _Accepted(ssl.SSLObject):
         certificate = self.getpeercert()
         if not self.clients or not certificate:
             return
-        names = _hosts_of(certificate)
-        if not any(_same_host(host.lower(), name) for host in self.clients for name in names):
-            reason = (
-                f"the certificate is for {', '.join(names) or 'no host'}, expected one of "
-                f"{', '.join(sorted(self.clients))}"
-            )
-            self.port.refused(reason)
-            rejection = ssl.SSLError(reason)
-            rejection.reason = reason
-            raise rejection
+        names = hosts_of(certificate)
+        if not names_any(names, self.clients):
+            raise self.port.wrong_host(names, self.clients)
 
 
-def _hosts_of(certificate: dict[str, Any]) -> list[str]:
+def names_any(names: list[str], hosts: Collection[str]) -> bool:
+    """Return whether one of a certificate's ``names`` matches one of ``hosts``."""
+    return any(_same_host(host.lower(), name) for host in hosts for name in names)
+
+
+def hosts_of(certificate: dict[str, Any]) -> list[str]:
     """Return the certificate's host names. The common name counts only if no alternative name identifies a host."""
     names = [name for kind, name in certificate.get("subjectAltName", ()) if kind in _HOSTS]
     common = [name for part in certificate.get("subject", ()) for kind, name in part if kind == "commonName"]

@@ -16,7 +16,7 @@ from quorate.consensus.batching import Batching
 from quorate.consensus.contract import NEVER
 from quorate.consensus.driver import Driver
 from quorate.consensus.zab import validation
-from quorate.consensus.zab.configuration import WILDCARD, Address, Configuration, version_of
+from quorate.consensus.zab.configuration import WILDCARD, Address, Configuration, ServerSpec, version_of
 from quorate.consensus.zab.election_links import ElectionLinks
 from quorate.consensus.zab.listeners import Listeners
 from quorate.consensus.zab.messages import (
@@ -232,6 +232,15 @@ class ZooKeeperMember(Driver):
         """The active configuration of the ensemble."""
         return self.config.ensemble if self.peer is None else self.peer.replica.active
 
+    @property
+    def servers(self) -> tuple[ServerSpec, ...]:
+        """The lines of the pending configuration, then those of the active one, then this member's own."""
+        if self.peer is None:
+            return self.config.ensemble.servers
+        assert self.myself is not None
+        replica = self.peer.replica
+        return *(replica.pending or replica.active).servers, *replica.active.servers, self.myself
+
     # ---- start and stop
 
     def start(self) -> None:
@@ -361,10 +370,7 @@ class ZooKeeperMember(Driver):
     def _connect_members(self) -> None:
         """Keep election links to the members of the active and the pending configuration."""
         if self.peer is not None:
-            assert self.myself is not None
-            replica = self.peer.replica
-            servers = (*(replica.pending or replica.active).servers, *replica.active.servers, self.myself)
-            self.election_links.connect({server.id: server.election_addresses for server in servers})
+            self.election_links.connect({server.id: server.election_addresses for server in self.servers})
 
     def _configure(self, write: StoreConfiguration, done: Done) -> None:
         """Store a change of the configurations, and move the ports and links."""
