@@ -32,6 +32,11 @@ CONNECT_ATTEMPTS = 5
 """The number of dials before giving up on an elected member that does not act as the leader."""
 CONNECT_ATTEMPTS_UNREACHABLE = 2
 """The number of dials before giving up on a leader that is also unreachable on the election port."""
+CONNECT_ATTEMPTS_REFUSED = 12
+"""The number of dials before giving up on any leader, which takes 3.6 s if they are refused.
+
+Apache opens its quorum port only while it leads, and it may have changed its vote after we elected it.
+"""
 
 
 class ZabOutput:
@@ -267,6 +272,8 @@ class Peer:
             and learner.leader not in self._reachable
         ):
             learner.failed = "the leader cannot be reached"
+        elif learner is not None and self._dials >= CONNECT_ATTEMPTS_REFUSED and not learner.failed:
+            learner.failed = "the elected member does not accept connections"
         self._settle()
 
     def disconnected(self, now: int, link: int) -> None:
