@@ -47,6 +47,20 @@ class Network:
     def host(self, index: int) -> str:
         return f"{self._subnet}.{index + 1}"
 
+    def second_host(self, index: int) -> str:
+        """Return the address that ``add_second_network`` gives a server."""
+        return f"{self._subnet}.{index + 129}"
+
+    @property
+    def own_host(self) -> str:
+        """The address of this process."""
+        return f"{self._subnet}.254"
+
+    def add_second_network(self) -> None:
+        """Give each server another address. Its narrower subnet makes it the source of packets to the other ones."""
+        for index in range(self._size):
+            _ip("-n", self._name(index), "address", "add", f"{self.second_host(index)}/25", "dev", "eth0")
+
     def prefix(self, index: int) -> list[str]:
         return ["ip", "netns", "exec", self._name(index)]
 
@@ -58,7 +72,7 @@ class Network:
         """Create the bridge and the namespaces. If the kernel refuses, clean up and raise OSError."""
         try:
             _ip("link", "add", self._bridge, "type", "bridge")
-            _ip("address", "add", f"{self._subnet}.254/24", "dev", self._bridge)
+            _ip("address", "add", f"{self.own_host}/24", "dev", self._bridge)
             _ip("link", "set", self._bridge, "up")
             for index in range(self._size):
                 name, link = self._name(index), self._link(index)
@@ -84,11 +98,11 @@ class Network:
                 subprocess.run(["ip", *arguments], capture_output=True, check=False)
         subprocess.run(["ip", "link", "delete", self._bridge], capture_output=True, check=False)
 
-    def cut(self, index: int, others: Iterable[int]) -> None:
-        """Partition server ``index`` from each of ``others``."""
+    def cut(self, index: int, others: Iterable[int], second: bool = False) -> None:
+        """Partition server ``index`` from each of ``others``, on the first or the ``second`` network."""
         for other in others:
             for one, two in ((index, other), (other, index)):
-                to = self.host(two)
+                to = self.second_host(two) if second else self.host(two)
                 _ip(
                     "-n",
                     self._name(one),
@@ -111,10 +125,7 @@ class Network:
         """Undo every partition."""
         for index in range(self._size):
             _ip("link", "set", self._link(index), "master", self._bridge)
-            for other in range(self._size):
-                if other != index:
-                    arguments = ["-n", self._name(index), "neighbour", "delete", self.host(other), "dev", "eth0"]
-                    subprocess.run(["ip", *arguments], capture_output=True, check=False)
+            _ip("-n", self._name(index), "neighbour", "flush", "dev", "eth0", "nud", "permanent")
 
 
 @contextmanager

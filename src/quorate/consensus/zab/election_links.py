@@ -6,7 +6,12 @@ larger sid's connection remains. Links stay open permanently, because the electi
 reachable.
 
 With reconfiguration, a member that dials us may be new or may have moved. It is dialled back at the address in its
-initial message. A member with several addresses is dialled at each in turn.
+initial message.
+
+A member with several addresses is dialled at each in turn. The protocol has no pings, so a network that drops packets
+leaves a link open. But a member that gets a LOOKING vote either replies or is sending votes itself. So if there is
+another path to a peer, a link that stays silent while we keep sending such votes is closed and dialled again. Apache
+may be silent while no quorum exists, which only costs a new connection.
 
 With quorum SASL, the dialler authenticates right after its initial message, before these rules apply.
 """
@@ -19,7 +24,7 @@ from quorate.common.jute import INT
 from quorate.consensus.zab.configuration import Address
 from quorate.consensus.zab.limits import IDENTIFIED_MAX, UNIDENTIFIED_MAX, ConnectionLimiter
 from quorate.consensus.zab.listeners import Listeners
-from quorate.consensus.zab.messages import Message, Notification
+from quorate.consensus.zab.messages import Message, Notification, State
 from quorate.consensus.zab.quorum_auth import IncomingLogin, OutgoingLogin, QuorumSasl
 from quorate.consensus.zab.wire import (
     NOTIFICATION_MAX,
@@ -43,6 +48,8 @@ RETRY_MIN = 20 * MILLISECOND
 RETRY_MAX = 1000 * MILLISECOND
 SIMULTANEOUS_DIAL_WINDOW = 2000 * MILLISECOND
 """Two members may dial each other at once, so a link younger than this is not replaced when the smaller sid dials."""
+SILENCE_MAX = 3000 * MILLISECOND
+"""The time for which LOOKING votes may go unanswered. It must exceed ``election.RESEND_MAX``."""
 QUEUE_MAX = 8 << 20
 """The maximum bytes queued for a peer that does not read, before its link is closed."""
 FIRST_OBSERVER_ID = 1 << 62
@@ -112,12 +119,17 @@ class ElectionLinks:
 
     def send(self, sid: int, messages: list[Message]) -> None:
         link = self._links.get(sid)
-        if link is not None:
-            link.send(b"".join([encode_notification(m) for m in messages if isinstance(m, Notification)]))
+        if link is None:
+            return
+        votes = [message for message in messages if isinstance(message, Notification)]
+        link.send(b"".join([encode_notification(vote) for vote in votes]))
+        several = any(len(self.addresses.get(end, ())) > 1 for end in (self.sid, sid))
+        if several and any(vote.state == State.LOOKING for vote in votes):
+            link.expect_reply()
 
     def dial(self, sid: int, announced: Sequence[Address] = ()) -> None:
         """Dial a member at an address that it has ``announced``, or else at one from the configuration."""
-        addresses = announced or self.addresses.get(sid)
+        addresses = sorted(announced or self.addresses.get(sid, ()))  # both sources must take turns in one order
         if not addresses or sid == self.sid or sid in self._links or sid in self._dialling or self._closed:
             return
         timer = self._timers.pop(sid, None)
@@ -200,6 +212,7 @@ class _ElectionLink(BaseHandler):
         "_login",
         "_sid",
         "_timer",
+        "_unanswered",
         "dialled",
         "peer",
         "since",
@@ -217,6 +230,8 @@ class _ElectionLink(BaseHandler):
         """The election addresses in the peer's initial message."""
         self._admitted = False
         """True once the initial message and the login are complete."""
+        self._unanswered: tuple[int, int] | None = None
+        """The times of the first and the last LOOKING vote that we have sent since the peer's last bytes."""
         self.dialled = dialled
         """The sid that we dialled, or None for an incoming connection."""
         self._sid = self.peer = -1 if dialled is None else dialled
@@ -247,11 +262,23 @@ class _ElectionLink(BaseHandler):
         else:
             self._connection.write(data)
 
+    def expect_reply(self) -> None:
+        """Record a LOOKING vote, and close the link if such votes have gone unanswered for SILENCE_MAX."""
+        now = self._links.env.now()
+        first, last = self._unanswered or (now, now)
+        if now - last > SILENCE_MAX:
+            first = now  # the last vote of an earlier election needed no reply
+        self._unanswered = first, now
+        if now - first >= SILENCE_MAX:
+            log.warning("member %d does not answer on its election connection; trying the next address", self.peer)
+            self.abort()
+
     def abort(self) -> None:
         if self._connection is not None:
             self._connection.abort()
 
     def received(self, data: bytes) -> None:
+        self._unanswered = None
         self._buffer += data
         if not self._admitted and not (self._identified() and self._logged_in()):
             return

@@ -4,7 +4,7 @@ As in Apache ZooKeeper 3.10, errors have status 200 and an ``error`` field, and 
 field names are also Apache's. ``/metrics`` is served on the same port. ``privileged_commands`` has the other commands.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from quorate.common.metrics import CONTENT_TYPE
 from quorate.net.http.message import Request, Response, json_response, method_not_allowed, not_found
@@ -337,8 +337,8 @@ def _voting_view(view: MemberView, arguments: Arguments) -> Fields:
     return {
         "current_config": {
             str(member.sid): {
-                "server_addresses": [_address(member.quorum)],
-                "election_addresses": [_address(member.election)],
+                "server_addresses": [_address(address) for address in member.quorum],
+                "election_addresses": [_address(address) for address in member.election],
                 "client_address": "" if member.client is None else _address(member.client),
                 "learner_type": "participant",
             }
@@ -368,16 +368,16 @@ def _zabstate(view: MemberView, arguments: Arguments) -> Fields:
     }
 
 
-def _addresses(address: tuple[str, int]) -> Fields:
-    """Return Apache's MultipleAddresses, without the fields that require probing the address."""
-    text = _address(address)
+def _addresses(addresses: Sequence[tuple[str, int]]) -> Fields:
+    """Return Apache's MultipleAddresses, without the fields that require probing the addresses."""
+    ports = list(dict.fromkeys([port for _, port in addresses]))
     return {
         "empty": False,
-        "all_addresses": [text],
-        "one": text,
-        "wildcard_addresses": [f"0.0.0.0:{address[1]}"],
-        "all_ports": [address[1]],
-        "all_host_strings": [address[0]],
+        "all_addresses": [_address(address) for address in addresses],
+        "one": _address(addresses[0]),
+        "wildcard_addresses": [f"0.0.0.0:{port}" for port in ports],
+        "all_ports": ports,
+        "all_host_strings": list(dict.fromkeys([host for host, _ in addresses])),
     }
 
 

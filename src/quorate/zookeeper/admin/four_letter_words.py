@@ -82,7 +82,8 @@ def _conf(view: MemberView) -> str:
     if own is None:
         return _text(lines)
     lines += [f"initLimit={config.init_limit}", f"syncLimit={config.sync_limit}", "electionAlg=3"]
-    lines += [f"electionPort={own.election[1]}", f"quorumPort={own.quorum[1]}"]
+    for key, addresses in (("electionPort", own.election), ("quorumPort", own.quorum)):
+        lines.append(f"{key}={'|'.join(dict.fromkeys([str(port) for _, port in addresses]))}")
     lines += [f"peerType={int(config.observer)}", "membership: "]
     # The membership has no final newline.
     return _text(lines) + view.membership()

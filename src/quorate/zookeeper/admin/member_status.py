@@ -241,7 +241,8 @@ class MemberStatus:
         if member.peer is None or not member.server.serving:
             return None
         server = member.configuration.server(member.role.leader)
-        return member.role.leader, "" if server is None else server.quorum.host
+        hosts = [] if server is None else [address.host for address in server.quorum_addresses]
+        return member.role.leader, "|".join(dict.fromkeys(hosts))
 
     # ---- leader only
 
@@ -287,8 +288,8 @@ class MemberStatus:
 def _ensemble_member(server: ServerSpec) -> EnsembleMember:
     return EnsembleMember(
         sid=server.id,
-        quorum=server.quorum,
-        election=server.election,
+        quorum=server.quorum_addresses,
+        election=server.election_addresses,
         client=server.client,
         observer=server.peer_type is PeerType.OBSERVER,
     )

@@ -19,7 +19,7 @@ REFUSE: Literal["refuse"] = "refuse"
 METRICS_TLS = "metrics are served in plain text; the admin server also serves them, and supports HTTPS"
 NO_HOST_NAMES = "clients are identified by their certificates, not by host names"
 KERBEROS = "it applies only to GSSAPI (Kerberos), which is not supported; SASL uses DIGEST-MD5"
-IN_TURN = "a member's addresses are dialled in turn, without a reachability check"
+IN_TURN = "a member's addresses are dialled in turn, and a silent connection is replaced"
 QUORUM_RULE = "an oracle is not supported, and a quorum rule that differs from the peers' could split the ensemble"
 
 JVM = "there is no Java virtual machine to monitor"
@@ -218,7 +218,9 @@ RELOADED = "changed key and trust stores are always reloaded"
 MEMBER_TLS_UNSUPPORTED: dict[str, Unsupported] = {
     **{f"ssl.quorum.{name}": instead for name, instead in _TLS_UNSUPPORTED.items()},
     "sslQuorumReloadCertFiles": Unsupported(WARN, RELOADED, ON),
-    "ssl.quorum.allowReverseDnsLookup": Unsupported(WARN, "certificates must name a host of the member list", OFF),
+    "ssl.quorum.allowReverseDnsLookup": Unsupported(
+        WARN, "a member's certificate is checked without reverse lookups", OFF
+    ),
 }
 """The keys that apply only with sslQuorum. Without it, they cause a warning."""
 

@@ -84,8 +84,9 @@ class EnsembleMember(NamedTuple):
     """One configured server. Addresses are (host, port), and ``client`` is None if none is configured."""
 
     sid: int
-    quorum: tuple[str, int]
-    election: tuple[str, int]
+    quorum: Sequence[tuple[str, int]]
+    """More than one only with multiAddress.enabled, like ``election``."""
+    election: Sequence[tuple[str, int]]
     client: tuple[str, int] | None
     observer: bool
 

@@ -188,7 +188,7 @@ class Member(MemberView):
             return []
         hosts = [("one", False), ("two", False), ("three", False), ("four", True)]
         return [
-            EnsembleMember(sid, (host, 2888), (host, 3888), None if observer else (host, 2181), observer)
+            EnsembleMember(sid, [(host, 2888)], [(host, 3888)], None if observer else (host, 2181), observer)
             for sid, (host, observer) in enumerate(hosts, 1)
         ]
 
