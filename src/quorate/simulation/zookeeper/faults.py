@@ -25,7 +25,7 @@ from quorate.consensus.zab.replica import Append, StoreConfiguration, WriteReque
 from quorate.simulation.engine import nemesis
 from quorate.simulation.engine import trace as kinds
 from quorate.simulation.engine.scheduler import RandomStream
-from quorate.simulation.zookeeper.reconfigs import Operator
+from quorate.simulation.zookeeper.reconfigs import ReconfigOperator
 from quorate.simulation.zookeeper.world import World
 
 SYNC_MESSAGES: Final = (AckEpoch, LeaderInfo, Diff, Trunc, Snap, NewLeader, UpToDate, Activate)
@@ -40,11 +40,11 @@ class Nemesis(nemesis.Nemesis):
         super().__init__(world)
         self._world = world
         self._stream = RandomStream(world.seed, "sniper")
-        self.operator: Operator | None = None
+        self.operator: ReconfigOperator | None = None
 
     def start(self) -> None:
         if self._world.roster is not None:
-            self.operator = Operator(self._world, self._world.roster)
+            self.operator = ReconfigOperator(self._world, self._world.roster)
             self.operator.start()
         super().start()
         if self._options["schedule"] is None and "sniper" in self._options["enabled"]:

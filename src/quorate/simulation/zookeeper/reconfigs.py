@@ -36,7 +36,7 @@ class Change(NamedTuple):
         return self.members or Configuration(tuple(sorted(servers.values())))
 
 
-class Operator:
+class ReconfigOperator:
     """The operator of one run, on its own machine."""
 
     def __init__(self, world: World, roster: Roster) -> None:
