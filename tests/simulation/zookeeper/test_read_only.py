@@ -2,10 +2,13 @@
 
 from tests.simulation.zookeeper.test_sessions import Ensemble
 
-from quorate.consensus.zab.messages import first_zxid
+from quorate.common.disk import Write
+from quorate.consensus.zab.messages import State, first_zxid
 from quorate.simulation.engine.scheduler import SECOND
 from quorate.simulation.zookeeper.client import ZooKeeperClient
 from quorate.verification.history import NEVER, Operation
+from quorate.zookeeper.persistence.recovery import snapshot_paths
+from quorate.zookeeper.persistence.snapshot import snapshot_file
 from quorate.zookeeper.protocol.constants import Code
 
 
@@ -81,3 +84,71 @@ def test_client_may_have_seen_counter_0_of_an_epoch_without_transactions() -> No
     member = ensemble.world.member(1)
     assert member is not None
     _connected(ensemble, 1, last_zxid=first_zxid(member.role.epoch))
+
+
+def test_fuzzy_snapshot_is_completed_before_it_is_served() -> None:
+    """The mode was off while the snapshot was written, so the watermark has no committed zxid."""
+    ensemble = Ensemble(1, local_sessions=True, snap_count=100_000)
+    world = ensemble.world
+    leader = world.leader()
+    member = world.member(leader)
+    assert member is not None
+    writer, tree, paths = _connected(ensemble, leader), member.server.tree, ("/first", "/last")
+    _call(ensemble, writer, "multi", "/", ops=[("create", path, {"data": "old"}) for path in paths])
+    # A multi commits between the two nodes. Writing a snapshot takes no virtual time, so the test writes this one.
+    file, pieces = snapshot_paths(tree.last_zxid)[1], snapshot_file(tree, chunk_bytes=1)
+    written = [next(pieces)]
+    while b"/first" not in written[-1]:
+        written.append(next(pieces))
+    _call(ensemble, writer, "multi", "/", ops=[("set", path, {"data": "new", "version": -1}) for path in paths])
+    data = b"".join([*written, *pieces])
+    world.disks[leader].disks[1].submit([Write(file, 0, [data])], lambda error: None)
+    _wait(ensemble, SECOND)
+    for sid in world.members:
+        world.kill(sid, powered=True)
+
+    world.options["read_only"] = True
+    world.start(leader)
+    reader = _connected(ensemble, leader, read_only=True)
+    assert [_call(ensemble, reader, "get", path, watch=False).result["data"] for path in paths] == ["new", "new"]
+
+
+def test_snapshot_of_an_unfinished_synchronization_is_not_served() -> None:
+    """A restarted leader sends its snapshot, which is older than the state that the member has served."""
+    ensemble = _ensemble()
+    world = ensemble.world
+    assert _call(ensemble, _connected(ensemble, 3), "create", "/node", data="").outcome == "ok"
+    ensemble.until(lambda: world.converged(world.members))
+    for sid in world.members:
+        world.kill(sid, powered=True)
+    for sids in ((3, 2), (1,)):
+        for sid in sids:
+            world.start(sid)
+        ensemble.until(lambda: world.converged((2, 3)))
+    ensemble.until(lambda: world.converged(world.members))
+    # Member 3 alone logs an entry of its epoch, so it needs a snapshot later.
+    member, writer = world.member(3), _connected(ensemble, 3)
+    assert member is not None
+    served = member.server.tree.last_zxid
+    for sid in (1, 2):
+        world.network.block(world.machines[3], world.machines[sid])
+    pending: list[Operation] = []
+    writer.run_in_process(lambda: pending.append(writer.submit("set", "/node", {"data": "lost", "version": -1})))
+    ensemble.until(lambda: world.leader() == 2)
+    assert _call(ensemble, _connected(ensemble, 2), "set", "/node", data="new", version=-1).outcome == "ok"
+    for sid in (1, 2):
+        world.kill(sid, powered=True)
+        world.network.unblock(world.machines[3], world.machines[sid])
+    world.start(1)
+    ensemble.until(lambda: member.server.tree.last_zxid < served)
+    world.kill(1, powered=True)
+
+    _wait(ensemble, 10 * SECOND)
+    assert (member.role.state, member.server.read_only) == (State.LOOKING, False)
+
+    world.start(2)
+    ensemble.until(lambda: world.converged((2, 3)))
+    world.kill(2, powered=True)
+    ensemble.until(lambda: member.server.read_only)
+    reader = _connected(ensemble, 3, read_only=True, last_zxid=served)
+    assert _call(ensemble, reader, "get", "/node", watch=False).result["data"] == "new"

@@ -209,7 +209,7 @@ class ZooKeeperMember(Driver):
         """The events that wait for a later drain, while a learner applies its history before it serves."""
         self._read_only: ReadOnlyMode | None = None
         if config.read_only_mode_enabled and not config.standalone:
-            self._read_only = ReadOnlyMode(config.tick_time, recovered.committed)
+            self._read_only = ReadOnlyMode(config.tick_time, recovered)
         self._containers_at = NEVER
         self.last_snapshot: tuple[int, int] | None = None
         """The zxid and wall-clock time (in seconds) of the newest snapshot that this process took."""
@@ -448,6 +448,8 @@ class ZooKeeperMember(Driver):
             assert isinstance(parser, SnapshotParser)
             parser.tree.last_zxid = event.zxid
             server.adopt(parser.tree)
+            if self._read_only is not None:
+                self._read_only.tree_replaced()
         elif isinstance(event, LearnerLost):
             log.info("lost a learner")
 
@@ -462,7 +464,7 @@ class ZooKeeperMember(Driver):
         self.role = role
         self.role_since = now
         if self._read_only is not None:
-            self._read_only.role_changed(server, role.state, now)
+            self._read_only.role_changed(server, role, now)
         if not role.serving:
             if server.serving:
                 server.stop_serving()

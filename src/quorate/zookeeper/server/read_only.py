@@ -2,7 +2,8 @@
 
 The member serves only transactions that are known to be committed, so no client sees a write that a later leader
 discards, and the uncommitted tail can still be truncated. After a restart, the tree holds only the snapshot. The
-watermark then tells how much of the log was committed.
+watermark then tells how much of the log was committed. A snapshot is fuzzy, so it is served only together with the
+transactions that were applied while it was written (docs/decisions/0044).
 """
 
 from logging import getLogger
@@ -12,29 +13,52 @@ from quorate.common.environment import MILLISECOND
 from quorate.consensus.contract import NEVER
 from quorate.consensus.zab.messages import State
 from quorate.consensus.zab.peer import Peer
+from quorate.consensus.zab.replica import RoleChange
+from quorate.zookeeper.persistence.store import Recovered
+from quorate.zookeeper.protocol.constants import CONFIG_NODE
 from quorate.zookeeper.server.server import Server
+from quorate.zookeeper.tree.data_tree import DataTree
 
 log = getLogger(__name__)
 
 _GRACE_MIN_MS: Final = 2000
 
 
+def _fuzzy_end(tree: DataTree) -> int:
+    """Return the last zxid that has left a trace in a tree that was loaded from a snapshot."""
+    if tree.snapshot_digest is not None and tree.snapshot_digest[0] > tree.last_zxid:
+        return tree.snapshot_digest[0]
+    # The file may have no digest, or be a copy of a leader's stream. The config node's mzxid is a version.
+    return max(max(node.mzxid, node.pzxid) for path, node in tree.nodes.items() if path != CONFIG_NODE)
+
+
 class ReadOnlyMode:
     """Starts and ends read-only mode. As in Apache, it starts when an election has lasted a tick, or at least 2 s."""
 
-    def __init__(self, tick_ms: int, committed: int) -> None:
-        """Create the mode. ``committed`` is the last zxid of the recovered log that is known to be committed, or 0."""
+    def __init__(self, tick_ms: int, recovered: Recovered) -> None:
         self.deadline = NEVER
         """The time at which ``tick`` must be called, or NEVER."""
         self._grace = max(tick_ms, _GRACE_MIN_MS) * MILLISECOND
-        self._committed = committed
+        # A transaction that has left a trace in the snapshot was applied, so it was committed.
+        self._exact_from = _fuzzy_end(recovered.tree)
+        self._committed = max(recovered.committed, self._exact_from)
+        self._synchronizing = False
 
-    def role_changed(self, server: Server, state: int, now: int) -> None:
+    def tree_replaced(self) -> None:
+        """Suspend the mode until the member has served, because its tree is now a leader's snapshot.
+
+        Until UPTODATE, that tree may be fuzzy, older than the previous one or, if it is Apache's, not committed.
+        """
+        self._synchronizing = True
+
+    def role_changed(self, server: Server, role: RoleChange, now: int) -> None:
         """End the mode before a leader can change the tree, and start the grace period if an election begins."""
         if server.read_only:
             log.info("read-only mode ends")
             server.stop_serving()
-        self.deadline = now + self._grace if state == State.LOOKING else NEVER
+        if role.serving:
+            self._synchronizing, self._exact_from = False, 0
+        self.deadline = now + self._grace if role.state == State.LOOKING else NEVER
 
     def tick(self, server: Server, peer: Peer, now: int) -> None:
         if self.deadline == NEVER or now < self.deadline:
@@ -50,6 +74,9 @@ class ReadOnlyMode:
         if self._committed in history:
             for entry in history.commit(self._committed):
                 server.apply(entry)
+        if self._synchronizing or server.tree.last_zxid < self._exact_from:
+            log.warning("there is no quorum, but this member's snapshot needs a leader's log, so it serves no reads")
+            return
         log.warning(
             "there is no quorum; serving read-only clients as of zxid %#x, without %d logged transactions that are not "
             "known to be committed",
