@@ -326,3 +326,11 @@ def test_snapshot_and_restore_are_refused(tmp_path: Path, changes: dict[str, str
         assert (
             counts["snapshot_rate_limited_count"] == counts["restore_rate_limited_count"] == str(int(429 in statuses))
         )
+
+
+def test_an_open_root_grants_nothing_if_clients_must_log_in(tmp_path: Path) -> None:
+    required = {"enforce.auth.enabled": "true", "enforce.auth.schemes": "digest", "skipACL": "yes"}
+    ensemble, server = configured([OURS], tmp_path, dict(required))
+    with ensemble:
+        assert [server.snapshot(authorization=given).status for given in ("ip", OWNER)] == [403, 403]
+        assert server.snapshot(authorization="digest super:top").status == 200

@@ -26,7 +26,7 @@ from quorate.net.http.server_state import MAX_BODY_BYTES
 from quorate.zookeeper.admin.commands import PRIVILEGED_METHODS, AdminCommands
 from quorate.zookeeper.admin.four_letter_words import NOT_SERVING
 from quorate.zookeeper.persistence.snapshot import FUZZY, SnapshotParser, is_fuzzy, load_unnamed_snapshot, snapshot_file
-from quorate.zookeeper.protocol.acl import Id
+from quorate.zookeeper.protocol.acl import OPEN_ACL, Id
 from quorate.zookeeper.protocol.constants import ADMIN, CREATE, DELETE, READ, WRITE
 from quorate.zookeeper.server.auth import authenticate, certificate_identities, ip_identity
 from quorate.zookeeper.server.member import ZooKeeperMember
@@ -113,8 +113,13 @@ class PrivilegedCommands:
         if not identities:
             raise _CommandError(HTTPStatus.UNAUTHORIZED, "Not authenticated")
         acl = server.tree.nodes["/"].acl
+        unchecked = server.settings.skip_acl
+        if self._member.config.clients_authenticate:
+            # "Anyone" then means any authenticated client, but this port takes any password or address.
+            acl = tuple([entry._replace(perms=0) if entry.scheme == "world" else entry for entry in acl or OPEN_ACL])
+            unchecked = False
         granted = all(permitted(acl, permission, identities) for permission in (READ, WRITE, CREATE, DELETE, ADMIN))
-        if not granted and not server.settings.skip_acl:
+        if not granted and not unchecked:
             raise _CommandError(HTTPStatus.FORBIDDEN, "Not authorized")
 
     def _identities(self, request: Request) -> tuple[Id, ...]:

@@ -7,7 +7,7 @@ Times are in milliseconds unless the name says ticks, and sizes are in bytes. Th
 from dataclasses import dataclass, field
 
 from quorate.consensus.zab.configuration import WILDCARD, Address, Configuration, ServerSpec
-from quorate.security.tls_settings import TlsSettings
+from quorate.security.tls_settings import REQUIRED, TlsSettings
 from quorate.zookeeper.config.request_settings import CONTAINER_NEVER_USED_MS, MULTI_READ_MAX_BYTES, MULTI_READ_MAX_OPS
 from quorate.zookeeper.config.sasl import NO_LOGINS, Logins
 from quorate.zookeeper.persistence.compression import PLAIN
@@ -138,6 +138,12 @@ class MemberConfig:
         """Whether a quorum of the active or the pending configuration may rely on this member."""
         voters = self.ensemble.voters + (() if self.pending is None else self.pending.voters)
         return not self.standalone and self.my_id in voters
+
+    @property
+    def clients_authenticate(self) -> bool:
+        """Whether every client must log in, or show a certificate."""
+        certified = self.secure is not None and self.secure.client_certificates == REQUIRED
+        return bool(self.logins.required - {"ip"}) or (certified and self.client_address is None)
 
     @property
     def myself(self) -> ServerSpec | None:
