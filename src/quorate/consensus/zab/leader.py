@@ -410,9 +410,19 @@ class Leader:
         return zxid
 
     def reconfigure(self, payload: bytes, decoded: object, configuration: Configuration) -> int:
-        """Propose a reconfig, whose version must be ``next_zxid``. No other one may be pending."""
+        """Propose a reconfig, whose version must be ``next_zxid``. No other one may be pending.
+
+        If the configuration files have outlived their data (a wipe or a restore), the active version can be later than
+        that zxid, and no member would activate the change. The leader then steps down for a later epoch, and returns 0.
+        """
         assert self._replica.pending is None, "only one reconfig may be in progress"
         assert configuration.version == self.next_zxid
+        active = self._replica.active
+        if configuration.version <= active.version:
+            if epoch_of(active.version) > self._replica.accepted_epoch:
+                self._replica.accept_epoch(epoch_of(active.version))
+            self.failed = f"a reconfig needs a zxid after version={active.version:x}; repeat it in the next epoch"
+            return 0
         zxid = self.propose(payload, decoded)
         self._proposed[-1].config = configuration.text
         self._replica.set_pending(configuration)

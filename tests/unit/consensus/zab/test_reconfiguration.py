@@ -233,3 +233,16 @@ def test_members_without_a_vote_do_not_reply_to_each_other() -> None:
     solo = member(4)
     solo.receive(5, Notification(State.LOOKING, Vote(5, 0, 0), 1, config=OLD.text))
     assert solo.take(5) == []
+
+
+def test_a_reconfig_waits_for_an_epoch_after_a_version_that_has_outlived_its_data() -> None:
+    """After a wipe or a restore, its zxid would be an older version, which no member would activate."""
+    solo = member(3, configuration_of((3,), version=zxid(7, 5)), epoch=0)
+    for applied in ([], [zxid(8, 1)]):
+        solo.persist()
+        new = configuration_of((3,), (4,), version=solo.peer.next_zxid)
+        solo.peer.reconfigure(b"reconfig", None, new)
+        solo.drain()
+        solo.persist()
+        assert solo.applied() == applied
+    assert solo.peer.replica.active == new
