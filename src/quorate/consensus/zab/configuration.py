@@ -118,10 +118,11 @@ class Configuration:
         """Return the ``key=value`` lines without the version, in the order of Apache's hash maps."""
         servers, groups, weights = {server.id: server for server in self.servers}, dict(self.groups), dict(self.weights)
         grouped = _java_order([sid for sids in groups.values() for sid in sids])
+        rank = {sid: index for index, sid in enumerate(grouped)}
         return [
             *[f"server.{sid}={servers[sid]}" for sid in _java_order(servers)],
             *[
-                f"group.{group}={':'.join([str(sid) for sid in grouped if sid in groups[group]])}"
+                f"group.{group}={':'.join(map(str, sorted(groups[group], key=rank.__getitem__)))}"
                 for group in _java_order(groups)
             ],
             *[f"weight.{sid}={weights[sid]}" for sid in _java_order(weights)],
@@ -148,7 +149,7 @@ class Configuration:
         return replace(self, version=version)
 
     def is_quorum(self, sids: Collection[int]) -> bool:
-        present = [sid for sid in self.voters if sid in sids]
+        present = set(self.voters).intersection(sids)
         if not self.groups:
             return 2 * len(present) > len(self.voters)
         weights = dict(self.weights)

@@ -1,15 +1,24 @@
 """Checks a reconfig request on the leader, and computes the new configuration.
 
 The order of the checks and their codes are Apache's (PrepRequestProcessor.pRequest2Txn). The reason for a refusal is
-logged, because the protocol returns only the code.
+logged, because the protocol returns only the code. The ACL is checked last, so the work here must be small for any
+request.
 """
 
 import logging
+from collections import Counter
 from ipaddress import ip_address
 from typing import NoReturn
 
 from quorate.common import properties
-from quorate.consensus.zab.configuration import Address, Configuration, ConfigurationBuilder, ServerSpec, parse
+from quorate.consensus.zab.configuration import (
+    TEXT_MAX,
+    Address,
+    Configuration,
+    ConfigurationBuilder,
+    ServerSpec,
+    parse,
+)
 from quorate.consensus.zab.peer import Peer
 from quorate.errors import ConfigError
 from quorate.zookeeper.config.member_config import MemberConfig
@@ -40,6 +49,8 @@ class Reconfigurer:
             _refuse(Code.RECONFIG_IN_PROGRESS, f"the change to {peer.replica.pending} is not committed yet")
         if request.version not in (ANY_VERSION, active.version):
             _refuse(Code.BAD_VERSION, f"it expects version={request.version:x}, but the ensemble has {active}")
+        if any(len(text or "") > TEXT_MAX for text in (request.joining, request.leaving, request.members)):
+            _refuse(Code.BAD_ARGUMENTS, f"a list is too long, expected at most {TEXT_MAX} characters")
         try:
             builder = _incremental(active, request) if request.members is None else self._bulk(request.members)
             builder.version = zxid
@@ -75,18 +86,22 @@ def _incremental(active: Configuration, request: ReconfigRequest) -> Configurati
     builder = ConfigurationBuilder(active.servers)
     for leaving in _items(request.leaving):
         builder.servers.pop(_number(leaving), None)
+    taken = Counter([address for server in builder.servers.values() for address in _exclusive_addresses(server)])
     for joining in _items(request.joining):
         key, _, value = joining.partition("=")
         if not value or "=" in value:
             raise ValueError(f"the joining server is {joining!r}, expected server.N=host:port:port;clientPort")
         sid = _number(key.strip().rpartition(".")[2])
+        if sid in builder.servers:
+            taken.subtract(_exclusive_addresses(builder.servers[sid]))
         builder.add(f"server.{sid}", value.strip())
         server = builder.servers[sid]
         if server.client is None and server.secure is None:
             raise ValueError(f"server.{sid} is {value!r}, expected a client port after a semicolon")
-        for other in builder.servers.values():
-            if other is not server and (shared := _exclusive_addresses(server) & _exclusive_addresses(other)):
-                raise ValueError(f"server.{sid} has the address {min(shared)}, which server.{other.id} has too")
+        addresses = _exclusive_addresses(server)
+        if shared := [address for address in addresses if taken[address]]:
+            raise ValueError(f"server.{sid} has the address {min(shared)}, which another server has too")
+        taken.update(addresses)
     return builder
 
 
