@@ -60,9 +60,9 @@ from quorate.zookeeper.config.member_config import MemberConfig
 from quorate.zookeeper.config.request_settings import RequestSettings
 from quorate.zookeeper.persistence.snapshot import SnapshotParser, snapshot_stream
 from quorate.zookeeper.persistence.store import Store
-from quorate.zookeeper.protocol.constants import CONFIG_NODE, Op
+from quorate.zookeeper.protocol.constants import Op
 from quorate.zookeeper.protocol.txns import reconfig_data, unpack_proposed
-from quorate.zookeeper.server.membership import MembershipError, MembershipGuard
+from quorate.zookeeper.server.membership import MembershipError, MembershipGuard, published_list
 from quorate.zookeeper.server.read_only import ReadOnlyMode
 from quorate.zookeeper.server.reconfig import Reconfigurer
 from quorate.zookeeper.server.server import Server
@@ -173,8 +173,7 @@ class ZooKeeperMember(Driver):
         if config.standalone:
             self.core = Standalone(base, tail, config.commit_log_count)
         else:
-            node = recovered.tree.nodes.get(CONFIG_NODE)
-            guard.check_data_folder(config.data_dir, b"" if node is None else node.data or b"", tail)
+            guard.check_data_folder(config.data_dir, published_list(recovered.tree), tail)
             self.core = self.peer = Peer(
                 self._zab_settings(),
                 base,

@@ -24,7 +24,9 @@ from quorate.consensus.zab.configuration import Configuration
 from quorate.consensus.zab.messages import LAST_COUNTER, ZabEntry
 from quorate.errors import RemoteProtocolError, UsageError
 from quorate.zookeeper.config.member_config import MemberConfig
+from quorate.zookeeper.protocol.constants import CONFIG_NODE
 from quorate.zookeeper.protocol.txns import reconfig_data
+from quorate.zookeeper.tree.data_tree import DataTree
 
 log = logging.getLogger(__name__)
 
@@ -61,6 +63,12 @@ def parse(text: bytes) -> Configuration | None:
         return configuration.parse(text)
     except ValueError:
         return None
+
+
+def published_list(tree: DataTree) -> bytes:
+    """Return the data of /zookeeper/config, unless a client has set it. Servers always write it with version -1."""
+    node = tree.nodes.get(CONFIG_NODE)
+    return b"" if node is None or node.version != -1 else node.data or b""
 
 
 def _is_later_reconfig(version: int, than: int) -> bool:

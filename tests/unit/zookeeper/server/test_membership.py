@@ -12,7 +12,7 @@ from quorate.errors import RemoteProtocolError
 from quorate.verification.explorer.zab_node import configuration_of
 from quorate.zookeeper.protocol.constants import CONFIG_NODE, Op
 from quorate.zookeeper.protocol.txns import Multi, SetData, Txn, unpack_proposed
-from quorate.zookeeper.server.membership import MembershipError, MembershipGuard, parse, quorums_overlap
+from quorate.zookeeper.server.membership import MembershipError, MembershipGuard, parse, published_list, quorums_overlap
 from quorate.zookeeper.tree.data_tree import DataTree
 
 INITIAL, RECONFIG, LATER = 0x100000000, 0x100000005, 0x200000001
@@ -103,6 +103,15 @@ def test_data_directory_requires_version_of_its_last_reconfig() -> None:
         guard().check_data_folder("/d", b"", tail)
     with pytest.raises(MembershipError, match="/d has voters 1, 2, 3, 4, 5 "):
         guard().check_data_folder("/d", text(FIVE, RECONFIG), [])
+
+
+def test_a_list_that_a_client_has_written_does_not_prevent_a_start() -> None:
+    """A tool that copies all nodes from another ensemble does that."""
+    tree = DataTree()
+    tree.publish_config(text(THREE, RECONFIG), RECONFIG, 0)
+    assert published_list(tree) == text(THREE, RECONFIG)
+    tree.apply(Txn(1, 1, RECONFIG + 1, 0, SetData(CONFIG_NODE, text(FIVE, LATER), 0)))
+    assert published_list(tree) == b""
 
 
 def test_a_restored_backup_has_no_member_list() -> None:
