@@ -117,7 +117,18 @@ class VoterRules:
             return True
         if replica.log.members == (replica.voter,):
             return save_failed and replica.blank  # A founder that cannot lead would keep the others waiting.
-        return leaderless >= ABANDON_AFTER and replica.voter not in replica.log.members and replica.blank
+        if leaderless < ABANDON_AFTER or not replica.blank:
+            return False
+        return replica.voter not in replica.log.members or self._deserted(replica)
+
+    def _deserted(self, replica: Replica) -> bool:
+        """Return whether so many voters have left the group that it can never elect a leader again.
+
+        While a group is forming, its leader and the voters that have not heard of their addition may leave it.
+        """
+        channels = [self._channels.get(voter.addresses["id"]) for voter in replica.log.members]
+        left = sum(one is not None and one.open and one.status.group != replica.group for one in channels)
+        return 2 * left >= len(channels)
 
     # ---- The leader
 
