@@ -1,4 +1,4 @@
-"""Members are added and removed under write load, as docs/zookeeper.md describes. No write or session may be lost."""
+"""Members are added and removed under write load, as docs/zookeeper-membership.md describes. Nothing may be lost."""
 
 import stat
 from contextlib import closing
@@ -106,6 +106,15 @@ def test_three_members_grow_to_five_and_shrink_back(tmp_path: Path) -> None:
         for member, mode in modes.items():
             for path in (member.config, Path(f"{member.config}.bak")):
                 assert stat.S_IMODE(path.stat().st_mode) == mode, path
+
+
+def test_a_member_keeps_its_client_port_if_its_new_line_has_none(tmp_path: Path) -> None:
+    with closing(DynamicEnsemble(dict.fromkeys((1, 2), OURS), tmp_path)) as ensemble:
+        one, two = ensemble.members
+        ensemble.found(one, two)
+        ensemble.change(one, Change(members=f"{server_line(one)},{server_line(two).partition(';')[0]}"))
+        two.stop()
+        start(two)
 
 
 def test_members_without_a_zoo_cfg_keep_a_change_in_their_data_directory(tmp_path: Path) -> None:

@@ -46,6 +46,8 @@ class DynamicFiles:
         self._path = path
         self._name = FALLBACK if path is None else os.path.basename(path)
         self._stored = config.ensemble
+        self._ports = {"clientPort": config.client_address, "secureClientPort": config.secure_address}
+        """The client addresses in use, by their key in zoo.cfg."""
 
     def settle(self, done: Done) -> None:
         """Call ``done`` when the files that the member has started with are durable.
@@ -84,6 +86,11 @@ class DynamicFiles:
         if "dynamicConfigFile" not in settings:
             operations += _replace(f"{self._name}.bak", original)
         kept = {key: value for key, value in settings.items() if not _superseded(key, myself)}
+        for key, listed in (("clientPort", myself.client), ("secureClientPort", myself.secure)):
+            address = self._ports[key] = listed or self._ports[key]
+            if listed is None and address is not None and not {key, f"zookeeper.{key}"} & kept.keys():
+                # An earlier line had the address, and the member still listens there.
+                kept |= {key: str(address.port), f"{key}Address": address.host}
         if active.server(myself.id) is None:
             kept[UNLISTED_KEY] = str(myself)
         kept["dynamicConfigFile"] = self._path + suffix

@@ -379,7 +379,7 @@ class ZooKeeperMember(Driver):
         if write.pending is None:
             log.info("the active configuration has %s", write.active)
         listed = write.active.server(before.id) or before
-        # As in Apache, a line without client addresses keeps this member's.
+        # A line without client addresses keeps this member's. Apache 3.10 would close the port.
         self.client_address = listed.client or self.client_address
         if listed.secure is not None and self._ports.secured is None:
             log.error(
