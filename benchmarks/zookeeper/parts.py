@@ -11,10 +11,13 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
+from tests.compat.zookeeper.dynamic_ensemble import Change, DynamicEnsemble, server_lines, session, sids
 from tests.support.ensembles import OURS, THEIRS, Ensemble, Member
 from tests.support.processes import APACHE_VERSION, wait_until, why_no_apache
 from tests.support.zookeeper_wire import RawClient, ServerClosedError, create_body, path_watch_body, set_body
@@ -26,6 +29,8 @@ APACHE = f"Apache {APACHE_VERSION}"
 SETTINGS = {"maxClientCnxns": "0"}
 MANY = 10_000
 RECOVERIES = 5
+RECONFIGS = 10
+_RECONFIG_MARGIN_SECONDS = 0.25
 WORKLOADS = ("get", "set", "create")
 PLOTTED_DEPTH = 10
 """The requests in flight per connection in the plotted loads."""
@@ -332,6 +337,50 @@ def _try_write(members: list[Member]) -> bool:
     return False
 
 
+def reconfig(arguments: argparse.Namespace, warm: WarmEnsembles) -> Iterator[Sample]:
+    """Measure the longest time between two acknowledged writes while two followers get and lose their votes."""
+    for kind in (OURS, THEIRS):
+        with (
+            tempfile.TemporaryDirectory() as folder,
+            contextlib.closing(
+                DynamicEnsemble(dict.fromkeys(range(1, 6), kind), Path(folder), SETTINGS, (), ())
+            ) as five,
+        ):
+            first, added = five.members[:3], five.members[3:]
+            five.found(*first)
+            five.attach(*added)
+            warm_up(five, arguments.warm_up)
+            follower = next(member for member in first if member.mode == "follower")
+            changes = {"three to five": Change(server_lines(*added)), "five to three": Change(leaving=sids(*added))}
+            with session(follower) as writer, session(five.leader(), super_user=True) as operator:
+                writer.call(Op.CREATE, create_body("/reconfig"))
+                for number in range(1 + (1 if arguments.quick else RECONFIGS)):
+                    pauses = {name: _longest_pause(writer, operator, change) for name, change in changes.items()}
+                    if number:  # The first round warms up the code of a reconfig.
+                        figures = {f"{name}: longest pause of writes (ms)": 1000 * pauses[name] for name in pauses}
+                        yield Sample("reconfig", "", kind, figures)
+
+
+def _longest_pause(writer: RawClient, operator: RawClient, change: Change) -> float:
+    """Write without pause before, during and after a change. Return the longest latency in seconds."""
+
+    def reconfigure() -> int:
+        time.sleep(_RECONFIG_MARGIN_SECONDS)
+        code = operator.call(Op.RECONFIG, change.body)[-1].err
+        time.sleep(_RECONFIG_MARGIN_SECONDS)
+        return code
+
+    with ThreadPoolExecutor(1) as pool:
+        changed, times = pool.submit(reconfigure), [time.perf_counter()]
+        while not changed.done():
+            if code := writer.call(Op.SET_DATA, set_body("/reconfig", b"x"))[-1].err:
+                raise LoadError(f"a write failed with error {code} during {change}")
+            times.append(time.perf_counter())
+    if changed.result():
+        raise LoadError(f"{change} failed with error {changed.result()}")
+    return max(later - earlier for earlier, later in pairwise(times))
+
+
 PARTS: dict[str, Callable[[argparse.Namespace, WarmEnsembles], Iterator[Sample]]] = {
     "start": start,
     "load": load,
@@ -339,4 +388,5 @@ PARTS: dict[str, Callable[[argparse.Namespace, WarmEnsembles], Iterator[Sample]]
     "sessions": sessions,
     "watchers": watchers,
     "recovery": recovery,
+    "reconfig": reconfig,
 }

@@ -17,6 +17,7 @@ TITLES = {
     "sessions": f"{MANY:,} idle sessions (standalone)",
     "watchers": f"{MANY:,} watchers of one node (standalone)",
     "recovery": "kill -9 of the leader (three members)",
+    "reconfig": "Growing from three to five members and back",
 }
 
 Medians = dict[str, dict[str, float]]

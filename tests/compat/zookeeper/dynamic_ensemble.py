@@ -12,7 +12,7 @@ from kazoo.client import KazooClient
 from kazoo.exceptions import ConnectionLoss
 from kazoo.retry import KazooRetry
 from tests.compat.zookeeper.mixed_ensemble import call, start
-from tests.support.ensembles import Ensemble, Member
+from tests.support.ensembles import SMALL_JAVA, Ensemble, Member
 from tests.support.processes import four_letter_word, free_ports, wait_until
 from tests.support.zookeeper_trees import STAT, metrics
 from tests.support.zookeeper_wire import Frame, RawClient, ServerClosedError, path_watch_body
@@ -123,11 +123,21 @@ class DynamicEnsemble(Ensemble):
     """An ensemble with reconfigEnabled, whose members are started and added as a test goes."""
 
     def __init__(
-        self, kinds: dict[int, str], folder: Path, settings: dict[str, str] | None = None, hosts: Sequence[str] = ()
+        self,
+        kinds: dict[int, str],
+        folder: Path,
+        settings: dict[str, str] | None = None,
+        hosts: Sequence[str] = (),
+        java_options: Sequence[str] = SMALL_JAVA,
     ) -> None:
         """Create the members, whose kinds are given by sid."""
         super().__init__(
-            list(kinds.values()), folder, {**SETTINGS, **(settings or {})}, hosts=hosts, sids=list(kinds.keys())
+            list(kinds.values()),
+            folder,
+            {**SETTINGS, **(settings or {})},
+            hosts=hosts,
+            java_options=java_options,
+            sids=list(kinds.keys()),
         )
         self._admin_ports: dict[int, int] = {}
 
