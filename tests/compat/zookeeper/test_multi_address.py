@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from tests.compat.zookeeper.dynamic_ensemble import set_members
 from tests.compat.zookeeper.mixed_ensemble import SETTINGS
-from tests.compat.zookeeper.test_mixed_reconfig import set_members
 from tests.support.ensembles import OURS, THEIRS, Ensemble, Member
 from tests.support.namespaces import Network, network_or_skip
 from tests.support.processes import four_letter_word, wait_until

@@ -5,9 +5,10 @@ from contextlib import closing
 from pathlib import Path
 
 import trustme
+from tests.compat.zookeeper.dynamic_ensemble import Change, server_line, set_members
 from tests.compat.zookeeper.mixed_ensemble import start, write
-from tests.compat.zookeeper.test_mixed_reconfig import RECONFIG, reconfig_body, server_line, set_members
 from tests.compat.zookeeper.test_mixed_sasl import ENABLED, LEARNER, SERVER, with_logins
+from tests.compat.zookeeper.test_mixed_static_members import RECONFIG
 from tests.support.ensembles import OURS, Member
 from tests.support.key_stores import PASSWORD, Holder
 from tests.support.processes import free_ports, wait_until
@@ -22,7 +23,7 @@ HOSTS = {1: "127.0.0.1", 2: "127.0.0.2", 3: "127.0.0.3", 4: "localhost", 5: "127
 
 def add(member: Member, line: str) -> None:
     with RawClient(member.host, member.client_port, timeout=60) as client:
-        assert client.call(Op.RECONFIG, reconfig_body(joining=line))[-1].err == 0
+        assert client.call(Op.RECONFIG, Change(joining=line).body)[-1].err == 0
 
 
 def admin_status(port: int, name: str) -> int:
