@@ -288,6 +288,7 @@ def test_a_restore_is_durable_and_reuses_no_numbers(tmp_path: Path) -> None:
         assert (server.data("/a"), server.data("/after")) == (b"old", b"after")
         assert server.command("restore", snapshot[: 2 << 20], authorization=None).status == 401
         assert server.command("shed", snapshot[: 2 << 20]).status == 413
+        assert server.member.stop() == 0  # Closing the ensemble sends two signals, which is logged as an error.
     assert "ERROR" not in server.member.process.output()
 
 
