@@ -8,7 +8,7 @@ from tests.mutation.bugs import Bug, Patch
 from quorate.consensus.zab import validation
 from quorate.consensus.zab.learner import Learner
 from quorate.simulation.zookeeper.run import SIMULATION
-from quorate.zookeeper.server import member
+from quorate.zookeeper.server.member import ZooKeeperMember
 
 
 def _skip_check(*arguments: object) -> None:
@@ -25,6 +25,6 @@ BUGS: Final = (
     _bug(
         "proposals-not-read",
         "A learner logs a transaction without parsing it.",
-        Patch(member, "_decode", lambda proposals: []),
+        Patch(ZooKeeperMember, "_decode", lambda self, leader, entries: None),
     ),
 )

@@ -351,7 +351,14 @@ BUGS: Final = (
         "A learner treats its whole log as committed when synchronisation begins.",
         Patch(Learner, "_open", _commit_the_tail),
         issue="ZK-4394",
-        options=GLOBAL_SESSIONS,
+        options={
+            **GLOBAL_SESSIONS,
+            **SLOW_WRITES,
+            "voters": 5,
+            "enabled": ["reset", "slow_disk", "lagging"],
+            "faults": 40,
+            "commit_log": 500,
+        },
     ),
     _bug(
         "delivered-before-uptodate",
