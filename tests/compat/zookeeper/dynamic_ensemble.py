@@ -12,8 +12,8 @@ from kazoo.client import KazooClient
 from kazoo.exceptions import ConnectionLoss
 from kazoo.retry import KazooRetry
 from tests.compat.zookeeper.mixed_ensemble import call, start
-from tests.support.ensembles import SMALL_JAVA, Ensemble, Member
-from tests.support.processes import four_letter_word, free_ports, wait_until
+from tests.support.ensembles import Ensemble, Member
+from tests.support.processes import SMALL_JAVA, four_letter_word, free_ports, wait_until
 from tests.support.zookeeper_trees import STAT, metrics
 from tests.support.zookeeper_wire import Frame, RawClient, ServerClosedError, path_watch_body
 
