@@ -82,6 +82,21 @@ def test_replica_that_restarted_is_promoted_only_with_its_data(fleet: Fleet) -> 
     assert fail_over(fleet).execute("GET", "ours") == "1"
 
 
+def test_replica_that_restarts_from_its_aof_before_its_first_info_is_promoted(fleet: Fleet) -> None:
+    (old, replica), sentinel = fleet.servers, fleet.sentinels[0]
+    replica.execute("CONFIG", "SET", "appendonly", "yes")
+    wait_until(lambda: replica.info("persistence").get("aof_rewrite_in_progress") == 0, TIMEOUT_S, "it is written")
+    replica.config.write_text(f"{replica.config.read_text()}appendonly yes\n")
+    wait_until(lambda: bool(old.info().get("slave0", {}).get("offset")), TIMEOUT_S, "the replica has acknowledged")
+    replica.pause()
+    sentinel.execute("SENTINEL", "RESET", MASTER_NAME)
+    wait_until(lambda: bool(sentinel.replicas()), TIMEOUT_S, "the master has listed the replica")
+    old.kill()
+    replica.kill()
+    replica.start()
+    assert fail_over(fleet).execute("GET", "ours") == "1"
+
+
 def test_stranger_is_left_alone(fleet: Fleet, tmp_path: Path) -> None:
     master, replica = fleet.servers
     stranger = DataServer(tmp_path / "stranger", master.kind)
@@ -148,3 +163,71 @@ def test_stranger_with_its_own_replica_is_left_alone(fleet: Fleet, tmp_path: Pat
     logged(fleet, "it has its own replicas")
     wait_until(lambda: "known-replica" not in sentinel.config.read_text(), TIMEOUT_S, "the address is not saved")
     assert theirs.execute("GET", "foreign") == "1"
+
+
+def test_half_promoted_replica_outranks_one_that_lags(fleet: Fleet, tmp_path: Path) -> None:
+    old, promoted = fleet.servers
+    lagging = DataServer(tmp_path / "lagging", old.kind, master=old.address)
+    fleet.servers.append(lagging)
+    lagging.start()
+    fleet.ready()
+    old.execute("ACL", "SETUSER", "default", "-psync", "-sync")
+    lagging.execute("CLIENT", "KILL", "TYPE", "master")
+    old.execute("SET", "later", 1)
+    wait_until(lambda: promoted.try_execute("GET", "later") == "1", TIMEOUT_S, "one replica has the later key")
+    fleet.sentinels[0].execute("SENTINEL", "DEBUG", "PUBLISH-PERIOD", 600_000)  # The promotion is not undone.
+    old.kill()
+    promoted.execute("REPLICAOF", "NO", "ONE")
+    wait_until(lambda: "master" in [one["role-reported"] for one in fleet.sentinels[0].replicas()], TIMEOUT_S, "seen")
+    assert fail_over(fleet) is promoted
+    wait_until(lambda: lagging.try_execute("GET", "later") == "1", TIMEOUT_S, "both have the later key")
+
+
+def test_server_that_starts_as_a_master_from_an_old_snapshot_is_not_preferred(fleet: Fleet, tmp_path: Path) -> None:
+    (old, stale), sentinel = fleet.servers, fleet.sentinels[0]
+    settings = {"appendonly": "yes", "appendfsync": "always", "replica-priority": "10"}
+    complete = DataServer(tmp_path / "complete", old.kind, settings=settings, master=old.address)
+    fleet.servers.append(complete)
+    complete.start()
+    fleet.ready()
+    stale.execute("SAVE")
+    stale.kill()
+    stale.config.write_text(stale.config.read_text().partition("replicaof")[0])
+    old.execute("SET", "later", 1)
+    wait_until(lambda: complete.try_execute("GET", "later") == "1", TIMEOUT_S, "one replica has the later key")
+    wait_until(lambda: complete.info("persistence").get("aof_rewrite_in_progress") == 0, TIMEOUT_S, "it is written")
+    for server in (old, complete):
+        server.kill()
+    for server in (complete, stale):
+        server.start()
+    wait_until(lambda: sentinel.log().count("+reboot") == 2, TIMEOUT_S, "the sentinel sees both restarts")
+    assert fail_over(fleet) is complete
+
+
+def test_master_that_follows_its_empty_replica_is_restored(fleet: Fleet) -> None:
+    master, replica = fleet.servers
+    replica.kill()
+    (replica.folder / "dump.rdb").unlink(missing_ok=True)
+    master.execute("REPLICAOF", *replica.address)
+    replica.start()
+    logged(fleet, "+reboot")
+    fleet.sentinels[0].execute("SENTINEL", "SET", MASTER_NAME, "down-after-milliseconds", 500)
+    logged(fleet, "no other server has its data")
+    fleet.sentinels[0].execute("SENTINEL", "SET", MASTER_NAME, "down-after-milliseconds", 600_000)
+    wait_until(lambda: replica.try_execute("GET", "ours") == "1", TIMEOUT_S, "the replica has the key again")
+    assert fleet.master() is master
+
+
+def test_master_is_not_restored_by_a_sentinel_that_knows_no_replica(fleet: Fleet) -> None:
+    (master, replica), sentinel = fleet.servers, fleet.sentinels[0]
+    master.kill()
+    (master.folder / "dump.rdb").unlink(missing_ok=True)
+    sentinel.execute("SENTINEL", "RESET", MASTER_NAME)
+    # A start script that asks the sentinels for the master gets this server's own address.
+    master.config.write_text(f"{master.config.read_text()}replicaof {master.host} {master.port}\n")
+    master.start()
+    wait_until(lambda: sentinel.master()["role-reported"] == "slave", TIMEOUT_S, "the sentinel sees the role")
+    sentinel.execute("SENTINEL", "SET", MASTER_NAME, "down-after-milliseconds", 500)
+    logged(fleet, "-failover-abort-no-good-slave")
+    assert "no other server has its data" not in sentinel.log()
+    assert replica.execute("GET", "ours") == "1"

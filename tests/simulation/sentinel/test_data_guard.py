@@ -2,6 +2,7 @@
 
 import pytest
 from tests.simulation.sentinel.scenario import FIRST, Scenario
+from tests.simulation.sentinel.test_failovers import leader
 from tests.simulation.sentinel.test_forced_failover import fail_over, send
 
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
@@ -45,6 +46,95 @@ def test_replica_in_its_first_sync_is_not_promoted(caplog: pytest.LogCaptureFixt
     scenario.until(lambda: "-failover-abort-no-good-slave" in events(scenario), 5 * SECOND)
     assert scenario.world.leader() == FIRST
     assert "has not finished its first sync" in caplog.text
+
+
+def demote_into_a_cycle(scenario: Scenario, keeps_data: bool) -> None:
+    """Make the master follow its own replica, as a late order can. That replica has restarted empty."""
+    world = scenario.world
+    scenario.kill(SECOND_SERVER)
+    if keeps_data:
+        send(scenario, FIRST, "REPLICAOF", *world.address(SECOND_SERVER))
+    else:
+        restart(scenario, FIRST, RedisDisk(world.address(SECOND_SERVER)))
+    world.redis_disks[SECOND_SERVER] = RedisDisk(world.address(FIRST))
+    world.start(SECOND_SERVER)
+
+
+@pytest.mark.parametrize("keeps_data", [False, True])
+def test_demoted_master_is_restored_if_no_replica_has_its_data(keeps_data: bool) -> None:
+    scenario = filled(1)
+    demote_into_a_cycle(scenario, keeps_data)
+    scenario.until(lambda: not scenario.server(FIRST).master and not scenario.world.disagreement())
+    assert scenario.world.leader() == FIRST
+    assert (b"ours" in scenario.world.redis_disks[SECOND_SERVER].data) == keeps_data
+
+
+def test_demoted_master_is_not_restored_while_a_replica_that_may_have_the_data_is_down() -> None:
+    scenario = filled(2)
+    scenario.run_for(SECOND)
+    scenario.kill(THIRD_SERVER)
+    demote_into_a_cycle(scenario, keeps_data=False)
+    scenario.until(lambda: "-failover-abort-no-good-slave" in events(scenario))
+    scenario.run_for(SECOND)
+    scenario.world.start(THIRD_SERVER)
+    scenario.until(lambda: not scenario.world.disagreement())
+    assert b"ours" in scenario.world.redis_disks[FIRST].data
+
+
+def rediscover_a_silent_replica(scenario: Scenario) -> None:
+    """Let the sentinels learn of the replica from the master alone. Then stop both servers."""
+    world = scenario.world
+    scenario.run_for(2 * SECOND)
+    world.machines[SECOND_SERVER].pause(world.scheduler.now + 60 * SECOND)
+    for sentinel in world.sentinels:
+        scenario.execute(sentinel, "SENTINEL", "RESET", "mymaster")
+        scenario.run_for(3 * SECOND)  # It finds the other sentinels again.
+    scenario.kill(FIRST)
+    scenario.kill(SECOND_SERVER)
+
+
+@pytest.mark.parametrize("master_returns", [False, True])
+def test_replica_that_restarts_with_its_data_before_its_first_info_is_promoted(master_returns: bool) -> None:
+    scenario = filled(1)
+    world = scenario.world
+    world.options["keeps_data"] = True
+    rediscover_a_silent_replica(scenario)
+    world.redis_disks[SECOND_SERVER].position = None
+    world.start(SECOND_SERVER)
+    if master_returns:
+        world.redis_disks[FIRST] = RedisDisk(world.address(FIRST))
+        world.start(FIRST)
+    scenario.until(lambda: world.leader() == SECOND_SERVER)
+    assert b"ours" in world.redis_disks[SECOND_SERVER].data
+
+
+def test_replica_whose_sync_only_the_master_reports_is_promoted_after_a_restart() -> None:
+    scenario = filled(1)
+    world = scenario.world
+    world.options["keeps_data"] = True
+    scenario.run_for(2 * SECOND)
+    world.machines[SECOND_SERVER].pause(world.scheduler.now + 60 * SECOND)
+    scenario.run_for(SECOND)
+    replicas = [replica for sid in world.sentinels for replica in scenario.master(sid).replicas.values()]
+    for replica in replicas:
+        replica.joining = True
+    scenario.until(lambda: not any(replica.joining for replica in replicas), 11 * SECOND)
+    scenario.kill(FIRST)
+    scenario.kill(SECOND_SERVER)
+    world.redis_disks[SECOND_SERVER].position = None
+    world.start(SECOND_SERVER)
+    scenario.until(lambda: world.leader() == SECOND_SERVER)
+
+
+def test_replica_that_restarts_empty_before_its_first_info_is_not_promoted() -> None:
+    scenario = filled(1)
+    rediscover_a_silent_replica(scenario)
+    scenario.world.options["keeps_data"] = False
+    scenario.world.redis_disks[SECOND_SERVER] = RedisDisk(None)
+    scenario.world.start(SECOND_SERVER)
+    send(scenario, SECOND_SERVER, "SET", "stray", 1)
+    scenario.until(lambda: "-failover-abort-no-good-slave" in events(scenario))
+    assert scenario.world.leader() == FIRST
 
 
 def test_replica_that_restarts_empty_after_its_selection_is_not_promoted() -> None:
@@ -105,6 +195,29 @@ def test_stranger_is_neither_reconfigured_nor_promoted(evidence: str, restarted:
     scenario.until(lambda: "+failover-end" in events(scenario), 3 * SECOND)
     scenario.run_for(100 * MILLISECOND)
     assert (scenario.world.leader(), scenario.server(THIRD_SERVER).master, disk.data) == (SECOND_SERVER, None, FOREIGN)
+
+
+def test_stranger_that_the_operator_attaches_is_soon_promotable() -> None:
+    scenario = filled(1)
+    restart(scenario, SECOND_SERVER, foreign_disk(config_file="other.conf"))
+    scenario.until(lambda: "+stranger" in events(scenario))
+    scenario.run_for(SECOND)
+    send(scenario, SECOND_SERVER, "REPLICAOF", *scenario.world.address(FIRST))
+    scenario.run_for(2 * SECOND)
+    listed = scenario.execute(1, "SENTINEL", "REPLICAS", "mymaster")
+    assert isinstance(listed, list)
+    assert len(listed) == 1
+    scenario.kill(FIRST)
+    scenario.until(lambda: scenario.world.leader() == SECOND_SERVER, 3 * SECOND)
+
+
+def test_strict_mode_forgets_strangers() -> None:
+    scenario = filled(1)
+    restart(scenario, SECOND_SERVER, foreign_disk(config_file="other.conf"))
+    (replica,) = scenario.master(1).replicas.values()
+    scenario.until(lambda: bool(replica.stranger))
+    scenario.master(1).config.strict = True
+    scenario.until(lambda: not replica.stranger, 2 * SECOND)
 
 
 def test_strangers_with_their_own_replication_are_left_alone() -> None:
@@ -213,6 +326,42 @@ def test_restarted_sentinels_prefer_a_replica_to_a_diverged_master() -> None:
         restart(scenario, sentinel)
     scenario.until(lambda: scenario.world.leader() != FIRST)
     assert scenario.world.leader() == SECOND_SERVER
+
+
+@pytest.mark.parametrize("restarted", [False, True])
+def test_lagging_replica_loses_to_one_that_a_dead_leader_has_promoted(restarted: bool) -> None:
+    scenario = filled(2)
+    world = scenario.world
+    scenario.run_for(SECOND)
+    world.network.block(world.machines[FIRST], world.machines[THIRD_SERVER])
+    send(scenario, FIRST, "SET", "later", 1)
+    scenario.until(lambda: b"later" in world.redis_disks[SECOND_SERVER].data)
+    scenario.kill(FIRST)
+    scenario.until(lambda: not scenario.server(SECOND_SERVER).master)
+    dead = leader(scenario)
+    scenario.kill(dead)
+    if restarted:
+        for sentinel in sorted(set(world.sentinels) - {dead}):
+            restart(scenario, sentinel)
+    scenario.until(lambda: "+switch-master" in events(scenario))
+    assert world.leader() == SECOND_SERVER
+    scenario.until(lambda: b"later" in world.redis_disks[THIRD_SERVER].data)
+
+
+@pytest.mark.parametrize("promoted", [SECOND_SERVER, THIRD_SERVER])
+def test_restarted_replica_loses_to_one_that_a_dead_leader_has_promoted(promoted: int) -> None:
+    scenario = filled(2)
+    world, stale = scenario.world, SECOND_SERVER + THIRD_SERVER - promoted
+    world.options["keeps_data"] = True
+    scenario.run_for(11 * SECOND)
+    scenario.kill(stale)
+    send(scenario, FIRST, "SET", "later", 1)
+    scenario.kill(FIRST)
+    world.redis_disks[stale].position = None
+    world.start(stale)
+    send(scenario, promoted, "REPLICAOF", "NO", "ONE")
+    scenario.until(lambda: world.leader() != FIRST)
+    assert world.leader() == promoted
 
 
 def test_master_that_returns_twice_from_a_snapshot_is_demoted() -> None:

@@ -289,3 +289,13 @@ def test_own_failover_that_cannot_be_aborted_is_reported(caplog: pytest.LogCaptu
     scenario.server(FIRST).denied = set()
     send(scenario, FIRST, "FAILOVER", "ABORT")
     check_forced(scenario)
+
+
+@pytest.mark.parametrize(("sentinels", "requests"), [(3, 2), (3, 3), (5, 2), (5, 3), (5, 5)])
+def test_simultaneous_requests_cause_one_failover(sentinels: int, requests: int) -> None:
+    scenario = Scenario(sentinels=sentinels, replicas=2)
+    for sid in range(1, requests + 1):
+        assert scenario.monitor(sid).failover(scenario.master(sid)) == ""
+    scenario.until(lambda: scenario.world.leader() != FIRST, 3 * SECOND)
+    scenario.run_for(3 * SECOND)
+    assert sum(text.startswith("+elected-leader") for _, _, text in scenario.events) == 1

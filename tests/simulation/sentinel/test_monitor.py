@@ -69,3 +69,18 @@ def test_reset_ends_the_abstention_after_a_switch() -> None:
     assert vote(50) == "*"
     monitor.reset("*", lambda _count: None)
     assert vote(51) == "a" * 40
+
+
+def test_only_one_candidate_sees_an_abstention() -> None:
+    scenario = Scenario()
+    scenario.kill(FIRST)
+    scenario.until_switched(FIRST)
+    scenario.until(lambda: all(not scenario.master(sid).failover_state for sid in scenario.world.sentinels))
+    address = scenario.master(1).address
+    votes: list[tuple[str, int]] = []
+    for candidate in "aba":
+        scenario.monitor(1).is_master_down(
+            address.ip, address.port, 50, candidate * 40, lambda _, leader, epoch: votes.append((leader, epoch))
+        )
+    scenario.until(lambda: len(votes) == 3)
+    assert votes == [("*", 50), ("*", 0), ("*", 50)]

@@ -20,6 +20,7 @@ protocol:
 * Redis Sentinel does not report its progress. After voting for one, this sentinel waits for the election-timeout.
 """
 
+from collections import Counter
 from collections.abc import Callable
 from typing import Protocol
 from zlib import crc32
@@ -185,8 +186,11 @@ class Election:
         others = self._master.sentinels.values()
         return 1 + sum([1 for sentinel in others if sentinel.link.usable and not sentinel.flags & S_DOWN])
 
+    def _majority(self) -> int:
+        return (len(self._master.sentinels) + 1) // 2 + 1
+
     def votes_needed(self) -> int:
-        return max((len(self._master.sentinels) + 1) // 2 + 1, self._master.config.quorum)
+        return max(self._majority(), self._master.config.quorum)
 
     def start(self, forced: bool = False) -> None:
         """Start an election in a new epoch.
@@ -211,7 +215,7 @@ class Election:
                 self._not_elected()
                 return
             master.requesting_votes = True
-            late = self._leap_epoch if forced else self._not_elected
+            late = self._forced_vote_expired if forced else self._not_elected
             self._state.step_at(self._env.now() + self._vote_timeout(), late)
             self._listener.request_votes()
             self.count()
@@ -238,17 +242,55 @@ class Election:
         votes, still_open = 1, 0
         for sentinel in master.sentinels.values():
             if sentinel.replied_epoch == epoch:
-                if forced and sentinel.leader not in accepted:
+                # Redis Sentinel leads a forced failover whatever the votes are.
+                unopposed = sentinel.leader == sentinel.runid and not sentinel.link.is_quorate
+                if forced and sentinel.leader not in accepted and (sentinel.leader_epoch != epoch or unopposed):
                     self._not_elected()  # Another failover is in progress.
                     return
                 votes += sentinel.leader in accepted and sentinel.leader_epoch == epoch
             elif sentinel.link.usable or forced:
                 still_open += 1
-        needed = (len(master.sentinels) + 1) // 2 + 1 if forced else self.votes_needed()
+        needed = self._majority() if forced else self.votes_needed()
         if votes >= needed:
             self._listener.elected()
+        elif forced and self._rival_votes():
+            if not still_open:
+                self._yield_or_repeat()
         elif votes + still_open < needed:
             self._not_elected()
+
+    def _rival_votes(self) -> Counter[str]:
+        """Return the number of votes that each other candidate has in this election."""
+        epoch = self._master.failover_epoch
+        return Counter(
+            sentinel.leader
+            for sentinel in self._master.sentinels.values()
+            if sentinel.replied_epoch == epoch == sentinel.leader_epoch
+            and sentinel.leader not in ("", self._config.my_id)
+        )
+
+    def _forced_vote_expired(self) -> None:
+        if self._rival_votes():
+            self._yield_or_repeat()
+        else:
+            self._leap_epoch()
+
+    def _yield_or_repeat(self) -> None:
+        """End a contested election for SENTINEL FAILOVER. After a split vote, the smallest run id stands again."""
+        rivals = self._rival_votes()
+        if max(rivals.values()) >= self._majority() or min(rivals) < self._config.my_id:
+            self._not_elected()
+            return
+        self._master.requesting_votes = False
+        unbound_at = self._env.now() + VOTE_GRACE + RETRY_MAX * MILLISECOND
+        self._state.step_at(unbound_at, self._repeat)
+
+    def _repeat(self) -> None:
+        now = self._env.now()
+        if self._blocked_until(now) > now:
+            self._not_elected()  # Another candidate has won with a late vote.
+        else:
+            self.start(forced=True)
 
     def _not_elected(self) -> None:
         self._master.lost_votes += 1
@@ -278,16 +320,16 @@ class Election:
         # The leader of a strict master is not elected this way, and any other leader could lose acknowledged writes.
         free = master.leader_epoch < epoch and self._config.current_epoch <= epoch and not master.config.strict
         if free and self._is_settling():
-            # Abstain durably, so that other sentinels can rely on this vote going to no candidate.
-            master.leader, master.leader_epoch, master.abstained_epoch = "", epoch, epoch
+            # Abstain durably, so that the candidate can rely on this vote going to no other.
+            master.leader, master.leader_epoch, master.abstention = "", epoch, (epoch, runid)
             self._persistence.changed(master)
         elif free and not self._is_bound(runid):
             if master.failover_state == WAIT_START:
                 self._listener.withdrawn()
             self._vote(runid, epoch)
         leader, leader_epoch = master.leader, master.leader_epoch
-        if not leader and leader_epoch == epoch != master.abstained_epoch:
-            leader_epoch = 0  # The candidate of this vote is no longer known. It must not look like an abstention.
+        if not leader and leader_epoch == epoch and master.abstention != (epoch, runid):
+            leader_epoch = 0  # SENTINEL FAILOVER counts an abstention as a vote, so only one candidate may see it.
         self._persistence.when_durable(lambda error: reply("*", 0) if error else reply(leader or "*", leader_epoch))
 
     def _is_bound(self, runid: str) -> bool:

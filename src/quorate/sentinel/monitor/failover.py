@@ -16,6 +16,7 @@ Differences from Redis Sentinel:
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from logging import getLogger
 
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.sentinel.config.debug_parameters import DebugParameters
@@ -45,12 +46,14 @@ from quorate.sentinel.monitor.instances import (
     RedisReplica,
 )
 from quorate.sentinel.monitor.persistence import Persistence
-from quorate.sentinel.monitor.replicas.data_guard import promotable, report_unsynced, would_lose_data
+from quorate.sentinel.monitor.replicas.data_guard import deadlocked, promotable, report_unsynced, would_lose_data
 from quorate.sentinel.monitor.replicas.selection import candidates
 from quorate.sentinel.monitor.resolver import Endpoint, HostResolver
 from quorate.sentinel.monitor.switchover import Switchover
 from quorate.sentinel.monitor.tilt import Tilt
 from quorate.sentinel.monitor.topology import Topology
+
+log = getLogger(__name__)
 
 INFO_REFRESH_TIMEOUT = 200
 """The milliseconds that replicas have to report their offsets before one is selected."""
@@ -171,11 +174,19 @@ class Failover:
         found = candidates(self._master, self._parameters, self._env.now())
         best = self._switchover.prefer(found) if self._switchover.possible() else found[0] if found else None
         if best is None:
-            if not self._master.attempts:
+            if deadlocked(self._master, self._resolver):
+                self._restore_master()
+            elif not self._master.attempts:
                 report_unsynced(self._master)
             self.abort("-failover-abort-no-good-slave")
         else:
             self.choose(best)
+
+    def _restore_master(self) -> None:
+        master = self._master
+        log.warning("%s is made the master of %s again: no other server has its data", master.address, master.name)
+        replicaof.follow(self._config, master, None)
+        self._heartbeat.request_info(master)
 
     def _reselect(self) -> None:
         """Select a replica for a forced failover. The offsets have changed, and the first choice may have failed."""

@@ -98,20 +98,22 @@ class InfoHandler:
         instance.version = info.version
         instance.replid, instance.offset = info.replid, info.offset
         instance.branched_from, instance.branched_at = info.replid2 if info.branched_at > 0 else "", info.branched_at
-        if not instance.master_config.strict:
-            self._guard.record(instance)
+        self._guard.record(instance)
         self._check_reboot(instance, info, now)
         if isinstance(instance, Master):
-            self._add_unknown(instance, info)
+            self._track_replicas(instance, info)
         elif isinstance(instance, RedisReplica):
             _update(instance, info, now)
             if info.link_down:
                 # SENTINEL FAILOVER is refused until this sentinel sees the end of a first sync.
                 syncing = not promotable(instance) and not instance.master.flags & S_DOWN
                 self._heartbeat.request_info_in(instance, LOADING_INFO_PERIOD if syncing else INFO_PERIOD_FAST)
-            if instance.address == instance.master.former_address and not instance.stranger:
+            if instance.stranger:
+                # If the operator attaches it, only an INFO from before the master's failure can show that.
+                self._heartbeat.request_info_in(instance, INFO_PERIOD_FAST)
+            elif instance.address == instance.master.former_address:
                 # These replicas followed the old master, and the failover did not know of them.
-                self._add_unknown(instance.master, info)
+                self._track_replicas(instance.master, info)
         if info.role and info.role != instance.role_reported:
             instance.role_reported = info.role
             instance.role_reported_at = now
@@ -142,14 +144,16 @@ class InfoHandler:
                 self._heartbeat.arm(instance.link)
         instance.runid = info.runid
 
-    def _add_unknown(self, master: Master, info: ParsedInfo) -> None:
+    def _track_replicas(self, master: Master, info: ParsedInfo) -> None:
         topology = self._topology
         for host, port in info.replicas:
-            if topology.find_replica(master, host, port) is not None:
-                continue
-            self._resolver.find(host, port, lambda address: self._add_replica(master, address))
+            replica, synced = topology.find_replica(master, host, port), (host, port) in info.synced
+            if replica is None:
+                self._resolver.find(host, port, partial(self._add_replica, master, synced))
+            elif replica.joining and synced:
+                replica.joining, replica.was_synced = False, True
 
-    def _add_replica(self, master: Master, address: Endpoint | None) -> None:
+    def _add_replica(self, master: Master, synced: bool, address: Endpoint | None) -> None:
         if (
             address is None
             or self._topology.masters.get(master.name) is not master
@@ -159,7 +163,7 @@ class InfoHandler:
             return
         replica = self._topology.add_replica(master, address)
         if replica is not None:
-            replica.joining = True
+            replica.joining, replica.was_synced = not synced, synced
             self._events.emit_for(NOTICE, "+slave", replica)
             self._persistence.changed(master)
 

@@ -187,6 +187,7 @@ class RedisReplica(Instance):
         "restarted_empty",
         "stranger",
         "was_master",
+        "was_synced",
     )
 
     def __init__(self, master: "Master", address: Endpoint, link: "InstanceLink", now: int) -> None:
@@ -213,7 +214,9 @@ class RedisReplica(Instance):
         self.has_followed = False
         """True if the server has reported the replica role since the last switch."""
         self.joining = False
-        """True if this process discovered the replica, and has not yet seen it with the master's data."""
+        """True if this process discovered the replica before its sync ended, and has not seen it with the data."""
+        self.was_synced = False
+        """True if the master has listed the replica with a finished sync before this process saw it with the data."""
         self.stranger = ""
         """The run id of the server at this address if it belongs to another deployment (``data_guard``)."""
         self.was_master = False
@@ -284,7 +287,7 @@ class Master(Instance):
     """A monitored master with its replicas, its other sentinels and its failover state."""
 
     __slots__ = (
-        "abstained_epoch",
+        "abstention",
         "attempts",
         "config",
         "config_epoch",
@@ -328,8 +331,8 @@ class Master(Instance):
         """The run id that this sentinel voted for in ``leader_epoch``. It is empty if unknown."""
         self.leader_epoch = config.leader_epoch
         """The last epoch in which this sentinel voted on a failover of this master."""
-        self.abstained_epoch = 0
-        """The last epoch in which this sentinel abstained."""
+        self.abstention = (0, "")
+        """The last epoch in which this sentinel abstained, and the run id of the candidate that had asked."""
         self.failover_state = NO_FAILOVER
         self.failover_epoch = 0
         """The epoch of the failover that this sentinel leads or stands for."""

@@ -116,7 +116,8 @@ class OdownDetector:
         for sentinel in master.sentinels.values():
             if now - sentinel.master_down_reply_at > REPLY_VALIDITY * parameters.ask_period * MILLISECOND:
                 sentinel.flags &= ~MASTER_DOWN
-                sentinel.leader = ""
+                if master.failover_state != WAIT_START or sentinel.replied_epoch != master.failover_epoch:
+                    sentinel.leader = ""  # In our own election, this would look like an abstention.
             self._query_one(sentinel)
         eager = now - master.s_down_at < EAGER_FOR * MILLISECOND
         # Limit the total query rate when a thousand masters are down at once.

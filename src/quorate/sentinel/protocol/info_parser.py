@@ -14,6 +14,7 @@ class ParsedInfo:
         "config_file",
         "failing_over",
         "from_snapshot",
+        "has_input",
         "has_keys",
         "histories",
         "intact",
@@ -33,6 +34,7 @@ class ParsedInfo:
         "role",
         "runid",
         "started_empty",
+        "synced",
         "uptime_s",
         "version",
     )
@@ -41,6 +43,8 @@ class ParsedInfo:
         fields: dict[str, str] = {}
         self.replicas: list[tuple[str, int]] = []
         """The host and port of each replica that is connected to a master."""
+        self.synced: list[tuple[str, int]] = []
+        """Those of ``replicas`` that have finished their sync and acknowledged an offset."""
         for line in text.split("\r\n"):
             name, colon, value = line.partition(":")
             if not colon:
@@ -49,6 +53,8 @@ class ParsedInfo:
                 replica = _replica(value)
                 if replica is not None:
                     self.replicas.append(replica)
+                    if ",state=online," in value and ",offset=0," not in value:
+                        self.synced.append(replica)
             else:
                 fields[name] = value
         get = fields.get
@@ -85,6 +91,8 @@ class ParsedInfo:
         """True if the server is known to have no key from before its start or its last full sync."""
         self.never_replicated = len(self.histories) == 1 and get("total_net_repl_input_bytes", "0") == "0"
         """True if nothing shows that this process has been a replica."""
+        self.has_input = get("total_net_repl_input_bytes") != "0"
+        """False only if the server reports that this process has received no replication data."""
         self.uptime_s = parse_number(get("uptime_in_seconds", "0"))
         self.announced = get("replica_announced", "1") != "0"
         self.loading = get("loading", "0") != "0"

@@ -15,8 +15,9 @@ from collections.abc import Callable
 from logging import getLogger
 
 from quorate.sentinel.monitor.events import WARNING, Events
-from quorate.sentinel.monitor.instances import NO_REPORT, SLAVE, Instance, Master, RedisReplica
+from quorate.sentinel.monitor.instances import NO_REPORT, S_DOWN, SLAVE, Instance, Master, RedisReplica
 from quorate.sentinel.monitor.persistence import Persistence
+from quorate.sentinel.monitor.replicaof import FENCE_ADDRESS
 from quorate.sentinel.monitor.resolver import HostResolver
 from quorate.sentinel.protocol.info_parser import NO_OFFSET, ParsedInfo
 
@@ -44,6 +45,27 @@ def promotable(replica: RedisReplica) -> bool:
     if info.has_keys:
         return replicated or not (replica.joining or replica.restarted_empty)
     return replicated and info.offset != NO_OFFSET  # The master's data may be empty, too.
+
+
+def deadlocked(master: Master, resolver: HostResolver) -> bool:
+    """Return whether all servers, even the master, are replicas that wait for each other, and none can be promoted.
+
+    The master then has all the data that is left. A replica that does not respond may have more.
+    """
+    replicas = [replica for replica in master.replicas.values() if not replica.stranger]
+    if not replicas:
+        return False  # They may be undiscovered, as after SENTINEL RESET: a master in this state lists none.
+    if master.report.started_empty and any(one.report.has_keys and not one.restarted_empty for one in replicas):
+        return False  # The origin of those keys is unknown, but they may be the only copy.
+    servers = [master, *replicas]
+    addresses = [FENCE_ADDRESS, *[server.address for server in servers]]
+    return not any(replica.flags & S_DOWN or promotable(replica) for replica in replicas) and all(
+        server.link.connected_since(server.info_at)
+        and server.report.link_down
+        and not server.report.loading
+        and any(resolver.same(address, server.report.master_host, server.report.master_port) for address in addresses)
+        for server in servers
+    )
 
 
 def report_unsynced(master: Master) -> None:
@@ -95,6 +117,10 @@ class DataGuard:
     def record(self, server: Instance) -> None:
         """Process the INFO that has just arrived from ``server``."""
         info = server.report
+        if server.master_config.strict:
+            if isinstance(server, RedisReplica):
+                self._mark(server, "")  # Strict mode has no strangers, and it may have been turned on just now.
+            return
         if info.loading:
             return
         if isinstance(server, RedisReplica):
@@ -124,7 +150,7 @@ class DataGuard:
         if attached or same_process or related:
             self._accept(replica, info)
             return
-        if before is not NO_REPORT and info.started_empty:
+        if (before is not NO_REPORT or replica.was_synced) and info.started_empty:
             replica.restarted_empty = info.runid
         if not info.has_keys or not master.histories:
             self._mark(replica, "")

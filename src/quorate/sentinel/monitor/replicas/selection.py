@@ -11,6 +11,10 @@ A replica is excluded if:
 Replicas that have never been seen with the master's data, such as a returning old master, rank last. The further order
 is that of Redis Sentinel: lowest priority number, highest offset, smallest run id. The offset of a server with the
 master role counts its own writes, so it ranks as 0. ``strict`` uses a different order.
+
+There is one exception. A leader may die after it has promoted a replica, and before it has announced that. If a server
+with the master role left the master's stream later than the best replica, it ranks as a replica with that offset. It
+also has that offset if the best replica is not in that stream at all, as after a restart from an append-only file.
 """
 
 from quorate.common.environment import MILLISECOND
@@ -36,9 +40,26 @@ def candidates(master: Master, parameters: DebugParameters, now: int) -> list[Re
         and replica.master_link_down_ms <= separated_ms
         and promotable(replica)
     ]
-    return sorted(found, key=_preference)
+    best = min((replica for replica in found if replica.role_reported == SLAVE), key=_preference, default=None)
+    return sorted(found, key=lambda replica: _preference(replica, best))
 
 
-def _preference(replica: RedisReplica) -> tuple[bool, int, int, bool, str]:
-    offset = replica.offset if replica.role_reported == SLAVE else 0
-    return not replica.has_master_data, replica.priority, -offset, not replica.runid, replica.runid.lower()
+def _preference(server: RedisReplica, best: RedisReplica | None = None) -> tuple[bool, int, int, bool, str]:
+    """Return the sort key of a candidate. ``best`` is the best one that has the replica role."""
+    has_data, offset = server.has_master_data, 0
+    if server.role_reported == SLAVE:
+        offset = server.offset
+    elif best is not None and server.branched_from == best.replid and server.branched_at - 1 > best.offset:
+        has_data, offset = best.has_master_data, server.branched_at - 1
+    elif _was_promoted(server) and not _in_stream(best, server.master):
+        offset = server.branched_at - 1
+    return not has_data, server.priority, -offset, not server.runid, server.runid.lower()
+
+
+def _was_promoted(server: RedisReplica) -> bool:
+    """A server that starts as a master from a replica's snapshot reports the same ids, but has not replicated."""
+    return bool(server.branched_from) and server.branched_from == server.master.replid and server.report.has_input
+
+
+def _in_stream(replica: RedisReplica | None, master: Master) -> bool:
+    return replica is not None and (replica.has_master_data or master.replid in replica.report.histories)
