@@ -6,6 +6,7 @@ skipped, so the command can be run again after a failure.
 
 import argparse
 import asyncio
+import time
 
 from quorate.cli import connection, output
 from quorate.consensus.zab.configuration import Address, Configuration, ServerSpec, parse_server
@@ -14,6 +15,10 @@ from quorate.inspection.errors import InspectionError, UnreachableError
 from quorate.inspection.zookeeper import ZooKeeperClient
 
 _MODE_TIMEOUT_S = 2.0
+_NOT_SERVING = "not serving"
+_SETTLE_TIMEOUT_S = 10.0
+"""The longest wait for members that reconnect after a change."""
+_SETTLE_INTERVAL_S = 0.1
 
 
 def run(arguments: argparse.Namespace) -> None:
@@ -26,9 +31,11 @@ def run(arguments: argparse.Namespace) -> None:
     async def work() -> None:
         async with connection.zookeeper_client(arguments) as client:
             configuration = await client.configuration()
+            timeout_s = 0.0
             if not _in_place(configuration, joining, leaving):
                 configuration = await _change(client, configuration, joining, leaving)
-            modes = await asyncio.gather(*[_mode(client, server) for server in configuration.servers])
+                timeout_s = _SETTLE_TIMEOUT_S
+            modes = await _modes(client, configuration, timeout_s)
             rows = [_row(server, mode) for server, mode in zip(configuration.servers, modes, strict=True)]
             output.print_rows(arguments.json, ("member", "type", "role", "peer", "client"), rows)
 
@@ -94,12 +101,22 @@ def _client_address(client: ZooKeeperClient, server: ServerSpec) -> Address | No
     return address if address is None or address.bind_host else Address(server.quorum.host, address.port)
 
 
+async def _modes(client: ZooKeeperClient, configuration: Configuration, timeout_s: float) -> list[str | None]:
+    """Return each member's mode as soon as all running members serve, or after ``timeout_s``."""
+    deadline = time.monotonic() + timeout_s
+    while True:
+        modes = await asyncio.gather(*[_mode(client, server) for server in configuration.servers])
+        if _NOT_SERVING not in modes or time.monotonic() >= deadline:
+            return modes
+        await asyncio.sleep(_SETTLE_INTERVAL_S)
+
+
 async def _mode(client: ZooKeeperClient, server: ServerSpec) -> str | None:
     address = _client_address(client, server)
     if address is None:
         return None
     try:
-        return await client.mode(address.host, address.port, _MODE_TIMEOUT_S) or "not serving"
+        return await client.mode(address.host, address.port, _MODE_TIMEOUT_S) or _NOT_SERVING
     except UnreachableError:
         return "unreachable"
 

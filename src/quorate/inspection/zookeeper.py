@@ -143,6 +143,9 @@ class ZooKeeperClient:
 
             def watcher(event: WatchedEvent) -> None:
                 states.add(event.state)
+                if event.state == KeeperState.SYNC_CONNECTED and client.ready:
+                    # A member that lags still opens a local session. Later requests wait for this sync.
+                    client.send(requests.sync("/"), lambda _: None)
                 client.changed.set()
 
             timeout_ms = max(int(self._timeout * 1000), 1)

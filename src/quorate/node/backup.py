@@ -29,6 +29,7 @@ from quorate.zookeeper.config.member_config import MemberConfig
 from quorate.zookeeper.persistence.backup import BackupReader
 from quorate.zookeeper.persistence.recovery import snapshot_paths
 from quorate.zookeeper.persistence.snapshot import snapshot_file
+from quorate.zookeeper.protocol.constants import Code
 from quorate.zookeeper.tree.data_tree import DataTree
 
 _TIMEOUT_S: Final = 30.0
@@ -154,7 +155,8 @@ def _credentials(config: MemberConfig) -> list[tuple[str, bytes]]:
 async def _reached(address: str, credentials: list[tuple[str, bytes]]) -> int:
     """Return a zxid that the member has applied and that covers all writes acknowledged so far.
 
-    Creating a session is a write, so it is ordered after all of them.
+    A multi is committed after all of them, even if it changes nothing or fails. Opening the session is not enough,
+    because it may be local. Nor is a sync, because a deposed leader may still respond to one.
     """
     unreachable = UsageError(f"no member serves at {address}; the folder of one that is stopped can be copied as it is")
     try:
@@ -167,8 +169,8 @@ async def _reached(address: str, credentials: list[tuple[str, bytes]]) -> int:
     environment = AsyncioEnvironment(asyncio.get_running_loop())
     try:
         async with asyncio.timeout(_TIMEOUT_S), session(environment, address, credentials=credentials) as client:
-            (reply,) = await send_all(client, [requests.exists("/")])
-            if reply.code:
+            (reply,) = await send_all(client, [requests.multi([requests.check("/")])])
+            if reply.code not in (Code.OK, Code.NO_AUTH):
                 raise QuorateError(f"the member at {address} responded with error {reply.code}")
             return reply.zxid
     except TimeoutError:

@@ -58,6 +58,7 @@ def test_members_are_added_replaced_and_removed(tmp_path: Path, kind: str) -> No
         leader = one if one.mode == "leader" else two
         rows = quorate.json("member", "replace", str(leader.sid), *addresses(four), *SUPER)
         assert list(types(rows)) == [3 - leader.sid, 3, 4]
+        assert {row["role"] for row in rows[1:]} <= {"follower", "leader"}
         for member in ensemble.members:
             member.wait_serving()
         assert types(quorate.json("member", "add", *addresses(leader), "--observer", *SUPER))[leader.sid] == "observer"

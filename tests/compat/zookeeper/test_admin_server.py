@@ -292,6 +292,17 @@ def test_a_restore_is_durable_and_reuses_no_numbers(tmp_path: Path) -> None:
     assert "ERROR" not in server.member.process.output()
 
 
+def test_a_later_snapshot_of_the_same_epoch_is_restored_to_a_later_epoch(tmp_path: Path) -> None:
+    ensemble, server = configured([OURS], tmp_path, {})
+    with ensemble:
+        older = server.snapshot().body
+        server.run(d.create("", "/a", b"data"))
+        first, second = [
+            server.command("restore", body).fields["last_zxid"] for body in (older, server.snapshot().body)
+        ]
+        assert second >> 32 > first >> 32
+
+
 def test_an_ensemble_is_restored_offline_from_a_downloaded_snapshot(tmp_path: Path) -> None:
     ensemble, server = configured([OURS] * 2, tmp_path / "old", {})
     with ensemble:

@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 from kazoo.client import KazooClient
 from kazoo.exceptions import BadVersionError
+from kazoo.security import make_digest_acl
 from tests.support.ensembles import OURS, Ensemble
 from tests.support.kv_cluster import KvCluster
 from tests.support.processes import free_ports, wait_until
@@ -117,6 +118,12 @@ def test_zookeeper_backup_and_restore(tmp_path: Path) -> None:
             client.set("/left", b"stale", version=seen.version)
         assert client.create("/locks/n-", sequence=True) > sequence
         assert client.set("/left", b"").mzxid > seen.mzxid
+
+
+def test_backup_needs_no_permission_on_the_root(tmp_path: Path) -> None:
+    with Ensemble([OURS], tmp_path) as ensemble, connected(ensemble) as client:
+        client.set_acls("/", [make_digest_acl("root", "secret", all=True)])
+        quorate("backup", "zookeeper", ensemble.members[0].config, tmp_path / "backup")
 
 
 def test_backup_of_stopped_member_fails_at_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

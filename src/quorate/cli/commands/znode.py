@@ -57,7 +57,6 @@ def run(arguments: argparse.Namespace) -> int:
         async with connection.zookeeper_client(arguments) as client:
             await _ACTIONS[arguments.action](client, arguments)
 
-    # A member opens a session only after it has applied all earlier writes, so reads need no sync.
     asyncio.run(work())
     return 0
 

@@ -11,6 +11,7 @@ from logging import getLogger
 from typing import Final
 
 from quorate.common.environment import MILLISECOND, Timer
+from quorate.consensus.zab.messages import epoch_of
 from quorate.consensus.zab.standalone import Standalone
 from quorate.errors import CorruptionError, StorageError
 from quorate.net.http import json_body
@@ -219,8 +220,8 @@ class PrivilegedCommands:
         if not isinstance(member.core, Standalone):
             raise _CommandError(
                 HTTPStatus.NOT_IMPLEMENTED,
-                "a restored member would differ from the rest of its ensemble: stop all members, and run "
-                "`quorate restore zookeeper ZOO.CFG SNAPSHOT` for each",
+                "a restored member would differ from the rest of its ensemble: stop all members, move their version-2 "
+                "folders away, and run `quorate restore zookeeper ZOO.CFG SNAPSHOT` for each",
             )
         if not member.core.leading:
             raise _CommandError(HTTPStatus.SERVICE_UNAVAILABLE, "another restore is in progress")
@@ -253,7 +254,7 @@ class PrivilegedCommands:
         )
         # Each earlier restore of this snapshot has used up one advance of the numbers.
         tree.renew()
-        while tree.last_zxid < core.next_zxid:
+        while epoch_of(tree.last_zxid) <= epoch_of(core.next_zxid):
             tree.renew()
         fields["last_zxid"] = tree.last_zxid
         parsed = SnapshotParser()

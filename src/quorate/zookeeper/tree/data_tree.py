@@ -435,7 +435,8 @@ class DataTree:
         All sessions end, and their ephemerals are deleted. Zxids continue in a much later epoch, and versions far above
         any that the old ensemble can have reached.
         """
-        zxid = (self.last_zxid >> 32) + _EPOCHS_SKIPPED << 32
+        # Keep the counter. Members that were given different backups must not take their trees for equal.
+        zxid = self.last_zxid + (_EPOCHS_SKIPPED << 32)
         for session in {**self.sessions, **dict.fromkeys(self.ephemerals)}:
             self._close_session(CloseSession(None), session, zxid)
         for path, node in self.nodes.items():
