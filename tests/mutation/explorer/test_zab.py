@@ -150,7 +150,7 @@ def test_members_in_equal_states_behave_equally(elections: bool) -> None:
 
 def test_members_in_equal_states_behave_equally_during_reconfigs() -> None:
     space = ComparingSpace(Bounds(**HANDOVER | {"reconfigs": ((1, 2), (2,))}))
-    assert explore(space, max_states=3_000).violation == ""
+    assert explore(space, max_states=6_000).violation == ""
     assert any(view.active.voters == (2,) for view in space.views)
 
 

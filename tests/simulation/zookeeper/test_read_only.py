@@ -9,7 +9,7 @@ from quorate.simulation.zookeeper.client import ZooKeeperClient
 from quorate.verification.history import NEVER, Operation
 from quorate.zookeeper.persistence.recovery import snapshot_paths
 from quorate.zookeeper.persistence.snapshot import snapshot_file
-from quorate.zookeeper.protocol.constants import Code
+from quorate.zookeeper.protocol.constants import CONFIG_NODE, Code
 
 
 def _ensemble() -> Ensemble:
@@ -66,6 +66,19 @@ def test_restarted_member_serves_the_committed_log_and_can_still_truncate_the_re
     assert "Truncate" in world.probes
     world.compare_trees(world.members)
     assert not world.failure
+
+
+def test_restarted_member_serves_its_configuration() -> None:
+    ensemble = _ensemble()
+    world = ensemble.world
+    follower = next(sid for sid in world.members if sid != world.leader())
+    for sid in world.members:
+        world.kill(sid, powered=True)
+    world.start(follower)
+    _connected(ensemble, follower, read_only=True)
+    member = world.member(follower)
+    assert member is not None
+    assert member.server.tree.nodes[CONFIG_NODE].data == member.configuration.text
 
 
 def test_upgrade_is_not_taken_for_the_reply_to_a_request_with_xid_0() -> None:

@@ -3,9 +3,10 @@
 from collections.abc import Callable
 from random import Random
 
+import pytest
 from tests.simulation.zookeeper.fault_free import quiet
 
-from quorate.consensus.zab.configuration import PeerType
+from quorate.consensus.zab.configuration import PeerType, ServerSpec
 from quorate.simulation.engine.run import Run
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 from quorate.simulation.zookeeper.member import CLIENT_PORT, address_of
@@ -17,28 +18,33 @@ from quorate.zookeeper.protocol.constants import Code
 class Ensemble:
     """Three serving voters, and an operator's client that is connected to the leader."""
 
-    def __init__(self) -> None:
-        self.world = world = quiet(1, 3, enabled=["reconfig"], spares=0)
+    def __init__(self, observers: int = 0) -> None:
+        self.world = world = quiet(1, 3, enabled=["reconfig"], spares=0, observers=observers)
         for sid in world.members:
             world.start(sid)
         self.until(lambda: world.converged(world.members))
         self.leader = world.leader()
-        self.followers = [sid for sid in world.members if sid != self.leader]
+        self.followers = [sid for sid in world.voters if sid != self.leader]
         self.env = env = world.client_machine(1).start(Random(1))
         servers = [(address_of(self.leader), CLIENT_PORT)]
         self.client = Client(env, servers, credentials=[("digest", SUPER_USER.encode())])
         self.client.start()
         self.until(lambda: self.client.ready)
 
-    def until(self, condition: Callable[[], bool]) -> None:
-        Run(self.world, {}).wait_until(condition, 2 * SECOND, MILLISECOND, lambda: "timeout")
+    def until(self, condition: Callable[[], bool], timeout: int = 2 * SECOND) -> None:
+        Run(self.world, {}).wait_until(condition, timeout, MILLISECOND, lambda: "timeout")
         assert not self.world.failure, self.world.failure
+
+    def send(self, joining: ServerSpec, leaving: str | None = None) -> list[Reply]:
+        """Send a reconfig, and return the list that receives its reply."""
+        replies: list[Reply] = []
+        request = requests.reconfig(f"server.{joining.id}={joining}", leaving)
+        self.env.machine.enter(self.env, self.client.send, request, replies.append)
+        return replies
 
     def reconfig(self, sid: int, role: PeerType, leaving: str | None = None) -> int:
         """Give a member a role, and return the code of the reply."""
-        replies: list[Reply] = []
-        request = requests.reconfig(f"server.{sid}={server_line(sid, role)}", leaving)
-        self.env.machine.enter(self.env, self.client.send, request, replies.append)
+        replies = self.send(server_line(sid, role), leaving)
         self.until(lambda: bool(replies))
         return replies[0].code
 
@@ -64,3 +70,38 @@ def test_former_voter_with_a_newer_accepted_epoch_joins_again() -> None:
     assert ensemble.reconfig(former, PeerType.OBSERVER) == Code.OK
     ensemble.until(lambda: member.configuration.observes(former) and not member.role.serving)
     ensemble.until(lambda: world.converged(world.members))
+
+
+def test_member_without_its_quorum_port_does_not_win_every_election(monkeypatch: pytest.MonkeyPatch) -> None:
+    ensemble = Ensemble()
+    world, moved = ensemble.world, server_line(3, PeerType.PARTICIPANT, quorum_moved=True)
+    member = world.member(3)
+    assert member is not None
+    member.env.listen(*moved.quorum, member.server.accept)  # another service has the port
+    ensemble.send(moved)
+    ensemble.until(lambda: member.myself == moved and world.converged(world.members))
+    reasons: list[str] = []
+    monkeypatch.setattr(world, "stopped", lambda process, reason: reasons.append(reason))
+    leader = world.leader()
+    world.kill(leader, powered=True, reason="test")
+    world.start(leader)
+    ensemble.until(lambda: bool(reasons), 15 * SECOND)
+    assert f"cannot listen on {moved.quorum}" in reasons[0]
+    world.kill(3, powered=True, reason="test")
+    ensemble.until(lambda: world.converged((1, 2)))
+
+
+def test_promotion_of_an_observer_survives_the_loss_of_the_leader() -> None:
+    ensemble = Ensemble(observers=1)
+    world = ensemble.world
+    follower = world.member(ensemble.followers[0])
+    assert follower is not None
+    assert follower.peer is not None
+    replica = follower.peer.replica
+    (observer,) = set(world.members) - set(world.voters)
+    ensemble.send(server_line(observer, PeerType.PARTICIPANT))
+    ensemble.until(lambda: replica.pending is not None)
+    world.kill(ensemble.leader, powered=True, reason="test")
+    assert observer not in world.voters
+    ensemble.until(lambda: world.converged((*ensemble.followers, observer)), 15 * SECOND)
+    assert observer in world.voters

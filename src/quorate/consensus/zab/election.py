@@ -26,6 +26,7 @@ from collections.abc import Hashable
 
 from quorate.common.environment import MILLISECOND
 from quorate.consensus.contract import NEVER, until
+from quorate.consensus.zab.configuration import version_of
 from quorate.consensus.zab.messages import Notification, State, Vote
 from quorate.consensus.zab.replica import ZabReplica
 
@@ -166,6 +167,11 @@ class Election:
         return min(self._finalize_at, self._resend_at)
 
     def receive(self, now: int, sender: int, notification: Notification) -> None:
+        if self.state == State.LOOKING and self._names_weightless_leader(notification):
+            if sender != notification.vote.leader:
+                self.notify(notification.vote.leader)  # broadcasts omit it, and we need its reply
+            self._receive_settled(sender, notification)
+            return
         if sender not in self.voters:
             # Two members without a vote must not reply to each other without end.
             if self.votes and notification.state == State.LOOKING:
@@ -182,11 +188,24 @@ class Election:
         elif notification.state in (State.FOLLOWING, State.LEADING):
             self._receive_settled(sender, notification)
 
+    def _names_weightless_leader(self, notification: Notification) -> bool:
+        """Return whether the sender has a leader of weight 0. Apache's leader stays if a reconfig takes its weight."""
+        leader, active = notification.vote.leader, self._replica.active
+        return (
+            notification.state in (State.FOLLOWING, State.LEADING)
+            and leader not in (self.sid, *active.voters)
+            and active.server(leader) in active.participants
+            and version_of(notification.config) == active.version
+        )
+
     def _receive_looking(self, now: int, sender: int, notification: Notification) -> None:
         if self._awaited:
             self._receive_abstaining(now, sender, notification)
         if self._awaited or notification.vote.zxid == _ABSTENTION:
             return
+        if self.vote.leader == NO_VOTE and self._replica.settings.reconfigurable:
+            # No voter moves to the round of an empty vote, and Apache's need ours if a pending reconfig adds us.
+            self.round = min(self.round, notification.round)
         if notification.round < self.round:
             self._correct(sender)
             return

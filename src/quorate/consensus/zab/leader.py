@@ -136,7 +136,8 @@ class Leader:
         self._init_deadline = now + self._settings.init_limit
         self._gather_deadline = now + self._settings.sync_limit
         self._ping_at = now + self._settings.tick // 2
-        self._check_at = now + self._settings.sync_limit
+        self.check_at = now + self._settings.sync_limit
+        """The time at which an established leader next checks that it has a quorum."""
         self._consider_epoch()
 
     # ---- links
@@ -162,8 +163,22 @@ class Leader:
 
     def _followers(self, phase: SyncPhase) -> list[int]:
         """Return our own sid, and those of the followers that have reached ``phase``."""
-        sids = [learner.sid for learner in self.learners.values() if not learner.observer and learner.phase >= phase]
+        sids = [learner.sid for learner in self.learners.values() if self._follows(learner) and learner.phase >= phase]
         return [self._settings.sid, *sids]
+
+    def _follows(self, learner: LearnerState) -> bool:
+        return not learner.observer or self._promoted(learner)
+
+    def _promoted(self, learner: LearnerState) -> bool:
+        """Return whether this is an observer that helps to establish the epoch, as a voter of the pending list.
+
+        It learns of its vote only when the epoch is established. Until then it makes the same promises as a follower.
+        Our active list may lack it: until a list has a version, a new member takes its role from its own zoo.cfg.
+        """
+        active, pending = self._replica.active, self._replica.pending
+        if self.established or pending is None:
+            return False
+        return learner.observer and learner.sid not in active.voters and learner.sid in pending.voters
 
     def _has_quorums(self, sids: Collection[int]) -> bool:
         """Return whether these members are a quorum of every configuration that the leader depends on."""
@@ -177,7 +192,7 @@ class Leader:
     def _votes(self, learner: LearnerState) -> bool:
         """Return whether the learner counts for the active or the pending configuration."""
         active, pending = self._replica.active, self._replica.pending
-        return not learner.observer and (
+        return self._follows(learner) and (
             learner.sid in active.voters or (pending is not None and learner.sid in pending.voters)
         )
 
@@ -331,7 +346,8 @@ class Leader:
         history = self._replica.history
         send = self._replica.outbox.send
         theirs = learner.last_zxid
-        if theirs >= history.base:
+        # Apache's observer acknowledges NEWLEADER before it logs a DIFF, but after it stores a snapshot.
+        if theirs >= history.base and not self._promoted(learner):
             shared = history.before(theirs + 1)
             if shared == theirs or self._is_epoch_start(theirs):
                 send(learner.link, Diff(committed))
@@ -598,8 +614,8 @@ class Leader:
                     self._drop(learner)
                 elif learner.phase == SyncPhase.SYNCED and self.established:
                     self._replica.outbox.send(learner.link, Ping(self.last_proposed))
-        if self.established and now >= self._check_at:
-            self._check_at = now + settings.tick
+        if self.established and now >= self.check_at:
+            self.check_at = now + settings.tick
             silent = [learner.sid for learner in self.learners.values() if now - learner.heard > settings.sync_limit]
             alive = [sid for sid in self._followers(SyncPhase.SYNCED) if sid not in silent]
             if self.retired:
@@ -609,7 +625,7 @@ class Leader:
 
     def deadline(self) -> int:
         if self.established:
-            return min(self._ping_at, self._check_at)
+            return min(self._ping_at, self.check_at)
         return min(self._ping_at, self._gather_deadline if self.epoch < 0 else self._init_deadline)
 
     def state(self, now: int) -> Hashable:
@@ -633,7 +649,7 @@ class Leader:
             (self.retired, self.successor, tuple(self._replaced)),
             until(self._gather_deadline, now) if gathering else NEVER,
             NEVER if self.established else until(self._init_deadline, now),
-            until(self._check_at, now),
+            until(self.check_at, now),
             until(self._ping_at, now),
         )
 

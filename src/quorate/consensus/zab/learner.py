@@ -315,7 +315,7 @@ class Learner:
         self._withholding = False
         if not self.observer and committed < replica.history.last:
             replica.outbox.send_after(replica.outbox.issued, self.link, Acks(committed + 1, replica.history.last))
-        self._consider_role(self.leader)
+        self._consider_role(self.leader if self.leader in replica.active.voters else -1)
 
     def _receive_activate(self, packet: Activate) -> None:
         if self.phase < LearnerPhase.ENTERING:
@@ -329,9 +329,9 @@ class Learner:
         self._consider_role(packet.leader)
 
     def _consider_role(self, leader: int) -> None:
-        """Leave this leader if the active configuration, in which ``leader`` leads, needs another link."""
+        """Leave this leader if the active configuration, in which ``leader`` (or -1) leads, needs another link."""
         active = self._replica.active
-        if leader != self.leader or leader not in active.voters:
+        if leader != self.leader:
             self.failed = "a reconfig has changed the leader"
         elif active.observes(self._settings.sid) != self.observer:
             self.failed = "a reconfig has changed this member's role"

@@ -28,11 +28,16 @@ class Listeners:
         self._missing: dict[Address, UsageError] = {}
         self._timer: Timer | None = None
 
+    @property
+    def error(self) -> UsageError | None:
+        """The error of the first address, if there are addresses and none is available."""
+        return None if self._open else next(iter(self._missing.values()), None)
+
     def start(self, addresses: Iterable[Address]) -> None:
         """Like ``move``, but raise UsageError if there are addresses and none is available."""
         self._bind(addresses)
-        if self._missing and not self._open:
-            raise next(iter(self._missing.values()))
+        if self.error is not None:
+            raise self.error
         self._retry_later(())
 
     def move(self, addresses: Iterable[Address]) -> None:

@@ -296,3 +296,22 @@ Packet = (
     | Ping
     | Service
 )
+
+
+def without_covered(messages: list[Message], zxid: int) -> list[Message]:
+    """Return the messages that follow a snapshot as of ``zxid``, without the proposals and commits that it includes.
+
+    The leader may commit between its decision to send a snapshot and the start of the stream. Apache's learners would
+    apply those transactions a second time, and report a digest mismatch.
+    """
+    rest: list[Message] = []
+    for message in messages:
+        if isinstance(message, Proposals):
+            if entries := [entry for entry in message.entries if entry.zxid > zxid]:
+                rest.append(Proposals(entries, message.inform))
+        elif isinstance(message, Commits):
+            if message.last > zxid:
+                rest.append(Commits(max(message.first, zxid + 1), message.last))
+        else:
+            rest.append(message)
+    return rest

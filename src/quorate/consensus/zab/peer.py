@@ -21,7 +21,7 @@ from quorate.consensus.zab.election import Election
 from quorate.consensus.zab.history import History
 from quorate.consensus.zab.leader import Leader
 from quorate.consensus.zab.learner import Learner, LearnerPhase
-from quorate.consensus.zab.messages import Message, Notification, Packet, Service, State, Vote, ZabEntry
+from quorate.consensus.zab.messages import LeaderInfo, Message, Notification, Packet, Service, State, Vote, ZabEntry
 from quorate.consensus.zab.replica import RoleChange, ServiceEvent, WriteRequest, ZabReplica, ZabSettings
 from quorate.errors import LocalProtocolError, RemoteProtocolError
 
@@ -100,8 +100,12 @@ class Peer:
         self._dial_wait = CONNECT_RETRY
         self._dials = 0
         self._dialling = False
+        self._rejected = False
+        """True if we rejected the last leader's epoch or one of its packets. That will probably happen again."""
         self._reachable: frozenset[int] = frozenset()
         self._defected: set[int] = set()
+        self._probed: dict[int, int] = {}
+        """The configuration version that this leader has sent to each absent member since that member's last vote."""
 
     # ---- the contract
 
@@ -120,6 +124,8 @@ class Peer:
     def tick(self, now: int) -> None:
         self._now = now
         if self.leader is not None:
+            if self.leader.established and now >= self.leader.check_at and self.replica.active.reconfigured:
+                self._notify_absent(self.leader)
             self.leader.tick(now)
         elif self.learner is not None:
             learner = self.learner
@@ -151,7 +157,10 @@ class Peer:
             try:
                 self.learner.receive(self._now, sender, message)
             except LocalProtocolError as error:
+                self._rejected = True
                 raise RemoteProtocolError(str(error)) from error
+            if isinstance(message, LeaderInfo) and self.learner.failed and not self.election.votes:
+                self._rejected = True  # its epoch is too old, and it steps down only for a voter
         self._settle()
 
     def persisted(self, token: int) -> None:
@@ -239,6 +248,7 @@ class Peer:
         """Set the members that are connected on the election port."""
         self._now = now
         self._reachable = sids
+        self._probed = {sid: version for sid, version in self._probed.items() if sid in sids}
         self.election.reachable(now, sids)
         self._consider_support()
         self._settle()
@@ -299,6 +309,7 @@ class Peer:
 
     def _receive_notification(self, sender: int, notification: Notification) -> None:
         election = self.election
+        self._probed.pop(sender, None)
         if self.settings.reconfigurable and notification.config != self.replica.active.text:
             self._compare_configurations(sender, notification)
         election.receive(self._now, sender, notification)
@@ -346,6 +357,22 @@ class Peer:
         replica.activate(newer)
         if self.election.state != State.LOOKING or newer.lines() != active.lines():
             self._start_election(f"member {sender} has a newer configuration: {newer}")
+
+    def _notify_absent(self, leader: Leader) -> None:
+        """Send our vote to the members that seem connected on the election port, but do not follow us.
+
+        A member that has missed a reconfig may not know our address, so we must dial it. If it has lost power, our old
+        link is half-open, and only a write reveals that. The election protocol has no pings.
+
+        One write per silence and configuration is enough, and more would do harm. Apache dials its peers again only
+        after a silence of up to a minute, so regular votes would keep it LOOKING.
+        """
+        active = self.replica.active
+        absent = sorted(self._reachable - {learner.sid for learner in leader.learners.values()})
+        for sid in absent:
+            if active.server(sid) is not None and self._probed.get(sid) != active.version:
+                self.election.notify(sid)
+        self._probed = dict.fromkeys(absent, active.version)
 
     def _consider_support(self) -> None:
         """Step down at once if a quorum is no longer possible, instead of waiting for initLimit."""
@@ -401,6 +428,8 @@ class Peer:
         assert vote is not None
         self.election.decided = None
         self._defected.clear()
+        self._probed.clear()
+        rejected, self._rejected = self._rejected, False
         state = self.election.state
         self.replica.events.append(RoleChange(state, vote.leader, self.replica.current_epoch, False))
         if state == State.LEADING:
@@ -410,7 +439,10 @@ class Peer:
             self.learner = Learner(self.replica, self._now, vote.leader, state == State.OBSERVING)
             self._dial_wait = CONNECT_RETRY
             self._dials = 0
-            self._start_dial()
+            if rejected:
+                self._dial_at = self._now + CONNECT_RETRY_MAX
+            else:
+                self._start_dial()
         self._settle()
 
     def _start_dial(self) -> None:
@@ -430,6 +462,8 @@ class Peer:
             None if leader is None else leader.state(now),
             None if learner is None else learner.state(now),
             dialling,
+            self._rejected,
             tuple(sorted(self._reachable)),
             () if leader is None or leader.established else tuple(sorted(self._defected)),
+            () if leader is None else tuple(self._probed.items()),
         )

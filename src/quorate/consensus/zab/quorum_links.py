@@ -15,7 +15,7 @@ from quorate.common.environment import MILLISECOND, Connection, Environment, Tim
 from quorate.consensus.zab.configuration import Address
 from quorate.consensus.zab.limits import IDENTIFIED_MAX, UNIDENTIFIED_MAX, ConnectionLimiter
 from quorate.consensus.zab.listeners import Listeners
-from quorate.consensus.zab.messages import Message, Packet, Snap
+from quorate.consensus.zab.messages import Message, Packet, Snap, without_covered
 from quorate.consensus.zab.quorum_auth import IncomingLogin, OutgoingLogin, QuorumSasl
 from quorate.consensus.zab.wire import SNAPSHOT_SIGNATURE, PacketDecoder, SnapshotParser, encode, packet_count
 from quorate.errors import RemoteProtocolError
@@ -269,22 +269,22 @@ class QuorumLink:
     def send(self, messages: list[Message]) -> None:
         connection = self._connection
         assert connection is not None
-        for message in messages:
-            self.packets_sent += packet_count(message)
         if len(messages) == 1 and type(messages[0]) is not Snap:
+            self.packets_sent += packet_count(messages[0])
             self._write(encode(messages[0]))
             return
         parts: list[bytes] = []
-        for message in messages:
+        for index, message in enumerate(messages):
+            self.packets_sent += packet_count(message)
             if isinstance(message, Snap):
                 self._write(b"".join(parts))
-                parts = []
                 message.zxid, self._stream = self._links.events.snapshot_stream()
                 log.info("sending a snapshot as of %#x to %s:%d", message.zxid, *connection.peer)
                 connection.write(encode(message))
                 self._links.env.call_soon(self._pump)
-            else:
-                parts.append(encode(message))
+                self.send(without_covered(messages[index + 1 :], message.zxid))
+                return
+            parts.append(encode(message))
         if parts:
             self._write(b"".join(parts))
 

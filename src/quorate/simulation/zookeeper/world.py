@@ -159,8 +159,9 @@ class MemberIncarnation:
             promises.entries[:] = [history.base, *[entry.zxid for entry in history.tail()]]
             promises.synced = min(promises.synced, history.last)
             config = member.config
-            # Until the first reconfig, a zoo.cfg that cannot be rewritten takes precedence, with version 0.
-            if promises.active > config.ensemble.version and promises.active & LAST_COUNTER:
+            # Until the first reconfig, a zoo.cfg that cannot be rewritten takes precedence if it has another list.
+            other_list = config.ensemble.lines() != world.configurations.committed[0].lines()
+            if promises.active > config.ensemble.version and (promises.active & LAST_COUNTER or not other_list):
                 world.report_violation(
                     f"durability: member {sid} activated version={promises.active:x}, but recovers {config.ensemble}"
                 )

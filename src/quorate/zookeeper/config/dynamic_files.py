@@ -48,6 +48,7 @@ class DynamicFiles:
         self._stored = config.ensemble
         self._ports = {"clientPort": config.client_address, "secureClientPort": config.secure_address}
         """The client addresses in use, by their key in zoo.cfg."""
+        self._has_tls = config.secure is not None
 
     def settle(self, done: Done) -> None:
         """Call ``done`` when the files that the member has started with are durable.
@@ -86,7 +87,8 @@ class DynamicFiles:
         if "dynamicConfigFile" not in settings:
             operations += _replace(f"{self._name}.bak", original)
         kept = {key: value for key, value in settings.items() if not _superseded(key, myself)}
-        for key, listed in (("clientPort", myself.client), ("secureClientPort", myself.secure)):
+        secure = myself.secure if self._has_tls else None
+        for key, listed in (("clientPort", myself.client), ("secureClientPort", secure)):
             address = self._ports[key] = listed or self._ports[key]
             if listed is None and address is not None and not {key, f"zookeeper.{key}"} & kept.keys():
                 # An earlier line had the address, and the member still listens there.

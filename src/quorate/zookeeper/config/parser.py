@@ -544,12 +544,16 @@ class _Parser:
             return
         active_file = os.path.join(config.data_dir, FALLBACK_ACTIVE)
         for stored in self.read_stored(active_file):
-            if stored.reconfigured and stored.version > config.ensemble.version:
+            if stored.version <= config.ensemble.version:
+                continue
+            if stored.reconfigured:
                 if not config.reconfig_enabled:
                     self.fail(f"the file has {stored} after a reconfig, expected reconfigEnabled=true")
                 self.note(f"the member list is out of date; {active_file} has {stored}, which is used")
                 config.unlisted, config.ensemble = config.myself, stored
                 self.use_own_line()
+            elif config.reconfig_enabled and stored.lines() == config.ensemble.lines():
+                config.ensemble = stored  # Until the first reconfig, an edited list takes precedence.
         next_files = (self.file + NEXT_SUFFIX, os.path.join(config.data_dir, FALLBACK + NEXT_SUFFIX))
         if config.reconfig_enabled:
             newest = max([config.ensemble, *self.read_stored(*next_files)], key=lambda stored: stored.version)
@@ -589,6 +593,12 @@ class _Parser:
 
     def finish_tls(self) -> None:
         config = self.config
+        from_reconfig = config.ensemble.reconfigured and not self.secure_port
+        key_store = any(setting.key == "ssl.keyStore.location" for setting in self.tls_settings)
+        if config.secure_address is not None and from_reconfig and not key_store:
+            # Only another reconfig can correct the line, and that needs running members.
+            self.note(f"the TLS port {config.secure_address} stays closed, because ssl.keyStore.location is not set")
+            config.secure_address = None
         for_clients = config.secure_address is not None or config.port_unification
         config.secure = self.port_with_tls(_CLIENT_TLS, for_clients)
         for_members = not config.standalone and (config.ssl_quorum or config.quorum_port_unification)

@@ -115,8 +115,8 @@ class ZooKeeperMember(Driver):
             config: The member's configuration.
             store: The member's durable state.
             run_command: Runs a four-letter word. It takes the word, its argument, and whether it came on the TLS port.
-            failed: Called with the reason when the member must stop, because its disk failed or the ensemble has a
-                different member list.
+            failed: Called with the reason when the member must stop, because its disk failed, the ensemble has a
+                different member list, or it was elected and has no quorum port.
             role_changed: Called when the member starts or stops serving.
             ports: The environments of the ports, or None if no port has TLS.
             dynamic_files: The files for changes of the configuration. An ensemble with reconfigEnabled requires them.
@@ -345,7 +345,7 @@ class ZooKeeperMember(Driver):
 
     def _dial(self, sid: int) -> None:
         server = self.configuration.server(sid)
-        assert server is not None, "only a voter is elected"
+        assert server is not None, "only a participant leads"
         self.quorum_links.dial(server.quorum_addresses)
 
     # ---- addresses
@@ -383,7 +383,9 @@ class ZooKeeperMember(Driver):
         self.client_address = listed.client or self.client_address
         if listed.secure is not None and self._ports.secured is None:
             log.error(
-                "server.%d has the TLS port %s, but %s has no ssl.keyStore", listed.id, listed.secure, self.config.file
+                "the TLS port %s stays closed until a restart with ssl.keyStore.location in %s",
+                listed.secure,
+                self.config.file,
             )
         else:
             self.secure_address = listed.secure or self.secure_address
@@ -458,6 +460,10 @@ class ZooKeeperMember(Driver):
         if role.state == State.LOOKING:
             server.stats.looking_count += 1
             self._unavailable_since = now
+            error = self.quorum_links.listeners.error
+            if error is not None and self.role.state == State.LEADING and not self.role.serving:
+                # It would win every further election too, and the ensemble would stay without a leader.
+                self.failed(f"{error}; this member was elected but cannot lead, so it stops")
         elif self.peer is not None:
             self._measure_role(role, now)
         self.role = role

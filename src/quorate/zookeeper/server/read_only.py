@@ -83,4 +83,5 @@ class ReadOnlyMode:
             server.tree.last_zxid,
             len(history.tail()),
         )
+        server.tree.publish_config(replica.active.text, replica.active.version, server.env.wall_ms())
         server.serve_read_only()

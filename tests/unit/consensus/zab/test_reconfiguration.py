@@ -1,5 +1,6 @@
 """The rules of docs/decisions/0043, each on one core."""
 
+import pytest
 from tests.unit.consensus.zab.harness import INIT_LIMIT, SYNC_LIMIT, TICK, Solo, entries, entry, zxid
 
 from quorate.consensus.zab.configuration import Configuration
@@ -12,7 +13,9 @@ from quorate.consensus.zab.messages import (
     LeaderInfo,
     NewLeader,
     Notification,
+    Ping,
     Proposals,
+    Snap,
     State,
     UpToDate,
     Vote,
@@ -246,3 +249,72 @@ def test_a_reconfig_waits_for_an_epoch_after_a_version_that_has_outlived_its_dat
         solo.persist()
         assert solo.applied() == applied
     assert solo.peer.replica.active == new
+
+
+WEIGHTLESS_LEADER = Configuration(OLD.servers, RECONFIG, ((1, (1, 2, 3)),), ((1, 1), (2, 2), (3, 0)))
+
+
+def test_a_follower_stays_with_an_apache_leader_that_gets_weight_0() -> None:
+    solo = member(1)
+    solo.serve(3, EPOCH, Diff(0))
+    solo.receive(-1, Proposals([reconfig_entry(WEIGHTLESS_LEADER)]), Activate(RECONFIG, 3))
+    assert solo.role.serving
+
+
+def test_a_leader_of_weight_0_is_joined_but_not_elected() -> None:
+    solo, vote, text = member(1, WEIGHTLESS_LEADER), Vote(3, RECONFIG, EPOCH), WEIGHTLESS_LEADER.text
+    solo.receive(2, Notification(State.LOOKING, vote, 1, config=text))
+    assert solo.peer.election.vote.leader == 1
+    solo.receive(2, Notification(State.FOLLOWING, vote, 7, config=text))
+    assert solo.take(3), "the leader reports its state only in a reply"
+    solo.receive(3, Notification(State.LEADING, vote, 7, config=text))
+    assert solo.dialled == [3]
+
+
+@pytest.mark.parametrize("listed", [(4,), ()], ids=["listed", "observer only in its own list"])
+def test_a_promoted_observer_gets_a_snapshot_and_counts_only_for_the_epoch(listed: tuple[int, ...]) -> None:
+    new = configuration_of((2, 3, 4), version=RECONFIG)
+    solo = member(3, configuration_of((1, 2, 3), listed, version=OLD.version), new, EPOCH)
+    solo.lead()
+    solo.inform(-4, 4, observer=True, version=OLD.version)
+    assert solo.persist() == [], "it does not count for the old quorum"
+    solo.inform(-1, 1, version=OLD.version)
+    solo.persist()
+    for link in (-1, -4):
+        solo.receive(link, AckEpoch(0, 0))
+    solo.persist()
+    assert [type(message) for message in solo.take(-4)] == [LeaderInfo, Snap, NewLeader]
+    acknowledge(solo, first_zxid(EPOCH + 1), 1, 4)
+    assert solo.peer.replica.active == new
+    proposed = solo.peer.propose(b"write")
+    solo.drain()
+    solo.persist()
+    acknowledge(solo, proposed, 1, 4)
+    assert solo.applied() == []
+
+
+def test_a_joining_member_supports_the_voters_in_an_older_round() -> None:
+    """Apache's voters need that vote while the reconfig is pending."""
+    solo, vote = member(4), Vote(3, RECONFIG, EPOCH)
+    solo.peer.election.start_round(solo.now, 0, 0)
+    solo.receive(3, Notification(State.LOOKING, vote, 1, config=OLD.text))
+    assert solo.take(1)[-1] == Notification(State.LOOKING, vote, 1, config=OLD.text)
+
+
+def test_a_leader_writes_to_the_election_link_of_an_absent_member() -> None:
+    solo = member(3)
+    solo.lead()
+    join(solo, 1)
+    solo.sent.clear()
+    solo.tick(SYNC_LIMIT * TICK)
+    assert solo.take(1) == []
+    assert solo.take(2) == [Notification(State.LEADING, solo.peer.election.vote, 1, config=OLD.text)]
+    for config in (b"", OLD.text):
+        solo.receive(2, Notification(State.LOOKING, Vote(2, 0, 0), 1, config=config))
+        solo.receive(-1, Ping(0, b""))
+        solo.sent.clear()
+        solo.tick(TICK)
+        assert len(solo.take(2)) == 1, "it may have lost power before it stored the configuration"
+        solo.tick(TICK)
+        assert solo.peer.leading
+        assert solo.take(2) == [], "regular votes would keep an Apache member from dialling its peers"

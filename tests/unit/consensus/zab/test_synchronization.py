@@ -11,14 +11,17 @@ from quorate.consensus.zab.messages import (
     LeaderInfo,
     Message,
     NewLeader,
+    Notification,
     Ping,
     Proposals,
     Snap,
     State,
     Trunc,
     UpToDate,
+    Vote,
     first_zxid,
 )
+from quorate.consensus.zab.peer import CONNECT_RETRY_MAX
 from quorate.consensus.zab.replica import (
     Adopt,
     Append,
@@ -179,6 +182,35 @@ def test_trunc_below_commit_point_is_rejected() -> None:
     solo = learner(base=zxid(1, 4), accepted_epoch=1, current_epoch=1)
     with pytest.raises(RemoteProtocolError, match="cannot truncate committed"):
         solo.peer.receive(-1, Trunc(zxid(1, 2)))
+
+
+def test_observer_backs_off_after_it_has_rejected_an_older_epoch() -> None:
+    solo = Solo(4, observers=(4,), accepted_epoch=9)
+    solo.follow(3)
+    solo.receive(-1, LeaderInfo(7))
+    for sid, state in ((2, State.FOLLOWING), (3, State.LEADING)):
+        solo.receive(sid, Notification(state, Vote(3, zxid(1, 2), 7), 1))
+    assert solo.dialled == [3]
+    solo.tick(CONNECT_RETRY_MAX)
+    assert solo.dialled == [3, 3]
+
+
+def test_learner_backs_off_after_it_has_rejected_a_packet() -> None:
+    solo = learner(base=zxid(1, 4), accepted_epoch=1, current_epoch=1)
+    with pytest.raises(RemoteProtocolError):
+        solo.peer.receive(-1, Trunc(zxid(1, 2)))
+    solo.peer.disconnected(solo.now, -1)
+    leading = Notification(State.LEADING, Vote(3, zxid(1, 2), 7), 1)
+    solo.receive(3, leading)
+    solo.tick(CONNECT_RETRY_MAX - 1)
+    assert solo.dialled == [3]
+    solo.tick(1)
+    assert solo.dialled == [3, 3]
+    solo.peer.connected(solo.now, -2)
+    solo.receive(-2, LeaderInfo(7))
+    solo.peer.disconnected(solo.now, -2)
+    solo.receive(3, leading)
+    assert solo.dialled == [3, 3, 3], "a lost connection causes no backoff"
 
 
 def test_a_snapshot_replaces_the_state() -> None:

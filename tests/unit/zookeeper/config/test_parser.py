@@ -354,6 +354,22 @@ def test_dynamic_file() -> None:
     )
 
 
+@pytest.mark.parametrize(
+    ("settings", "version", "used"),
+    [
+        ("reconfigEnabled=true", "100000000", True),
+        ("reconfigEnabled=false", "100000000", False),
+        ("reconfigEnabled=true\nserver.4=d:2888:3888", "100000000", False),
+        ("reconfigEnabled=true\nserver.4=d:2888:3888", "100000001", True),
+    ],
+)
+def test_list_in_data_dir_is_used_after_a_reconfig_or_if_it_is_equal(settings: str, version: str, used: bool) -> None:
+    stored = "\n".join([*read(THREE, "1").ensemble.lines(), f"version={version}"])
+    config = read(THREE + settings, "1", **{"/data/quorate_dynamic": stored})
+    assert config.ensemble.version == (int(version, 16) if used else 0)
+    assert any("out of date" in warning for warning in config.warnings) == (used and "server.4" in settings)
+
+
 # Invalid configurations
 
 
