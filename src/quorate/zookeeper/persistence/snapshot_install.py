@@ -71,7 +71,7 @@ class Installation:
         """Return the steps after ``commit``, for this process or the next one."""
         steps: list[Step] = []
         if self.first == 0 or log_disk.exists(self.log_path):
-            groups, _ = cut_after(log_disk, self.zxid)
+            groups, _ = cut_after(log_disk, self.zxid, self.zxid)
             steps += [(log_disk, group) for group in groups]
             if self.first:
                 steps.append((log_disk, [Rename(self.log_path, f"{FOLDER}/{log_name(self.first)}"), Sync(FOLDER)]))

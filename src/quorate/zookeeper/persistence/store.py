@@ -271,7 +271,7 @@ class Store:
 
     def _truncate_log(self, zxid: int, finished: Done) -> None:
         """Truncate the log after ``zxid``, which it must contain."""
-        groups, last = cut_after(self._log_disk, zxid)
+        groups, last = cut_after(self._log_disk, zxid, self.snapshot_zxid)
         last = max(last, self.snapshot_zxid, 0)  # every log contains zxid 0, the state before the first transaction
         if last != zxid:
             raise StorageError(

@@ -22,6 +22,10 @@ Crash recovery
 A bad record at the end of an older file is either the torn tail of an earlier run, or bit rot. The next file decides.
 It must continue with the next zxid or, if the bad record is incomplete, with a new epoch, because a member that lost
 its unacknowledged tail may rejoin under a new leader.
+
+Duplicates
+    Apache 3.8 logs transactions again if its synchronization ends before it has applied them. The copies may be in the
+    same file or in the next one. Recovery skips them if they are identical, and truncation removes all of them.
 """
 
 import zlib
@@ -259,7 +263,7 @@ def _ignore_result(error: StorageError | None) -> None:
 
 
 class LogReader:
-    """Iterates over the transactions of one file, reading it in windows.
+    """Iterates over the transactions of one file, including duplicates. It reads the file in windows.
 
     After the iteration, ``end`` is the offset after the last complete record, or 0 if the header is torn. ``torn``
     describes the damage after it, and is empty if there is none. Raises CorruptionError for damage that a crash cannot
@@ -296,7 +300,6 @@ class LogReader:
             return
         size = self.size
         offset = self.end = HEADER.size
-        last = -1
         while True:
             if size - offset < _OVERHEAD:
                 self._ended(offset, 0, "incomplete record")
@@ -321,9 +324,6 @@ class LogReader:
             if length < _MIN_TXN_BYTES:
                 raise CorruptionError(self.shown, offset, f"a transaction of {length} bytes is shorter than its header")
             zxid: int = _ZXID.unpack_from(payload, ZXID_OFFSET)[0]
-            if zxid <= last:
-                raise CorruptionError(self.shown, offset, f"zxid {zxid:#x} comes after {last:#x}")
-            last = zxid
             offset += length + _OVERHEAD
             # Update ``end`` before yielding, so that a caller that stops here knows where this entry ends.
             self.end = offset
@@ -509,28 +509,36 @@ def _check_tear(torn: LogReader, previous: int, zxid: int) -> None:
         )
 
 
-def cut_after(disk: Disk, zxid: int) -> tuple[list[list[Operation]], int]:
+def cut_after(disk: Disk, zxid: int, snapshot_zxid: int) -> tuple[list[list[Operation]], int]:
     """Return the operations that remove all transactions after ``zxid``, and the newest remaining zxid (or -1).
 
-    The groups must be made durable one after another, so that a crash leaves a log without a gap.
+    Files may overlap, so this reads all files that a recovery from ``snapshot_zxid`` would read. The groups must be
+    made durable one after another, so that a crash leaves a log without a gap.
     """
     groups: list[list[Operation]] = []
-    files = log_files(disk)
-    while files and files[-1][0] > zxid:
-        groups.append([Remove(files.pop()[1]), Sync(FOLDER)])
-    while files:
-        path = files.pop()[1]
-        reader = LogReader(disk, path)
-        last = -1
-        end = 0
-        for entry in reader:
-            if entry.zxid > zxid:
-                break
-            last = entry.zxid
-            end = reader.end
-        if last >= 0:
-            if reader.size > end:
-                groups.append([Truncate(path, end), Sync(path)])
-            return groups, last
-        groups.append([Remove(path), Sync(FOLDER)])
-    return groups, -1
+    newest = -1
+    for first, path in reversed(log_files(disk)):
+        last, end, has_later = _kept_prefix(disk, path, zxid) if first <= zxid else (-1, 0, True)
+        if newest < 0 and last < 0:
+            groups.append([Remove(path), Sync(FOLDER)])
+        elif has_later or (newest < 0 and disk.size(path) > end):
+            groups.append([Truncate(path, end), Sync(path)])
+        newest = max(newest, last)
+        if newest >= 0 and first <= snapshot_zxid + 1:
+            break
+    return groups, newest
+
+
+def _kept_prefix(disk: Disk, path: str, zxid: int) -> tuple[int, int, bool]:
+    """Read a file up to its first transaction after ``zxid``.
+
+    Return the highest zxid before it (or -1), the offset at which that part ends, and whether there is such a
+    transaction.
+    """
+    reader = LogReader(disk, path)
+    last, end = -1, 0
+    for entry in reader:
+        if entry.zxid > zxid:
+            return last, end, True
+        last, end = max(last, entry.zxid), reader.end
+    return last, end, False

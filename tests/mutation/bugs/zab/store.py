@@ -46,13 +46,13 @@ def _pack_without_folder_sync(self: TxnLog, entries: list[ZabEntry], start: int)
     return kept, size, index
 
 
-def _cut_the_file_alone(disk: Disk, zxid: int) -> tuple[list[list[Operation]], int]:
-    groups, last = _cut_after(disk, zxid)
+def _cut_the_file_alone(disk: Disk, zxid: int, snapshot_zxid: int) -> tuple[list[list[Operation]], int]:
+    groups, last = _cut_after(disk, zxid, snapshot_zxid)
     return [group for group in groups if not isinstance(group[0], Remove)], last
 
 
-def _cut_without_sync(disk: Disk, zxid: int) -> tuple[list[list[Operation]], int]:
-    groups, last = _cut_after(disk, zxid)
+def _cut_without_sync(disk: Disk, zxid: int, snapshot_zxid: int) -> tuple[list[list[Operation]], int]:
+    groups, last = _cut_after(disk, zxid, snapshot_zxid)
     return [[operation for operation in group if not isinstance(operation, Sync)] for group in groups], last
 
 

@@ -379,19 +379,49 @@ class TestCorruption:
 
     def test_zxids_out_of_order(self, tmp_path: Path) -> None:
         log = write_log(tmp_path, create(1), create(2))
-        data = log.read_bytes()[:16] + record(create(2)) + record(create(1))
+        data = log.read_bytes()[:16] + record(create(1)) + record(create(1 << 32 | 1)) + record(create(2))
         log.write_bytes(data)
+        with pytest.raises(CorruptionError, match="zxid 0x2 comes after 0x100000001"):
+            recover(tmp_path)
+
+
+class TestDuplicates:
+    """Apache 3.8 logs a DIFF again if its first synchronization ended before it applied the transactions."""
+
+    LAYOUTS = ("1 2 1 2 3 4", "1 2 3 4 2", "1 2 2 3 3 4 4", "1 2 3, 2 3 4", "1 2 3 4, 2", "1 2 3, 4 2 3 4")
+    """The zxids in the log. A comma starts a new file."""
+
+    @staticmethod
+    def write(folder: Path, layout: str) -> None:
+        header = write_log(folder, create(1)).read_bytes()[:16]
+        for file in layout.split(","):
+            entries = [create(int(zxid)) for zxid in file.split()]
+            (folder / FOLDER / f"log.{entries[0].zxid:x}").write_bytes(header + b"".join(map(record, entries)))
+
+    @pytest.mark.parametrize("layout", LAYOUTS)
+    def test_each_transaction_is_read_once(self, tmp_path: Path, layout: str) -> None:
+        self.write(tmp_path, layout)
+        assert zxids(recover(tmp_path).tail) == [1, 2, 3, 4]
+
+    @pytest.mark.parametrize("layout", LAYOUTS)
+    @pytest.mark.parametrize("zxid", range(5))
+    def test_truncation_removes_every_copy(self, tmp_path: Path, layout: str, zxid: int) -> None:
+        self.write(tmp_path, layout)
+        with Session(tmp_path) as session:
+            session.recover()
+            session.do(lambda done: session.store.truncate(zxid, done))
+            session.append(create(zxid + 1, b"new"))
+        assert recover(tmp_path).tail == [*map(create, range(1, zxid + 1)), create(zxid + 1, b"new")]
+
+    def test_different_content_in_one_file_is_corruption(self, tmp_path: Path) -> None:
+        self.write(tmp_path, "1 2")
+        with (tmp_path / FOLDER / "log.1").open("ab") as log:
+            log.write(record(create(1, b"different")))
         with pytest.raises(CorruptionError, match="zxid 0x1 comes after 0x2"):
-            read(log)
+            recover(tmp_path)
 
 
 class TestSeveralFiles:
-    def test_duplicate_transactions_are_read_once(self, tmp_path: Path) -> None:
-        log = write_log(tmp_path, create(1), create(2), create(3))
-        write_log(tmp_path / "other", create(2), create(3), create(4))
-        shutil.copy(tmp_path / "other" / FOLDER / "log.2", log.parent)
-        assert zxids(recover(tmp_path).tail) == [1, 2, 3, 4]
-
     def test_duplicate_zxid_with_different_content_is_corruption(self, tmp_path: Path) -> None:
         log = write_log(tmp_path, create(1), create(2), create(3))
         write_log(tmp_path / "other", create(2), create(3, b"different"))
@@ -410,7 +440,7 @@ class TestSeveralFiles:
         with Session(tmp_path) as session:
             session.recover()
             session.append(create(5), create(6), create(7))
-            groups, last = cut_after(session.log_disk, zxid)
+            groups, last = cut_after(session.log_disk, zxid, 0)
             assert last == (min(zxid, 7) if zxid else -1)
             for group in groups:
                 # lambda default
