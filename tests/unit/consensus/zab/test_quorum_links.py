@@ -1,13 +1,13 @@
-"""Limits on the memory that peers can make a member buffer at the quorum port."""
+"""The quorum port: limits on the memory that peers can make a member buffer, and the packets around a snapshot."""
 
 from collections.abc import Iterator
 
 from tests.support.clock import Clock
 from tests.support.fake_connection import Line
 
-from quorate.consensus.zab.messages import REQUEST, FollowerInfo, Packet, Service
+from quorate.consensus.zab.messages import REQUEST, Commits, FollowerInfo, Packet, Proposals, Service, Snap, ZabEntry
 from quorate.consensus.zab.quorum_links import PARTIAL_BYTES_MAX, QuorumLink, QuorumLinks
-from quorate.consensus.zab.wire import SnapshotParser, encode
+from quorate.consensus.zab.wire import SNAPSHOT_SIGNATURE, SnapshotParser, encode
 
 PACKET = 64 << 20
 CHUNK = bytes(1 << 20)
@@ -47,7 +47,7 @@ class Member:
         self.closed.append(link)
 
     def snapshot_stream(self) -> tuple[int, Iterator[bytes]]:
-        raise AssertionError("no snapshot was requested")
+        return 6, iter([b"tree"])
 
 
 def test_partial_packets_share_bounded_memory() -> None:
@@ -83,3 +83,12 @@ def test_large_packet_from_one_peer_is_accepted() -> None:
     assert [(request.data, request.authinfo) for request in requests if isinstance(request, Service)] == [
         (CHUNK * 60, (("digest", "a:b"),))
     ] * 2
+
+
+def test_snapshot_that_is_newer_than_planned_replaces_the_transactions_in_it() -> None:
+    member = Member()
+    line, link = member.call()
+    entries = [ZabEntry(zxid, b"") for zxid in (5, 6, 7)]
+    link.send([Snap(4), Proposals(entries), Commits(5, 6)])
+    member.clock.go()
+    assert line.take() == encode(Snap(6)) + b"tree" + SNAPSHOT_SIGNATURE + encode(Proposals(entries[2:]))
