@@ -212,9 +212,23 @@ def test_master_that_follows_its_empty_replica_is_restored(fleet: Fleet) -> None
     replica.start()
     logged(fleet, "+reboot")
     fleet.sentinels[0].execute("SENTINEL", "SET", MASTER_NAME, "down-after-milliseconds", 500)
-    logged(fleet, "no other server has its data")
+    logged(fleet, "no replica can replace it")
     fleet.sentinels[0].execute("SENTINEL", "SET", MASTER_NAME, "down-after-milliseconds", 600_000)
     wait_until(lambda: replica.try_execute("GET", "ours") == "1", TIMEOUT_S, "the replica has the key again")
+    assert fleet.master() is master
+
+
+def test_master_that_follows_a_replica_of_priority_zero_is_restored(fleet: Fleet) -> None:
+    (master, replica), sentinel = fleet.servers, fleet.sentinels[0]
+    replica.execute("CONFIG", "SET", "replica-priority", 0)
+    master.execute("ACL", "SETUSER", "default", "-psync", "-sync")
+    replica.execute("CLIENT", "KILL", "TYPE", "master")
+    master.execute("SET", "later", 1)
+    master.execute("REPLICAOF", *replica.address)
+    master.execute("ACL", "SETUSER", "default", "+psync", "+sync")
+    wait_until(lambda: int(sentinel.replicas()[0]["slave-priority"]) == 0, TIMEOUT_S, "the sentinel sees the priority")
+    sentinel.execute("SENTINEL", "SET", MASTER_NAME, "down-after-milliseconds", 500)
+    wait_until(lambda: replica.try_execute("GET", "later") == "1", TIMEOUT_S, "the replica has the later key")
     assert fleet.master() is master
 
 
@@ -229,5 +243,5 @@ def test_master_is_not_restored_by_a_sentinel_that_knows_no_replica(fleet: Fleet
     wait_until(lambda: sentinel.master()["role-reported"] == "slave", TIMEOUT_S, "the sentinel sees the role")
     sentinel.execute("SENTINEL", "SET", MASTER_NAME, "down-after-milliseconds", 500)
     logged(fleet, "-failover-abort-no-good-slave")
-    assert "no other server has its data" not in sentinel.log()
+    assert "no replica can replace it" not in sentinel.log()
     assert replica.execute("GET", "ours") == "1"

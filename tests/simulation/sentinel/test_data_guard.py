@@ -81,6 +81,34 @@ def test_demoted_master_is_not_restored_while_a_replica_that_may_have_the_data_i
     assert b"ours" in scenario.world.redis_disks[FIRST].data
 
 
+def test_master_that_restarts_empty_as_its_own_replica_is_replaced() -> None:
+    """It enters SDOWN only after two info-periods, which here is more than ten times down-after."""
+    scenario = Scenario(replicas=1, writers=0, down_after=SECOND)
+    world = scenario.world
+    send(scenario, FIRST, "SET", "ours", 1)
+    restart(scenario, FIRST, RedisDisk(world.address(FIRST)))
+    scenario.until(lambda: world.leader() == SECOND_SERVER and not world.disagreement())
+    assert b"ours" in world.redis_disks[FIRST].data
+
+
+@pytest.mark.parametrize("keeps_data", [False, True])
+def test_master_that_follows_a_stale_replica_is_restored_only_with_that_data(keeps_data: bool) -> None:
+    scenario = filled(1)
+    world = scenario.world
+    scenario.server(FIRST).denied = {b"PSYNC"}
+    send(scenario, FIRST, "CLIENT", "KILL", "TYPE", "replica")
+    send(scenario, FIRST, "SET", "later", 1)
+    scenario.run_for(25 * SECOND)
+    assert b"later" not in world.redis_disks[SECOND_SERVER].data
+    if keeps_data:
+        send(scenario, FIRST, "REPLICAOF", *world.address(SECOND_SERVER))
+        scenario.server(FIRST).denied = set()
+    else:
+        restart(scenario, FIRST, RedisDisk(world.address(SECOND_SERVER)))
+    scenario.run_for(40 * SECOND)
+    assert set(world.redis_disks[SECOND_SERVER].data) == ({b"ours", b"later"} if keeps_data else {b"ours"})
+
+
 def rediscover_a_silent_replica(scenario: Scenario) -> None:
     """Let the sentinels learn of the replica from the master alone. Then stop both servers."""
     world = scenario.world

@@ -184,7 +184,7 @@ class Failover:
 
     def _restore_master(self) -> None:
         master = self._master
-        log.warning("%s is made the master of %s again: no other server has its data", master.address, master.name)
+        log.warning("%s is made the master of %s again: no replica can replace it", master.address, master.name)
         replicaof.follow(self._config, master, None)
         self._heartbeat.request_info(master)
 

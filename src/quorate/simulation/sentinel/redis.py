@@ -365,6 +365,8 @@ class RedisServer:
         self.master = master
         if self.link is not None:
             self.link.closed("another master")
+        if master is None:
+            self._link_down_at = 0
         self._connect()
 
     # ---- Data and replication

@@ -48,24 +48,33 @@ def promotable(replica: RedisReplica) -> bool:
 
 
 def deadlocked(master: Master, resolver: HostResolver) -> bool:
-    """Return whether all servers, even the master, are replicas that wait for each other, and none can be promoted.
+    """Return whether all servers, even the master, are replicas that wait for each other, and the master has all data.
 
-    The master then has all the data that is left. A replica that does not respond may have more.
+    A replica that does not respond may have more.
     """
     replicas = [replica for replica in master.replicas.values() if not replica.stranger]
     if not replicas:
         return False  # They may be undiscovered, as after SENTINEL RESET: a master in this state lists none.
-    if master.report.started_empty and any(one.report.has_keys and not one.restarted_empty for one in replicas):
+    others = [replica for replica in replicas if not _includes(master.report, replica.report)]
+    if any(replica.flags & S_DOWN for replica in replicas) or any(map(promotable, others)):
+        return False
+    if master.report.started_empty and any(one.report.has_keys and not one.restarted_empty for one in others):
         return False  # The origin of those keys is unknown, but they may be the only copy.
     servers = [master, *replicas]
     addresses = [FENCE_ADDRESS, *[server.address for server in servers]]
-    return not any(replica.flags & S_DOWN or promotable(replica) for replica in replicas) and all(
+    return all(
         server.link.connected_since(server.info_at)
         and server.report.link_down
         and not server.report.loading
         and any(resolver.same(address, server.report.master_host, server.report.master_port) for address in addresses)
         for server in servers
     )
+
+
+def _includes(info: ParsedInfo, other: ParsedInfo) -> bool:
+    """Return whether the first server has every write that the other one has."""
+    ends = {info.replid2: info.branched_at - 1, info.replid: info.offset}
+    return info.intact and other.intact and other.replid in info.histories and other.offset <= ends[other.replid]
 
 
 def report_unsynced(master: Master) -> None:

@@ -5,7 +5,8 @@ A replica is excluded if:
 1. it is down or disconnected, or has not replied to PING for five ping-periods;
 2. it has priority 0;
 3. its last INFO is older than five ping-periods if the master is down, or three info-periods otherwise;
-4. it lost its master more than ten times down-after-milliseconds before the master entered SDOWN;
+4. it lost its master more than ten times down-after-milliseconds before the master entered SDOWN or, unlike in Redis,
+   reported the replica role. Such a master enters SDOWN only after two more info-periods;
 5. it is loading, has not finished its first sync, or is a stranger (``data_guard``). Redis Sentinel lacks this rule.
 
 Replicas that have never been seen with the master's data, such as a returning old master, rank last. The further order
@@ -26,7 +27,8 @@ from quorate.sentinel.monitor.replicas.data_guard import promotable
 def candidates(master: Master, parameters: DebugParameters, now: int) -> list[RedisReplica]:
     """Return the replicas that may be promoted, best first."""
     down = master.flags & S_DOWN
-    separated_ms = 10 * master.down_after_ms + ((now - master.s_down_at) // MILLISECOND if down else 0)
+    failed_at = min(master.s_down_at, master.role_reported_at) if master.role_reported == SLAVE else master.s_down_at
+    separated_ms = 10 * master.down_after_ms + ((now - failed_at) // MILLISECOND if down else 0)
     info_age = (5 * parameters.ping_period if down else 3 * parameters.info_period) * MILLISECOND
     found = [
         replica
