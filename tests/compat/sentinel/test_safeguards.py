@@ -204,10 +204,12 @@ def test_server_that_starts_as_a_master_from_an_old_snapshot_is_not_preferred(fl
     assert fail_over(fleet) is complete
 
 
-def test_master_that_follows_its_empty_replica_is_restored(fleet: Fleet) -> None:
+@pytest.mark.parametrize("old_snapshot", [False, True])
+def test_master_that_follows_its_empty_replica_is_restored(fleet: Fleet, old_snapshot: bool) -> None:
     master, replica = fleet.servers
     replica.kill()
-    (replica.folder / "dump.rdb").unlink(missing_ok=True)
+    if not old_snapshot:  # The first sync has left one, without the key.
+        (replica.folder / "dump.rdb").unlink(missing_ok=True)
     master.execute("REPLICAOF", *replica.address)
     replica.start()
     logged(fleet, "+reboot")
