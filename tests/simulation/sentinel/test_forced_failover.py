@@ -299,3 +299,33 @@ def test_simultaneous_requests_cause_one_failover(sentinels: int, requests: int)
     scenario.until(lambda: scenario.world.leader() != FIRST, 3 * SECOND)
     scenario.run_for(3 * SECOND)
     assert sum(text.startswith("+elected-leader") for _, _, text in scenario.events) == 1
+
+
+def test_request_survives_the_elections_for_other_masters() -> None:
+    """All masters share the current epoch, and a sentinel does not vote in an older one."""
+    scenario = patient()
+    for sid in (2, 3):
+        scenario.monitor(sid).config.current_epoch += 2
+    assert scenario.monitor(1).failover(scenario.master(1)) == ""
+    scenario.until(lambda: scenario.world.leader() != FIRST, 5 * SECOND)
+
+
+@pytest.mark.parametrize("delay_ms", [50, 500])
+def test_request_survives_a_coordinated_failover_that_aborts(delay_ms: int) -> None:
+    scenario = patient()
+    scenario.world.machines[FIRST].pause(scenario.now + 30 * SECOND)
+    assert scenario.monitor(1).failover(scenario.master(1), coordinated=True) == ""
+    scenario.run_for(delay_ms * MILLISECOND)
+    assert scenario.monitor(2).failover(scenario.master(2)) == ""
+    scenario.until(lambda: scenario.world.leader() != FIRST, 10 * SECOND)
+
+
+def test_requests_wait_for_a_slow_failover_and_end_with_it() -> None:
+    scenario = patient(2)
+    hang(scenario)
+    for sid in scenario.world.sentinels:
+        assert scenario.monitor(sid).failover(scenario.master(sid)) == ""
+        scenario.run_for(50 * MILLISECOND)
+    scenario.run_for(15 * SECOND)
+    assert scenario.world.leader() != FIRST
+    assert sum(text.startswith("+elected-leader") for _, _, text in scenario.events) == 1

@@ -20,7 +20,6 @@ protocol:
 * Redis Sentinel does not report its progress. After voting for one, this sentinel waits for the election-timeout.
 """
 
-from collections import Counter
 from collections.abc import Callable
 from typing import Protocol
 from zlib import crc32
@@ -39,6 +38,7 @@ from quorate.sentinel.monitor.instances import (
     S_DOWN,
     WAIT_START,
     Master,
+    Sentinel,
 )
 from quorate.sentinel.monitor.persistence import Persistence
 from quorate.sentinel.monitor.tilt import Tilt
@@ -52,6 +52,8 @@ JITTER = 5 * MILLISECOND
 VOTE_TIMEOUT = 1000 * MILLISECOND
 """The time for which a candidate waits for votes."""
 FORCED_VOTE_TIMEOUT = 500 * MILLISECOND
+REQUEST_LIFETIME = 15_000 * MILLISECOND
+"""The time after SENTINEL FAILOVER in which a lost election is repeated."""
 EPOCH_LEAP = (1000, 100_000)
 RETRY_MIN, RETRY_MAX = 20, 300
 """The range of the delay before the next attempt after a lost election, in milliseconds."""
@@ -109,6 +111,7 @@ class Election:
         self._listener = listener
         self._timer: Timer | None = None
         """Starts the candidacy when it is this sentinel's turn."""
+        self._request_expires_at = 0
 
     # ---- Candidate
 
@@ -159,7 +162,7 @@ class Election:
         elif self._reachable() < self.votes_needed():
             self._start_at(now + 2 * RECHECK_INTERVAL)
         else:
-            self.start()
+            self._start(forced=False)
 
     def _blocked_until(self, now: int) -> int:
         """Return the time until which another sentinel's failover blocks this one's. The caller must then recheck."""
@@ -192,12 +195,13 @@ class Election:
     def votes_needed(self) -> int:
         return max(self._majority(), self._master.config.quorum)
 
-    def start(self, forced: bool = False) -> None:
-        """Start an election in a new epoch.
+    def force(self) -> None:
+        """Start the election for SENTINEL FAILOVER. Its votes only ensure that the epoch has no other leader."""
+        self._request_expires_at = self._env.now() + REQUEST_LIFETIME
+        self._start(forced=True)
 
-        Args:
-            forced: True for SENTINEL FAILOVER. The votes then only ensure that the epoch has no other leader.
-        """
+    def _start(self, forced: bool) -> None:
+        """Start an election in a new epoch."""
         master = self._master
         self._state.enter(WAIT_START)
         master.flags |= FAILOVER_IN_PROGRESS | (FORCE_FAILOVER if forced else 0)
@@ -238,59 +242,57 @@ class Election:
         if master.failover_state != WAIT_START or not master.requesting_votes:
             return
         epoch, forced = master.failover_epoch, master.flags & FORCE_FAILOVER
+        if forced and any(one.leader_epoch != epoch or _leads_without_votes(one) for one in self._opponents()):
+            self._postpone()  # Another failover may be in progress.
+            return
         accepted = (self._config.my_id, "") if forced else (self._config.my_id,)
         votes, still_open = 1, 0
         for sentinel in master.sentinels.values():
             if sentinel.replied_epoch == epoch:
-                # Redis Sentinel leads a forced failover whatever the votes are.
-                unopposed = sentinel.leader == sentinel.runid and not sentinel.link.is_quorate
-                if forced and sentinel.leader not in accepted and (sentinel.leader_epoch != epoch or unopposed):
-                    self._not_elected()  # Another failover is in progress.
-                    return
                 votes += sentinel.leader in accepted and sentinel.leader_epoch == epoch
             elif sentinel.link.usable or forced:
                 still_open += 1
         needed = self._majority() if forced else self.votes_needed()
         if votes >= needed:
             self._listener.elected()
-        elif forced and self._rival_votes():
-            if not still_open:
-                self._yield_or_repeat()
         elif votes + still_open < needed:
-            self._not_elected()
+            if forced:
+                self._postpone()
+            else:
+                self._not_elected()
 
-    def _rival_votes(self) -> Counter[str]:
-        """Return the number of votes that each other candidate has in this election."""
-        epoch = self._master.failover_epoch
-        return Counter(
-            sentinel.leader
+    def _opponents(self) -> list[Sentinel]:
+        """Return the sentinels that have replied to our vote request with a vote for another candidate."""
+        return [
+            sentinel
             for sentinel in self._master.sentinels.values()
-            if sentinel.replied_epoch == epoch == sentinel.leader_epoch
-            and sentinel.leader not in ("", self._config.my_id)
-        )
+            if sentinel.replied_epoch == self._master.failover_epoch and sentinel.leader not in ("", self._config.my_id)
+        ]
 
     def _forced_vote_expired(self) -> None:
-        if self._rival_votes():
-            self._yield_or_repeat()
+        if self._opponents():
+            self._postpone()
         else:
             self._leap_epoch()
 
-    def _yield_or_repeat(self) -> None:
-        """End a contested election for SENTINEL FAILOVER. After a split vote, the smallest run id stands again."""
-        rivals = self._rival_votes()
-        if max(rivals.values()) >= self._majority() or min(rivals) < self._config.my_id:
-            self._not_elected()
-            return
+    def _postpone(self) -> None:
+        """Keep a SENTINEL FAILOVER that has lost its election, and stand again when the votes no longer bind.
+
+        Meanwhile, the ODOWN queries show whether another sentinel leads. A switch of the master ends the request, and
+        so does a vote for another candidate.
+        """
         self._master.requesting_votes = False
-        unbound_at = self._env.now() + VOTE_GRACE + RETRY_MAX * MILLISECOND
-        self._state.step_at(unbound_at, self._repeat)
+        delay = VOTE_GRACE + self._env.random.randint(RETRY_MAX, 2 * RETRY_MAX) * MILLISECOND
+        self._state.step_at(self._env.now() + delay, self._repeat)
 
     def _repeat(self) -> None:
         now = self._env.now()
-        if self._blocked_until(now) > now:
-            self._not_elected()  # Another candidate has won with a late vote.
+        if now >= self._request_expires_at or any(map(_leads_without_votes, self._opponents())):
+            self._not_elected()
+        elif self._blocked_until(now) > now:
+            self._postpone()
         else:
-            self.start(forced=True)
+            self._start(forced=True)
 
     def _not_elected(self) -> None:
         self._master.lost_votes += 1
@@ -336,7 +338,8 @@ class Election:
         """Return whether a vote for ``runid`` could start a second failover while one is in progress."""
         master = self._master
         if master.failover_state != NO_FAILOVER:
-            return master.failover_state != WAIT_START or bool(master.flags & FORCE_FAILOVER)
+            insists = bool(master.flags & FORCE_FAILOVER) and master.requesting_votes
+            return master.failover_state != WAIT_START or insists
         now = self._env.now()
         return master.leader != runid and self._vote_binds_until(now) > now
 
@@ -360,3 +363,8 @@ class Election:
         master.voted_at = self._env.now()
         self._persistence.changed(master)
         self._events.emit(WARNING, "+vote-for-leader", f"{runid} {epoch}", master)
+
+
+def _leads_without_votes(sentinel: Sentinel) -> bool:
+    """Return whether this is a Redis Sentinel that has voted for itself. It needs no votes for a forced failover."""
+    return sentinel.leader == sentinel.runid and not sentinel.link.is_quorate

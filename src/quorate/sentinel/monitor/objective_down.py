@@ -109,6 +109,8 @@ class OdownDetector:
         master = self._master
         self.stop()
         if not master.flags & S_DOWN and master.failover_state != WAIT_START:
+            for sentinel in master.sentinels.values():
+                sentinel.leading_epoch = 0  # No further reply will report the end of that failover.
             return
         env = self._env
         now = env.now()

@@ -163,7 +163,7 @@ class MasterStateMachine:
         if coordinated and master.flags & S_DOWN:
             return "NOGOODPRIMARY The master is down and cannot take part in a coordinated failover"
         master.coordinated = coordinated
-        self._election.start(forced=True)
+        self._election.force()
         return ""
 
     def is_master_down(self, epoch: int, runid: str, reply: Callable[[int, str, int], None]) -> None:
