@@ -18,6 +18,9 @@ A member whose disk has lost part of its history (``incomplete``) could form a q
 would discard acknowledged transactions. So it abstains by sending zxid -1, which Apache's servers ignore too. It either
 joins a leader that has a quorum without it, or waits for the votes of all other voters and supports the best one.
 
+Weights can make one member a quorum. After its start it has no connections yet, so it also waits for the voters that
+are not reachable. If it has no history, its disk may have been replaced, so it abstains for up to initLimit.
+
 Only the votes of the active configuration count. The voters of a pending one get all notifications too, because the
 leader needs them to establish its epoch.
 """
@@ -78,6 +81,7 @@ class Election:
         """True if the member may have lost transactions that it acknowledged. ``peer`` sets it before each round."""
         self._awaited: set[int] = set()
         """The voters whose notifications an incomplete member still awaits. It abstains while there are any."""
+        self._abstain_until = NEVER
         self._replica = replica
         self._own = self.vote
         self._received: dict[int, _Ballot] = {}
@@ -101,6 +105,9 @@ class Election:
         """Whether a quorum agrees with our vote, and we are waiting in case a better vote arrives."""
         return self._finalize_at != NEVER
 
+    def _decides_alone(self) -> bool:
+        return len(self.voters) > 1 and self._replica.active.is_quorum([self.sid])
+
     def _joining(self) -> list[int]:
         """Return the sids that vote only in the pending configuration."""
         pending = self._replica.pending
@@ -114,7 +121,9 @@ class Election:
         self.decided = None
         self.round += 1
         self._own = Vote(self.sid, last_zxid, current_epoch) if self.votes else Vote(NO_VOTE, NO_VOTE, NO_VOTE)
-        self._awaited = set(self.voters) - {self.sid} if self.incomplete and self.votes else set()
+        maybe_replaced = not self.incomplete and not self._replica.current_epoch and self._decides_alone()
+        self._awaited = set(self.voters) - {self.sid} if maybe_replaced or (self.incomplete and self.votes) else set()
+        self._abstain_until = now + self._replica.settings.init_limit if maybe_replaced else NEVER
         self.vote = Vote(self.sid, _ABSTENTION, current_epoch) if self._awaited else self._own
         self._received = {}
         self._settled = {}
@@ -136,7 +145,7 @@ class Election:
             self.state = State.OBSERVING if self._replica.active.observes(self.sid) else State.FOLLOWING
         self.vote = vote
         self.decided = vote
-        self._finalize_at = self._resend_at = NEVER
+        self._finalize_at = self._resend_at = self._abstain_until = NEVER
         for sid in self._joining():
             self.notify(sid)
 
@@ -156,15 +165,18 @@ class Election:
             return
         if self._finalize_at != NEVER and now >= self._finalize_at:
             self.settle(self.vote)
+        elif self._abstain_until != NEVER and now >= self._abstain_until:
+            self._end_abstention(now)
+            self._consider(now)
         elif now >= self._resend_at:
             self._resend_wait = min(self._resend_wait * 2, RESEND_MAX)
             self._resend_at = now + self._resend_wait
             self._broadcast()
 
     def deadline(self) -> int:
-        if self._finalize_at == NEVER:
-            return self._resend_at
-        return min(self._finalize_at, self._resend_at)
+        return min(
+            (at for at in (self._finalize_at, self._resend_at, self._abstain_until) if at != NEVER), default=NEVER
+        )
 
     def receive(self, now: int, sender: int, notification: Notification) -> None:
         if self.state == State.LOOKING and self._names_weightless_leader(notification):
@@ -174,7 +186,7 @@ class Election:
             return
         if sender not in self.voters:
             # Two members without a vote must not reply to each other without end.
-            if self.votes and notification.state == State.LOOKING:
+            if (self.votes or self.state == State.FOLLOWING) and notification.state == State.LOOKING:
                 self.notify(sender)
             return
         if self.state != State.LOOKING:
@@ -233,8 +245,12 @@ class Election:
         if notification.vote.zxid != _ABSTENTION:
             self._own = max(notification.vote, self._own, key=Vote.order)
         if not self._awaited:
-            self._received = {}
-            self._propose(now, self._own)
+            self._end_abstention(now)
+
+    def _end_abstention(self, now: int) -> None:
+        self._awaited, self._abstain_until = set(), NEVER
+        self._received = {}
+        self._propose(now, self._own)
 
     def _receive_settled(self, sender: int, notification: Notification) -> None:
         ballot = _Ballot(notification)
@@ -285,7 +301,7 @@ class Election:
             self._finalize_at = NEVER
             return
         heard = self._received.keys() | {self.sid}
-        if all(sid in heard for sid in self.voters if sid in self._reachable):
+        if all(sid in heard for sid in self.voters if sid in self._reachable or self._decides_alone()):
             self.settle(self.vote)
         elif self._finalize_at == NEVER:
             self._finalize_at = now + FINALIZE_WAIT
@@ -309,4 +325,4 @@ class Election:
             for known in (self._received, self._settled)
         ]
         times = until(self._finalize_at, now), until(self._resend_at, now), self._resend_wait
-        return settled, self._own, *ballots, times, tuple(sorted(self._awaited))
+        return settled, self._own, *ballots, times, tuple(sorted(self._awaited)), until(self._abstain_until, now)

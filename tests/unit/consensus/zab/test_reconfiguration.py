@@ -261,6 +261,19 @@ def test_a_follower_stays_with_an_apache_leader_that_gets_weight_0() -> None:
     assert solo.role.serving
 
 
+def test_a_follower_of_weight_0_replies_to_a_member_without_a_vote() -> None:
+    solo, text = member(3, WEIGHTLESS_LEADER), WEIGHTLESS_LEADER.text
+    solo.receive(2, Notification(State.LEADING, Vote(2, RECONFIG, EPOCH), 7, config=text))
+    solo.receive(4, Notification(State.LOOKING, Vote(4, 0, 0), 1, config=text))
+    assert solo.take(4)
+
+
+def test_a_member_that_is_a_quorum_alone_waits_for_better_votes() -> None:
+    solo = member(2, WEIGHTLESS_LEADER)
+    solo.receive(1, Notification(State.LOOKING, Vote(1, RECONFIG, EPOCH), 1, config=WEIGHTLESS_LEADER.text))
+    assert solo.dialled == [1]
+
+
 def test_a_leader_of_weight_0_is_joined_but_not_elected() -> None:
     solo, vote, text = member(1, WEIGHTLESS_LEADER), Vote(3, RECONFIG, EPOCH), WEIGHTLESS_LEADER.text
     solo.receive(2, Notification(State.LOOKING, vote, 1, config=text))

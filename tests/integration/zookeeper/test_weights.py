@@ -1,0 +1,28 @@
+"""A member whose weight makes it a quorum alone, in real processes."""
+
+from contextlib import closing
+from pathlib import Path
+
+from tests.compat.zookeeper.mixed_ensemble import write
+from tests.support.ensembles import OURS, Ensemble
+from tests.support.zookeeper_trees import assert_equal_trees
+
+WEIGHTS = {"group.1": "1:2:3", "weight.1": "3", "tickTime": "500"}
+
+
+def test_it_gets_the_data_back_after_its_disk_is_replaced(tmp_path: Path) -> None:
+    with Ensemble([OURS] * 3, tmp_path, {**WEIGHTS, "initLimit": "100"}) as ensemble:
+        heavy = ensemble.member(1)
+        write(heavy, "/before", 1)
+        ensemble.wait_converged()
+        heavy.kill()
+        heavy.wipe()
+        (heavy.folder / "quorate.watermark").unlink()
+        ensemble.start()
+        assert "/before/0" in assert_equal_trees(ensemble)
+
+
+def test_it_starts_a_new_ensemble_without_the_others(tmp_path: Path) -> None:
+    with closing(Ensemble([OURS] * 3, tmp_path, WEIGHTS)) as ensemble:
+        ensemble.member(1).start()
+        assert ensemble.leader().sid == 1
