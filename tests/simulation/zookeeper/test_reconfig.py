@@ -18,8 +18,8 @@ from quorate.zookeeper.protocol.constants import Code
 class Ensemble:
     """Three serving voters, and an operator's client that is connected to the leader."""
 
-    def __init__(self, observers: int = 0) -> None:
-        self.world = world = quiet(1, 3, enabled=["reconfig"], spares=0, observers=observers)
+    def __init__(self, observers: int = 0, **options: bool) -> None:
+        self.world = world = quiet(1, 3, enabled=["reconfig"], spares=0, observers=observers, **options)
         for sid in world.members:
             world.start(sid)
         self.until(lambda: world.converged(world.members))
@@ -105,3 +105,19 @@ def test_promotion_of_an_observer_survives_the_loss_of_the_leader() -> None:
     assert observer not in world.voters
     ensemble.until(lambda: world.converged((*ensemble.followers, observer)), 15 * SECOND)
     assert observer in world.voters
+
+
+def test_members_are_read_only_while_a_pending_reconfig_has_no_quorum() -> None:
+    ensemble = Ensemble(observers=1, local_sessions=True, upgrading=True, read_only=True)
+    world, (lost, follower) = ensemble.world, ensemble.followers
+    (observer,) = set(world.members) - set(world.voters)
+    servers = [member.server for sid in (ensemble.leader, follower) if (member := world.member(sid))]
+    world.kill(observer, powered=True, reason="test")
+    world.kill(lost, powered=False, reason="test")
+    ensemble.send(server_line(observer, PeerType.PARTICIPANT))
+    ensemble.until(lambda: all(server.read_only for server in servers), 30 * SECOND)
+    end = world.scheduler.now + 30 * SECOND
+    ensemble.until(lambda: world.scheduler.now > end or not all(server.read_only for server in servers), 60 * SECOND)
+    assert world.scheduler.now > end
+    world.start(lost)
+    ensemble.until(lambda: world.converged((ensemble.leader, lost, follower)), 30 * SECOND)

@@ -242,6 +242,13 @@ class Peer:
         """Whether the leader is being dialled, or will be after the next drain."""
         return self._dialling
 
+    @property
+    def awaits_quorum(self) -> bool:
+        """Whether this member is in an election, or its elected leader has not proposed an epoch yet."""
+        if self.leader is not None:
+            return self.leader.epoch < 0
+        return self.learner is None or self.learner.phase <= LearnerPhase.DISCOVERY
+
     # ---- channels
 
     def reachable(self, now: int, sids: frozenset[int]) -> None:

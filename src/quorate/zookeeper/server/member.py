@@ -269,6 +269,8 @@ class ZooKeeperMember(Driver):
         drained = self.core.drain(self._batching.holds(waiting, in_flight, server.batch_time))
         for write in drained.writes:
             self._write(write)
+        if self._read_only is not None and self.peer is not None:
+            self._read_only.update(server, self.peer.awaits_quorum)
         events = drained.events if server.serving and not self._deferred else self._next_slice(drained.events)
         if events:
             self._handle_events(events)
@@ -448,9 +450,9 @@ class ZooKeeperMember(Driver):
             parser = event.snapshot
             assert isinstance(parser, SnapshotParser)
             parser.tree.last_zxid = event.zxid
-            server.adopt(parser.tree)
             if self._read_only is not None:
-                self._read_only.tree_replaced()
+                self._read_only.tree_replaced(server)
+            server.adopt(parser.tree)
         elif isinstance(event, LearnerLost):
             log.info("lost a learner")
 
@@ -468,8 +470,8 @@ class ZooKeeperMember(Driver):
             self._measure_role(role, now)
         self.role = role
         self.role_since = now
-        if self._read_only is not None:
-            self._read_only.role_changed(server, role, now)
+        if self._read_only is not None and role.serving:
+            self._read_only.synchronized()
         if not role.serving:
             if server.serving:
                 server.stop_serving()

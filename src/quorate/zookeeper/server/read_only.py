@@ -11,9 +11,7 @@ from typing import Final
 
 from quorate.common.environment import MILLISECOND
 from quorate.consensus.contract import NEVER
-from quorate.consensus.zab.messages import State
 from quorate.consensus.zab.peer import Peer
-from quorate.consensus.zab.replica import RoleChange
 from quorate.zookeeper.persistence.store import Recovered
 from quorate.zookeeper.protocol.constants import CONFIG_NODE
 from quorate.zookeeper.server.server import Server
@@ -33,7 +31,10 @@ def _fuzzy_end(tree: DataTree) -> int:
 
 
 class ReadOnlyMode:
-    """Starts and ends read-only mode. As in Apache, it starts when an election has lasted a tick, or at least 2 s."""
+    """Starts and ends read-only mode. As in Apache, it starts after a tick without a quorum, or at least 2 s.
+
+    The end of an election does not end it, because the leader may still lack the quorum of a pending reconfig.
+    """
 
     def __init__(self, tick_ms: int, recovered: Recovered) -> None:
         self.deadline = NEVER
@@ -43,30 +44,36 @@ class ReadOnlyMode:
         self._exact_from = _fuzzy_end(recovered.tree)
         self._committed = max(recovered.committed, self._exact_from)
         self._synchronizing = False
+        self._awaits_quorum = False
 
-    def tree_replaced(self) -> None:
-        """Suspend the mode until the member has served, because its tree is now a leader's snapshot.
+    def tree_replaced(self, server: Server) -> None:
+        """Suspend the mode until the member has served, because its tree becomes a leader's snapshot.
 
         Until UPTODATE, that tree may be fuzzy, older than the previous one or, if it is Apache's, not committed.
         """
+        self.update(server, awaits_quorum=False)
         self._synchronizing = True
 
-    def role_changed(self, server: Server, role: RoleChange, now: int) -> None:
-        """End the mode before a leader can change the tree, and start the grace period if an election begins."""
+    def synchronized(self) -> None:
+        """Record that the member serves, so its tree is exact."""
+        self._synchronizing, self._exact_from = False, 0
+
+    def update(self, server: Server, awaits_quorum: bool) -> None:
+        """Start the grace period, or end the mode. Call it before a leader can change the tree."""
+        if awaits_quorum == self._awaits_quorum:
+            return
+        self._awaits_quorum = awaits_quorum
+        self.deadline = server.env.now() + self._grace if awaits_quorum else NEVER
         if server.read_only:
             log.info("read-only mode ends")
             server.stop_serving()
-        if role.serving:
-            self._synchronizing, self._exact_from = False, 0
-        self.deadline = now + self._grace if role.state == State.LOOKING else NEVER
 
     def tick(self, server: Server, peer: Peer, now: int) -> None:
-        if self.deadline == NEVER or now < self.deadline:
-            return
-        self.deadline = NEVER
+        self.update(server, peer.awaits_quorum)
         replica = peer.replica
-        if replica.events:
-            return  # the election has just ended, and the next drain reports the new role
+        if self.deadline == NEVER or now < self.deadline or replica.events:
+            return  # Events must be handled first, by the drain that follows.
+        self.deadline = NEVER
         if replica.incomplete:
             log.warning("there is no quorum, but this member's history is incomplete, so it serves no reads")
             return
