@@ -329,3 +329,15 @@ def test_requests_wait_for_a_slow_failover_and_end_with_it() -> None:
     scenario.run_for(15 * SECOND)
     assert scenario.world.leader() != FIRST
     assert sum(text.startswith("+elected-leader") for _, _, text in scenario.events) == 1
+
+
+def test_late_request_waits_for_the_objection_of_a_slow_leader() -> None:
+    scenario = patient(2)
+    hang(scenario)
+    assert scenario.monitor(1).failover(scenario.master(1)) == ""
+    scenario.run_for(1300 * MILLISECOND)
+    scenario.world.machines[1].pause(scenario.now + 100 * MILLISECOND)
+    assert scenario.monitor(2).failover(scenario.master(2)) == ""
+    scenario.run_for(10 * SECOND)
+    assert scenario.world.leader() != FIRST
+    assert sum(text.startswith("+elected-leader") for _, _, text in scenario.events) == 1

@@ -241,36 +241,46 @@ class Election:
         master = self._master
         if master.failover_state != WAIT_START or not master.requesting_votes:
             return
-        epoch, forced = master.failover_epoch, master.flags & FORCE_FAILOVER
-        if forced and any(one.leader_epoch != epoch or _leads_without_votes(one) for one in self._opponents()):
-            self._postpone()  # Another failover may be in progress.
-            return
-        accepted = (self._config.my_id, "") if forced else (self._config.my_id,)
-        votes, still_open = 1, 0
-        for sentinel in master.sentinels.values():
-            if sentinel.replied_epoch == epoch:
-                votes += sentinel.leader in accepted and sentinel.leader_epoch == epoch
-            elif sentinel.link.usable or forced:
-                still_open += 1
-        needed = self._majority() if forced else self.votes_needed()
-        if votes >= needed:
+        missing = [one for one in master.sentinels.values() if one.replied_epoch != master.failover_epoch]
+        if master.flags & FORCE_FAILOVER:
+            self._count_forced(missing)
+        elif self._votes() >= self.votes_needed():
             self._listener.elected()
-        elif votes + still_open < needed:
-            if forced:
-                self._postpone()
-            else:
-                self._not_elected()
+        elif self._votes() + sum([one.link.usable for one in missing]) < self.votes_needed():
+            self._not_elected()
+
+    def _count_forced(self, missing: list[Sentinel]) -> None:
+        """Wait for all reachable sentinels. While the master is up, only a leader knows that its failover continues."""
+        epoch = self._master.failover_epoch
+        contested = any(one.leader_epoch != epoch or _leads_without_votes(one) for one in self._opponents())
+        if contested or self._votes() + len(missing) < self._majority():
+            self._postpone()
+        elif self._votes() >= self._majority() and all(one.flags & S_DOWN or not one.link.usable for one in missing):
+            self._listener.elected()
+
+    def _votes(self) -> int:
+        """Return the number of our votes. For SENTINEL FAILOVER, it includes abstentions."""
+        master = self._master
+        accepted = (self._config.my_id, "") if master.flags & FORCE_FAILOVER else (self._config.my_id,)
+        return 1 + sum(
+            one.replied_epoch == one.leader_epoch == master.failover_epoch and one.leader in accepted
+            for one in master.sentinels.values()
+        )
 
     def _opponents(self) -> list[Sentinel]:
-        """Return the sentinels that have replied to our vote request with a vote for another candidate."""
+        """Return the sentinels that have replied to us with a vote for another failover of the current master."""
         return [
             sentinel
             for sentinel in self._master.sentinels.values()
-            if sentinel.replied_epoch == self._master.failover_epoch and sentinel.leader not in ("", self._config.my_id)
+            if sentinel.replied_epoch == self._master.failover_epoch
+            and sentinel.leader not in ("", self._config.my_id)
+            and sentinel.leader_epoch > self._master.config_epoch
         ]
 
     def _forced_vote_expired(self) -> None:
-        if self._opponents():
+        if self._votes() >= self._majority():
+            self._listener.elected()
+        elif self._opponents():
             self._postpone()
         else:
             self._leap_epoch()
