@@ -109,6 +109,22 @@ def test_master_that_follows_a_stale_replica_is_restored_only_with_that_data(kee
     assert set(world.redis_disks[SECOND_SERVER].data) == ({b"ours", b"later"} if keeps_data else {b"ours"})
 
 
+@pytest.mark.parametrize("manual", [False, True])
+def test_demoted_master_outranks_a_replica_that_restarts_from_its_aof(manual: bool) -> None:
+    scenario = filled(1)
+    world = scenario.world
+    scenario.run_for(11 * SECOND)
+    scenario.kill(SECOND_SERVER)
+    send(scenario, FIRST, "SET", "later", 1)
+    send(scenario, FIRST, "REPLICAOF", *world.address(SECOND_SERVER))
+    world.redis_disks[SECOND_SERVER].position = None
+    world.start(SECOND_SERVER)
+    scenario.run_for(2 * SECOND)
+    if manual:
+        assert scenario.monitor(1).failover(scenario.master(1)) == ""
+    scenario.until(lambda: b"later" in world.redis_disks[SECOND_SERVER].data, (5 if manual else 40) * SECOND)
+
+
 def rediscover_a_silent_replica(scenario: Scenario) -> None:
     """Let the sentinels learn of the replica from the master alone. Then stop both servers."""
     world = scenario.world

@@ -168,25 +168,26 @@ class Failover:
         on_info(True)
 
     def _select(self) -> None:
-        if self._master.flags & FORCE_FAILOVER and not self._switchover.possible():
-            self._switchover.give_up("it is down")
-            return
-        found = candidates(self._master, self._parameters, self._env.now())
+        master = self._master
+        found = candidates(master, self._parameters, self._env.now())
         best = self._switchover.prefer(found) if self._switchover.possible() else found[0] if found else None
-        if (best is None or self._master_outranks(best)) and deadlocked(self._master, self._resolver):
+        if (best is None or self._master_outranks(best)) and deadlocked(master, self._resolver):
             self._restore_master()
-        elif best is not None:
+            self.abort("-failover-abort-no-good-slave")
+        elif master.flags & FORCE_FAILOVER and not self._switchover.possible():
+            self._switchover.give_up("it is down")
+        elif best is None:
+            if not master.attempts:
+                report_unsynced(master)
+            self.abort("-failover-abort-no-good-slave")
+        else:
             self.choose(best)
-            return
-        elif not self._master.attempts:
-            report_unsynced(self._master)
-        self.abort("-failover-abort-no-good-slave")
 
     def _master_outranks(self, replica: RedisReplica) -> bool:
-        """Return whether a master in SDOWN still responds, and has writes that ``replica`` lacks."""
+        """Return whether the master still responds, and has writes that ``replica`` lacks."""
         master = self._master
         responds = self._env.now() - master.link.last_ok_at <= 5 * self._parameters.ping_period * MILLISECOND
-        return bool(master.flags & S_DOWN) and responds and master.offset > replica.offset
+        return responds and master.offset > replica.offset
 
     def _restore_master(self) -> None:
         master = self._master

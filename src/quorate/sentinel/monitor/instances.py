@@ -315,6 +315,7 @@ class Master(Instance):
         "switched",
         "switched_at",
         "voted_at",
+        "writable_report",
     )
 
     def __init__(self, config: MasterConfig, address: Endpoint, link: "InstanceLink", now: int) -> None:
@@ -333,6 +334,8 @@ class Master(Instance):
         """The last epoch in which this sentinel voted on a failover of this master."""
         self.abstention = (0, "")
         """The last epoch in which this sentinel abstained, and the run id of the candidate that had asked."""
+        self.writable_report = NO_REPORT
+        """The last INFO in which the server had the master role."""
         self.failover_state = NO_FAILOVER
         self.failover_epoch = 0
         """The epoch of the failover that this sentinel leads or stands for."""

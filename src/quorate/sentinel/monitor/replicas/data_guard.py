@@ -55,7 +55,7 @@ def deadlocked(master: Master, resolver: HostResolver) -> bool:
     replicas = [replica for replica in master.replicas.values() if not replica.stranger]
     if not replicas:
         return False  # They may be undiscovered, as after SENTINEL RESET: a master in this state lists none.
-    others = [replica for replica in replicas if not _includes(master.report, replica.report)]
+    others = [replica for replica in replicas if not _supersedes(master, replica)]
     if any(replica.flags & S_DOWN for replica in replicas) or any(map(promotable, others)):
         return False
     if master.report.started_empty and any(one.report.has_keys and not one.restarted_empty for one in others):
@@ -71,10 +71,17 @@ def deadlocked(master: Master, resolver: HostResolver) -> bool:
     )
 
 
-def _includes(info: ParsedInfo, other: ParsedInfo) -> bool:
-    """Return whether the first server has every write that the other one has."""
+def _supersedes(master: Master, replica: RedisReplica) -> bool:
+    """Return whether a master with the replica role has every write that ``replica`` has replicated."""
+    info, other, last = master.report, replica.report, master.writable_report
+    if not info.intact:
+        return False
+    if set(info.histories).isdisjoint(other.histories):
+        # The replica has restarted from a file without a comparable offset. That file cannot be newer than its source.
+        unchanged = (info.runid, info.replid) == (last.runid, last.replid)
+        return unchanged and not other.link_was_up and not would_lose_data(replica, master)
     ends = {info.replid2: info.branched_at - 1, info.replid: info.offset}
-    return info.intact and other.intact and other.replid in info.histories and other.offset <= ends[other.replid]
+    return other.intact and other.offset <= ends.get(other.replid, -1)
 
 
 def report_unsynced(master: Master) -> None:
@@ -140,6 +147,8 @@ class DataGuard:
                 for replica in server.replicas.values():
                     replica.has_lost_data = True
             server.member_report = info
+            if info.role != SLAVE:
+                server.writable_report = info
             server.histories = _extended(server.histories, info)
 
     def _record_replica(self, replica: RedisReplica, info: ParsedInfo) -> None:
