@@ -4,10 +4,17 @@ from contextlib import closing
 from pathlib import Path
 
 from tests.compat.zookeeper.mixed_ensemble import write
-from tests.support.ensembles import OURS, Ensemble
+from tests.support.ensembles import OURS, Ensemble, Member
+from tests.support.processes import wait_until
 from tests.support.zookeeper_trees import assert_equal_trees
 
 WEIGHTS = {"group.1": "1:2:3", "weight.1": "3", "tickTime": "500"}
+
+
+def replace_disk(member: Member) -> None:
+    member.kill()
+    member.wipe()
+    (member.folder / "quorate.watermark").unlink()
 
 
 def test_it_gets_the_data_back_after_its_disk_is_replaced(tmp_path: Path) -> None:
@@ -15,11 +22,23 @@ def test_it_gets_the_data_back_after_its_disk_is_replaced(tmp_path: Path) -> Non
         heavy = ensemble.member(1)
         write(heavy, "/before", 1)
         ensemble.wait_converged()
-        heavy.kill()
-        heavy.wipe()
-        (heavy.folder / "quorate.watermark").unlink()
+        replace_disk(heavy)
         ensemble.start()
         assert "/before/0" in assert_equal_trees(ensemble)
+
+
+def test_it_serves_no_empty_tree_while_the_favourite_is_down(tmp_path: Path) -> None:
+    with Ensemble([OURS] * 3, tmp_path, {**WEIGHTS, "readonlymode.enabled": "true"}) as ensemble:
+        heavy, survivor, favourite = ensemble.members
+        write(heavy, "/before", 1)
+        ensemble.wait_converged()
+        replace_disk(heavy)
+        wait_until(lambda: survivor.mode == favourite.mode == "read-only", 60, "both are in an election")
+        favourite.kill()
+        logged = len(heavy.process.output())
+        heavy.start()
+        assert ensemble.leader() is survivor
+        assert "serving read-only clients" not in heavy.process.output()[logged:]
 
 
 def test_it_starts_a_new_ensemble_without_the_others(tmp_path: Path) -> None:

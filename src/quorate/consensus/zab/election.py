@@ -18,8 +18,8 @@ A member whose disk has lost part of its history (``incomplete``) could form a q
 would discard acknowledged transactions. So it abstains by sending zxid -1, which Apache's servers ignore too. It either
 joins a leader that has a quorum without it, or waits for the votes of all other voters and supports the best one.
 
-Weights can make one member a quorum. After its start it has no connections yet, so it also waits for the voters that
-are not reachable. If it has no history, its disk may have been replaced, so it abstains for up to initLimit.
+Weights can make one member a quorum. After its start it has no connections yet, so it also waits for unreachable voters
+before it elects itself. If it has no history, its disk may have been replaced, so it abstains for up to initLimit.
 
 Only the votes of the active configuration count. The voters of a pending one get all notifications too, because the
 leader needs them to establish its epoch.
@@ -104,6 +104,11 @@ class Election:
     def waiting(self) -> bool:
         """Whether a quorum agrees with our vote, and we are waiting in case a better vote arrives."""
         return self._finalize_at != NEVER
+
+    @property
+    def abstains(self) -> bool:
+        """Whether this member withholds its vote, because it may have lost transactions."""
+        return self.state == State.LOOKING and bool(self._awaited)
 
     def _decides_alone(self) -> bool:
         return len(self.voters) > 1 and self._replica.active.is_quorum([self.sid])
@@ -301,7 +306,8 @@ class Election:
             self._finalize_at = NEVER
             return
         heard = self._received.keys() | {self.sid}
-        if all(sid in heard for sid in self.voters if sid in self._reachable or self._decides_alone()):
+        elects_itself = self.vote.leader == self.sid and self._decides_alone()
+        if all(sid in heard for sid in self.voters if sid in self._reachable or elects_itself):
             self.settle(self.vote)
         elif self._finalize_at == NEVER:
             self._finalize_at = now + FINALIZE_WAIT

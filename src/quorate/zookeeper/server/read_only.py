@@ -74,7 +74,7 @@ class ReadOnlyMode:
         if self.deadline == NEVER or now < self.deadline or replica.events:
             return  # Events must be handled first, by the drain that follows.
         self.deadline = NEVER
-        if replica.incomplete:
+        if replica.incomplete or peer.election.abstains:
             log.warning("there is no quorum, but this member's history is incomplete, so it serves no reads")
             return
         history = replica.history
