@@ -125,6 +125,40 @@ def test_demoted_master_outranks_a_replica_that_restarts_from_its_aof(manual: bo
     scenario.until(lambda: b"later" in world.redis_disks[SECOND_SERVER].data, (5 if manual else 40) * SECOND)
 
 
+def test_master_that_restarted_stale_is_not_restored_over_a_replica_that_it_never_fed() -> None:
+    scenario = filled(1)
+    world = scenario.world
+    send(scenario, FIRST, "SET", "later", 1)
+    scenario.run_for(11 * SECOND)
+    for sid in world.servers:
+        scenario.kill(sid)
+    del world.redis_disks[FIRST].data[b"later"]
+    world.redis_disks[FIRST].position = (scenario.master(1).replid, 50)
+    world.redis_disks[SECOND_SERVER].position = None
+    world.start(FIRST)
+    scenario.run_for(2 * SECOND)
+    send(scenario, FIRST, "REPLICAOF", *world.address(SECOND_SERVER))
+    world.start(SECOND_SERVER)
+    scenario.until(lambda: b"later" in world.redis_disks[FIRST].data)
+
+
+@pytest.mark.parametrize("disconnects", [False, True])
+def test_master_that_gets_its_role_back_during_the_election_stays(disconnects: bool) -> None:
+    scenario = Scenario(replicas=1, writers=0, down_after=2 * SECOND, disk_latency=10 * MILLISECOND)
+    world = scenario.world
+    send(scenario, FIRST, "SET", "ours", 1)
+    scenario.kill(SECOND_SERVER)
+    send(scenario, FIRST, "SET", "later", 1)
+    send(scenario, FIRST, "REPLICAOF", *world.address(SECOND_SERVER))
+    world.start(SECOND_SERVER)
+    scenario.until(lambda: "+try-failover" in events(scenario))
+    send(scenario, FIRST, "REPLICAOF", "NO", "ONE")
+    if disconnects:  # as after the order of another sentinel
+        send(scenario, FIRST, "CLIENT", "KILL", "TYPE", "normal")
+    scenario.run_for(11 * SECOND)
+    assert (world.leader(), world.disagreement()) == (FIRST, "")
+
+
 def rediscover_a_silent_replica(scenario: Scenario) -> None:
     """Let the sentinels learn of the replica from the master alone. Then stop both servers."""
     world = scenario.world

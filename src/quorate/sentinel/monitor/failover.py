@@ -39,8 +39,10 @@ from quorate.sentinel.monitor.instances import (
     S_DOWN,
     SELECT_SLAVE,
     SEND_SLAVEOF_NOONE,
+    SLAVE,
     UPDATE_CONFIG,
     WAIT_PROMOTION,
+    Instance,
     InstanceLink,
     Master,
     RedisReplica,
@@ -162,8 +164,11 @@ class Failover:
         timer = self._state.timer
         waiting = 1  # The extra count prevents completion before all requests are sent.
         master = self._master
-        for server in (*master.replicas.values(), *([master] if self._switchover.possible() else [])):
-            if not server.flags & S_DOWN and self._heartbeat.request_info(server, on_info):
+        servers: list[Instance] = [replica for replica in master.replicas.values() if not replica.flags & S_DOWN]
+        if master.role_reported == SLAVE or self._switchover.possible():
+            servers.append(master)
+        for server in servers:
+            if self._heartbeat.request_info(server, on_info):
                 waiting += 1
         on_info(True)
 
@@ -180,14 +185,24 @@ class Failover:
             if not master.attempts:
                 report_unsynced(master)
             self.abort("-failover-abort-no-good-slave")
+        elif not master.flags & FORCE_FAILOVER and self._master_may_be_restored(best):
+            self.abort("-failover-abort-no-good-slave")
         else:
             self.choose(best)
 
+    def _master_responds(self) -> bool:
+        return self._env.now() - self._master.link.last_ok_at <= 5 * self._parameters.ping_period * MILLISECOND
+
     def _master_outranks(self, replica: RedisReplica) -> bool:
         """Return whether the master still responds, and has writes that ``replica`` lacks."""
+        return self._master_responds() and self._master.offset > replica.offset
+
+    def _master_may_be_restored(self, best: RedisReplica) -> bool:
+        """Return whether another leader may have ended the master's SDOWN. Its order also closes our connection."""
         master = self._master
-        responds = self._env.now() - master.link.last_ok_at <= 5 * self._parameters.ping_period * MILLISECOND
-        return responds and master.offset > replica.offset
+        if master.role_reported == SLAVE:
+            return self._master_outranks(best) and not master.link.connected_since(master.info_at)
+        return self._master_responds() and master.role_reported_at > master.s_down_at
 
     def _restore_master(self) -> None:
         master = self._master

@@ -185,6 +185,7 @@ class RedisReplica(Instance):
         "priority",
         "reconf_sent_at",
         "restarted_empty",
+        "source_replid",
         "stranger",
         "was_master",
         "was_synced",
@@ -217,6 +218,8 @@ class RedisReplica(Instance):
         """True if this process discovered the replica before its sync ended, and has not seen it with the data."""
         self.was_synced = False
         """True if the master has listed the replica with a finished sync before this process saw it with the data."""
+        self.source_replid = ""
+        """The replication id with which the replica was last seen attached to the master."""
         self.stranger = ""
         """The run id of the server at this address if it belongs to another deployment (``data_guard``)."""
         self.was_master = False

@@ -78,8 +78,8 @@ def _supersedes(master: Master, replica: RedisReplica) -> bool:
         return False
     if set(info.histories).isdisjoint(other.histories):
         # The replica has restarted from a file without a comparable offset. That file cannot be newer than its source.
-        unchanged = (info.runid, info.replid) == (last.runid, last.replid)
-        return unchanged and not other.link_was_up and not would_lose_data(replica, master)
+        is_source = info.runid == last.runid and info.replid == last.replid == replica.source_replid
+        return is_source and not other.link_was_up and not would_lose_data(replica, master)
     ends = {info.replid2: info.branched_at - 1, info.replid: info.offset}
     return other.intact and other.offset <= ends.get(other.replid, -1)
 
@@ -162,7 +162,7 @@ class DataGuard:
         if attached or replica.restarted_empty != info.runid:
             replica.restarted_empty = ""
         if attached:
-            replica.has_conflict = False
+            replica.has_conflict, replica.source_replid = False, info.replid
             if info.replid == master.replid:
                 replica.has_lost_data = False
         if attached or same_process or related:
