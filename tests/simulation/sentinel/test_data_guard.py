@@ -125,6 +125,19 @@ def test_demoted_master_outranks_a_replica_that_restarts_from_its_aof(manual: bo
     scenario.until(lambda: b"later" in world.redis_disks[SECOND_SERVER].data, (5 if manual else 40) * SECOND)
 
 
+def test_demoted_master_that_crashes_is_replaced_at_the_first_attempt() -> None:
+    scenario = Scenario(replicas=1, writers=0, down_after=2 * SECOND)
+    send(scenario, FIRST, "SET", "ours", 1)
+    scenario.kill(SECOND_SERVER)
+    send(scenario, FIRST, "SET", "later", 1)
+    send(scenario, FIRST, "REPLICAOF", *scenario.world.address(SECOND_SERVER))
+    scenario.world.start(SECOND_SERVER)
+    scenario.run_for(11 * SECOND)
+    scenario.kill(FIRST)
+    scenario.until_switched(FIRST)
+    assert "-failover-abort-no-good-slave" not in events(scenario)
+
+
 def test_master_that_restarted_stale_is_not_restored_over_a_replica_that_it_never_fed() -> None:
     scenario = filled(1)
     world = scenario.world

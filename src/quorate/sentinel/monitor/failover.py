@@ -201,7 +201,9 @@ class Failover:
         """Return whether another leader may have ended the master's SDOWN. Its order also closes our connection."""
         master = self._master
         if master.role_reported == SLAVE:
-            return self._master_outranks(best) and not master.link.connected_since(master.info_at)
+            since = master.link.ping_since
+            silent = since and self._env.now() - since >= master.config.down_after_ms * MILLISECOND
+            return not silent and self._master_outranks(best) and not master.link.connected_since(master.info_at)
         return self._master_responds() and master.role_reported_at > master.s_down_at
 
     def _restore_master(self) -> None:
