@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable
 
 from quorate.errors import ConfigError
-from quorate.runtime.disk.atomic_write import replace
+from quorate.runtime.disk.atomic_write import replace, sync_rename
 from quorate.runtime.process.worker import Worker
 from quorate.sentinel.config.file import ConfigFile
 
@@ -15,7 +15,7 @@ _log = logging.getLogger(__name__)
 
 
 class StateFile:
-    """Writes the versions of the file in order."""
+    """Writes the versions of the file in order. The constructor makes the loaded version durable."""
 
     def __init__(self, worker: Worker, file: ConfigFile) -> None:
         self._worker = worker
@@ -26,6 +26,10 @@ class StateFile:
         self.failures = 0
         self.seconds = 0.0
         """The total duration of all writes."""
+        try:
+            sync_rename(file.path)
+        except OSError as error:
+            _log.warning("the directory of %s cannot be synced: %s", file.path, (error.strerror or str(error)).lower())
 
     def save(self, done: Callable[[str], None]) -> None:
         """Write the current configuration.

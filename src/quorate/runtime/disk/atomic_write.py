@@ -41,7 +41,12 @@ def replace(path: str, data: bytes, mode: int = 0o644) -> None:
         with contextlib.suppress(OSError):
             os.unlink(new)
         raise
-    folder = os.open(os.path.dirname(path), os.O_RDONLY | os.O_CLOEXEC)
+    sync_rename(path)
+
+
+def sync_rename(path: str) -> None:
+    """Make the last replacement of ``path`` durable, even if its process was killed. Raises OSError."""
+    folder = os.open(os.path.dirname(os.path.realpath(path)), os.O_RDONLY | os.O_CLOEXEC)
     try:
         syscalls.fsync(folder)
     finally:

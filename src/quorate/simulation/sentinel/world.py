@@ -77,6 +77,7 @@ class SentinelIncarnation:
 
     def begin(self) -> None:
         world, config = self.world, self._file.config
+        world.disks[self.sid].files[0].sync("")  # as node/sentinel_state.py does
         world.invariants.started(self.sid, config)
         self.monitor = monitor = _CheckedMonitor(
             self.env,
