@@ -80,11 +80,14 @@ class Nemesis(nemesis.Nemesis):
                     self._send(sid, "REPLICAOF", *world.address(world.leader()))
 
     def demote_apparent_strangers(self) -> None:
-        """Act as the operator of an old master that has restarted and whose replica no sentinel has ever known.
+        """Act as the operator of an old master that has restarted and whose replica is undiscovered.
 
         INFO cannot tell that pair from another deployment's, so docs/sentinel.md leaves the decision to the operator.
+        Only the sentinels that know of the failover count: the others still take that server for the master.
         """
-        world, known = self._world, self._world.invariants.known_replicas
+        world = self._world
+        switched = [sid for sid in world.sentinels if (one := world.monitor(sid)) and one.masters[MASTER].config_epoch]
+        known = world.invariants.known_replicas(switched or world.sentinels)
         unknown = [world.server(sid) for sid in world.servers if f"{address_of(sid)}:{redis.PORT}" not in known]
         followed = [server.master for server in unknown if server is not None and server.link and server.link.up]
         monitors = list(filter(None, map(world.monitor, world.sentinels)))

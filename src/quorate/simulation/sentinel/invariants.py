@@ -4,6 +4,7 @@ Each epoch has at most one leader, one master address and one vote per sentinel.
 it has announced, even after a crash.
 """
 
+from collections.abc import Iterable
 from typing import Protocol
 
 from quorate.sentinel.config.model import SentinelConfig
@@ -47,12 +48,14 @@ class SentinelInvariants:
         self.announced: dict[int, AnnouncedEpochs] = {sid: AnnouncedEpochs() for sid in world.sentinels}
         self.addresses: dict[int, tuple[str, int]] = {}
         """The master's address by config epoch."""
-        self.known_replicas: set[str] = set()
-        """The replicas that any sentinel has known.
+        self.discovered: dict[int, set[str]] = {sid: set() for sid in world.sentinels}
+        """The replicas that each sentinel has known, except those that it lost in a crash before its next save.
 
         A replica that connects after the master's last INFO stays unknown if the master dies. It then keeps following
         the old master, as with Redis Sentinel.
         """
+        self.saved_replicas: dict[int, set[str]] = {sid: set() for sid in world.sentinels}
+        """The value of ``discovered`` at the start of each sentinel's last successful save."""
         self._epochs: dict[Monitor, tuple[int, int]] = {}
         self._checked: dict[Monitor, tuple[object, ...]] = {}
         self._held: dict[int, int] = {}
@@ -60,6 +63,10 @@ class SentinelInvariants:
         self._leaders: dict[int, int] = {}
         self._votes: dict[tuple[int, int], str] = {}
         self._world = world
+
+    def known_replicas(self, sentinels: Iterable[int]) -> set[str]:
+        """Return ``ip:port`` of the replicas that any of ``sentinels`` has discovered."""
+        return {replica for sid in sentinels for replica in self.discovered[sid]}
 
     def started(self, sid: int, config: SentinelConfig) -> None:
         announced, master = self.announced[sid], config.masters[self._world.master_name]
@@ -73,6 +80,7 @@ class SentinelInvariants:
                     f"durability: sentinel {sid} announced {what} {promised}, but restarts with {kept}"
                 )
         announced.unsaved = False
+        self.discovered[sid] = set(self.saved_replicas[sid])
         self._checked.clear()
         # A configuration is lost if its leader died before it saved or announced the failover.
         self._held[sid] = master.config_epoch
@@ -110,7 +118,7 @@ class SentinelInvariants:
                 self._world.report_violation(f"lies: sentinel {sid} accepted the invalid epoch {highest}")
             self._epochs[monitor] = epochs
             self._held[sid] = master.config_epoch
-            self.known_replicas.update(self._world.replicas_of(master))
+            self.discovered[sid].update(self._world.replicas_of(master))
             self._configured(sid, master.config_epoch, (master.current.ip, master.current.port))
 
     def _configured(self, sid: int, epoch: int, address: tuple[str, int]) -> None:

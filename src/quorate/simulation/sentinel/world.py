@@ -106,10 +106,14 @@ class SentinelIncarnation:
     def _save(self, done: Callable[[str], None]) -> None:
         text = self._file.render(self._file.config).encode()
         steps: list[Operation] = [Remove(_NEW), Write(_NEW, 0, [text]), Sync(_NEW), Rename(_NEW, _FILE), Sync("")]
+        invariants = self.world.invariants
+        replicas = set(invariants.discovered[self.sid])
 
         def saved(error: StorageError | None) -> None:
-            if error is not None:
-                self.world.invariants.announced[self.sid].unsaved = True
+            if error is None:
+                invariants.saved_replicas[self.sid] = replicas
+            else:
+                invariants.announced[self.sid].unsaved = True
                 self.world.stopped(self, str(error))
             done("" if error is None else str(error))
 
@@ -273,7 +277,7 @@ class World(Cluster[SentinelIncarnation | ServerIncarnation, Volumes]):
         leader = self.leader()
         # Without a failover, the master eventually reports all its replicas.
         known = (
-            self.invariants.known_replicas
+            self.invariants.known_replicas(self.sentinels)
             if len(self.invariants.addresses) > 1
             else {f"{address_of(sid)}:{redis.PORT}" for sid in self.servers}
         )
