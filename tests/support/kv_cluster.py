@@ -9,6 +9,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from types import TracebackType
 from typing import Any
@@ -184,9 +185,17 @@ class KvCluster:
         return AsyncClient(self.addresses, timeout=timeout, tls=None if self.tls is None else self.tls[1])
 
     def wait(self) -> None:
-        """Wait until the cluster serves reads."""
+        """Wait until the cluster serves reads, which needs only a quorum, and until every running member listens."""
         with self.client() as client:
             client.get("nothing")
+        for sid in self.processes:
+            wait_until(partial(self._listens, sid), TIMEOUT_S, f"member {sid} listens")
+
+    def _listens(self, sid: int) -> bool:
+        """Return whether the HTTP port is open. A member opens it after its peer and client ports."""
+        assert self.processes[sid].poll() is None, f"member {sid} has exited:\n{self.log(sid)}"
+        with socket.socket() as probe:
+            return probe.connect_ex((self.host(sid), self.ports[sid][2])) == 0
 
     def status(self, sid: int) -> dict[str, Any] | None:
         """Return the status of the member's first group, or None if the member does not respond."""
