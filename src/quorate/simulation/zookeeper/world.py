@@ -7,6 +7,7 @@ through which the production driver acts.
 import logging
 import re
 from collections import deque
+from operator import attrgetter
 from typing import Any, Final, Protocol, cast
 
 from quorate.consensus.watermark import Watermark
@@ -177,8 +178,11 @@ class _Patchable:
 
     def __getattr__(self, name: str) -> object:
         value = getattr(self._replaced, name)
+        # This fallback is slow, so it runs once per name.
         if getattr(value, "__self__", None) is self._replaced:
-            setattr(self, name, value)  # A method does not change, and this fallback is slow.
+            setattr(self, name, value)
+        else:
+            setattr(_Patchable, name, property(attrgetter(f"_replaced.{name}")))
         return value
 
 
