@@ -3,6 +3,9 @@
 Each link has a negative number, which is its channel in the core. A link encodes and decodes packets. After a SNAP
 packet it streams the snapshot as fast as the learner reads it, and queues later packets behind the stream.
 
+The snapshot is fuzzy. Apache's learners store and serve their tree as it is at NEWLEADER, so that packet goes after
+everything that was committed during the stream (LearnerHandler.run).
+
 With quorum SASL, the learner logs in first. The link is reported to the member only after the login.
 """
 
@@ -15,7 +18,7 @@ from quorate.common.environment import MILLISECOND, Connection, Environment, Tim
 from quorate.consensus.zab.configuration import Address
 from quorate.consensus.zab.limits import IDENTIFIED_MAX, UNIDENTIFIED_MAX, ConnectionLimiter
 from quorate.consensus.zab.listeners import Listeners
-from quorate.consensus.zab.messages import Message, Packet, Snap, without_covered
+from quorate.consensus.zab.messages import Activate, Message, NewLeader, Packet, Proposals, Snap, without_covered
 from quorate.consensus.zab.quorum_auth import IncomingLogin, OutgoingLogin, QuorumSasl
 from quorate.consensus.zab.wire import SNAPSHOT_SIGNATURE, PacketDecoder, SnapshotParser, encode, packet_count
 from quorate.errors import RemoteProtocolError
@@ -134,6 +137,7 @@ class QuorumLink:
         "_limiter",
         "_links",
         "_login",
+        "_new_leader",
         "_stream",
         "_timer",
         "_waiting",
@@ -163,6 +167,8 @@ class QuorumLink:
         self._waiting: deque[bytes] = deque()
         """The packets that are queued behind the snapshot stream."""
         self._waiting_bytes = 0
+        self._new_leader = b""
+        """The encoded NEWLEADER, while it waits for the end of the stream."""
         self.number = 0
         self.address = ("", 0)
         self.established_ms = 0
@@ -269,6 +275,9 @@ class QuorumLink:
     def send(self, messages: list[Message]) -> None:
         connection = self._connection
         assert connection is not None
+        if self._stream is not None:
+            self._queue(messages)
+            return
         if len(messages) == 1 and type(messages[0]) is not Snap:
             self.packets_sent += packet_count(messages[0])
             self._write(encode(messages[0]))
@@ -282,11 +291,24 @@ class QuorumLink:
                 log.info("sending a snapshot as of %#x to %s:%d", message.zxid, *connection.peer)
                 connection.write(encode(message))
                 self._links.env.call_soon(self._pump)
-                self.send(without_covered(messages[index + 1 :], message.zxid))
+                self._queue(without_covered(messages[index + 1 :], message.zxid))
                 return
             parts.append(encode(message))
         if parts:
             self._write(b"".join(parts))
+
+    def _queue(self, messages: list[Message]) -> None:
+        """Queue packets behind the snapshot. A reconfig outdates the list in NEWLEADER, so the learner starts again."""
+        for message in messages:
+            if self._new_leader and _is_reconfig(message):
+                log.info("a reconfig interrupts the snapshot for %s:%d", *self.address)
+                self.abort()
+                return
+            self.packets_sent += packet_count(message)
+            if isinstance(message, NewLeader):
+                self._new_leader = encode(message)
+            else:
+                self._write(encode(message))
 
     def _write(self, data: bytes) -> None:
         connection = self._connection
@@ -311,7 +333,8 @@ class QuorumLink:
             if chunk is None:
                 self._stream = None
                 connection.write(SNAPSHOT_SIGNATURE)
-                connection.write(b"".join(self._waiting))
+                connection.write(b"".join([*self._waiting, self._new_leader]))
+                self._new_leader = b""
                 self._waiting.clear()
                 self._waiting_bytes = 0
                 return
@@ -340,3 +363,9 @@ class QuorumLink:
             self._links.events.link_closed(self.number, reason)
         elif self._dial and self._dial == self._links.dials:
             self._links.events.dial_failed(reason)
+
+
+def _is_reconfig(message: Message) -> bool:
+    if isinstance(message, Proposals):
+        return any(entry.config is not None for entry in message.entries)
+    return isinstance(message, Activate)

@@ -2,10 +2,23 @@
 
 from collections.abc import Iterator
 
+import pytest
 from tests.support.clock import Clock
 from tests.support.fake_connection import Line
 
-from quorate.consensus.zab.messages import REQUEST, Commits, FollowerInfo, Packet, Proposals, Service, Snap, ZabEntry
+from quorate.consensus.zab.messages import (
+    REQUEST,
+    Activate,
+    Commits,
+    FollowerInfo,
+    Message,
+    NewLeader,
+    Packet,
+    Proposals,
+    Service,
+    Snap,
+    ZabEntry,
+)
 from quorate.consensus.zab.quorum_links import PARTIAL_BYTES_MAX, QuorumLink, QuorumLinks
 from quorate.consensus.zab.wire import SNAPSHOT_SIGNATURE, SnapshotParser, encode
 
@@ -92,3 +105,25 @@ def test_snapshot_that_is_newer_than_planned_replaces_the_transactions_in_it() -
     link.send([Snap(4), Proposals(entries), Commits(5, 6)])
     member.clock.go()
     assert line.take() == encode(Snap(6)) + b"tree" + SNAPSHOT_SIGNATURE + encode(Proposals(entries[2:]))
+
+
+def test_newleader_follows_the_commits_that_a_fuzzy_snapshot_may_contain() -> None:
+    member = Member()
+    line, link = member.call()
+    during: list[Message] = [Proposals([ZabEntry(7, b"txn")]), Commits(7, 7)]
+    link.send([Snap(6), NewLeader(0)])
+    for message in during:
+        link.send([message])
+    member.clock.go()
+    assert line.take().partition(SNAPSHOT_SIGNATURE)[2] == b"".join(map(encode, [*during, NewLeader(0)]))
+
+
+@pytest.mark.parametrize("observer", [False, True])
+def test_reconfig_during_a_snapshot_closes_the_link(observer: bool) -> None:
+    line, link = Member().call()
+    earlier, later = ZabEntry(7, b"txn"), ZabEntry(8, b"txn")
+    earlier.config = later.config = b"members"
+    link.send([Snap(6), Proposals([earlier]), NewLeader(0)])
+    assert line.is_open()
+    link.send([Activate(8, 1, later) if observer else Proposals([later])])
+    assert not line.is_open()
