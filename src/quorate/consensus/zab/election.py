@@ -320,7 +320,9 @@ class Election:
         """Send our state, vote and active configuration to another member."""
         replica = self._replica
         if sid != self.sid:
-            replica.outbox.send(sid, Notification(self.state, self.vote, self.round, config=replica.active.text))
+            # A LOOKING Apache server repeats its vote only after a silence, or in reply to an older round.
+            clock = 0 if self.abstains and sid in self._awaited else self.round
+            replica.outbox.send(sid, Notification(self.state, self.vote, clock, config=replica.active.text))
 
     def state_summary(self, now: int) -> Hashable:
         settled = self.round, self.state, self.vote, self.decided, tuple(sorted(self._reachable))

@@ -292,6 +292,19 @@ def test_an_incomplete_member_forms_no_quorum_with_one_that_lags(left: int) -> N
     assert ensemble.leader().sid == 3
 
 
+def test_an_abstention_has_an_old_round_until_the_voter_has_replied() -> None:
+    """A LOOKING Apache server replies only to an older round, and always does."""
+    solo = Solo(1, voters=(1, 2, 3))
+    election = solo.peer.election
+    election.incomplete = True
+    election.start_round(0, 0, 0)
+    solo.look(2, Vote(2, zxid(1, 1), 1))
+    solo.sent.clear()
+    election.tick(RESEND_MIN)
+    solo.look(4, Vote(NO_VOTE, NO_VOTE, NO_VOTE))
+    assert [notified(solo, sid)[-1].round for sid in (2, 3, 4)] == [election.round, 0, election.round]
+
+
 def test_an_incomplete_member_does_not_lead_by_an_epoch_whose_history_it_lost() -> None:
     ensemble = after_a_loss(7, 3, damaged=2)
     ensemble.stores[2].accepted_epoch = ensemble.stores[2].current_epoch = 2
