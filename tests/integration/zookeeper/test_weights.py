@@ -1,5 +1,6 @@
 """A member whose weight makes it a quorum alone, in real processes."""
 
+import shutil
 from contextlib import closing
 from pathlib import Path
 
@@ -45,3 +46,21 @@ def test_it_starts_a_new_ensemble_without_the_others(tmp_path: Path) -> None:
     with closing(Ensemble([OURS] * 3, tmp_path, WEIGHTS)) as ensemble:
         ensemble.member(1).start()
         assert ensemble.leader().sid == 1
+
+
+def test_the_only_voter_needs_a_copy_after_it_has_lost_its_history(tmp_path: Path) -> None:
+    with Ensemble([OURS] * 3, tmp_path, {**WEIGHTS, "weight.2": "0", "weight.3": "0"}) as ensemble:
+        voter, source, _ = ensemble.members
+        write(voter, "/before", 1)
+        ensemble.wait_converged()
+        source.stop()
+        voter.kill()
+        voter.wipe()
+        for attempt in (1, 2):
+            voter.start()
+            wait_until(lambda: not voter.process.alive or bool(voter.mode), 60, "the voter exits or serves")
+            assert voter.process.output().count("is the only voter") == attempt
+        replace_disk(voter)
+        shutil.copytree(source.folder / "version-2", voter.folder / "version-2")
+        ensemble.start()
+        assert "/before/0" in assert_equal_trees(ensemble)

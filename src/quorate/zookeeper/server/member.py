@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 
 from quorate.common.disk import Done
 from quorate.common.environment import MILLISECOND, Environment
+from quorate.consensus import watermark
 from quorate.consensus.batching import Batching
 from quorate.consensus.contract import NEVER
 from quorate.consensus.driver import Driver
@@ -183,6 +184,7 @@ class ZooKeeperMember(Driver):
                 config.commit_log_count,
             )
             if recovered.incomplete:
+                _check_repairable(config)
                 self.peer.replica.mark_incomplete()
         self.election_links = ElectionLinks(
             self._ports.members,
@@ -656,3 +658,12 @@ class ZooKeeperMember(Driver):
         self.server.stats.snap_count += 1
         tree: DataTree = self.server.tree
         return tree.last_zxid, snapshot_stream(tree)
+
+
+def _check_repairable(config: MemberConfig) -> None:
+    """Raise StorageError if a member with an incomplete history would lead, and replace the other members' data."""
+    if config.ensemble.voters == (config.my_id,) and len(config.ensemble.servers) > 1:
+        raise StorageError(
+            f"{config.data_dir}: the history is incomplete, and no leader can repair it because this member is the only"
+            f" voter. Copy version-2 from the member with the highest zxid, and remove {watermark.FILE}"
+        )
