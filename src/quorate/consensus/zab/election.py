@@ -37,6 +37,12 @@ FINALIZE_WAIT = 200 * MILLISECOND
 RESEND_MIN = 200 * MILLISECOND
 RESEND_MAX = 2_000 * MILLISECOND
 """The maximum resend interval. Apache's is a minute, which delays an election that long when a vote is lost."""
+_BURST, _BURST_PERIOD = 4, 40
+"""A member that cannot elect sends a silent voter only the first 4 of every 40 resends at RESEND_MAX.
+
+Apache dials its peers again only in a new round, or after a silence of up to a minute. Such a member starts no round
+for it, so its regular votes would keep a quorum of Apache's servers apart.
+"""
 
 NO_VOTE = -(1 << 63)
 """The leader, zxid and epoch in an observer's vote, which proposes no member."""
@@ -90,6 +96,8 @@ class Election:
         self._finalize_at = NEVER
         self._resend_at = NEVER
         self._resend_wait = RESEND_MIN
+        self._silence: dict[int, int] = {}
+        """The resend intervals since each voter was last heard, modulo _BURST_PERIOD."""
 
     @property
     def voters(self) -> tuple[int, ...]:
@@ -132,6 +140,7 @@ class Election:
         self.vote = Vote(self.sid, _ABSTENTION, current_epoch) if self._awaited else self._own
         self._received = {}
         self._settled = {}
+        self._silence = {}
         self._resend_wait = RESEND_MIN
         self._resend_at = now + self._resend_wait
         self._finalize_at = NEVER
@@ -162,6 +171,7 @@ class Election:
         self._reachable = sids
         if self.state == State.LOOKING:
             for sid in sorted(appeared):
+                self._silence.pop(sid, None)
                 self.notify(sid)
             self._consider(now)
 
@@ -176,7 +186,17 @@ class Election:
         elif now >= self._resend_at:
             self._resend_wait = min(self._resend_wait * 2, RESEND_MAX)
             self._resend_at = now + self._resend_wait
+            self._resend()
+
+    def _resend(self) -> None:
+        if self._resend_wait < RESEND_MAX or (self.votes and not self.abstains):
             self._broadcast()
+            return
+        for sid in (*self.voters, *self._joining()):
+            silence = self._silence.get(sid, 0)
+            self._silence[sid] = (silence + 1) % _BURST_PERIOD
+            if silence < _BURST:
+                self.notify(sid)
 
     def deadline(self) -> int:
         return min(
@@ -184,6 +204,10 @@ class Election:
         )
 
     def receive(self, now: int, sender: int, notification: Notification) -> None:
+        if notification.state == State.LOOKING:
+            self._silence.pop(sender, None)
+        else:
+            self._silence.clear()  # the others may have settled too, which they report only in a reply
         if self.state == State.LOOKING and self._names_weightless_leader(notification):
             if sender != notification.vote.leader:
                 self.notify(notification.vote.leader)  # broadcasts omit it, and we need its reply
@@ -333,4 +357,5 @@ class Election:
             for known in (self._received, self._settled)
         ]
         times = until(self._finalize_at, now), until(self._resend_at, now), self._resend_wait
-        return settled, self._own, *ballots, times, tuple(sorted(self._awaited)), until(self._abstain_until, now)
+        waits = tuple(sorted(self._awaited)), until(self._abstain_until, now), tuple(sorted(self._silence.items()))
+        return settled, self._own, *ballots, times, waits
