@@ -6,7 +6,7 @@ from pathlib import Path
 
 from tests.compat.zookeeper.mixed_ensemble import write
 from tests.support.ensembles import OURS, Ensemble, Member
-from tests.support.processes import wait_until
+from tests.support.processes import free_ports, wait_until
 from tests.support.zookeeper_trees import assert_equal_trees
 
 WEIGHTS = {"group.1": "1:2:3", "weight.1": "3", "tickTime": "500"}
@@ -64,3 +64,15 @@ def test_the_only_voter_needs_a_copy_after_it_has_lost_its_history(tmp_path: Pat
         shutil.copytree(source.folder / "version-2", voter.folder / "version-2")
         ensemble.start()
         assert "/before/0" in assert_equal_trees(ensemble)
+
+
+def test_the_only_listed_member_does_not_lead_after_it_has_lost_its_history(tmp_path: Path) -> None:
+    """Members that a reconfig has removed still follow it."""
+    line = "127.0.0.1:{}:{}".format(*free_ports(2))
+    with Ensemble([OURS], tmp_path, {"server.1": line, "standaloneEnabled": "false", "reconfigEnabled": "true"}) as one:
+        voter = one.leader()
+        voter.stop()
+        voter.wipe()
+        voter.start()
+        wait_until(lambda: not voter.process.alive or bool(voter.mode), 60, "the voter exits or serves")
+        assert "is the only voter" in voter.process.output()

@@ -662,8 +662,9 @@ class ZooKeeperMember(Driver):
 
 def _check_repairable(config: MemberConfig) -> None:
     """Raise StorageError if a member with an incomplete history would lead, and replace the other members' data."""
-    if config.ensemble.voters == (config.my_id,) and len(config.ensemble.servers) > 1:
+    has_learners = len(config.ensemble.servers) > 1 or config.reconfig_enabled  # a removed member still follows
+    if config.ensemble.voters == (config.my_id,) and has_learners:
         raise StorageError(
             f"{config.data_dir}: the history is incomplete, and no leader can repair it because this member is the only"
-            f" voter. Copy version-2 from the member with the highest zxid, and remove {watermark.FILE}"
+            f" voter. Copy version-2 from the member with the highest zxid, if there is one. Then remove {watermark.FILE}"
         )
