@@ -9,7 +9,7 @@ import asyncio
 import time
 
 from quorate.cli import connection, output
-from quorate.consensus.zab.configuration import Address, Configuration, ServerSpec, parse_server
+from quorate.consensus.zab.configuration import Address, Configuration, PeerType, ServerSpec, parse_server
 from quorate.errors import UsageError
 from quorate.inspection.errors import InspectionError, UnreachableError
 from quorate.inspection.zookeeper import ZooKeeperClient
@@ -65,8 +65,10 @@ async def _change(
         raise UsageError(
             "the ensemble has groups, so it needs a complete new list: use `reconfig -members` in zkCli.sh"
         )
-    if joining is not None and before.server(joining.id) is None:
-        await _require_following(client, joining, before)
+    if joining is not None:
+        listed = before.server(joining.id)
+        if listed is None or (listed.id not in before.voters and joining.peer_type == PeerType.PARTICIPANT):
+            await _require_following(client, listed or joining, before)
     try:
         return await client.reconfig(
             joining=[] if joining is None else [f"server.{joining.id}={joining}"],
@@ -89,8 +91,11 @@ async def _require_following(client: ZooKeeperClient, joining: ServerSpec, confi
     try:
         async with client.at(str(address)) as newcomer:
             theirs = await newcomer.configuration()
+            owner = newcomer.session_id >> 56  # a session id starts with the low byte of its server's id
     except InspectionError as error:
         raise InspectionError(f"member {joining.id} must be running before it is added: {error}") from None
+    if (owner - joining.id) % 256:
+        raise InspectionError(f"the server at {address} is not member {joining.id}; check its myid and --client")
     if theirs.lines() != configuration.lines():
         raise InspectionError(f"the server at {address} has {theirs}, expected this ensemble's {configuration}")
 

@@ -136,6 +136,11 @@ class ZooKeeperClient:
                     await client.changed.wait()
         env.close()
 
+    @property
+    def session_id(self) -> int:
+        """The id of the session, or 0 before the first request."""
+        return 0 if self._session is None else self._session[1].session.id
+
     def _start(self) -> _Client:
         if self._session is None:
             env = AsyncioEnvironment(asyncio.get_running_loop()).secured(None, self._tls)

@@ -48,6 +48,7 @@ def test_members_are_added_replaced_and_removed(tmp_path: Path, kind: str) -> No
         assert types(quorate.json("member", "list")) == {1: "participant", 2: "participant"}
         assert "requires the super user" in quorate.error("member", "add", *addresses(three))
         assert "member 4 must be running" in quorate.error("member", "add", *addresses(four), *SUPER)
+        assert "is not member 4" in quorate.error("member", "add", *addresses(four)[:-1], one.address, *SUPER)
         assert "is invalid" in quorate.error("member", "remove", "2", *SUPER)
         for _ in range(2):
             assert list(types(quorate.json("member", "add", *addresses(three), *SUPER))) == [1, 2, 3]
@@ -63,6 +64,8 @@ def test_members_are_added_replaced_and_removed(tmp_path: Path, kind: str) -> No
             member.wait_serving()
         assert types(quorate.json("member", "add", *addresses(leader), "--observer", *SUPER))[leader.sid] == "observer"
         wait_until(lambda: leader.mode == "observer", 60, "the old leader observes")
+        leader.kill()
+        assert "must be running" in quorate.error("member", "add", *addresses(leader), *SUPER)
         assert list(types(quorate.json("member", "remove", str(leader.sid), *SUPER))) == [3 - leader.sid, 3, 4]
 
 
