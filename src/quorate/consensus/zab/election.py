@@ -21,6 +21,10 @@ joins a leader that has a quorum without it, or waits for the votes of all other
 Weights can make one member a quorum. After its start it has no connections yet, so it also waits for unreachable voters
 before it elects itself. If it has no history, its disk may have been replaced, so it abstains for up to initLimit.
 
+Apache dials its peers again only in a new round, or after a silence, which our resends prevent. A participant that
+abstains or has weight 0 starts no round for it, and would keep a quorum of Apache's servers apart. So it sends a prompt
+every PROMPT_INTERVAL: a vote of the next round that is worse than any real one. Quorate's members ignore it.
+
 Only the votes of the active configuration count. The voters of a pending one get all notifications too, because the
 leader needs them to establish its epoch.
 """
@@ -37,17 +41,14 @@ FINALIZE_WAIT = 200 * MILLISECOND
 RESEND_MIN = 200 * MILLISECOND
 RESEND_MAX = 2_000 * MILLISECOND
 """The maximum resend interval. Apache's is a minute, which delays an election that long when a vote is lost."""
-_BURST, _BURST_PERIOD = 4, 40
-"""A member that cannot elect sends a silent voter only the first 4 of every 40 resends at RESEND_MAX.
-
-Apache dials its peers again only in a new round, or after a silence of up to a minute. Such a member starts no round
-for it, so its regular votes would keep a quorum of Apache's servers apart.
-"""
+PROMPT_INTERVAL = 10_000 * MILLISECOND
 
 NO_VOTE = -(1 << 63)
 """The leader, zxid and epoch in an observer's vote, which proposes no member."""
 _ABSTENTION = -1
 """The zxid in the vote of a member that abstains."""
+_PROMPT = -2
+"""The zxid in a prompt. No member proposes it, so the vote counts for nobody."""
 
 
 class _Ballot:
@@ -96,8 +97,7 @@ class Election:
         self._finalize_at = NEVER
         self._resend_at = NEVER
         self._resend_wait = RESEND_MIN
-        self._silence: dict[int, int] = {}
-        """The resend intervals since each voter was last heard, modulo _BURST_PERIOD."""
+        self._prompt_at = NEVER
 
     @property
     def voters(self) -> tuple[int, ...]:
@@ -140,7 +140,8 @@ class Election:
         self.vote = Vote(self.sid, _ABSTENTION, current_epoch) if self._awaited else self._own
         self._received = {}
         self._settled = {}
-        self._silence = {}
+        weightless = not self.votes and self._replica.active.server(self.sid) in self._replica.active.participants
+        self._prompt_at = now + PROMPT_INTERVAL if self._awaited or weightless else NEVER
         self._resend_wait = RESEND_MIN
         self._resend_at = now + self._resend_wait
         self._finalize_at = NEVER
@@ -171,7 +172,6 @@ class Election:
         self._reachable = sids
         if self.state == State.LOOKING:
             for sid in sorted(appeared):
-                self._silence.pop(sid, None)
                 self.notify(sid)
             self._consider(now)
 
@@ -186,17 +186,17 @@ class Election:
         elif now >= self._resend_at:
             self._resend_wait = min(self._resend_wait * 2, RESEND_MAX)
             self._resend_at = now + self._resend_wait
-            self._resend()
-
-    def _resend(self) -> None:
-        if self._resend_wait < RESEND_MAX or (self.votes and not self.abstains):
             self._broadcast()
-            return
-        for sid in (*self.voters, *self._joining()):
-            silence = self._silence.get(sid, 0)
-            self._silence[sid] = (silence + 1) % _BURST_PERIOD
-            if silence < _BURST:
-                self.notify(sid)
+            if self._prompt_at != NEVER and now >= self._prompt_at:
+                self._prompt(now)
+
+    def _prompt(self, now: int) -> None:
+        self._prompt_at = now + PROMPT_INTERVAL
+        replica = self._replica
+        for sid in self.voters:
+            if sid != self.sid:
+                vote = Vote(sid, _PROMPT, 0)
+                replica.outbox.send(sid, Notification(State.LOOKING, vote, self.round + 1, config=replica.active.text))
 
     def deadline(self) -> int:
         return min(
@@ -204,10 +204,8 @@ class Election:
         )
 
     def receive(self, now: int, sender: int, notification: Notification) -> None:
-        if notification.state == State.LOOKING:
-            self._silence.pop(sender, None)
-        else:
-            self._silence.clear()  # the others may have settled too, which they report only in a reply
+        if notification.vote.zxid == _PROMPT:
+            return
         if self.state == State.LOOKING and self._names_weightless_leader(notification):
             if sender != notification.vote.leader:
                 self.notify(notification.vote.leader)  # broadcasts omit it, and we need its reply
@@ -277,7 +275,7 @@ class Election:
             self._end_abstention(now)
 
     def _end_abstention(self, now: int) -> None:
-        self._awaited, self._abstain_until = set(), NEVER
+        self._awaited, self._abstain_until, self._prompt_at = set(), NEVER, NEVER
         self._received = {}
         self._propose(now, self._own)
 
@@ -356,6 +354,10 @@ class Election:
             tuple([(sid, b.vote, b.round, b.state, b.version) for sid, b in sorted(known.items())])
             for known in (self._received, self._settled)
         ]
-        times = until(self._finalize_at, now), until(self._resend_at, now), self._resend_wait
-        waits = tuple(sorted(self._awaited)), until(self._abstain_until, now), tuple(sorted(self._silence.items()))
-        return settled, self._own, *ballots, times, waits
+        times = (
+            until(self._finalize_at, now),
+            until(self._resend_at, now),
+            self._resend_wait,
+            until(self._prompt_at, now),
+        )
+        return settled, self._own, *ballots, times, tuple(sorted(self._awaited)), until(self._abstain_until, now)

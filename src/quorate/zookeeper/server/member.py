@@ -666,5 +666,5 @@ def _check_repairable(config: MemberConfig) -> None:
     if config.ensemble.voters == (config.my_id,) and has_learners:
         raise StorageError(
             f"{config.data_dir}: the history is incomplete, and no leader can repair it because this member is the only"
-            f" voter. Copy version-2 from the member with the highest zxid, if there is one. Then remove {watermark.FILE}"
+            f" voter. Copy version-2 from the member with the highest zxid, if any. Then remove {watermark.FILE}"
         )

@@ -1,12 +1,10 @@
 """The rules of fast leader election."""
 
-from itertools import pairwise
-
 import pytest
 from tests.unit.consensus.zab.harness import Ensemble, Solo, entries, zxid
 
 from quorate.common.environment import MILLISECOND
-from quorate.consensus.zab.election import FINALIZE_WAIT, NO_VOTE, RESEND_MAX, RESEND_MIN
+from quorate.consensus.zab.election import FINALIZE_WAIT, NO_VOTE, RESEND_MIN
 from quorate.consensus.zab.messages import Notification, State, Vote
 
 SECOND = 1000 * MILLISECOND
@@ -307,22 +305,21 @@ def test_an_abstention_has_an_old_round_until_the_voter_has_replied() -> None:
     assert [notified(solo, sid)[-1].round for sid in (2, 3, 4)] == [election.round, 0, election.round]
 
 
-@pytest.mark.parametrize("sid", [1, 6], ids=["abstaining", "without a vote"])
-def test_a_member_that_cannot_elect_leaves_silent_voters_a_minute(sid: int) -> None:
-    """Apache dials its peers again only after a silence, which grows to a minute."""
-    solo = Solo(sid, voters=(1, 2, 3, 4, 5))
+def test_an_abstaining_member_prompts_a_new_round_that_only_apache_enters() -> None:
+    """Apache dials its peers again only in a new round, or after a silence that our resends prevent."""
+    solo = Solo(1, voters=(1, 2, 3))
     election = solo.peer.election
     election.incomplete = True
     election.start_round(0, 0, 0)
-    polled = []
-    while (now := election.deadline()) < 120 * SECOND:
-        solo.tick(now - solo.now)
-        if notified(solo, 2):
-            polled.append(now)
-    assert max(later - earlier for earlier, later in pairwise(polled)) > 60 * SECOND
-    solo.receive(3, Notification(State.FOLLOWING, Vote(2, zxid(1, 1), 1), 1))
-    solo.tick(RESEND_MAX)
-    assert notified(solo, 2), "there is a leader to join"
+    while election.deadline() < 25 * SECOND:
+        election.tick(election.deadline())
+    solo.tick(0)
+    prompts = [message for message in notified(solo, 2) if message.round > election.round]
+    assert [prompt.vote for prompt in prompts] == [Vote(2, -2, 0)] * 2
+    voter = Solo(2, voters=(1, 2, 3))
+    before = voter.peer.election.state_summary(0)
+    voter.receive(1, prompts[0])
+    assert voter.peer.election.state_summary(0) == before
 
 
 def test_an_incomplete_member_does_not_lead_by_an_epoch_whose_history_it_lost() -> None:
