@@ -18,7 +18,7 @@ from quorate.sentinel.monitor.strict.in_sync_set import REPLICAS_MAX, InSyncSet,
 from quorate.sentinel.monitor.strict.servers import Servers
 from quorate.sentinel.monitor.strict.session import Session
 from quorate.sentinel.monitor.switchover import PAUSE_MAX_MS
-from quorate.sentinel.protocol.info_parser import ParsedInfo
+from quorate.sentinel.protocol.info_parser import NO_OFFSET, ParsedInfo
 from quorate.sentinel.protocol.rdb_versions import can_load_rdb
 
 log = getLogger(__name__)
@@ -519,7 +519,9 @@ class Leader:
         """Take the next step toward a set that has only a master. Its replicas lose their links, and join later."""
         address = session.instance.address
         if session.last_order is orders.REFUSE_REPLICAS:
-            self._succeed(SetMember(session.info.runid, address.host, address.port), (), session.info.offset)
+            # A replica without a position in any stream may begin its own at offset 0.
+            floor = 0 if session.info.offset == NO_OFFSET else session.info.offset
+            self._succeed(SetMember(session.info.runid, address.host, address.port), (), floor)
         else:
             session.configure(orders.REFUSE_REPLICAS)
 
