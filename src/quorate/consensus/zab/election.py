@@ -48,7 +48,7 @@ NO_VOTE = -(1 << 63)
 _ABSTENTION = -1
 """The zxid in the vote of a member that abstains."""
 _PROMPT = -2
-"""The zxid in a prompt. No member proposes it, so the vote counts for nobody."""
+"""The zxid in a prompt. No member proposes it, so the vote is part of no quorum."""
 
 
 class _Ballot:
