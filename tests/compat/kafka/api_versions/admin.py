@@ -155,6 +155,12 @@ def list_config_resources(session: Session) -> None:
     configs = [{"name": "interval.ms", "value": "60000"}]
     session.call(Api.INCREMENTAL_ALTER_CONFIGS, 1, **_resource(CLIENT_METRICS, session.name, configs=configs))
     _wait_for_config(session, CLIENT_METRICS, session.name, "interval.ms", "60000")
+
+    def is_listed(response: Message) -> bool:
+        return any(row["resource_name"] == session.name for row in response["config_resources"])
+
+    # Apache may describe a subscription before it lists it.
+    session.poll(session.api, session.version, is_listed, session.port, resource_types=[])
     for types in ([], [TOPIC, BROKER]):
         response = session.success(resource_types=types)
         own = (session.name, "events", "1", "2")
