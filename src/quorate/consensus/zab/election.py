@@ -93,6 +93,8 @@ class Election:
         self._own = self.vote
         self._received: dict[int, _Ballot] = {}
         self._settled: dict[int, _Ballot] = {}
+        self._unanswered: set[int] = set()
+        """The members without a vote that get their reply with our next broadcast, or when the election ends."""
         self._reachable: frozenset[int] = frozenset()
         self._finalize_at = NEVER
         self._resend_at = NEVER
@@ -161,7 +163,7 @@ class Election:
         self.vote = vote
         self.decided = vote
         self._finalize_at = self._resend_at = self._abstain_until = NEVER
-        for sid in self._joining():
+        for sid in sorted({*self._joining(), *self._unanswered}):
             self.notify(sid)
 
     # ---- events
@@ -212,9 +214,7 @@ class Election:
             self._receive_settled(sender, notification)
             return
         if sender not in self.voters:
-            # Two members without a vote must not reply to each other without end.
-            if (self.votes or self.state == State.FOLLOWING) and notification.state == State.LOOKING:
-                self.notify(sender)
+            self._receive_from_nonvoter(sender, notification)
             return
         if self.state != State.LOOKING:
             if notification.state == State.LOOKING:
@@ -226,6 +226,15 @@ class Election:
             self._receive_looking(now, sender, notification)
         elif notification.state in (State.FOLLOWING, State.LEADING):
             self._receive_settled(sender, notification)
+
+    def _receive_from_nonvoter(self, sender: int, notification: Notification) -> None:
+        # Two members without a vote must not reply to each other without end.
+        if notification.state != State.LOOKING or not (self.votes or self.state == State.FOLLOWING):
+            return
+        if self.state == State.LOOKING and notification.round > self.round:
+            self._unanswered.add(sender)  # Apache answers an older round at once, which would be a busy loop
+        else:
+            self.notify(sender)
 
     def _names_weightless_leader(self, notification: Notification) -> bool:
         """Return whether the sender has a leader of weight 0. Apache's leader stays if a reconfig takes its weight."""
@@ -335,12 +344,13 @@ class Election:
             self._finalize_at = now + FINALIZE_WAIT
 
     def _broadcast(self) -> None:
-        for sid in (*self.voters, *self._joining()):
+        for sid in (*self.voters, *sorted({*self._joining(), *self._unanswered})):
             self.notify(sid)
 
     def notify(self, sid: int) -> None:
         """Send our state, vote and active configuration to another member."""
         replica = self._replica
+        self._unanswered.discard(sid)
         if sid != self.sid:
             # A LOOKING Apache server repeats its vote only after a silence, or in reply to an older round.
             clock = 0 if self.abstains and sid in self._awaited else self.round
@@ -360,4 +370,5 @@ class Election:
             self._resend_wait,
             until(self._prompt_at, now),
         )
-        return settled, self._own, *ballots, times, tuple(sorted(self._awaited)), until(self._abstain_until, now)
+        outstanding = tuple(sorted(self._awaited)), tuple(sorted(self._unanswered))
+        return settled, self._own, *ballots, times, outstanding, until(self._abstain_until, now)

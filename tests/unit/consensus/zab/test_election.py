@@ -379,3 +379,21 @@ def test_elected_member_that_refuses_connections_is_given_up() -> None:
             peer.tick(now)
     assert peer.reason == "the elected member does not accept connections"
     assert 3 * SECOND < now < 5 * SECOND, "a leader needs time to open its port"
+
+
+def test_a_newer_round_from_a_member_without_a_vote_is_answered_at_the_next_resend() -> None:
+    """Apache replies to every vote of an older round, so an immediate reply would start a busy loop."""
+    solo = Solo(1, voters=(1, 2, 3))
+    solo.receive(4, Notification(State.LOOKING, Vote(4, 0, 0), 5))
+    assert not notified(solo, 4)
+    solo.tick(RESEND_MIN)
+    assert [message.state for message in notified(solo, 4)] == [State.LOOKING]
+    solo.tick(10 * SECOND)
+    assert not notified(solo, 4)
+
+
+def test_a_deferred_reply_is_sent_when_the_election_ends() -> None:
+    solo = Solo(1, voters=(1, 2, 3))
+    solo.receive(4, Notification(State.LOOKING, Vote(4, 0, 0), 5))
+    solo.receive(2, Notification(State.LEADING, Vote(2, 0, 0), 1))
+    assert [(message.state, message.vote.leader) for message in notified(solo, 4)] == [(State.FOLLOWING, 2)]
