@@ -188,3 +188,31 @@ def test_without_upgrading_a_local_session_creates_no_ephemeral_node(
                 assert _write(client) == before + 3
     finally:
         ensemble.close()
+
+
+@pytest.mark.parametrize("kind", [OURS, THEIRS])
+def test_a_read_only_member_that_missed_an_upgrade_expires_only_an_unaware_client(
+    kind: str, tmp_path_factory: pytest.TempPathFactory
+) -> None:
+    settings = {**LOCAL, **READ_ONLY, "localSessionsUpgradingEnabled": "true"}
+    ensemble = Ensemble([kind, OURS, OURS], tmp_path_factory.mktemp("stale"), settings, properties=READ_ONLY)
+    stale, leader, spare = ensemble.members
+    try:
+        _form(ensemble)
+        start(spare)
+        wait_until(lambda: spare.mode == "follower", 60, "member 3 follows")
+        stale.stop()
+        with _connect(leader) as client:
+            call(client, Op.CREATE, create_body("/owned", flags=EPHEMERAL))
+            seen = _synced(client)
+        leader.kill()
+        spare.kill()
+        start(stale)
+        wait_until(lambda: stale.mode == "read-only", 60, "read-only mode")
+        _, session, password, *_ = client.handshake
+        with pytest.raises(ServerClosedError):
+            RawClient(stale.host, stale.client_port, session=session, password=password, last_zxid=seen, read_only=True)
+        with _resume(stale, client, read_only=True) as unaware:
+            assert unaware.handshake.timeout == 0
+    finally:
+        ensemble.close()

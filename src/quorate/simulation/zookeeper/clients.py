@@ -78,6 +78,11 @@ class ZooKeeperClients:
         """Return the ids of the sessions that the clients hold."""
         return {client.session.id for client in self._clients}
 
+    def read_only_zxids(self) -> dict[int, int]:
+        """Return the last zxid seen by each client that accepts a read-only member, by session id."""
+        sessions = [client.session for client in self._clients]
+        return {session.id: session.last_zxid for session in sessions if session.accepts_read_only}
+
     @property
     def expiries(self) -> int:
         """The number of session expirations that clients have seen."""

@@ -15,7 +15,7 @@ from quorate.simulation.zookeeper.requests import stat_fields
 from quorate.simulation.zookeeper.world import World
 from quorate.verification.checkers import zookeeper as guarantees
 from quorate.zookeeper.client.requests import unpack_stat
-from quorate.zookeeper.protocol.txns import unpack_txn
+from quorate.zookeeper.protocol.txns import CreateSession, unpack_txn
 
 _POLLS_PER_TICK = 50
 
@@ -124,6 +124,7 @@ class Run(run.Run[World]):
         local = self.options["local_sessions"]
         if local:
             held &= self._sessions()  # local sessions end when their client moves, or at an election
+            held -= self._unseen_upgrades()
         for end in [end for end in world.network.ends if end.open and end.machine in world.client_machines]:
             world.network.reset(end)
         self._until(
@@ -158,6 +159,19 @@ class Run(run.Run[World]):
         """Return the sessions that the leader knows."""
         leader = self.world.member(self.world.leader())
         return set() if leader is None else set(leader.server.tree.sessions)
+
+    def _unseen_upgrades(self) -> set[int]:
+        """Return the global sessions that a stale read-only member may report as expired, as Apache's does.
+
+        Their clients have seen no zxid since the upgrade, so that member cannot tell them from local sessions.
+        """
+        seen = self.clients.read_only_zxids()
+        txns = [unpack_txn(payload) for _, payload in self.world.checker.log()]
+        return {
+            txn.session
+            for txn in txns
+            if isinstance(txn.record, CreateSession) and txn.session in seen and seen[txn.session] < txn.zxid
+        }
 
     def _local_sessions(self) -> set[int]:
         """Return the local sessions of all running members."""
