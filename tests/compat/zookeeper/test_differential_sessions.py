@@ -195,6 +195,22 @@ def watches_do_not_move(pair: Pair) -> Transcript:
     return transcript
 
 
+def watched_node_recreated(pair: Pair) -> Transcript:
+    """A node with a data watch and a child watch is deleted and created again while the client is away."""
+    client, other = fresh(pair.home), fresh(pair.other)
+    seen = client.call(Op.CREATE, create_body("/wr"))[-1].zxid
+    client.close()
+    delete = pack_string("/wr") + b"\xff" * 4
+    transcript = [error_of(other, Op.DELETE, delete), error_of(other, Op.CREATE, create_body("/wr"))]
+    client = attach(pair.other, client)
+    body = seen.to_bytes(8, "big") + strings_body(["/wr"]) + strings_body([]) + strings_body(["/wr"])
+    frames = client.call(Op.SET_WATCHES, body, -8)
+    assert [int.from_bytes(event.body[:4]) for event in frames[:-1]] == [3, 4], "NodeDataChanged, NodeChildrenChanged"
+    transcript.append(error_of(other, Op.DELETE, delete))
+    transcript += [error_of(each, Op.CLOSE_SESSION) for each in (client, other)]
+    return transcript
+
+
 def closed_in_a_pipeline(pair: Pair) -> Transcript:
     """closeSession is pipelined behind another request."""
     client = fresh(pair.home)
@@ -219,6 +235,7 @@ SCENARIOS: list[Callable[[Pair], Transcript]] = [
     future,
     timeouts,
     watches_do_not_move,
+    watched_node_recreated,
     closed_in_a_pipeline,
 ]
 

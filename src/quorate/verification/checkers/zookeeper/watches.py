@@ -31,13 +31,8 @@ _CONSUMES: Final = {
     "deleted": ("data", "absent", "children"),
     "child": ("children",),
 }
-_EXPLAINS: Final = {
-    "created": ("created",),
-    # A node that was deleted and recreated during a disconnection is reported as changed.
-    "changed": ("changed", "created"),
-    "deleted": ("deleted",),
-    "child": ("child",),
-}
+_RECREATION_EVENTS: Final = ("changed", "child")
+"""The events for a node that was deleted and recreated during a disconnection (DataTree.setWatches)."""
 
 
 class Changes:
@@ -166,15 +161,17 @@ class _Session:
             elif not persistent:
                 yield f"watches: {op.process} gets the event that {path} is {event}, but does not watch it"
             return
-        if event == "deleted" and len(fired) > 1 and any(watch.disconnected for _, watch in fired):
+        disconnected = any(watch.disconnected for _, watch in fired)
+        if event == "deleted" and len(fired) > 1 and disconnected:
             self._twice.add(path)
         if not self._changes.complete:
             return
         since = min(watch.since for _, watch in fired)
-        change = self._changes.first_after(_EXPLAINS[event], path, since)
+        causes = (event, "created") if disconnected and event in _RECREATION_EVENTS else (event,)
+        change = self._changes.first_after(causes, path, since)
         if change == NEVER:
             yield f"watches: {op.process} gets the event that {path} is {event}, which it never was after {since:#x}"
-        elif not any(watch.disconnected for _, watch in fired):
+        elif not disconnected:
             if change < self._last_event_zxid:
                 yield (
                     f"watches: {op.process} gets the event for {change:#x} ({path} {event}) after that for "
