@@ -26,7 +26,7 @@ abstains or has weight 0 starts no round for it, and would keep a quorum of Apac
 every PROMPT_INTERVAL: a vote of the next round that is worse than any real one. Quorate's members ignore it.
 
 Only the votes of the active configuration count. The voters of a pending one get all notifications too, because the
-leader needs them to establish its epoch.
+leader needs them to establish its epoch. Apache ignores older rounds, so the voters also move to their round.
 """
 
 from collections.abc import Hashable
@@ -95,6 +95,8 @@ class Election:
         self._settled: dict[int, _Ballot] = {}
         self._unanswered: set[int] = set()
         """The members without a vote that get their reply with our next broadcast, or when the election ends."""
+        self._joining_round = 0
+        """The highest round of a voter of the pending configuration. Our next round is no older."""
         self._reachable: frozenset[int] = frozenset()
         self._finalize_at = NEVER
         self._resend_at = NEVER
@@ -134,7 +136,7 @@ class Election:
         """Start a round with a vote for ourselves."""
         self.state = State.LOOKING
         self.decided = None
-        self.round += 1
+        self.round, self._joining_round = max(self.round + 1, self._joining_round), 0
         self._own = Vote(self.sid, last_zxid, current_epoch) if self.votes else Vote(NO_VOTE, NO_VOTE, NO_VOTE)
         maybe_replaced = not self.incomplete and not self._replica.current_epoch and self._decides_alone()
         self._awaited = set(self.voters) - {self.sid} if maybe_replaced or (self.incomplete and self.votes) else set()
@@ -214,7 +216,7 @@ class Election:
             self._receive_settled(sender, notification)
             return
         if sender not in self.voters:
-            self._receive_from_nonvoter(sender, notification)
+            self._receive_from_nonvoter(now, sender, notification)
             return
         if self.state != State.LOOKING:
             if notification.state == State.LOOKING:
@@ -227,14 +229,22 @@ class Election:
         elif notification.state in (State.FOLLOWING, State.LEADING):
             self._receive_settled(sender, notification)
 
-    def _receive_from_nonvoter(self, sender: int, notification: Notification) -> None:
+    def _receive_from_nonvoter(self, now: int, sender: int, notification: Notification) -> None:
         # Two members without a vote must not reply to each other without end.
         if notification.state != State.LOOKING or not (self.votes or self.state == State.FOLLOWING):
             return
-        if self.state == State.LOOKING and notification.round > self.round:
-            self._unanswered.add(sender)  # Apache answers an older round at once, which would be a busy loop
-        else:
+        newer = notification.round > self.round
+        needed = newer and self.votes and sender in self._joining()
+        if needed:
+            self._joining_round = max(self._joining_round, notification.round)
+        if self.state != State.LOOKING or not newer:
             self.notify(sender)
+        elif needed and not self._awaited:
+            self.round, self._received = notification.round, {}
+            self._propose(now, self._own)
+            self._consider(now)
+        else:
+            self._unanswered.add(sender)  # Apache answers an older round at once, which would be a busy loop
 
     def _names_weightless_leader(self, notification: Notification) -> bool:
         """Return whether the sender has a leader of weight 0. Apache's leader stays if a reconfig takes its weight."""
@@ -357,7 +367,8 @@ class Election:
             replica.outbox.send(sid, Notification(self.state, self.vote, clock, config=replica.active.text))
 
     def state_summary(self, now: int) -> Hashable:
-        settled = self.round, self.state, self.vote, self.decided, tuple(sorted(self._reachable))
+        rounds = self.round, max(self.round + 1, self._joining_round)
+        settled = rounds, self.state, self.vote, self.decided, tuple(sorted(self._reachable))
         if self.state != State.LOOKING:
             return settled  # the next round starts without any received votes
         ballots = [

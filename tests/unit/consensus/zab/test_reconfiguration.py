@@ -314,6 +314,22 @@ def test_a_joining_member_supports_the_voters_in_an_older_round() -> None:
     assert solo.take(1)[-1] == Notification(State.LOOKING, vote, 1, config=OLD.text)
 
 
+def test_a_voter_moves_to_the_round_of_a_joining_member_but_ignores_its_vote() -> None:
+    """The epoch needs that member, and Apache ignores the votes of older rounds."""
+    solo = member(3, pending=NEW, epoch=EPOCH)
+    own = solo.peer.election.vote
+    solo.receive(4, Notification(State.LOOKING, Vote(4, RECONFIG, EPOCH), 50, config=OLD.text))
+    assert solo.take(1)[-1] == solo.take(4)[-1] == Notification(State.LOOKING, own, 50, config=OLD.text)
+
+
+def test_a_leader_that_hears_a_joining_member_too_late_retries_in_its_round() -> None:
+    solo = member(3, pending=NEW, epoch=EPOCH)
+    solo.lead()
+    solo.receive(4, Notification(State.LOOKING, Vote(4, RECONFIG, EPOCH), 50, config=OLD.text))
+    solo.tick((INIT_LIMIT + 1) * TICK)
+    assert (solo.peer.election.state, solo.peer.election.round) == (State.LOOKING, 50)
+
+
 def test_a_leader_writes_to_the_election_link_of_an_absent_member() -> None:
     solo = member(3)
     solo.lead()
