@@ -95,8 +95,8 @@ class Election:
         self._settled: dict[int, _Ballot] = {}
         self._unanswered: set[int] = set()
         """The members without a vote that get their reply with our next broadcast, or when the election ends."""
-        self._joining_round = 0
-        """The highest round of a voter of the pending configuration. Our next round is no older."""
+        self._nonvoter_round = 0
+        """The highest round of a non-voter. Our next is no older, because a reconfig that we missed may need it."""
         self._reachable: frozenset[int] = frozenset()
         self._finalize_at = NEVER
         self._resend_at = NEVER
@@ -136,7 +136,7 @@ class Election:
         """Start a round with a vote for ourselves."""
         self.state = State.LOOKING
         self.decided = None
-        self.round, self._joining_round = max(self.round + 1, self._joining_round), 0
+        self.round, self._nonvoter_round = max(self.round + 1, self._nonvoter_round), 0
         self._own = Vote(self.sid, last_zxid, current_epoch) if self.votes else Vote(NO_VOTE, NO_VOTE, NO_VOTE)
         maybe_replaced = not self.incomplete and not self._replica.current_epoch and self._decides_alone()
         self._awaited = set(self.voters) - {self.sid} if maybe_replaced or (self.incomplete and self.votes) else set()
@@ -233,13 +233,11 @@ class Election:
         # Two members without a vote must not reply to each other without end.
         if notification.state != State.LOOKING or not (self.votes or self.state == State.FOLLOWING):
             return
-        newer = notification.round > self.round
-        needed = newer and self.votes and sender in self._joining()
-        if needed:
-            self._joining_round = max(self._joining_round, notification.round)
-        if self.state != State.LOOKING or not newer:
+        if self.votes:
+            self._nonvoter_round = max(self._nonvoter_round, notification.round)
+        if self.state != State.LOOKING or notification.round <= self.round:
             self.notify(sender)
-        elif needed and not self._awaited:
+        elif sender in self._joining() and not self._awaited:
             self.round, self._received = notification.round, {}
             self._propose(now, self._own)
             self._consider(now)
@@ -367,7 +365,7 @@ class Election:
             replica.outbox.send(sid, Notification(self.state, self.vote, clock, config=replica.active.text))
 
     def state_summary(self, now: int) -> Hashable:
-        rounds = self.round, max(self.round + 1, self._joining_round)
+        rounds = self.round, max(self.round + 1, self._nonvoter_round)
         settled = rounds, self.state, self.vote, self.decided, tuple(sorted(self._reachable))
         if self.state != State.LOOKING:
             return settled  # the next round starts without any received votes

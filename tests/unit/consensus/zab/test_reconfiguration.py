@@ -322,8 +322,9 @@ def test_a_voter_moves_to_the_round_of_a_joining_member_but_ignores_its_vote() -
     assert solo.take(1)[-1] == solo.take(4)[-1] == Notification(State.LOOKING, own, 50, config=OLD.text)
 
 
-def test_a_leader_that_hears_a_joining_member_too_late_retries_in_its_round() -> None:
-    solo = member(3, pending=NEW, epoch=EPOCH)
+@pytest.mark.parametrize("pending", [NEW, None], ids=["known reconfig", "missed reconfig"])
+def test_a_failed_election_is_repeated_in_the_round_of_a_joining_member(pending: Configuration | None) -> None:
+    solo = member(3, pending=pending, epoch=EPOCH)
     solo.lead()
     solo.receive(4, Notification(State.LOOKING, Vote(4, RECONFIG, EPOCH), 50, config=OLD.text))
     solo.tick((INIT_LIMIT + 1) * TICK)
