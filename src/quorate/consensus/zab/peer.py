@@ -271,14 +271,22 @@ class Peer:
     def connected(self, now: int, link: int) -> None:
         """Report that the dial of the leader's quorum port succeeded."""
         self._now = now
-        self._dialling = False
-        if self.learner is not None and self.learner.phase == LearnerPhase.CONNECTING:
+        if self.learner is not None and self._awaits_dial():
+            self._dialling = False
             self.learner.connected(now, link)
         else:
             self.replica.disconnects.append(link)
 
     def dial_failed(self, now: int) -> None:
         self._now = now
+        if self._awaits_dial():
+            self._retry_dial(now)
+
+    def _awaits_dial(self) -> bool:
+        """Return whether this role's dial has been drained. Any earlier result belongs to a former leader's dial."""
+        return self._dialling and self._dial is None
+
+    def _retry_dial(self, now: int) -> None:
         self._dialling = False
         self._dial_at = now + self._dial_wait
         self._dial_wait = min(self._dial_wait * 2, CONNECT_RETRY_MAX)
@@ -307,7 +315,7 @@ class Peer:
                 learner.phase = LearnerPhase.CONNECTING
                 if self._dials >= CONNECT_ATTEMPTS:
                     learner.failed = "the elected member is not leading"
-                self.dial_failed(now)
+                self._retry_dial(now)
             else:
                 learner.lost(link)
         self._settle()

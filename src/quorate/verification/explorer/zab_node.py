@@ -218,6 +218,9 @@ class ZabNode:
         if not peer.dialling:
             self.clock = max(self.clock, peer.deadline())
             peer.tick(self.clock)
+            if peer.dialling:
+                output = self.take()  # the core accepts only the result of a drained dial
+                assert output == ({}, []), "a retry has no other output"
         peer.connected(self.clock, link)
 
     def disconnected(self, link: int) -> None:

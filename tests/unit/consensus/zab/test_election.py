@@ -372,7 +372,7 @@ def test_elected_member_that_refuses_connections_is_given_up() -> None:
     assert peer.election.state == State.FOLLOWING
     now = 0
     while peer.learner is not None:
-        if peer.dialling:
+        if peer.drain().dial is not None:
             peer.dial_failed(now)
         else:
             now = peer.deadline()
@@ -397,3 +397,19 @@ def test_a_deferred_reply_is_sent_when_the_election_ends() -> None:
     solo.receive(4, Notification(State.LOOKING, Vote(4, 0, 0), 5))
     solo.receive(2, Notification(State.LEADING, Vote(2, 0, 0), 1))
     assert [(message.state, message.vote.leader) for message in notified(solo, 4)] == [(State.FOLLOWING, 2)]
+
+
+@pytest.mark.parametrize("succeeds", [True, False])
+def test_the_result_of_an_abandoned_dial_is_not_taken_for_that_of_the_next(succeeds: bool) -> None:
+    """The links learn of the next dial only at the drain."""
+    solo = Solo(1, voters=(1, 2, 3))
+    solo.receive(3, Notification(State.LEADING, Vote(3, 0, 0), 1))
+    solo.receive(3, Notification(State.LOOKING, Vote(3, 0, 0), 2))
+    solo.peer.receive(2, Notification(State.LEADING, Vote(2, 0, 0), 2))
+    if succeeds:
+        solo.peer.connected(solo.now, -1)
+    else:
+        solo.peer.dial_failed(solo.now)
+    solo.drain()
+    assert (solo.dialled, solo.peer.dialling) == ([3, 2], True)
+    assert solo.disconnects == ([-1] if succeeds else [])
