@@ -214,14 +214,16 @@ class ZabNode:
 
     def connected(self, link: int) -> None:
         """Complete the connection to the leader. If the last attempt failed, retry it first."""
-        peer = self._core
-        if not peer.dialling:
-            self.clock = max(self.clock, peer.deadline())
-            peer.tick(self.clock)
-            if peer.dialling:
-                output = self.take()  # the core accepts only the result of a drained dial
-                assert output == ({}, []), "a retry has no other output"
-        peer.connected(self.clock, link)
+        if not self._core.dialling:
+            self._retry_dial()
+        self._core.connected(self.clock, link)
+
+    def _retry_dial(self) -> None:
+        self.clock = max(self.clock, self._core.deadline())
+        self._core.tick(self.clock)
+        if self._core.dialling:
+            output = self.take()  # the core accepts only the result of a drained dial
+            assert output == ({}, []), "a retry has no other output"
 
     def disconnected(self, link: int) -> None:
         self._core.disconnected(self.clock, link)
