@@ -31,7 +31,10 @@ CONNECT_RETRY_MAX = 500 * MILLISECOND
 CONNECT_ATTEMPTS = 5
 """The number of dials before giving up on an elected member that does not act as the leader."""
 CONNECT_ATTEMPTS_UNREACHABLE = 2
-"""The number of dials before giving up on a leader that is also unreachable on the election port."""
+"""The number of dials before giving up on an elected leader that is also unreachable on the election port.
+
+It does not apply to a leader that a reconfig names. Apache then closes its election links before it starts to lead.
+"""
 CONNECT_ATTEMPTS_REFUSED = 12
 """The number of dials before giving up on any leader, which takes 3.6 s if they are refused.
 
@@ -100,6 +103,8 @@ class Peer:
         self._dial_wait = CONNECT_RETRY
         self._dials = 0
         self._dialling = False
+        self._handover = False
+        """True if a reconfig has named the leader, without an election."""
         self._rejected = False
         """True if we rejected the last leader's epoch or one of its packets. That will probably happen again."""
         self._reachable: frozenset[int] = frozenset()
@@ -293,6 +298,7 @@ class Peer:
         learner = self.learner
         if (
             learner is not None
+            and not self._handover
             and self._dials >= CONNECT_ATTEMPTS_UNREACHABLE
             and learner.leader not in self._reachable
         ):
@@ -352,7 +358,7 @@ class Peer:
     def _compare_configurations(self, sender: int, notification: Notification) -> None:
         """Adopt a newer configuration from a vote, or send ours to a member that lacks a reconfig.
 
-        Votes carry only committed configurations. Raises RemoteProtocolError for a malformed one.
+        A vote's configuration counts as committed (docs/decisions/0043). Raises RemoteProtocolError if it is malformed.
         """
         replica, learner = self.replica, self.learner
         active, version = replica.active, version_of(notification.config)
@@ -431,7 +437,8 @@ class Peer:
         replica = self.replica
         replica.events.append(RoleChange(State.LOOKING, -1, replica.current_epoch, False))
         self.election.incomplete = replica.incomplete
-        if successor in replica.active.voters:
+        self._handover = successor in replica.active.voters
+        if self._handover:
             self.election.settle(Vote(successor, replica.history.last, replica.current_epoch))
         else:
             self.election.start_round(self._now, replica.history.last, replica.current_epoch)
@@ -470,7 +477,8 @@ class Peer:
         now, leader, learner = self._now, self.leader, self.learner
         dialling = None
         if learner is not None and learner.phase <= LearnerPhase.DISCOVERY:
-            dialling = self._dial, until(self._dial_at, now), self._dial_wait, self._dials, self._dialling
+            retries = until(self._dial_at, now), self._dial_wait, self._dials, self._handover
+            dialling = self._dial, self._dialling, retries
         return (
             self.replica.state(),
             self.election.state_summary(now),

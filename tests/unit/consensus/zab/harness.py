@@ -117,6 +117,17 @@ class Solo:
         self.peer.tick(self.now)
         self.drain()
 
+    def refuse_dials(self) -> int:
+        """Fail every dial until the member gives up its leader. Return how long that took, in nanoseconds."""
+        started = self.now
+        self.drain()
+        while self.peer.learner is not None:
+            if self.peer.dialling:
+                self.peer.dial_failed(self.now)
+            else:
+                self.tick(self.peer.deadline() - self.now)
+        return self.now - started
+
     def persist(self, count: int = -1) -> list[WriteRequest]:
         """Complete and return the next ``count`` writes. -1 completes all, including the writes that they trigger."""
         done = []

@@ -366,19 +366,12 @@ def test_incomplete_members_with_a_later_epoch_outrank_an_outdated_one() -> None
 
 def test_elected_member_that_refuses_connections_is_given_up() -> None:
     """An Apache member that has moved on to a better vote stays connected, but never opens its quorum port."""
-    peer = Solo(1, voters=(1, 2, 3)).peer
-    peer.reachable(0, frozenset([2]))
-    peer.receive(2, Notification(State.LOOKING, Vote(2, zxid(1, 1), 1), 1))
-    assert peer.election.state == State.FOLLOWING
-    now = 0
-    while peer.learner is not None:
-        if peer.drain().dial is not None:
-            peer.dial_failed(now)
-        else:
-            now = peer.deadline()
-            peer.tick(now)
-    assert peer.reason == "the elected member does not accept connections"
-    assert 3 * SECOND < now < 5 * SECOND, "a leader needs time to open its port"
+    solo = Solo(1, voters=(1, 2, 3))
+    solo.peer.reachable(0, frozenset([2]))
+    solo.receive(2, Notification(State.LOOKING, Vote(2, zxid(1, 1), 1), 1))
+    assert solo.role.state == State.FOLLOWING
+    assert 3 * SECOND < solo.refuse_dials() < 5 * SECOND, "a leader needs time to open its port"
+    assert solo.peer.reason == "the elected member does not accept connections"
 
 
 def test_a_newer_round_from_a_member_without_a_vote_is_answered_at_the_next_resend() -> None:

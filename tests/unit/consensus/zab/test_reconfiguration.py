@@ -3,6 +3,7 @@
 import pytest
 from tests.unit.consensus.zab.harness import INIT_LIMIT, SYNC_LIMIT, TICK, Solo, entries, entry, zxid
 
+from quorate.common.environment import MILLISECOND
 from quorate.consensus.zab.configuration import Configuration
 from quorate.consensus.zab.messages import (
     AckEpoch,
@@ -121,6 +122,18 @@ def test_a_removed_leader_names_its_successor_and_commits_nothing_more() -> None
         solo.peer.disconnected(solo.now, link)
     solo.drain()
     assert (solo.role.state, solo.dialled) == (State.FOLLOWING, [2])
+
+
+def test_only_a_named_successor_is_awaited_without_an_election_link() -> None:
+    """Apache closes its election links at a reconfig, before it opens its quorum port."""
+    solo = reconfiguring(configuration_of((2,), version=RECONFIG))
+    acknowledge(solo, RECONFIG, 2)
+    solo.peer.reachable(solo.now, frozenset())
+    for link in (-1, -2, -4, -5):
+        solo.peer.disconnected(solo.now, link)
+    assert 3000 * MILLISECOND < solo.refuse_dials() < 5000 * MILLISECOND
+    solo.receive(2, Notification(State.LEADING, Vote(2, 0, 0), 2))
+    assert 0 < solo.refuse_dials() < 100 * MILLISECOND
 
 
 def test_a_pending_configuration_is_needed_for_the_epoch_and_activated_by_it() -> None:
