@@ -6,7 +6,6 @@
 A member's kind is "quorate", "apache" (3.10) or "apache-3.8". An ensemble of one member is a standalone server.
 """
 
-import os
 import shutil
 import signal
 from collections.abc import Sequence
@@ -29,8 +28,10 @@ from tests.support.zookeeper_wire import APACHE_PORTS
 OURS = "quorate"
 THEIRS = "apache"
 THEIRS_3_8 = "apache-3.8"
+THEIRS_IN_COMPAT = [OURS, pytest.param(THEIRS, marks=pytest.mark.compat)]
+"""Parameters for an integration test that also runs on Apache's servers, in `make test-compat`."""
 THEIRS_IN_SOAK = [OURS, pytest.param(THEIRS, marks=pytest.mark.soak)]
-"""Parameters for a fixture whose tests are too slow to run twice in `make test`."""
+"""Parameters for a fixture whose tests are too slow to run twice in CI."""
 
 START_SECONDS = 60.0
 
@@ -137,8 +138,6 @@ class Ensemble:
         sids: Sequence[int] = (),
     ) -> None:
         if set(kinds) != {OURS} and (reason := why_no_apache()):
-            if os.environ.get("CI"):
-                pytest.fail(reason)
             pytest.skip(reason)
         self.folder = folder
         self.properties = properties or {}

@@ -32,7 +32,7 @@ TOOL_JAVA = ("-Xmx160m", *QUICK_JAVA, "-Dorg.slf4j.simpleLogger.defaultLogLevel=
 def why_no_apache() -> str:
     """Return the reason why Apache Kafka and its tools cannot run here, or an empty string."""
     if shutil.which("javac") is None:
-        return "no Java compiler is installed (make test-deps)"
+        return "no Java compiler is installed"
     return "" if LIBRARY.exists() else "no Apache Kafka: scripts/kafka fetches it"
 
 

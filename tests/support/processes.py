@@ -154,11 +154,11 @@ def classpath(old: bool = False) -> str:
 def why_no_apache() -> str:
     """Return why Apache ZooKeeper cannot run here, or an empty string if it can."""
     if shutil.which("java") is None:
-        return "java is not installed (make test-deps)"
+        return "java is not installed"
     if not APACHE_LIBRARY.exists():
-        return f"Apache ZooKeeper {APACHE_VERSION} is not installed (make test-deps)"
+        return f"Apache ZooKeeper {APACHE_VERSION} is not installed"
     if not (DEBIAN_LIBRARY / "zookeeper.jar").exists():
-        return "Debian's Apache ZooKeeper 3.8 is not installed (make test-deps)"
+        return "Debian's Apache ZooKeeper 3.8 is not installed"
     return ""
 
 
@@ -167,7 +167,7 @@ def why_no_namespaces() -> str:
     if os.geteuid() != 0:
         return "network namespaces need root"
     if shutil.which("ip") is None:
-        return "iproute2 is not installed (make test-deps)"
+        return "iproute2 is not installed"
     return ""
 
 

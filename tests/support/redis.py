@@ -5,7 +5,7 @@
         old.kill()
         fleet.switched(old)  # every sentinel reports another master
 
-``REDIS`` is Debian's Redis 7.0.15 (scripts/redis), ``REDIS_8`` is Redis 8.8 (scripts/databases), ``VALKEY`` is
+``REDIS`` is Debian's Redis 7.0.15 (scripts/redis), ``REDIS_8`` is Redis 8.8 (scripts/test-deps), ``VALKEY`` is
 Valkey 9.1 (scripts/valkey), and ``OURS`` is Quorate, which has no data server. ``STRICT`` is Quorate in strict mode,
 with servers that are set up for it. ``Fleet(servers=...)`` chooses the data servers. The processes use free ports, are
 awaited by polling a condition, and are killed by PID.
@@ -23,6 +23,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, NamedTuple, Self
 
+import pytest
 import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
@@ -59,9 +60,9 @@ def valkey_program() -> str:
 def why_no(kind: str) -> str:
     """Return the reason why this kind of server or sentinel cannot run here, or an empty string."""
     if kind == REDIS and not program("redis-server"):
-        return "Redis is not installed (make test-deps)"
+        return "Redis is not installed"
     if kind == REDIS_8 and not REDIS_8_SERVER.exists():
-        return "Redis 8 is not installed (make test-deps)"
+        return "Redis 8 is not installed"
     if kind == VALKEY and not valkey_program():
         return "Valkey is not installed (scripts/valkey)"
     return ""
@@ -96,6 +97,8 @@ class Node:
     """A RESP server process with its own directory."""
 
     def __init__(self, folder: Path, kind: str, host: str, prefix: Sequence[str], port: int | None = None) -> None:
+        if reason := why_no(kind):
+            pytest.skip(reason)
         folder.mkdir(parents=True)
         self.folder = folder
         self.kind = kind

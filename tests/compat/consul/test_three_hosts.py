@@ -110,7 +110,7 @@ def site(shared_site: Site) -> Iterator[Site]:
 def app(name: str) -> str:
     """Return the path of Traefik or Nomad, or skip the test."""
     if not (APPS / name).exists():
-        pytest.skip(f"{name} is not installed (make test-deps)")
+        pytest.skip(f"{name} is not installed")
     return str(APPS / name)
 
 

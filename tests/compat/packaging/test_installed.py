@@ -27,7 +27,7 @@ UNPRIVILEGED: dict[str, Any] = {"user": NOBODY, "group": NOBODY, "extra_groups":
 
 pytestmark = [
     pytest.mark.skipif(
-        not (PREFIX / "wheels/stamp").exists(), reason="the newest Python is not installed (micromamba, make test-deps)"
+        not (PREFIX / "wheels/stamp").exists(), reason="the newest Python is not installed (it needs micromamba)"
     ),
     pytest.mark.timeout(900),
 ]

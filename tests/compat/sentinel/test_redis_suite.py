@@ -88,9 +88,9 @@ def require_suite() -> None:
     if reason := why_no(REDIS):
         pytest.skip(reason)
     if not SUITE.exists():
-        pytest.skip("Redis's own tests are not unpacked (make test-deps)")
+        pytest.skip("Redis's own tests are not unpacked")
     if shutil.which("tclsh") is None:
-        pytest.skip("tclsh is not installed (make test-deps)")
+        pytest.skip("tclsh is not installed")
 
 
 def test_short_units(tmp_path: Path) -> None:

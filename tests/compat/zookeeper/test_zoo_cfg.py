@@ -194,7 +194,7 @@ class ParseResults(NamedTuple):
 @pytest.fixture(scope="module")
 def results(tmp_path_factory: pytest.TempPathFactory) -> dict[str, ParseResults]:
     """Parse all files with Quorate and with one Java process."""
-    if reason := why_no_apache() or ("" if shutil.which("javac") else "no Java compiler is installed (make test-deps)"):
+    if reason := why_no_apache() or ("" if shutil.which("javac") else "no Java compiler is installed"):
         pytest.skip(reason)
     paths: dict[str, Path] = {}
     for index, (name, text) in enumerate(FILES.items()):

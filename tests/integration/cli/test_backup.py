@@ -135,6 +135,7 @@ def test_backup_of_stopped_member_fails_at_once(tmp_path: Path, monkeypatch: pyt
     assert not list(tmp_path.glob("backup*"))
 
 
+@pytest.mark.compat
 def test_apache_zookeeper_reads_a_backup(tmp_path: Path) -> None:
     backup = tmp_path / "backup"
     with Ensemble(["quorate"], tmp_path / "ours") as ours, connected(ours) as client:

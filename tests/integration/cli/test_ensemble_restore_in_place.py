@@ -8,7 +8,11 @@ from tests.support.ensembles import OURS, THEIRS, Ensemble
 from tests.support.zookeeper_trees import assert_equal_trees
 
 
-@pytest.mark.parametrize("kinds", [(OURS, OURS), (OURS, THEIRS), (THEIRS, OURS)], ids="-leads-".join)
+@pytest.mark.parametrize(
+    "kinds",
+    [(OURS, OURS), *[pytest.param(kinds, marks=pytest.mark.compat) for kinds in ((OURS, THEIRS), (THEIRS, OURS))]],
+    ids="-leads-".join,
+)
 def test_members_with_different_backups_adopt_the_newest(tmp_path: Path, kinds: tuple[str, str]) -> None:
     ensemble = Ensemble([OURS] * 2, tmp_path)
     with ensemble, connected(ensemble) as client:

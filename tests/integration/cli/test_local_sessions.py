@@ -66,6 +66,7 @@ def test_znode_reads_all_acknowledged_writes_from_a_lagging_member(lagging: Memb
     assert "/late" in quorate("znode", "list", "--address", lagging.address)
 
 
+@pytest.mark.compat
 def test_backup_of_an_apache_leader_before_the_first_write_of_its_epoch(tmp_path: Path) -> None:
     """Such a leader reports a zxid that is in no log."""
     with Ensemble([OURS, THEIRS], tmp_path, LOCAL) as ensemble:

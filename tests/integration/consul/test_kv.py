@@ -222,6 +222,7 @@ def test_missing_key_has_an_index_and_values_are_encoded_as_documented(cluster: 
     assert (item["Key"], item["Value"], item["Flags"]) == ("a/b", "/wA=", 1)
 
 
+@pytest.mark.compat
 def test_go_client(cluster: KvCluster) -> None:
     """Run Consul's Go client library against all members.
 
@@ -245,6 +246,7 @@ def test_go_client(cluster: KvCluster) -> None:
     ]
 
 
+@pytest.mark.compat
 def test_consul_template_rerenders_when_a_key_changes(members: Consuls, tmp_path: Path) -> None:
     """The real consul-template reads with ``?stale`` and blocks on a key, on a folder's keys and on a subtree."""
     program = build_go_program("consul-template", ["go", "install", CONSUL_TEMPLATE])
@@ -281,6 +283,7 @@ def test_consul_template_rerenders_when_a_key_changes(members: Consuls, tmp_path
         process.wait(30)
 
 
+@pytest.mark.compat
 def test_consul_cli(cluster: KvCluster, members: Consuls, tmp_path: Path) -> None:
     if reason := why_no_consul():
         pytest.skip(reason)

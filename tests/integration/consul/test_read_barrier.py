@@ -4,14 +4,14 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from tests.support.ensembles import OURS, THEIRS, Ensemble
+from tests.support.ensembles import THEIRS_IN_COMPAT, Ensemble
 from tests.support.registry import TIMEOUT, call, fresh, stop
 
 from quorate.registry.registry import Registry
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 
 
-@pytest.mark.parametrize("kind", [OURS, THEIRS])
+@pytest.mark.parametrize("kind", THEIRS_IN_COMPAT)
 def test_quorum_read_fails_on_an_isolated_leader(kind: str, tmp_path: Path) -> None:
     async def main(ensemble: Ensemble) -> None:
         leader = ensemble.leader()

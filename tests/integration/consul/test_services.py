@@ -31,6 +31,7 @@ def members(nodes: RegistryNodes) -> list[consul.Consul]:
     return [consul.Consul(port=int(address.rpartition(":")[2])) for address in nodes.http]
 
 
+@pytest.mark.compat
 def test_go_client(nodes: RegistryNodes) -> None:
     """Run Consul's Go client: registration, heartbeats, filters, watches, maintenance, external nodes and events."""
     folder = Path(__file__).with_name("consulgo")
@@ -60,6 +61,7 @@ def test_change_wakes_a_blocking_query_on_another_member(members: list[consul.Co
     assert "py-web" not in one.catalog.services()[1]
 
 
+@pytest.mark.compat
 @pytest.mark.skipif(not PYTHON_CONSUL.exists(), reason="no python-consul: scripts/python-consul fetches it")
 def test_python_consul(nodes: RegistryNodes) -> None:
     program = Path(__file__).with_name("python_consul.py")
@@ -99,6 +101,7 @@ def test_write_is_visible_on_the_next_member(members: list[consul.Consul]) -> No
         one, two = two, one
 
 
+@pytest.mark.compat
 def test_consul_template_follows_a_service(members: list[consul.Consul], nodes: RegistryNodes, tmp_path: Path) -> None:
     """The real consul-template lists services and watches the healthy instances of one."""
     program = build_go_program("consul-template", ["go", "install", CONSUL_TEMPLATE])
@@ -133,6 +136,7 @@ def test_consul_template_follows_a_service(members: list[consul.Consul], nodes: 
         process.wait(30)
 
 
+@pytest.mark.compat
 @pytest.mark.parametrize("api", ["consul", "eureka"])
 def test_prometheus_discovers_targets(
     api: str, members: list[consul.Consul], nodes: RegistryNodes, tmp_path: Path

@@ -137,5 +137,6 @@ ADAPTERS = (
     # The other codecs each need an extra package.
     ClientAdapter("kafka-python", CODECS[:2], _kafka_python_write, _kafka_python_read),
     ClientAdapter("aiokafka", CODECS, _aiokafka_write, _aiokafka_read),
-    ClientAdapter("kcat", CODECS, _kcat_write, _kcat_read),
 )
+"""The Python clients."""
+KCAT = ClientAdapter("kcat", CODECS, _kcat_write, _kcat_read)

@@ -13,11 +13,12 @@ import confluent_kafka
 import kafka
 import pytest
 from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic
-from tests.integration.kafka.client_adapters import ADAPTERS, CODECS, TIMEOUT_S, ClientAdapter, Record
+from tests.integration.kafka.client_adapters import ADAPTERS, CODECS, KCAT, TIMEOUT_S, ClientAdapter, Record
 from tests.support.kafka import OURS, Cluster, Tools, why_no_apache
 from tests.support.processes import wait_until
 
 MIB = 1 << 20
+NEEDS_KCAT = (pytest.mark.compat, pytest.mark.skipif(shutil.which("kcat") is None, reason="kcat is not installed"))
 
 
 @pytest.fixture(scope="module")
@@ -44,12 +45,15 @@ def records_of(writer: str, codec: str) -> list[Record]:
 
 
 @pytest.mark.parametrize("codec", CODECS)
-def test_every_client_reads_what_every_client_wrote(cluster: Cluster, admin: AdminClient, codec: str) -> None:
-    if shutil.which("kcat") is None:
-        pytest.skip("kcat is not installed (make test-deps)")
-    topic = create_topic(cluster, admin, f"all-{codec}")
+@pytest.mark.parametrize(
+    "clients", [ADAPTERS, pytest.param((*ADAPTERS, KCAT), marks=NEEDS_KCAT)], ids=["python", "all"]
+)
+def test_every_client_reads_what_every_client_wrote(
+    cluster: Cluster, admin: AdminClient, clients: tuple[ClientAdapter, ...], codec: str
+) -> None:
+    topic = create_topic(cluster, admin, f"{len(clients)}-clients-{codec}")
     written: list[Record] = []
-    adapters = [adapter for adapter in ADAPTERS if codec in adapter.codecs]
+    adapters = [adapter for adapter in clients if codec in adapter.codecs]
     for adapter in adapters:
         records = records_of(adapter.name, codec)
         adapter.write(cluster.bootstrap, topic, codec, records)
@@ -59,7 +63,7 @@ def test_every_client_reads_what_every_client_wrote(cluster: Cluster, admin: Adm
         assert sorted(found, key=repr) == sorted(written, key=repr), adapter.name
 
 
-@pytest.mark.parametrize("adapter", ADAPTERS, ids=lambda adapter: adapter.name)
+@pytest.mark.parametrize("adapter", [*ADAPTERS, pytest.param(KCAT, marks=NEEDS_KCAT)], ids=lambda adapter: adapter.name)
 def test_producing_auto_creates_the_topic(cluster: Cluster, adapter: ClientAdapter) -> None:
     topic = f"made-for-{adapter.name}"
     records = records_of(adapter.name, "none")
@@ -184,6 +188,7 @@ deleted: java
 """.strip()
 
 
+@pytest.mark.compat
 @pytest.mark.skipif(bool(why_no_apache()), reason=why_no_apache())
 def test_java_client(cluster: Cluster) -> None:
     with Tools(cluster) as tools:

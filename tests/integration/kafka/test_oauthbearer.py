@@ -77,6 +77,7 @@ def test_aiokafka(node: TokenNode) -> None:
     asyncio.run(asyncio.wait_for(main(), TIMEOUT_S))
 
 
+@pytest.mark.compat
 @pytest.mark.skipif(bool(why_no_apache()), reason=why_no_apache())
 def test_java(node: TokenNode, tmp_path: Path) -> None:
     module = f'{PACKAGE}.OAuthBearerLoginModule required unsecuredLoginStringClaim_sub="alice"'

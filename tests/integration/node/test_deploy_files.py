@@ -76,6 +76,7 @@ def test_dashboard_uses_existing_metrics(shown: set[str]) -> None:
             assert not names_in(target["expr"]) - shown, panel["title"]
 
 
+@pytest.mark.compat
 def test_alerts_fire_when_they_should() -> None:
     own = ROOT / ".deps/prometheus/promtool"
     promtool = str(own) if Path(own).exists() else shutil.which("promtool")

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 import pytest
 from kazoo.client import KazooClient
 from kazoo.exceptions import NoAuthError
-from tests.support.ensembles import OURS, THEIRS, Ensemble
+from tests.support.ensembles import THEIRS_IN_COMPAT, Ensemble
 from tests.support.processes import wait_until
 from tests.support.registry import TIMEOUT, call, fresh, member, stop
 
@@ -18,7 +18,7 @@ WEB = Instance("web", "w1", address="10.0.0.5", port=80)
 SECRET = "registry:secret"
 
 
-@pytest.fixture(scope="module", params=[OURS, THEIRS])
+@pytest.fixture(scope="module", params=THEIRS_IN_COMPAT)
 def ensemble(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ensemble]:
     with Ensemble([request.param], tmp_path_factory.mktemp(request.param)) as members:
         yield members

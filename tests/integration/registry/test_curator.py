@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.support.ensembles import OURS, THEIRS, Ensemble
+from tests.support.ensembles import OURS, THEIRS_IN_COMPAT, Ensemble
 from tests.support.registry import call, fresh, run
 
 from quorate.registry import curator
@@ -24,7 +24,7 @@ CURATOR_KEY = Key("db", "d1", "addr-10-0-0-7")
 CURATOR_NODE = {"name": "db", "id": "d1", "address": "10.0.0.7", "port": 5432, "serviceType": "DYNAMIC"}
 
 
-@pytest.fixture(scope="module", params=[OURS, THEIRS])
+@pytest.fixture(scope="module", params=THEIRS_IN_COMPAT)
 def ensemble(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ensemble]:
     with Ensemble([request.param], tmp_path_factory.mktemp(request.param)) as members:
         yield members

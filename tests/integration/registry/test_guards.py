@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
-from tests.support.ensembles import OURS, THEIRS, Ensemble
+from tests.support.ensembles import THEIRS_IN_COMPAT, Ensemble
 from tests.support.registry import call, fresh, hold_write, run
 
 from quorate.registry.catalog import tree_cache
@@ -19,7 +19,7 @@ PATH = f"{ROOT}/services/job/j1"
 WRITES = pytest.mark.parametrize("written", [None, JOB._replace(port=1)], ids=["removal", "change"])
 
 
-@pytest.fixture(scope="module", params=[OURS, THEIRS])
+@pytest.fixture(scope="module", params=THEIRS_IN_COMPAT)
 def ensemble(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ensemble]:
     with Ensemble([request.param], tmp_path_factory.mktemp(request.param)) as members:
         yield members

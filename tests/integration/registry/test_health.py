@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable, Iterator, Sequence
 
 import pytest
-from tests.support.ensembles import OURS, THEIRS, Ensemble
+from tests.support.ensembles import THEIRS_IN_COMPAT, Ensemble
 from tests.support.registry import call, fresh, run, stop
 
 from quorate.registry.catalog.records import CRITICAL, PASSING, TTL, Check, Instance
@@ -14,7 +14,7 @@ LEASE = Check("lease", status=PASSING, kind=TTL, ttl_ms=4000)
 WEB = Instance("web", "w1", checks=(LEASE,))
 
 
-@pytest.fixture(scope="module", params=[OURS, THEIRS])
+@pytest.fixture(scope="module", params=THEIRS_IN_COMPAT)
 def ensemble(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ensemble]:
     with Ensemble([request.param], tmp_path_factory.mktemp(request.param)) as members:
         yield members

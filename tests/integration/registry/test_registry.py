@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable, Iterator
 
 import pytest
-from tests.support.ensembles import OURS, THEIRS, Ensemble
+from tests.support.ensembles import THEIRS_IN_COMPAT, Ensemble
 from tests.support.registry import call, fresh, hold_write, run, stop
 
 from quorate.registry.catalog.records import CRITICAL, PASSING, Check, Instance, Key, Node
@@ -15,7 +15,7 @@ WEB = Instance("web", "w1", address="10.0.0.5", port=80, tags=("a",), checks=(Ch
 JOB = Instance("job", "j1", port=80)
 
 
-@pytest.fixture(scope="module", params=[OURS, THEIRS])
+@pytest.fixture(scope="module", params=THEIRS_IN_COMPAT)
 def ensemble(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ensemble]:
     with Ensemble([request.param], tmp_path_factory.mktemp(request.param)) as members:
         yield members

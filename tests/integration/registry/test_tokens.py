@@ -135,6 +135,7 @@ def test_script_checks_require_enable_script_checks(
         assert found[0]["Checks"][0]["Output"] == "from a program\n"
 
 
+@pytest.mark.compat
 def test_go_client_manages_tokens(nodes: RegistryNodes) -> None:
     """The program uses Consul's Go client library."""
     program = build_go_program(

@@ -13,7 +13,7 @@ import redis
 import trustme
 from tests.support.key_stores import Holder, encrypted_key
 from tests.support.processes import free_ports, wait_until, why_no_namespaces
-from tests.support.redis import MASTER_NAME, OURS, Fleet, SentinelNode
+from tests.support.redis import MASTER_NAME, OURS, VALKEY, Fleet, SentinelNode
 from tests.support.sockets import TIMEOUT_S, is_closed_by_peer, listeners, negotiated, tls_client
 
 LOCAL3_WARNING = b"<156>"
@@ -122,7 +122,9 @@ def test_sentinel_authentication_and_announcement(tmp_path: Path) -> None:
         "sentinel announce-ip localhost",
         "sentinel deny-scripts-reconfig no",
     ]
-    fleet = Fleet(tmp_path, [OURS] * 2, 0, settings={"user": "watcher on >secret &* +@all"}, lines=lambda _: lines)
+    fleet = Fleet(
+        tmp_path, [OURS] * 2, 0, VALKEY, settings={"user": "watcher on >secret &* +@all"}, lines=lambda _: lines
+    )
     first, second = fleet.sentinels
     [announced] = free_ports(1)
     with first.config.open("a") as config:
@@ -145,7 +147,7 @@ def test_rebooting_master_is_replaced_with_renamed_commands(tmp_path: Path) -> N
         f"sentinel rename-command {MASTER_NAME} SLAVEOF FOLLOW",
     ]
     settings = {"rename-command SLAVEOF": "FOLLOW", "rename-command REPLICAOF": '""'}
-    fleet = Fleet(tmp_path, [OURS], 3, down_after_ms=600_000, settings=settings, lines=lambda _: lines)
+    fleet = Fleet(tmp_path, [OURS], 3, VALKEY, down_after_ms=600_000, settings=settings, lines=lambda _: lines)
     master, [sentinel] = fleet.servers[0], fleet.sentinels
     with ExitStack() as stack:
         stack.callback(fleet.close)

@@ -14,10 +14,8 @@ import pytest
 import redis
 import trustme
 from tests.support.processes import free_ports, wait_until
-from tests.support.redis import MASTER_NAME, OURS, REDIS, TIMEOUT_S, DataServer, Fleet, SentinelNode, client, why_no
+from tests.support.redis import MASTER_NAME, OURS, REDIS, TIMEOUT_S, VALKEY, DataServer, Fleet, SentinelNode, client
 from tests.support.snippets import snippet
-
-pytestmark = pytest.mark.skipif(bool(why_no(REDIS)), reason=why_no(REDIS))
 
 
 def sentinel(folder: Path, *lines: str) -> SentinelNode:
@@ -37,7 +35,7 @@ def test_scripts_are_notified_of_a_failover(tmp_path: Path) -> None:
     def script_calls() -> list[list[str]]:
         return [json.loads(line) for line in (tmp_path / "said").read_text().splitlines()]
 
-    with Fleet(tmp_path, [OURS], replicas=1, down_after_ms=500, lines=lambda kind: lines) as fleet:
+    with Fleet(tmp_path, [OURS], replicas=1, servers=VALKEY, down_after_ms=500, lines=lambda kind: lines) as fleet:
         old = fleet.ready()
         old.kill()
         new = fleet.switched(old)
@@ -54,7 +52,7 @@ def test_scripts_are_notified_of_a_failover(tmp_path: Path) -> None:
 
 def test_documented_example_runs(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     text = snippet("sentinel.md", "from redis.sentinel")
-    with Fleet(tmp_path, [OURS] * 3, replicas=1) as fleet:
+    with Fleet(tmp_path, [OURS] * 3, replicas=1, servers=VALKEY) as fleet:
         fleet.ready()
         for written, node in zip((31181, 31182, 31183), fleet.sentinels, strict=True):
             text = text.replace(str(written), str(node.port))
@@ -64,7 +62,7 @@ def test_documented_example_runs(tmp_path: Path, capsys: pytest.CaptureFixture[s
 
 def test_dead_replicas_and_sentinels_are_evicted(tmp_path: Path) -> None:
     lines = [f"sentinel forget-{role}-after-milliseconds {MASTER_NAME} 100" for role in ("replicas", "sentinels")]
-    with Fleet(tmp_path, [OURS] * 3, replicas=1, down_after_ms=500, lines=lambda kind: lines) as fleet:
+    with Fleet(tmp_path, [OURS] * 3, replicas=1, servers=VALKEY, down_after_ms=500, lines=lambda kind: lines) as fleet:
         fleet.ready()
         fleet.servers[1].kill()
         fleet.sentinels[2].kill()
@@ -83,6 +81,7 @@ def test_dead_replicas_and_sentinels_are_evicted(tmp_path: Path) -> None:
         assert len(fleet.sentinels[0].sentinels()) == 1
 
 
+@pytest.mark.compat
 def test_saved_state_is_interchangeable_with_redis_sentinel(tmp_path: Path) -> None:
     with Fleet(tmp_path, [OURS] * 3, replicas=2, down_after_ms=500) as fleet:
         old = fleet.ready()
@@ -117,6 +116,7 @@ def certificates(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder
 
 
+@pytest.mark.compat
 def test_tls_for_clients_other_sentinels_and_redis(tmp_path: Path, certificates: Path) -> None:
     tls = {
         "tls-cert-file": f"{certificates}/cert.pem",
@@ -174,7 +174,9 @@ def test_tls_for_clients_other_sentinels_and_redis(tmp_path: Path, certificates:
 
 def test_metrics_report_the_masters(tmp_path: Path) -> None:
     (port,) = free_ports(1)
-    with Fleet(tmp_path, [OURS], replicas=1, lines=lambda kind: [f"sentinel metrics-port {port}"]) as fleet:
+    with Fleet(
+        tmp_path, [OURS], replicas=1, servers=VALKEY, lines=lambda kind: [f"sentinel metrics-port {port}"]
+    ) as fleet:
         master = fleet.ready()
         with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics") as response:
             lines = response.read().decode().splitlines()

@@ -5,16 +5,14 @@ from pathlib import Path
 import pytest
 import redis
 from tests.support.processes import wait_until
-from tests.support.redis import MASTER_NAME, REDIS, REDIS_8, STRICT, TIMEOUT_S, VALKEY, Fleet, why_no
+from tests.support.redis import MASTER_NAME, REDIS, REDIS_8, STRICT, TIMEOUT_S, VALKEY, Fleet
 
 pytestmark = pytest.mark.parametrize(
-    "kind", [REDIS, pytest.param(REDIS_8, marks=pytest.mark.soak), pytest.param(VALKEY, marks=pytest.mark.soak)]
+    "kind", [VALKEY, pytest.param(REDIS, marks=pytest.mark.compat), pytest.param(REDIS_8, marks=pytest.mark.soak)]
 )
 
 
 def strict(folder: Path, kind: str, settings: dict[str, str]) -> Fleet:
-    if reason := why_no(kind):
-        pytest.skip(reason)
     return Fleet(folder, [STRICT], 1, kind, settings=settings)
 
 

@@ -6,14 +6,12 @@ from pathlib import Path
 
 import pytest
 from tests.support.processes import wait_until
-from tests.support.redis import MASTER_NAME, OURS, REDIS, TIMEOUT_S, VALKEY, Fleet, why_no
+from tests.support.redis import MASTER_NAME, OURS, REDIS, TIMEOUT_S, VALKEY, Fleet
 
 pytestmark = [pytest.mark.soak, pytest.mark.parametrize("kind", [REDIS, VALKEY])]
 
 
 def monitored_fleet(folder: Path, kind: str, permissions: str) -> Fleet:
-    if reason := why_no(kind):
-        pytest.skip(reason)
     lines = [f"sentinel auth-user {MASTER_NAME} watcher", f"sentinel auth-pass {MASTER_NAME} secret"]
     settings = {"user": f"watcher on >secret &* +@all {permissions}"}
     return Fleet(folder, [OURS], 1, kind, down_after_ms=6000, settings=settings, lines=lambda _kind: lines)

@@ -133,6 +133,7 @@ def test_empty_run_is_rendered() -> None:
     assert data["events"] == []
 
 
+@pytest.mark.compat
 @needs_node
 def test_positions_keep_order_and_compress_idle_time(tmp_path: Path) -> None:
     times = [0, 0, 1000, 1_000_000, 1_000_000, 60_000_000_000]
@@ -144,6 +145,7 @@ def test_positions_keep_order_and_compress_idle_time(tmp_path: Path) -> None:
     assert 0 < ys[2] - ys[1] < ys[3] - ys[2] < ys[5] - ys[4] < 100
 
 
+@pytest.mark.compat
 @needs_node
 def test_messages_are_paired_by_their_links_and_lost_ones_have_no_end(tmp_path: Path) -> None:
     result = made(
@@ -158,6 +160,7 @@ def test_messages_are_paired_by_their_links_and_lost_ones_have_no_end(tmp_path: 
     assert in_node(tmp_path, program, data, "page.messages(events, kinds)") == [[0, 4], [1, 3], [2, -1]]
 
 
+@pytest.mark.compat
 @needs_node
 def test_lanes_show_roles_pauses_and_the_time_that_a_member_is_down(tmp_path: Path) -> None:
     result = made(
@@ -183,6 +186,7 @@ def test_lanes_show_roles_pauses_and_the_time_that_a_member_is_down(tmp_path: Pa
     assert [each for each in found if each[0] == 2] == [[2, 0, -1, "CLIENT"]]
 
 
+@pytest.mark.compat
 @needs_node
 def test_partitions_last_until_healed_and_may_overlap(tmp_path: Path) -> None:
     result = made(
@@ -197,6 +201,7 @@ def test_partitions_last_until_healed_and_may_overlap(tmp_path: Path) -> None:
     assert in_node(tmp_path, program, data, "page.cuts(events, kinds)") == [[0, 1, 0, 4], [1, 0, 1, -1], [0, 1, 2, 5]]
 
 
+@pytest.mark.compat
 @needs_node
 def test_every_event_has_a_filter(tmp_path: Path) -> None:
     result = made(
@@ -241,6 +246,7 @@ def dumped(folder: Path, text: str) -> str:
     return done.stdout
 
 
+@pytest.mark.compat
 @needs_chromium
 def test_browser_scrolls_to_the_failure(tmp_path: Path) -> None:
     result = failing()
@@ -261,6 +267,7 @@ def test_browser_scrolls_to_the_failure(tmp_path: Path) -> None:
     assert "pings" not in shown.partition("</header>")[0]
 
 
+@pytest.mark.compat
 @needs_chromium
 def test_browser_renders_twenty_thousand_events(tmp_path: Path) -> None:
     events = [

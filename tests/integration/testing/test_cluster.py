@@ -394,6 +394,7 @@ def test_the_fixtures_empty_the_cluster_and_report_its_faults(tmp_path: Path) ->
     assert "log of zookeeper/1" in done.stdout
 
 
+@pytest.mark.compat
 @pytest.mark.parametrize(
     ("program", "command"),
     [

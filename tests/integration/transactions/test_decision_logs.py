@@ -73,7 +73,10 @@ def theirs(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ensemble]:
         yield ensemble
 
 
-@pytest.fixture(params=["local", "store", "ours", "theirs"])
+ON_APACHE = pytest.param("theirs", marks=pytest.mark.compat)
+
+
+@pytest.fixture(params=["local", "store", "ours", ON_APACHE])
 def place(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[LogStorage]:
     with ExitStack() as ended:
         if request.param == "local":
@@ -319,7 +322,7 @@ class TestContract:
         raise AssertionError
 
 
-@pytest.mark.parametrize("place", ["store", "ours", "theirs"], indirect=True)
+@pytest.mark.parametrize("place", ["store", "ours", ON_APACHE], indirect=True)
 def test_corrupt_record_is_skipped_and_reported(place: LogStorage) -> None:
     """One corrupt record does not block the recovery of other transactions."""
     log = place.open()
@@ -338,7 +341,7 @@ def test_corrupt_record_is_skipped_and_reported(place: LogStorage) -> None:
         do(log, "read", bad)
 
 
-@pytest.mark.parametrize("place", ["local", "ours", "theirs"], indirect=True)
+@pytest.mark.parametrize("place", ["local", "ours", ON_APACHE], indirect=True)
 def test_closed_log_raises(place: LogStorage) -> None:
     log = place.open()
     do(log, "decide", commit(place.gtid()))

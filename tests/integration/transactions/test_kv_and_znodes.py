@@ -10,7 +10,7 @@ from itertools import count
 import pytest
 from kazoo.client import KazooClient
 from tests.support.bank import until
-from tests.support.ensembles import OURS, THEIRS, Ensemble
+from tests.support.ensembles import THEIRS_IN_COMPAT, Ensemble
 from tests.support.kv_cluster import KvCluster
 
 from quorate.kv.client.sync import Client
@@ -37,7 +37,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvCluster]:
         yield running
 
 
-@pytest.fixture(scope="module", params=[OURS, THEIRS], ids=["ours", "theirs"])
+@pytest.fixture(scope="module", params=THEIRS_IN_COMPAT)
 def ensemble(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ensemble]:
     with Ensemble([request.param], tmp_path_factory.mktemp("ensemble")) as made:
         yield made

@@ -11,7 +11,7 @@ import pytest
 from kazoo.client import KazooClient
 from kazoo.security import make_acl, make_digest_acl
 from tests.support.bank import START, TRANSACTION_TIMEOUT, Bank
-from tests.support.ensembles import OURS, THEIRS, Ensemble
+from tests.support.ensembles import THEIRS_IN_COMPAT, Ensemble
 from tests.support.flaky_proxy import FlakyProxy
 
 from quorate.errors import UsageError
@@ -25,7 +25,7 @@ from quorate.transactions.sync import Coordinator, Transaction
 _roots = count()
 
 
-@pytest.fixture(scope="module", params=[OURS, THEIRS], ids=["ours", "theirs"])
+@pytest.fixture(scope="module", params=THEIRS_IN_COMPAT)
 def ensemble(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ensemble]:
     with Ensemble([request.param], tmp_path_factory.mktemp("ensemble")) as made:
         yield made

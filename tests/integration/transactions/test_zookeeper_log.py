@@ -15,7 +15,7 @@ import pytest
 from kazoo.client import KazooClient
 from kazoo.security import make_digest_acl
 from tests.support.bank import TRANSACTION_TIMEOUT
-from tests.support.ensembles import OURS, THEIRS, Ensemble
+from tests.support.ensembles import THEIRS_IN_COMPAT, Ensemble
 from tests.support.flaky_proxy import FlakyProxy
 from tests.support.processes import in_a_child
 
@@ -36,7 +36,7 @@ _spaces = count()
 _random = count(1)
 
 
-@pytest.fixture(scope="module", params=[OURS, THEIRS], ids=["ours", "theirs"])
+@pytest.fixture(scope="module", params=THEIRS_IN_COMPAT)
 def ensemble(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ensemble]:
     settings = {"minSessionTimeout": "1000"}
     with Ensemble([request.param], tmp_path_factory.mktemp("ensemble"), settings) as made:

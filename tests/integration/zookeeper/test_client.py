@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 from tests.support import snippets
-from tests.support.ensembles import OURS, THEIRS, Ensemble, Member
+from tests.support.ensembles import OURS, THEIRS_IN_COMPAT, Ensemble, Member
 
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.zookeeper.client import Client, Reply, Request, WatchedEvent, requests
@@ -16,9 +16,10 @@ from quorate.zookeeper.protocol.constants import ALL, Code, Event, KeeperState
 TIMEOUT = 60
 
 
-@pytest.fixture(scope="module")
-def ensemble(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ensemble]:
-    with Ensemble([THEIRS, OURS, OURS], tmp_path_factory.mktemp("mixed")) as members:
+@pytest.fixture(scope="module", params=THEIRS_IN_COMPAT)
+def ensemble(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ensemble]:
+    """The parameter is the kind of the first member."""
+    with Ensemble([request.param, OURS, OURS], tmp_path_factory.mktemp("members")) as members:
         yield members
 
 
@@ -75,7 +76,7 @@ async def use(program: Program, root: str) -> None:
     assert refused.value == [0, Code.NODE_EXISTS, Code.RUNTIME_INCONSISTENCY]
 
 
-def test_session_moves_between_apache_and_quorate(ensemble: Ensemble) -> None:
+def test_session_moves_between_members(ensemble: Ensemble) -> None:
     async def main() -> None:
         members = ensemble.members[:2]
         program = Program(members, [("digest", b"alice:secret")])
@@ -114,11 +115,9 @@ def test_session_moves_between_apache_and_quorate(ensemble: Ensemble) -> None:
         ensemble.start()
 
 
-@pytest.mark.parametrize("kind", [THEIRS, OURS])
-def test_client_closes_when_credentials_are_rejected(ensemble: Ensemble, kind: str) -> None:
+def test_client_closes_when_credentials_are_rejected(ensemble: Ensemble) -> None:
     async def main() -> None:
-        members = [next(member for member in ensemble.members if member.kind == kind)]
-        program = Program(members, [("no such scheme", b"")])
+        program = Program(ensemble.members[:1], [("no such scheme", b"")])
         await program.expect_states(
             *(KeeperState[name] for name in ("SYNC_CONNECTED", "AUTH_FAILED", "DISCONNECTED", "CLOSED"))
         )

@@ -4,7 +4,6 @@ The client's session, ephemeral nodes and watches move to another member, and it
 must be the same on an Apache ensemble and a Quorate ensemble. ``test_zkcli.py`` compares the individual commands.
 """
 
-import os
 import re
 from contextlib import AbstractContextManager
 from pathlib import Path
@@ -17,7 +16,7 @@ from tests.support.zookeeper_wire import RawClient, create_body, path_version_bo
 
 from quorate.zookeeper.protocol.constants import Op
 
-pytestmark = pytest.mark.skipif(bool(why_no_apache()) and not os.environ.get("CI"), reason=why_no_apache())
+pytestmark = [pytest.mark.compat, pytest.mark.skipif(bool(why_no_apache()), reason=why_no_apache())]
 
 
 def followers_command_line(ensemble: Ensemble, folder: Path) -> AbstractContextManager[CommandLine]:

@@ -14,7 +14,11 @@ from tests.support.ensembles import OURS, THEIRS, Ensemble
 ROUNDS = 150
 
 
-@pytest.mark.parametrize("kinds", [[OURS], [OURS] * 3, [OURS, OURS, THEIRS]], ids=["alone", "ours", "mixed"])
+@pytest.mark.parametrize(
+    "kinds",
+    [[OURS], [OURS] * 3, pytest.param([OURS, OURS, THEIRS], marks=pytest.mark.compat)],
+    ids=["alone", "ours", "mixed"],
+)
 def test_pipelined_syncs_between_writes_complete(kinds: list[str], tmp_path: Path) -> None:
     with Ensemble(kinds, tmp_path) as ensemble:
         for member in ensemble.members:

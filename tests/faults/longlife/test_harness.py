@@ -1,7 +1,7 @@
 """The checks of the long-life harness detect leaks and unexpected log lines, without false positives."""
 
 import pytest
-from tests.integration.longlife.harness import MIB, Usage, leaks, unexpected
+from tests.faults.longlife.harness import MIB, Usage, leaks, unexpected
 
 STEADY = Usage(memory=30 * MIB, open_files=30, threads=3, disk=MIB, disk_files=10)
 

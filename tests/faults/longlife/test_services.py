@@ -1,7 +1,7 @@
 """Every service runs until each of its background jobs has shown its effect several times.
 
-``make test`` runs a slice of each. ``make soak ARGS="tests/integration/longlife -s"`` runs all side by side for an
-hour.
+``make test-faults`` runs a slice of each. ``make soak ARGS="tests/faults/longlife -s"`` runs all side by side for
+an hour.
 """
 
 import traceback
@@ -9,13 +9,13 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from tests.integration.longlife.harness import Run, Workload
-from tests.integration.longlife.kafka import Kafka
-from tests.integration.longlife.kv import Store
-from tests.integration.longlife.registry import Registry
-from tests.integration.longlife.sentinel import Sentinel
-from tests.integration.longlife.transactions import Transactions
-from tests.integration.longlife.zookeeper import ZooKeeper
+from tests.faults.longlife.harness import Run, Workload
+from tests.faults.longlife.kafka import Kafka
+from tests.faults.longlife.kv import Store
+from tests.faults.longlife.registry import Registry
+from tests.faults.longlife.sentinel import Sentinel
+from tests.faults.longlife.transactions import Transactions
+from tests.faults.longlife.zookeeper import ZooKeeper
 from tests.support import soaking
 
 WORKLOADS: list[type[Workload]] = [Kafka, ZooKeeper, Store, Registry, Sentinel, Transactions]

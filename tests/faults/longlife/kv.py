@@ -9,7 +9,7 @@ from collections import Counter
 import consul
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
-from tests.integration.longlife.harness import TIMEOUT, Server, Workload
+from tests.faults.longlife.harness import TIMEOUT, Server, Workload
 from tests.support.kv_cluster import KvCluster
 from tests.support.processes import wait_until
 

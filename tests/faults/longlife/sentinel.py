@@ -6,7 +6,7 @@ import time
 
 import pytest
 import redis
-from tests.integration.longlife.harness import TIMEOUT, Server, Workload
+from tests.faults.longlife.harness import TIMEOUT, Server, Workload
 from tests.support.processes import wait_until
 from tests.support.redis import MASTER_NAME, OURS, REDIS, DataServer, Fleet, SentinelNode, why_no
 

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import psutil
 import pytest
-from tests.integration.longlife.harness import TIMEOUT
-from tests.integration.longlife.transactions import Transactions
+from tests.faults.longlife.harness import TIMEOUT
+from tests.faults.longlife.transactions import Transactions
 from tests.support.processes import wait_until
 
 

@@ -20,7 +20,7 @@ from confluent_kafka import (
     TopicPartition,
 )
 from confluent_kafka.admin import AdminClient, NewTopic
-from tests.integration.longlife.harness import TIMEOUT, Server, Workload
+from tests.faults.longlife.harness import TIMEOUT, Server, Workload
 from tests.support.kafka import OURS, Cluster
 from tests.support.kafka_wire import Wire
 from tests.support.processes import wait_until

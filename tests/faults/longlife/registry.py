@@ -9,8 +9,8 @@ from typing import Any
 import consul
 from kazoo.client import KazooClient
 from py_eureka_client import eureka_basic as eureka
-from tests.integration.longlife import zookeeper
-from tests.integration.longlife.harness import TIMEOUT, Server, Workload
+from tests.faults.longlife import zookeeper
+from tests.faults.longlife.harness import TIMEOUT, Server, Workload
 from tests.support.ensembles import OURS, Ensemble
 from tests.support.registry_nodes import RegistryNode
 

@@ -7,8 +7,8 @@ import time
 
 import pytest
 from psycopg.errors import LockNotAvailable
-from tests.integration.longlife import application, kv, zookeeper
-from tests.integration.longlife.harness import TIMEOUT, Server, Workload
+from tests.faults.longlife import application, kv, zookeeper
+from tests.faults.longlife.harness import TIMEOUT, Server, Workload
 from tests.support.bank import Bank, until
 from tests.support.databases import MariaDB, Postgres, why_no_mariadb, why_no_postgres
 from tests.support.ensembles import OURS, Ensemble

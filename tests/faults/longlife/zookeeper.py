@@ -4,7 +4,7 @@ import time
 from typing import Any
 
 from kazoo.client import KazooClient
-from tests.integration.longlife.harness import TIMEOUT, Server, Workload
+from tests.faults.longlife.harness import TIMEOUT, Server, Workload
 from tests.support.ensembles import OURS, Ensemble
 from tests.support.zookeeper_wire import RawClient, create_body
 

@@ -22,8 +22,7 @@ from quorate.runtime.tls.context import accepting
 from quorate.runtime.tls.keystore import KeyStoreSource
 from quorate.security.tls_settings import PROTOCOLS, StoreFile, openssl_suite
 
-SKIP_REASON = "keytool is not installed (make test-deps)"
-pytestmark = pytest.mark.skipif(shutil.which("keytool") is None and not os.environ.get("CI"), reason=SKIP_REASON)
+pytestmark = pytest.mark.skipif(shutil.which("keytool") is None, reason="keytool is not installed")
 
 
 class Files:
