@@ -1,7 +1,7 @@
 # make up          start three nodes of each service on this machine (ARGS="--nodes 1 --port-base 2181")
 # make test-unit   run the unit tests
 # make test        run the unit, simulation and integration tests (ARGS="tests/unit/kafka -k isr" selects others)
-# make test-all    run every tier but soak: also test-compat, test-faults and test-mutation
+# make test-all    run every tier but soak: also test-compat, test-faults and test-mutation, which install much more
 # make test-databases  run the transaction tests on MySQL 8.4, MySQL 9 and PostgreSQL 18; `make soak` ends with it
 # make soak        run random seeds, chaos and fuzzing for an hour (MINUTES=10)
 # make coverage    list the lines, deletions and options that no real process reaches (ARGS=FILE adds to the last run)
@@ -32,20 +32,21 @@ TESTS := tests/compat/zookeeper/test_differential.py tests/simulation/zookeeper/
 	tests/integration/kafka/test_clients.py tests/integration/kafka/test_security.py
 else
 PYTEST := $(BIN)/python -m pytest
-TESTS := tests/integration tests/simulation tests/unit
+TESTS := -m "not soak and not compat" tests/integration tests/simulation tests/unit
 endif
 # macOS has no nproc.
 CPUS := $(shell nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
 # The tests of one file share their servers, and they wait for them about half of the time.
 BY_FILE := -n $(shell echo $$((2 * $(CPUS)))) --dist loadfile --no-loadscope-reorder
 CPU_BOUND := -n $(CPUS) --dist worksteal
+SHORT = --quiet --tb=short --disable-warnings -o console_output_style=classic --report build/reports/$@.txt
 TIERS := test-unit test test-compat test-faults test-mutation test-databases
 TRANSACTIONS := $(foreach tier,integration compat faults faults/chaos,tests/$(tier)/transactions)
 
 # pytest caches its rewritten assertions, even if the environment tells Python not to write bytecode.
 $(TIERS) soak coverage: export PYTHONDONTWRITEBYTECODE =
 
-.PHONY: up $(TIERS) test-all soak coverage test-deps bytecode lint docs wheel bench bench-deps clean
+.PHONY: up $(TIERS) test-all soak coverage bytecode lint docs wheel bench bench-deps clean
 .NOTPARALLEL:
 
 up: bytecode
@@ -53,27 +54,41 @@ up: bytecode
 
 # Start-up time counts, so compile the sources even if the environment tells Python not to write bytecode.
 bytecode: $(VENV)/runtime.stamp
-	@$(BIN)/python -m compileall -q src/quorate
+	@$(BIN)/python -m compileall -q -j 0 src/quorate
 
+# Each tier installs only what it uses.
 $(TIERS) soak coverage: $(VENV)/test.stamp bytecode $(PACKAGE)
-$(filter-out test-unit,$(TIERS)) soak coverage: test-deps
+test: $(if $(COMPILED),deps-compat,deps-test) $(VENV)/collected.stamp
+test-compat test-databases coverage: deps-compat
+test-faults: deps-faults
+test-mutation: deps-mutation
+soak: deps-compat deps-mutation
+deps-compat: $(VENV)/compat.stamp
+deps-mutation: $(VENV)/mutation.stamp
+
+.PHONY: deps-test deps-compat deps-faults deps-mutation
+deps-test deps-compat deps-faults deps-mutation: $(VENV)/test.stamp
+	@scripts/test-deps $(@:deps-%=%)
 
 test-unit:
-	$(PYTEST) $(CPU_BOUND) $(or $(ARGS),tests/unit)
+	@$(PYTEST) $(SHORT) $(CPU_BOUND) $(or $(ARGS),tests/unit)
 
 test:
-	$(PYTEST) $(BY_FILE) $(or $(ARGS),$(TESTS))
+	@$(PYTEST) $(SHORT) $(BY_FILE) $(or $(ARGS),$(TESTS))
 
-test-compat test-faults:
-	$(PYTEST) $(BY_FILE) $(or $(ARGS),tests/$(@:test-%=%))
+test-compat:
+	@$(PYTEST) $(SHORT) $(BY_FILE) $(or $(ARGS),-m "compat and not soak" tests/compat tests/integration)
+
+test-faults:
+	@$(PYTEST) $(SHORT) $(BY_FILE) $(or $(ARGS),tests/faults)
 
 test-mutation:
-	$(PYTEST) $(CPU_BOUND) $(or $(ARGS),tests/mutation)
+	@$(PYTEST) $(SHORT) $(CPU_BOUND) $(or $(ARGS),tests/mutation)
 
 test-all: test test-compat test-faults test-mutation
 
 soak:
-	QUORATE_SOAK_MINUTES=$(MINUTES) $(PYTEST) -m "soak or chaos" $(ARGS)
+	QUORATE_SOAK_MINUTES=$(MINUTES) $(PYTEST) -ra -m "soak or chaos" $(ARGS)
 	$(if $(ARGS),,$(MAKE) test-databases)
 
 test-databases:
@@ -86,10 +101,7 @@ coverage:
 	$(if $(ARGS),,rm -rf build/coverage)
 	scripts/coverage $(BY_FILE) $(or $(ARGS),tests/integration tests/compat tests/faults)
 
-test-deps:
-	@scripts/test-deps
-
-lint: $(VENV)/test.stamp
+lint: $(VENV)/lint.stamp
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/lint-imports
@@ -106,7 +118,7 @@ WHEEL = $(BIN)/python -m pip wheel --quiet --disable-pip-version-check --no-deps
 wheel: $(VENV)/runtime.stamp
 	@rm -rf build/lib* build/bdist*
 ifdef COMPILED
-	$(PIP) --constraint requirements/test.txt mypy
+	$(PIP) --constraint requirements/lint.txt mypy
 	QUORATE_USE_MYPYC=1 $(WHEEL) --wheel-dir dist .
 else
 	$(WHEEL) --wheel-dir dist .
@@ -114,11 +126,11 @@ endif
 
 build/compiled: setup.py pyproject.toml $(shell find src -name '*.py')
 	@rm -rf build/lib* build/bdist* build/wheel $@
-	$(PIP) --constraint requirements/test.txt mypy
+	$(PIP) --constraint requirements/lint.txt mypy
 	QUORATE_USE_MYPYC=1 $(WHEEL) --wheel-dir build/wheel .
 	$(PIP) --no-deps --target $@ build/wheel/*.whl
 
-bench-deps: $(VENV)/test.stamp test-deps bytecode
+bench-deps: deps-compat bytecode
 	$(PIP) -r requirements/bench.txt
 	scripts/debezium
 
@@ -126,20 +138,26 @@ bench: bench-deps
 	$(BIN)/python -m benchmarks.zookeeper $(ARGS)
 
 $(VENV)/runtime.stamp: requirements/runtime.txt requirements/regex.txt requirements/build.txt pyproject.toml scripts/valkey
-	scripts/venv $(VENV)
-	$(PIP) -r requirements/build.txt -r requirements/runtime.txt
+	@echo "Installing Quorate and its dependencies into $(VENV)"
+	@scripts/venv $(VENV)
+	@$(PIP) -r requirements/build.txt
+	@$(PIP) -r requirements/runtime.txt
 	@$(PIP) --only-binary :all: -r requirements/regex.txt 2>/dev/null || echo "no google-re2 here: regular expressions use the fallback"
-	$(PIP) --no-deps --no-build-isolation --editable .
-	scripts/valkey $(VENV) --unless-there
+	@$(PIP) --no-deps --no-build-isolation --editable .
+	@scripts/valkey $(VENV) --unless-there
 	@touch $@
 
-$(VENV)/test.stamp: $(VENV)/runtime.stamp requirements/test.txt
-	$(PIP) -r requirements/test.txt
-	scripts/valkey $(VENV)
+# Python compiles the few modules of these packages that the tests import.
+$(VENV)/%.stamp: requirements/%.txt requirements/test.txt $(VENV)/runtime.stamp
+	@echo "Installing the packages of $< into $(VENV)"
+	@$(PIP) --no-compile -r $<
 	@touch $@
 
-$(VENV)/docs.stamp: $(VENV)/runtime.stamp requirements/docs.txt requirements/test.txt
-	$(PIP) -r requirements/docs.txt
+# In a new clone, every test process would otherwise compile the same files at the same time. `make test` reports errors.
+$(VENV)/collected.stamp: $(VENV)/test.stamp
+	@echo "Compiling the tests"
+	@collect="$(BIN)/python -m pytest --collect-only"; \
+		{ $$collect tests/unit & $$collect tests/integration tests/simulation; wait; } >/dev/null
 	@touch $@
 
 clean:

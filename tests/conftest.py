@@ -3,12 +3,14 @@
 ``make test`` runs files in parallel, each in one process, so that the tests of a file can share their servers.
 """
 
+import gc
 import os
 import signal
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 
 import pytest
 from hypothesis import HealthCheck, settings
+from tests.support.report import skip_reason
 from tests.support.soaking import BUDGET
 
 # The run time of an example depends more on the machine's load than on the code.
@@ -23,9 +25,8 @@ def pytest_runtest_makereport(item: pytest.Item) -> "Iterator[None]":
     outcome = yield
     report: pytest.TestReport = outcome.get_result()  # type: ignore[attr-defined]  # pluggy sends its result
     if report.skipped and os.environ.get("CI") and not hasattr(report, "wasxfail"):
-        reason = report.longrepr[2] if isinstance(report.longrepr, tuple) else str(report.longrepr)
         report.outcome = "failed"
-        report.longrepr = f"skips are not allowed in CI: {reason.removeprefix('Skipped: ')}"
+        report.longrepr = f"skips are not allowed in CI: {skip_reason(report)}"
 
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
@@ -79,6 +80,23 @@ def no_internal_errors(request: pytest.FixtureRequest, caplog: pytest.LogCapture
                 raise AssertionError(f"internal error: {record.getMessage()}") from record.exc_info[1]
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Keep the garbage collector from visiting the modules and tests again and again. They live until the end."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.collect()
+        gc.freeze()
+        gc.enable()
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    if item.nodeid.startswith("tests/compat/"):
+        item.add_marker(pytest.mark.compat)
+
+
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Run after the deselection of tests."""
@@ -92,35 +110,3 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 def pytest_runtest_setup(item: pytest.Item) -> None:
     if BUDGET is not None:
         BUDGET.begin(item)
-
-
-SLOWEST = 20
-"""The number of files in the summary of the slowest files."""
-
-
-@pytest.fixture
-def report(request: pytest.FixtureRequest) -> Iterator[list[str]]:
-    """Collect lines for the summary at the end of the run."""
-    lines: list[str] = []
-    yield lines
-    # User properties reach the process that prints the summary.
-    request.node.user_properties += [("report", line) for line in lines]
-
-
-def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    seconds: dict[str, float] = {}
-    lines: list[str] = []
-    for reports in terminalreporter.stats.values():
-        for each in reports:
-            if isinstance(each, pytest.TestReport):
-                file = each.nodeid.partition("::")[0]
-                seconds[file] = seconds.get(file, 0.0) + each.duration
-                lines += [str(line) for name, line in each.user_properties if name == "report"]
-    if len(seconds) > SLOWEST:
-        terminalreporter.section(f"slowest {SLOWEST} files")
-        for file in sorted(seconds, key=seconds.__getitem__, reverse=True)[:SLOWEST]:
-            terminalreporter.write_line(f"{seconds[file]:7.1f} s  {file}")
-    if lines:
-        terminalreporter.section("what was run")
-        for line in lines:
-            terminalreporter.write_line(line)

@@ -60,7 +60,7 @@ jobs:
           "$RUNNER_TEMP/installed/bin/pip" install --constraint requirements/test.txt '.[valkey]' \
             kazoo kafka-python redis py-consul py-eureka-client
           "$RUNNER_TEMP/installed/bin/python" tests/compat/packaging/smoke.py
-      # Without CI, a test that lacks one of the originals is skipped instead of failed.
+      # Without CI, a test that needs root is skipped instead of failed.
       - if: runner.os == 'Linux'
         run: env -u CI make test
       - if: runner.os == 'macOS'

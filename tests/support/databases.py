@@ -3,7 +3,8 @@
     with Postgres(tmp_path / "postgres") as server:
         psycopg.connect(server.conninfo)
 
-Under root, PostgreSQL and MariaDB run as a separate account.
+PostgreSQL and MariaDB are the system's, or else those that scripts/test-deps has put into ``.deps/databases``. Under
+root, they run as a separate account.
 
 ``QUORATE_TEST_DATABASES`` runs the transaction tests on other servers than Debian's. It lists folders of
 ``.deps/databases``, such as ``mysql-9,postgresql-18``. MySQL then takes the place of MariaDB (``xa_server``).
@@ -47,6 +48,11 @@ def _find(name: str, *places: str) -> str:
     return shutil.which(name) or ""
 
 
+def _unpacked(name: str, program: str) -> str:
+    """Return the path of a program in the folder ``name`` of ``INSTALLED``, or "" if it is not there."""
+    return str(_readable(name) / "bin" / program) if (INSTALLED / name / "bin" / program).exists() else ""
+
+
 def why_no_postgres() -> str:
     return "" if Postgres.program("postgres") and Postgres.program("initdb") else "PostgreSQL is not installed"
 
@@ -57,7 +63,7 @@ def why_no_mariadb() -> str:
 
 def why_not_installed(version: str) -> str:
     """Return why a server of ``VERSIONS`` cannot run, or ""."""
-    return "" if (INSTALLED / version / "programs").exists() else f"{version} is not installed (make test-deps)"
+    return "" if (INSTALLED / version / "programs").exists() else f"{version} is not installed"
 
 
 def why_no_mysql() -> str:
@@ -73,13 +79,15 @@ def _scratch() -> tempfile.TemporaryDirectory[str]:
 
 
 @functools.cache
-def _readable(version: str) -> Path:
-    """Return the folder of an installed PostgreSQL. It is copied if the server's account may be unable to reach it."""
-    folder = (INSTALLED / version).resolve()
+def _readable(name: str) -> Path:
+    """Return the folder of an installed server. It is copied if the server's account may be unable to reach it."""
+    folder = (INSTALLED / name).resolve()
     if os.geteuid() != 0 or all(parent.stat().st_mode & 0o001 for parent in folder.parents):
         return folder
-    copy = Path(shutil.copytree(folder, Path(_scratch().name) / "pg", symlinks=True))
-    # The programs contain the path of their folder. Its replacement must have the same length.
+    copy = Path(shutil.copytree(folder, Path(_scratch().name) / name.replace("postgresql", "pg"), symlinks=True))
+    if not (folder / "conda-meta").exists():
+        return copy
+    # The programs of conda-forge contain the path of their folder. Its replacement must have the same length.
     old = bytes(folder)
     new = bytes(copy).ljust(len(old), b"/")
     assert len(new) == len(old), f"{copy} is longer than {folder}"
@@ -204,8 +212,8 @@ class Postgres(Server):
     @classmethod
     def program(cls, name: str) -> str:
         if cls.version:
-            return "" if why_not_installed(cls.version) else str(_readable(cls.version) / "bin" / name)
-        return _find(name, f"/usr/lib/postgresql/*/bin/{name}")
+            return _unpacked(cls.version, name)
+        return _unpacked("postgresql", name) or _find(name, f"/usr/lib/postgresql/*/bin/{name}")
 
     @property
     def conninfo(self) -> str:
@@ -392,7 +400,11 @@ class MariaDB(XaServer):
 
     @staticmethod
     def program(name: str) -> str:
-        return _find(name, f"/usr/sbin/{name}", f"/usr/bin/{name}")
+        return _unpacked("mariadb", name) or _find(name, f"/usr/sbin/{name}", f"/usr/bin/{name}")
+
+    def _base(self) -> dict[str, str]:
+        """Return the option that lets an unpacked server find its other files."""
+        return {"basedir": str(_readable("mariadb") / "usr")} if _unpacked("mariadb", "mariadbd") else {}
 
     def create(self) -> None:
         data = self.folder / "data"
@@ -404,11 +416,12 @@ class MariaDB(XaServer):
                 "--auth-root-authentication-method=normal",
                 "--skip-test-db",
                 f"--tmpdir={self.folder}",
+                *[f"--{name}={value}" for name, value in self._base().items()],
             ]
         )
 
     def command(self) -> Sequence[str]:
-        return [self.program("mariadbd"), *self.options({})]
+        return [self.program("mariadbd"), *self.options(self._base())]
 
 
 _SMALL_MYSQL = {"innodb-redo-log-capacity": "8M", "innodb-use-native-aio": "OFF"}
