@@ -2,32 +2,39 @@
 
 import contextlib
 import logging
-import os
 import time
 from collections.abc import Callable
+from typing import Protocol
 
 from quorate.errors import ConfigError
-from quorate.runtime.disk.atomic_write import replace, sync_rename
-from quorate.runtime.process.worker import Worker
+from quorate.runtime.disk.atomic_write import REAL_FILES, FileSystem, replace, sync_rename
 from quorate.sentinel.config.file import ConfigFile
 
 _log = logging.getLogger(__name__)
 
 
+class JobQueue(Protocol):
+    """A ``runtime.process.worker.Worker``, or its counterpart in a simulation."""
+
+    def submit(self, work: Callable[[], tuple[str, float]], done: Callable[[tuple[str, float]], None]) -> None:
+        """Run ``work`` after all earlier jobs, and then call ``done`` with its result."""
+
+
 class StateFile:
     """Writes the versions of the file in order. The constructor makes the loaded version durable."""
 
-    def __init__(self, worker: Worker, file: ConfigFile) -> None:
+    def __init__(self, worker: JobQueue, file: ConfigFile, files: FileSystem = REAL_FILES) -> None:
         self._worker = worker
         self._file = file
-        self._seen = _fingerprint(file.path)
+        self._files = files
+        self._seen = files.fingerprint(file.path)
         self._failed = False
         self.writes = 0
         self.failures = 0
         self.seconds = 0.0
         """The total duration of all writes."""
         try:
-            sync_rename(file.path)
+            sync_rename(file.path, files)
         except OSError as error:
             _log.warning("the directory of %s cannot be synced: %s", file.path, (error.strerror or str(error)).lower())
 
@@ -49,7 +56,7 @@ class StateFile:
         self._note(*self._replaced(self._text()))
 
     def _text(self) -> bytes:
-        if _fingerprint(self._file.path) != self._seen:
+        if self._files.fingerprint(self._file.path) != self._seen:
             # If the edited file cannot be read, its previous version is used.
             with contextlib.suppress(ConfigError):
                 self._file.reload()
@@ -58,8 +65,8 @@ class StateFile:
     def _replaced(self, text: bytes) -> tuple[str, float]:
         began = time.monotonic()
         try:
-            replace(self._file.path, text)
-            self._seen = _fingerprint(self._file.path)
+            replace(self._file.path, text, files=self._files)
+            self._seen = self._files.fingerprint(self._file.path)
         except OSError as error:
             return (error.strerror or str(error)).lower(), time.monotonic() - began
         return "", time.monotonic() - began
@@ -79,12 +86,3 @@ class StateFile:
         elif self._failed:
             _log.warning("%s is writable again", self._file.path)
         self._failed = bool(error)
-
-
-def _fingerprint(path: str) -> tuple[int, int, int]:
-    """Return a value that changes when the file is written."""
-    try:
-        status = os.stat(path)
-    except OSError:
-        return 0, 0, 0
-    return status.st_ino, status.st_mtime_ns, status.st_size

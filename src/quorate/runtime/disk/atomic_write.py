@@ -3,31 +3,39 @@
 import contextlib
 import os
 import stat
+from collections.abc import Iterator
 
 from quorate.runtime.process import syscalls
 
 NEW = ".new"
 
 
-def replace(path: str, data: bytes, mode: int = 0o644) -> None:
-    """Durably replace the content of ``path``. Permissions, owner and symbolic links are preserved.
+class FileSystem:
+    """The file operations of a replacement, which raise OSError. A simulation redirects them to its virtual disk."""
 
-    A new file gets ``mode``, less the umask.
+    def resolve(self, path: str) -> str:
+        """Return the path without symbolic links."""
+        return os.path.realpath(path)
 
-    Raises:
-        OSError: The write failed. The old file is still in place.
-    """
-    path = os.path.realpath(path)
-    new = path + NEW
-    before = None
-    with contextlib.suppress(FileNotFoundError):
-        before = os.stat(path)
-        mode = stat.S_IMODE(before.st_mode)
-    with contextlib.suppress(FileNotFoundError):
-        # A crash may have left it behind, possibly with another owner.
-        os.unlink(new)
-    descriptor = os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, mode & 0o600)
-    try:
+    def fingerprint(self, path: str) -> tuple[int, ...]:
+        """Return a value that changes when the file is written. It is empty if the file is inaccessible."""
+        try:
+            status = os.stat(path)
+        except OSError:
+            return ()
+        return status.st_ino, status.st_mtime_ns, status.st_size
+
+    @contextlib.contextmanager
+    def create(self, path: str, data: bytes, original: str, mode: int) -> Iterator[int]:
+        """Write a new file, and yield its descriptor.
+
+        It gets the permissions and owner of ``original``. If that is missing, it gets ``mode``, less the umask.
+        """
+        before = None
+        with contextlib.suppress(FileNotFoundError):
+            before = os.stat(original)
+            mode = stat.S_IMODE(before.st_mode)
+        descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, mode & 0o600)
         with open(descriptor, "wb") as file:
             file.write(data)
             file.flush()
@@ -35,22 +43,56 @@ def replace(path: str, data: bytes, mode: int = 0o644) -> None:
                 copy_access(descriptor, before)
             else:
                 os.fchmod(descriptor, mode & ~_umask())
-            syscalls.fsync(descriptor)
-        os.rename(new, path)
+            yield descriptor
+
+    def sync(self, descriptor: int) -> None:
+        syscalls.fsync(descriptor)
+
+    def sync_folder(self, path: str) -> None:
+        folder = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+        try:
+            syscalls.fsync(folder)
+        finally:
+            os.close(folder)
+
+    def rename(self, source: str, target: str) -> None:
+        os.rename(source, target)
+
+    def remove(self, path: str) -> None:
+        """Remove a file if it exists."""
+        with contextlib.suppress(FileNotFoundError):
+            os.unlink(path)
+
+
+REAL_FILES = FileSystem()
+
+
+def replace(path: str, data: bytes, mode: int = 0o644, files: FileSystem = REAL_FILES) -> None:
+    """Durably replace the content of ``path``. Permissions, owner and symbolic links are preserved.
+
+    A new file gets ``mode``, less the umask.
+
+    Raises:
+        OSError: The write failed. The old file is still in place.
+    """
+    path = files.resolve(path)
+    new = path + NEW
+    # A crash may have left it behind, possibly with another owner.
+    files.remove(new)
+    try:
+        with files.create(new, data, path, mode) as descriptor:
+            files.sync(descriptor)
+        files.rename(new, path)
     except OSError:
         with contextlib.suppress(OSError):
-            os.unlink(new)
+            files.remove(new)
         raise
-    sync_rename(path)
+    sync_rename(path, files)
 
 
-def sync_rename(path: str) -> None:
+def sync_rename(path: str, files: FileSystem = REAL_FILES) -> None:
     """Make the last replacement of ``path`` durable, even if its process was killed. Raises OSError."""
-    folder = os.open(os.path.dirname(os.path.realpath(path)), os.O_RDONLY | os.O_CLOEXEC)
-    try:
-        syscalls.fsync(folder)
-    finally:
-        os.close(folder)
+    files.sync_folder(os.path.dirname(files.resolve(path)))
 
 
 def copy_access(descriptor: int, original: os.stat_result) -> None:

@@ -10,6 +10,8 @@
     Writers that look up the master at a sentinel, and record which writes WAIT acknowledged.
 ``world``
     The processes: production sentinels with a state file on a virtual disk, and servers with or without persistence.
+``state_disk``
+    The adapter through which the production code saves that file.
 ``dns``, ``byzantine``
     The simulated name service, and the invalid messages of a faulty sentinel.
 ``recovery``

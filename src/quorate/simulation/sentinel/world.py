@@ -4,8 +4,7 @@ from collections.abc import Callable, Sequence
 from random import Random
 from typing import Any, Final
 
-from quorate.common.disk import Operation, Remove, Rename, Sync, Write
-from quorate.errors import StorageError
+from quorate.node.sentinel_state import StateFile
 from quorate.sentinel.commands import dispatch
 from quorate.sentinel.config.file import ConfigFile
 from quorate.sentinel.monitor.agreement.group import Agreement
@@ -28,13 +27,13 @@ from quorate.simulation.sentinel.client import RedisCall, Writer
 from quorate.simulation.sentinel.dns import Dns
 from quorate.simulation.sentinel.invariants import SentinelInvariants
 from quorate.simulation.sentinel.persistence import OPEN_USERS, SENTINEL_PASSWORD, STRICT_USERS, RedisDisk
+from quorate.simulation.sentinel.state_disk import StateDisk
 from quorate.simulation.sentinel.strict_invariants import StrictInvariants
 
 PORT: Final = 26379
 FIRST_SERVER: Final = 11
 MASTER: Final = "mymaster"
 _FILE: Final = "sentinel.conf"
-_NEW: Final = "sentinel.conf.new"
 
 
 class _File(ConfigFile):
@@ -43,6 +42,7 @@ class _File(ConfigFile):
     def __init__(self, text: str) -> None:
         self._given = text
         super().__init__(_FILE)
+        self.path = _FILE  # The paths of a virtual disk are relative.
 
     def _text(self, path: str) -> str:
         return self._given
@@ -72,12 +72,13 @@ class SentinelIncarnation:
         self.env = env
         self.monitor: Monitor | None = None
         self._channels = Channels()
-        self._disk = disk = world.disks[sid].disks[0]
+        disk = world.disks[sid].disks[0]
         self._file = _File(disk.read(_FILE).decode() if disk.exists(_FILE) else world.initial_config(sid))
+        state_disk = StateDisk(disk)
+        self._state = StateFile(state_disk, self._file, state_disk)
 
     def begin(self) -> None:
         world, config = self.world, self._file.config
-        world.disks[self.sid].files[0].sync("")  # as node/sentinel_state.py does
         world.invariants.started(self.sid, config)
         self.monitor = monitor = _CheckedMonitor(
             self.env,
@@ -104,20 +105,18 @@ class SentinelIncarnation:
         return dispatch.run(client, request)
 
     def _save(self, done: Callable[[str], None]) -> None:
-        text = self._file.render(self._file.config).encode()
-        steps: list[Operation] = [Remove(_NEW), Write(_NEW, 0, [text]), Sync(_NEW), Rename(_NEW, _FILE), Sync("")]
         invariants = self.world.invariants
         replicas = set(invariants.discovered[self.sid])
 
-        def saved(error: StorageError | None) -> None:
-            if error is None:
+        def saved(error: str) -> None:
+            if not error:
                 invariants.saved_replicas[self.sid] = replicas
             else:
                 invariants.announced[self.sid].unsaved = True
-                self.world.stopped(self, str(error))
-            done("" if error is None else str(error))
+                self.world.stopped(self, error)
+            done(error)
 
-        self._disk.submit(steps, saved)
+        self._state.save(saved)
 
     def _crash(self) -> None:
         self.world.report_violation(f"sentinel {self.sid} requested a simulated crash")
