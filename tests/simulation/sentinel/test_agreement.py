@@ -249,8 +249,10 @@ def test_only_one_sentinel_founds_a_group(caplog: pytest.LogCaptureFixture) -> N
     assert caplog.text.count("founding group") == 1
 
 
-def test_two_groups_that_are_still_forming_merge() -> None:
-    group = Group(sentinels=4, quorum=3)
+@pytest.mark.parametrize("quorum", [3, 4])
+def test_two_groups_that_are_still_forming_merge(quorum: int) -> None:
+    """A quorum of 4 also needs the last voter of the group that gives way."""
+    group = Group(sentinels=4, quorum=quorum)
     group.cut([1, 2])
     for sid in (1, 3):
         group.within(sid, group.voters[sid].found)

@@ -3,7 +3,7 @@
 import pytest
 from tests.simulation.sentinel.scenario import FIRST, Scenario
 
-from quorate.sentinel.monitor.instances import FORCE_FAILOVER
+from quorate.sentinel.monitor.instances import FORCE_FAILOVER, RECONF_SLAVES
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 
 LEADER = [
@@ -167,3 +167,16 @@ def test_reset_after_the_promotion_keeps_the_new_master(strict: bool) -> None:
     scenario.until(lambda: any(text.startswith("+reset-master") for _, _, text in scenario.events))
     assert world.leader() != FIRST
     scenario.until(lambda: all(scenario.master(sid).address.host != world.address(FIRST)[0] for sid in world.sentinels))
+
+
+def test_leader_that_reconfigures_replicas_adopts_a_newer_configuration_with_the_former_master() -> None:
+    scenario = Scenario(writers=0)
+    sentinels = scenario.world.sentinels
+    scenario.kill(FIRST)
+    scenario.until(lambda: any(scenario.master(sid).failover_state == RECONF_SLAVES for sid in sentinels))
+    leader, other, _ = sorted(sentinels, key=lambda sid: scenario.master(sid).failover_state != RECONF_SLAVES)
+    master, former = scenario.master(leader), f"10.0.0.{FIRST}"
+    assert master.current.ip != former
+    sender, epoch = scenario.monitor(other).config.my_id, master.config_epoch + 1
+    scenario.monitor(leader).hello(f"10.0.0.{other},26379,{sender},{epoch},mymaster,{former},6379,{epoch}".encode())
+    assert (master.config_epoch, master.current.ip) == (epoch, former)

@@ -84,3 +84,21 @@ def test_only_one_candidate_sees_an_abstention() -> None:
         )
     scenario.until(lambda: len(votes) == 3)
     assert votes == [("*", 50), ("*", 0), ("*", 50)]
+
+
+def test_vote_that_a_restart_has_forgotten_is_not_reported_as_an_abstention() -> None:
+    """The file has the epoch of a vote, but not its candidate."""
+    scenario = Scenario(writers=0)
+    votes: list[tuple[str, int]] = []
+
+    def request(candidate: str) -> tuple[str, int]:
+        scenario.monitor(1).is_master_down(
+            f"10.0.0.{FIRST}", 6379, 5, candidate, lambda _, leader, epoch: votes.append((leader, epoch))
+        )
+        scenario.until(lambda: votes)
+        return votes.pop()
+
+    assert request("a" * 40) == ("a" * 40, 5)
+    scenario.kill(1)
+    scenario.world.start(1)
+    assert request("b" * 40) == ("*", 0)

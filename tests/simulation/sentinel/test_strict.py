@@ -189,6 +189,17 @@ def test_recover_replies_after_its_commit(forwarded: bool) -> None:
     assert (master.host, master.port) == scenario.world.address(FIRST + 1)
 
 
+def test_recover_does_not_take_the_placeholder_offset_of_a_restarted_replica_for_data() -> None:
+    """Such a replica reports offset 1, but begins at 0 as a master. Its replicas must not be below the floor."""
+    scenario = Strict(replicas=1, think=100 * MILLISECOND)
+    scenario.kill(FIRST)
+    scenario.restart(FIRST + 1)
+    scenario.until_refused("has lost its data")
+    replies = scenario.recover(scenario.leading(), FIRST + 1)
+    scenario.until(lambda: replies)
+    assert (replies, scenario.in_sync().floor) == ([""], 0)
+
+
 def test_old_master_confirms_no_write_after_recover_has_replied() -> None:
     scenario = Strict()
     replies = scenario.recover(scenario.leading(), FIRST + 1)

@@ -163,3 +163,35 @@ def test_connection_loss_during_demotion_leaves_a_master() -> None:
     scenario.until(lambda: scenario.server(FIRST).master)
     scenario.master(1).link.drop_commands()
     scenario.until(lambda: scenario.server(scenario.world.leader()).master is None, SECOND)
+
+
+def handover_to_a_lagging_replica() -> Scenario:
+    """Return a coordinated failover that waits for a replica, which lacks acknowledged writes."""
+    scenario = Scenario(down_after=2 * SECOND, think=50 * MILLISECOND)
+    for session in scenario.server(FIRST).sessions:
+        session.online = False
+    scenario.run_for(200 * MILLISECOND)
+    assert scenario.monitor(1).failover(scenario.master(1), coordinated=True) == ""
+    scenario.until(lambda: scenario.master(1).handover)
+    return scenario
+
+
+def test_promotion_by_an_operator_does_not_complete_a_handover() -> None:
+    scenario = handover_to_a_lagging_replica()
+    master = scenario.master(1)
+    assert master.promoted is not None
+    scenario.world.send(int(master.promoted.address.ip.rpartition(".")[2]), "REPLICAOF", "NO", "ONE")
+    scenario.until(lambda: not master.failover_state)
+    assert "+promoted-slave" not in scenario.event_names(1)
+    assert scenario.world.leader() == FIRST
+
+
+def test_offset_of_a_master_that_restarts_during_the_handover_is_not_compared() -> None:
+    """The new process counts from 0, so every replica seems to have caught up."""
+    scenario = handover_to_a_lagging_replica()
+    scenario.kill(FIRST)
+    scenario.world.start(FIRST)
+    scenario.server(FIRST).denied = {b"PSYNC"}
+    scenario.until(lambda: not scenario.master(1).failover_state)
+    assert "+promoted-slave" not in scenario.event_names(1)
+    assert scenario.world.leader() == FIRST
