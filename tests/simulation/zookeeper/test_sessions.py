@@ -1,4 +1,4 @@
-"""Session ownership when a member's messages are delayed, with complete members on a virtual network."""
+"""Sessions that move or reconnect, with complete members on a virtual network."""
 
 from collections.abc import Callable
 from random import Random
@@ -9,7 +9,7 @@ from tests.simulation.zookeeper.fault_free import ignore, quiet
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
 from quorate.simulation.zookeeper.client import ZooKeeperClient
 from quorate.simulation.zookeeper.member import CLIENT_PORT, address_of
-from quorate.verification.history import NEVER, History
+from quorate.verification.history import NEVER, History, Operation
 
 
 class Ensemble:
@@ -29,13 +29,20 @@ class Ensemble:
             assert self.world.scheduler.step()
         assert not self.world.failure
 
-    def at(self, sid: int) -> ZooKeeperClient:
+    def at(self, sid: int, resets_xid: bool = False) -> ZooKeeperClient:
         number = len(self.world.client_machines) + 1
         env = self.world.client_machine(number).start(Random(number))
         stream = RandomStream(self.world.seed, f"client {number}")
         return ZooKeeperClient(
-            env, stream, f"c{number}", [(address_of(sid), CLIENT_PORT)], 40_000, self.history, ignore
+            env, stream, f"c{number}", [(address_of(sid), CLIENT_PORT)], 40_000, self.history, ignore, resets_xid
         )
+
+    def write(self, client: ZooKeeperClient, version: int = -1) -> Operation:
+        """Send a setData from inside the client's process. From outside, it would wait for the next ping."""
+        sent: list[Operation] = []
+        client.run_in_process(lambda: sent.append(client.submit("set", "/", {"data": "x", "version": version})))
+        self.until(lambda: bool(sent))
+        return sent[0]
 
 
 @pytest.mark.parametrize("at_leader", [False, True])
@@ -65,3 +72,49 @@ def test_late_claim_of_abandoned_member_does_not_move_session(at_leader: bool) -
     write = client.submit("set", "/", {"data": "there", "version": -1})
     ensemble.until(lambda: write.finished != NEVER)
     assert write.outcome == "ok"
+
+
+@pytest.mark.parametrize("from_leader", [False, True])
+def test_session_that_a_follower_revalidates_belongs_to_that_follower(from_leader: bool) -> None:
+    ensemble = Ensemble(1)
+    leader = ensemble.world.leader()
+    follower, other = [sid for sid in ensemble.world.members if sid != leader]
+    old, new = ensemble.at(leader if from_leader else other), ensemble.at(follower)
+    old.start()
+    ensemble.until(lambda: old.ready)
+    new.session.id, new.session.password = old.session.id, old.session.password
+    new.start()
+    ensemble.until(lambda: new.ready)
+
+    accepted = ensemble.write(new)
+    ensemble.until(lambda: accepted.finished != NEVER)
+    assert accepted.outcome == "ok"
+    rejected = ensemble.write(old)
+    ensemble.until(lambda: rejected.finished != NEVER)
+    assert rejected.outcome != "ok"
+
+
+def test_late_write_of_an_old_connection_does_not_complete_a_request_with_the_same_xid() -> None:
+    """The client numbers the requests of each connection from 1, as kazoo does."""
+    ensemble = Ensemble(1)
+    world = ensemble.world
+    follower = next(sid for sid in world.members if sid != world.leader())
+    member = world.member(follower)
+    assert member is not None
+    client = ensemble.at(follower, resets_xid=True)
+    client.start()
+    ensemble.until(lambda: client.ready)
+    for sid in set(world.members) - {follower}:
+        for disk in world.disks[sid].disks:
+            disk.slowdown = 1000
+    connection, zxid = member.server.by_session[client.session.id], member.server.tree.last_zxid
+    late = ensemble.write(client)
+    ensemble.until(lambda: bool(connection.pending))
+    connection.close()
+    ensemble.until(lambda: late.finished != NEVER and client.ready)
+
+    conflicting = ensemble.write(client, version=99)
+    ensemble.until(lambda: bool(member.server.by_session[client.session.id].pending))
+    assert member.server.tree.last_zxid == zxid, "the first write must still be in flight"
+    ensemble.until(lambda: conflicting.finished != NEVER)
+    assert conflicting.outcome == "fail"
