@@ -397,6 +397,39 @@ def test_outcomes_are_checked_before_abort_is_closed(scene: Scene) -> None:
     assert gtid.text in scene.log.kept
 
 
+def test_abort_stays_open_while_an_outcome_query_fails(scene: Scene) -> None:
+    """The record has no token for the branch that was committed manually, because no sweep has listed it."""
+    gtid = scene.world.gtid()
+    scene.prepared(gtid)
+    scene.stores["a"].end_manually(gtid, "committed")
+    scene.world.time += 10.0
+    views = scene.views()
+    views["a"].fails["outcome"] = QuorateError("no response")
+    for _ in range(2):
+        scene.sweep(views)
+    assert not scene.log.kept[gtid.text].done
+    scene.sweep()
+    assert scene.log.kept[gtid.text].heuristic == {"a": "committed"}
+
+
+def test_forgotten_commit_is_not_heuristic_if_the_participant_responds_from_old_state(scene: Scene) -> None:
+    """A deposed Kafka coordinator lists the branch, and shows it as prepared. Only later responses are current."""
+    gtid = scene.world.gtid()
+    scene.prepared(gtid, "a")
+    scene.world.time += 10 * KEEP_SECONDS
+    scene.log.horizon = scene.world.time - KEEP_SECONDS
+    views = scene.views()
+
+    def catch_up(method: str) -> None:
+        if method == "rollback":
+            scene.stores["a"].branches[gtid.text] = "committed"
+
+    views["a"].hook = catch_up
+    report = scene.sweep(views)
+    assert scene.state(gtid) == "committed -"
+    assert (report.heuristic, report.unreachable, scene.log.kept) == ([], {}, {})
+
+
 @pytest.mark.parametrize("named", ["b", "ab"])
 def test_unresolved_branch_is_checked_later_with_its_listed_token(named: str) -> None:
     """The participant fails during a sweep, and an operator commits the branch before the next one.

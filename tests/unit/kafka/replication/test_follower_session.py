@@ -32,11 +32,9 @@ class Follower:
         self.epoch = 0
         self.fetch(dict.fromkeys(range(partitions), 0))
 
-    def begin(self, offsets: dict[int, int], **options: Any) -> Callable[[], Message | None]:
-        rows = [
-            {"partition": number, "fetch_offset": offset, "log_start_offset": 0, "partition_max_bytes": 1 << 20}
-            for number, offset in offsets.items()
-        ]
+    def begin(self, offsets: dict[int, int], last_epoch: int = -1, **options: Any) -> Callable[[], Message | None]:
+        common = {"last_fetched_epoch": last_epoch, "log_start_offset": 0, "partition_max_bytes": 1 << 20}
+        rows = [{"partition": number, "fetch_offset": offset, **common} for number, offset in offsets.items()]
         topics = [{"topic_id": self.leader.replicas.image.topics["t"].id, "partitions": rows}]
         options = {"max_wait_ms": 500, "min_bytes": 1, "max_bytes": 1 << 20, "replica_state": self._state, **options}
         self.epoch += 1
@@ -95,6 +93,17 @@ def test_follower_that_serves_consumers_gets_the_high_watermark_at_once(by_rack:
     begun = follower.nodes.scheduler.now
     assert follower.rows(follower.begin({0: 1}))[0]["high_watermark"] == 1
     assert (follower.nodes.scheduler.now - begun < 100 * MILLISECOND) == by_rack
+
+
+def test_high_watermark_is_sent_again_after_a_divergence() -> None:
+    """A follower that must truncate its log ignores the rest of that row."""
+    follower = Follower(1)
+    follower.write(0, "a")
+    follower.fetch({})
+    follower.fetch({0: 1})
+    assert follower.rows(follower.begin({0: 5}, last_epoch=0))[0]["diverging_epoch"]["end_offset"] == 1
+    rows = follower.rows(follower.begin({0: 1}, last_epoch=0))
+    assert [row["high_watermark"] for row in rows.values()] == [1]
 
 
 def test_partition_that_did_not_fit_comes_first_in_the_next_response() -> None:

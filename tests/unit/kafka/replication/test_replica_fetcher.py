@@ -107,3 +107,41 @@ def test_records_for_a_stale_fetch_offset_are_ignored(caplog: pytest.LogCaptureF
             for _ in range(5):
                 assert produce(leader, "first", batch("x"))["error_code"] == 0
     assert caplog.text == ""
+
+
+def test_fetcher_continues_when_the_partition_whose_write_it_awaits_is_removed() -> None:
+    nodes = Nodes(1, brokers=1)
+    nodes.serve()
+    client = Client(nodes, 1)
+    assignments = [{"partition_index": number, "broker_ids": [1, 2]} for number in range(2)]
+    topic = {"name": "t", "num_partitions": -1, "replication_factor": -1, "assignments": assignments}
+    client.request(Api.CREATE_TOPICS, 7, topics=[topic], timeout_ms=10_000)
+    nodes.advance(1)
+    broker = nodes.nodes[2].broker
+    assert broker is not None
+    leaving, staying = broker.replicas.all["t", 0], broker.replicas.all["t", 1]
+    for disk in nodes._disks[2]:
+        disk.slowdown = 1_000_000
+    produce(client, "t", batch("x"), acks=1)
+    nodes.advance(1)
+    assert leaving.log.durable_offset < leaving.log.end_offset
+
+    broker.fetchers._by_leader[1].remove_partition(leaving)
+    for disk in nodes._disks[2]:
+        disk.restore_speed()
+    produce(client, "t", batch("y"), acks=1, partition=1)
+    nodes.advance(1)
+    assert staying.log.end_offset == 1
+
+
+def test_divergence_at_a_negative_offset_is_rejected(caplog: pytest.LogCaptureFixture) -> None:
+    nodes, _ = three_nodes()
+    leader = leader_of(nodes, "first")
+    assert produce(Client(nodes, leader), "first", batch("x"))["error_code"] == 0
+    broker = nodes.nodes[leader % 3 + 1].broker
+    assert broker is not None
+    fetcher, replica = broker.fetchers._by_leader[leader], broker.replicas.all["first", 0]
+    nodes.advance(1)
+    fetcher._on_row(((replica.log.topic_id, 0), 0, 1, 0, (0, -5), b""))
+    assert (replica.log.truncating, replica.log.end_offset) == (False, 1)
+    assert "invalid end of the diverging epoch -5" in caplog.text

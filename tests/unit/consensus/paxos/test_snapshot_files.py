@@ -1,0 +1,114 @@
+"""Snapshot files on a virtual disk: the installation of a download, and the cleanup at a restart."""
+
+from collections.abc import Callable
+from unittest.mock import Mock
+
+import pytest
+
+from quorate.common.disk import Operation, Rename, Sync, Write
+from quorate.consensus.paxos import snapshots
+from quorate.consensus.paxos.group import Group, Limits
+from quorate.consensus.paxos.members import PaxosMember
+from quorate.consensus.paxos.messages import Lagging
+from quorate.consensus.paxos.snapshot_transfer import CHUNK
+from quorate.simulation.engine.disk.device import VirtualDisk
+from quorate.simulation.engine.disk.files import VirtualFiles
+from quorate.simulation.engine.scheduler import MILLISECOND, RandomStream, Scheduler
+
+GROUP = 1
+INDEX = 7
+FOLDER = snapshots.folder_of(GROUP)
+
+
+class Member:
+    """A real group and a virtual disk. The host, the core and the service are mocks."""
+
+    def __init__(self, seed: int = 1) -> None:
+        self.scheduler = scheduler = Scheduler()
+        self.files = VirtualFiles(RandomStream(seed, "files"))
+        self.disk = VirtualDisk(scheduler, RandomStream(seed, "disk"), self.files, MILLISECOND)
+        self.disk.open(lambda call: call())
+        self.disk.make_folder(FOLDER)
+        self.env = Mock(
+            now=lambda: scheduler.now,
+            wall_ms=lambda: 0,
+            call_at=scheduler.at,
+            call_soon=lambda call: scheduler.after(0, call),
+        )
+        self.host, self.peer = Mock(env=self.env, snapshot_disk=self.disk), Mock()
+        self.peer.acceptor.log.decided = 0
+        self.group = Group(self.host, GROUP, Limits(), "")
+        self.group.peer, self.group.service = self.peer, Mock()
+
+    def until(self, condition: Callable[[], bool]) -> None:
+        while not condition():
+            assert self.scheduler.step()
+
+    def settle(self) -> None:
+        while self.scheduler.step():
+            pass
+
+    def lose_power_after(self, name: str) -> None:
+        """Cut the power at the first disk step whose name starts with ``name``."""
+        self.disk.on_step = lambda step: self.disk.crash(power_lost=True) if step.startswith(name) else None
+
+    def receive(self, source: int, index: int) -> None:
+        """Report that the member lags behind ``source``, and deliver that member's snapshot in one chunk."""
+        data = snapshot_bytes(index)
+        self.group.handle([Lagging(source)])
+        self.group.chunk(source, CHUNK.pack(index, len(data), 0) + data)
+
+    def until_reading(self) -> None:
+        """Run until the download is complete and its header is read, but none of its pieces."""
+        service = self.group.service
+        assert isinstance(service, Mock)
+        self.until(lambda: service.restorer.called)
+
+
+def snapshot_bytes(index: int) -> bytes:
+    writer = Member()
+    pieces = iter([b"piece of %d" % index] * 3)
+    snapshots.Writer(writer.env, writer.disk, GROUP, index, (PaxosMember(1, {}),), pieces, set, Mock())
+    writer.settle()
+    return writer.disk.read(snapshots.path_of(GROUP, index))
+
+
+def test_complete_download_is_installed_before_another_one_starts() -> None:
+    """Both downloads would use the same file."""
+    member = Member()
+    member.receive(2, INDEX)
+    member.until_reading()
+    member.receive(3, INDEX + 1)
+    member.settle()
+    assert [call.args[0] for call in member.host.send_item.call_args_list] == [2]
+    assert member.group.applied == INDEX
+    assert member.disk.read(snapshots.path_of(GROUP, INDEX)) == snapshot_bytes(INDEX)
+
+
+@pytest.mark.parametrize("part", ["header", "piece"])
+def test_member_stops_if_it_cannot_read_a_download(part: str) -> None:
+    member = Member()
+    member.receive(2, INDEX)
+    if part == "piece":
+        member.until_reading()
+    member.files.reads_to_fail = 1
+    member.settle()
+    (failure,) = member.host.failed.call_args_list
+    assert failure.args[0].startswith("the disk failed: ")
+    assert member.group.applied == 0
+
+
+@pytest.mark.parametrize("has_older", [False, True])
+def test_cleanup_makes_the_newest_snapshot_durable_before_it_removes_another(has_older: bool) -> None:
+    """The previous process was killed between the rename of the newest snapshot and the fsync of the directory."""
+    old, new, temporary = snapshots.path_of(GROUP, 1), snapshots.path_of(GROUP, 2), snapshots.download_path(GROUP)
+    for seed in range(20):  # A power failure keeps unsynced changes at random.
+        member = Member(seed)
+        older: list[Operation] = [Write(old, 0, [b"old"]), Sync(old), Sync(FOLDER)] if has_older else []
+        for operation in (*older, Write(temporary, 0, [b"new"]), Sync(temporary), Rename(temporary, new)):
+            member.files.execute(operation)
+        member.lose_power_after("removed")
+        snapshots.clean(member.disk, GROUP, Mock())
+        member.settle()
+        member.disk.crash(power_lost=True)
+        assert member.disk.read(new) == b"new"
