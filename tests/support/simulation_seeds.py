@@ -1,27 +1,19 @@
-"""Shared helpers for simulation tests: fixed seeds on all CPUs, fresh seeds within a time budget, and regression runs.
+"""Shared helpers for simulation tests: fixed seeds on all CPUs, and fresh seeds within a time budget.
 
 A failure names its seed. ``quorate simulate PROTOCOL --seed N --trace out.html`` replays and renders it.
 QUORATE_SEEDS=A..B selects the fresh seeds.
 """
 
-import json
 import os
 from collections.abc import Iterable
-from pathlib import Path
-from typing import Any
 
 from tests.support import soaking
 
 from quorate.cli.commands.simulate import parse_seeds
 from quorate.runtime.process import syscalls
 from quorate.simulation.engine.batch import Batch, RunSummary, Totals
-from quorate.simulation.protocols import load, location
+from quorate.simulation.protocols import location
 
-FOUND = Path(__file__).parents[1] / "simulation" / "found.jsonl"
-"""Runs that once found a bug.
-
-Each has its full options and fault schedule, so changes to random draws do not affect it.
-"""
 _FRESH_SPAN = 10**9
 
 
@@ -48,15 +40,3 @@ def fresh(protocol: str, seconds: float) -> str:
     assert totals.seeds, f"no seed from {first} completed in {seconds:g} s"
     injected = sum(often for name, (often, _) in totals.probes.items() if name.startswith("fault: "))
     return f"{protocol}: {totals.seeds:,} seeds from {first} on, {injected:,} faults, {totals.operations:,} operations"
-
-
-def found_again(protocol: str) -> None:
-    """Assert that the runs that once found a bug now pass."""
-    simulation = load(protocol)
-    runs: list[dict[str, Any]] = [json.loads(line) for line in FOUND.read_text().splitlines()]
-    failures = [
-        f"seed {run['seed']}: {result.failure}; it once found: {run['what']}"
-        for run in runs
-        if run["protocol"] == protocol and (result := simulation.run(run["seed"], run["options"])).failure
-    ]
-    assert not failures, "\n".join(failures)

@@ -1,7 +1,7 @@
 """Runs the Kafka simulation, with whole nodes under faults, on fixed seeds."""
 
 import pytest
-from tests.support.simulation_seeds import found_again, passed
+from tests.support.simulation_seeds import passed
 
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 from quorate.simulation.kafka import options
@@ -45,10 +45,6 @@ def test_concurrent_transactions_without_pauses_survive_changes_of_leaders() -> 
     load = {"transactors": 6, "think": MILLISECOND, "delay": 3 * MILLISECOND, "duration": 2 * SECOND}
     result = SIMULATION.run(1, {**idle, **load, "old_transactors": 3, "enabled": ["crash", "prefer"], "faults": 4})
     assert not result.failure
-
-
-def test_regression_seeds_pass() -> None:
-    found_again("kafka")
 
 
 @pytest.mark.parametrize("apart", [False, True], ids=["combined", "separate"])

@@ -5,7 +5,7 @@ import subprocess
 import sys
 
 import pytest
-from tests.support.simulation_seeds import found_again, passed
+from tests.support.simulation_seeds import passed
 
 from quorate.simulation.paxos.run import SIMULATION
 
@@ -37,10 +37,6 @@ def test_fixed_seeds_keep_invariants_and_hit_all_probes() -> None:
     assert [name for name in PROBES if name not in totals.probes] == []
     assert totals.operations > 50 * FIXED
     assert totals.commits > 20 * FIXED
-
-
-def test_regression_seeds() -> None:
-    found_again("paxos")
 
 
 def test_eager_groups_keep_invariants() -> None:

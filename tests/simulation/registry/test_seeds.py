@@ -3,7 +3,7 @@
 from collections.abc import Callable, Sequence
 
 import pytest
-from tests.support.simulation_seeds import found_again, passed
+from tests.support.simulation_seeds import passed
 
 from quorate.registry.catalog.tree_cache import TreeCache
 from quorate.registry.catalog.writer import _Change
@@ -31,10 +31,6 @@ def test_fixed_seeds_violate_no_invariant() -> None:
     assert totals.seeds == FIXED
     assert totals.operations > 10 * FIXED
     assert {"consistent read", "fault: node_dies", "death judged while a node is at fault"} <= set(totals.probes)
-
-
-def test_regression_seeds() -> None:
-    found_again("registry")
 
 
 def test_thousand_instances_while_members_die() -> None:

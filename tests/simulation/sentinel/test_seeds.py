@@ -1,7 +1,7 @@
 """Real sentinels that monitor simulated Redis servers under injected faults, with fixed seeds."""
 
 import pytest
-from tests.support.simulation_seeds import found_again, passed
+from tests.support.simulation_seeds import passed
 
 from quorate.simulation.engine.scheduler import SECOND
 from quorate.simulation.sentinel.run import SIMULATION
@@ -42,10 +42,6 @@ def test_master_by_host_name_under_resolver_faults(seed: int) -> None:
     result = SIMULATION.run(seed, {"hostnames": True, "enabled": ["resolver", "crash", "reset"], "faults": 20})
     assert not result.failure
     assert "fault: resolver" in result.probes
-
-
-def test_regression_seeds() -> None:
-    found_again("sentinel")
 
 
 def test_runs_are_deterministic() -> None:

@@ -2,9 +2,9 @@
 
 import pytest
 from tests.mutation.bugs import bugs
-from tests.support.simulation_seeds import found_again, passed
+from tests.support.simulation_seeds import passed
 
-from quorate.simulation.engine.scheduler import SECOND
+from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 from quorate.simulation.transactions.run import SIMULATION
 from quorate.transactions.participants.kafka.entries import Status
 
@@ -53,13 +53,41 @@ def test_events_and_offsets_follow_the_decision() -> None:
     assert not [probe for probe in KAFKA_PROBES if probe not in totals.probes]
 
 
-def test_regression_runs_pass_and_still_detect_their_bug() -> None:
-    found_again("txn")
-    with (
-        bugs("txn")["forgotten-means-aborted"].applied(),
-        pytest.raises(AssertionError, match="got 'aborted', but the branches are"),
-    ):
-        found_again("txn")
+def test_retry_of_a_forgotten_commit_is_not_reported_as_aborted() -> None:
+    """The response to a COMMIT is lost, and its coordinator sleeps until recovery has applied and deleted it."""
+    options = {
+        "processes": 2,
+        "strands": 1,
+        "postgres": 0,
+        "mariadb": 2,
+        "transactions": 5,
+        "timeout": SECOND,
+        "keep": 100 * MILLISECOND,
+        "sweep_every": 500 * MILLISECOND,
+        "delay": MILLISECOND // 10,
+        "think": 50 * MILLISECOND,
+        "early": 1.0,
+        "read_only": 0.2,
+        "effects": 0.2,
+        "ends_itself": 0.05,
+        "riding": 0.0,
+        "reset_rate": 0.02,
+        "slow_rate": 0.005,
+        "loss_rate": 0.1,
+        "late_rate": 1.0,
+        "no_rate": 0.05,
+        "skew": SECOND,
+        "duration": 15 * SECOND,
+        "faults": 4,
+        "kafka": False,
+        "enabled": [],
+        "schedule": [
+            [125 * MILLISECOND, "store_away", 200 * MILLISECOND],
+            [200 * MILLISECOND, "sleep", 0, 4, 12 * SECOND],
+        ],
+    }
+    assert SIMULATION.run(3, options).failure == ""
+    assert "got 'aborted', but the branches are" in bugs("txn")["forgotten-means-aborted"].run(3, options).failure
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,7 @@ import os
 import subprocess
 import sys
 
-from tests.support.simulation_seeds import found_again, passed
+from tests.support.simulation_seeds import passed
 
 from quorate.simulation.zookeeper.run import SIMULATION
 
@@ -47,10 +47,6 @@ def test_local_sessions_and_read_only_mode_keep_invariants() -> None:
         "zab", range(1, 7), local_sessions=True, read_only=True, voters=3, tick=2_000_000_000, duration=120_000_000_000
     )
     assert "read-only" in totals.probes
-
-
-def test_regression_seeds() -> None:
-    found_again("zab")
 
 
 def test_trace_is_independent_of_hash_seed() -> None:

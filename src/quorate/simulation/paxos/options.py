@@ -39,7 +39,7 @@ def draw(seed: int) -> dict[str, Any]:
         "accept_quorum": stream.choice((0, 0, 2)) if members in (4, 5) else 0,
         "heartbeat": heartbeat,
         "election_timeout": timeout,
-        # This is on only when it is set explicitly, so that the runs that once found bugs stay the same.
+        # This is on only when it is set explicitly.
         "eager": False,
         "lease": timeout * stream.choice((0, 0, 1, 2)) // 2,
         "clock_error": 10_000,
