@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import ClassVar, NamedTuple
 
 import psutil
+from tests.support.processes import wait_until
 
 TIMEOUT = 60.0
 """Seconds for one request, and by which an expiry may be late."""
@@ -79,6 +80,14 @@ def usage_of(server: Server) -> Usage:
     return Usage(process.memory_info().rss, process.num_fds(), process.num_threads(), sum(sizes), len(sizes))
 
 
+def freeze(servers: Iterable[Server]) -> None:
+    """Stop the processes, so that none sees another one die and warns of it when they are killed one by one."""
+    processes = [psutil.Process(server.pid) for server in servers]
+    for process in processes:
+        process.suspend()
+    wait_until(lambda: all(one.status() == psutil.STATUS_STOPPED for one in processes), TIMEOUT, "all servers stop")
+
+
 def minima(samples: Sequence[Usage]) -> list[Usage]:
     """Return the minimum of each resource in the last three quarters of a run. The first is the warm-up.
 
@@ -138,9 +147,12 @@ class Workload(ABC):
     def verify(self) -> None:
         """Compare the service's data with the model."""
 
+    def before_crash(self) -> None:  # noqa: B027
+        """Do the last work that needs running servers, such as closing clients."""
+
     @abstractmethod
     def restart(self) -> None:
-        """Kill all servers, start them, and wait until they serve."""
+        """Kill all servers, which are frozen, start them, and wait until they serve."""
 
     def expect_expiry(self, job: str, key: Hashable, earliest: float) -> None:
         """Note that ``job`` must remove ``key``, but not before ``earliest`` (``time.monotonic``)."""
@@ -206,6 +218,8 @@ class Run:
                 raise
             self._check_logs()
             self._problems += self._leaks()
+            workload.before_crash()
+            freeze(workload.servers().values())
             workload.restart()
             workload.verify()
             self._check_logs(workload.EXPECTED_AT_START)

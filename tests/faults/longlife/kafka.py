@@ -381,9 +381,11 @@ class Kafka(Workload):
         self.deleted[topic] -= gone
         self.jobs[f"tombstone removal {topic}"] += len(gone)
 
-    def restart(self) -> None:
+    def before_crash(self) -> None:
         for member in self.members.values():
             member.close()
+
+    def restart(self) -> None:
         for node in self.cluster.nodes:
             node.kill()
         self.cluster.start()

@@ -160,8 +160,10 @@ class Registry(Workload):
             ports = {one.name.lower(): instance.port.port for one in applications for instance in one.instances}
             assert lasting(ports) == self.model
 
-    def restart(self) -> None:
+    def before_crash(self) -> None:
         self.znodes.stop()
+
+    def restart(self) -> None:
         for node in self.nodes:
             node.process.kill()
         zookeeper.restart_all(self.ensemble)

@@ -139,10 +139,12 @@ class Transactions(Workload):
                 b"%d" % self.last_in_store
             ] * 2
 
-    def restart(self) -> None:
+    def before_crash(self) -> None:
         """The new process must finish transactions that the old one left behind."""
         for space in _SPACES:
             self.transact(space, "crash-after")
+
+    def restart(self) -> None:
         self._kill_application()
         kv.restart_all(self.store)
         zookeeper.restart_all(self.ensemble)

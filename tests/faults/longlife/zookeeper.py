@@ -133,6 +133,8 @@ class ZooKeeper(Workload):
                 self._close(client)
             assert {name: (data, stat.version) for name, (data, stat) in found.items()} == self.model
 
-    def restart(self) -> None:
+    def before_crash(self) -> None:
         self._close(self.client)
+
+    def restart(self) -> None:
         restart_all(self.ensemble)
