@@ -1,7 +1,6 @@
 """Helpers to start, wait for and stop server processes, and to allocate ports."""
 
 import contextlib
-import fcntl
 import multiprocessing
 import os
 import random
@@ -10,7 +9,6 @@ import signal
 import socket
 import subprocess
 import sys
-import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
 from functools import cache
@@ -90,7 +88,7 @@ def free_ports(count: int, host: str = "127.0.0.1") -> list[int]:
 
     The ports of the block are handed out in a cycle, so bind them soon: call this in a test or fixture, not on import.
     """
-    found = list(islice((port for port in islice(_own_ports(), _BLOCK) if _is_free(port, host)), count))
+    found = list(islice((port for port in islice(_own_ports(), _BLOCK - 1) if _is_free(port, host)), count))
     assert len(found) == count, f"no {count} ports are free"
     return found
 
@@ -105,11 +103,12 @@ def free_row(count: int) -> int:
 
 
 def _is_free(port: int, host: str) -> bool:
-    with socket.socket() as tried:
+    with socket.socket() as tried, socket.socket(type=socket.SOCK_DGRAM) as datagrams:
         # Like servers, ignore connections in TIME_WAIT.
         tried.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
             tried.bind((host, port))
+            datagrams.bind((host, port))
         except OSError:
             return False
     return True
@@ -132,16 +131,13 @@ def _row_block() -> range:
 
 
 def _locked_block() -> range:
-    """Reserve a block of ports with a file lock, which lasts until this process exits."""
+    """Reserve a block of ports until this process exits. The lock, which all users share, is its first UDP port."""
     for first in random.sample(_BLOCKS, len(_BLOCKS)):
-        # never closed: the lock lasts as long as the process
-        lock = os.open(f"{tempfile.gettempdir()}/quorate-test-ports-{first}", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC)
-        try:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            os.close(lock)
-            continue
-        return range(first, first + _BLOCK)
+        with socket.socket(type=socket.SOCK_DGRAM) as lock, contextlib.suppress(OSError):
+            lock.bind(("127.0.0.1", first))
+            lock.connect(("127.0.0.1", first))
+            lock.detach()
+            return range(first + 1, first + _BLOCK)
     raise AssertionError("other test processes use all blocks of ports")
 
 

@@ -19,7 +19,6 @@ import json
 import os
 import random
 import socket
-import tempfile
 import time
 from collections.abc import Iterable, Mapping
 from typing import Any
@@ -57,8 +56,8 @@ _FREE_RANGE = range(10_000, 32_000)
 """This range is below Linux's ephemeral ports (net.ipv4.ip_local_port_range starts at 32768)."""
 USUAL_BASE = 31_101
 """The preferred first port of a cluster that is started by hand. The documentation uses these addresses."""
-_BASES = range(USUAL_BASE, _FREE_RANGE.start, -10 * -(-PORTS_SPANNED // 10))
-"""The first ports of ranges that do not overlap, so that clusters which start together never choose the same port."""
+_BASES = range(USUAL_BASE, _FREE_RANGE.start, -10 * -(-PORTS_SPANNED // 10))[1:]
+"""The first ports of the other ranges. They do not overlap, so clusters that start together never share a port."""
 _LOCK_WAIT_SECONDS = 12.0
 _TRIES = 200
 _USUAL_NODES = 3
@@ -115,23 +114,24 @@ class DataFolder:
             fixed: The first member's port by endpoint. The other members get the ports that follow it.
 
         Returns:
-            One message for each recorded port that had to change.
+            One message for each recorded port that had to change, and one if the ports from ``first`` are unavailable.
 
         Raises:
             UsageError: A port of ``base`` or ``fixed`` is in use, or a service has data from another number of members.
         """
         counts = self._counts(nodes, dict.fromkeys(SERVICES) if sizes is None else sizes)
         pinned = self._pinned(fixed or {}, counts)
+        messages: list[str] = []
         if base is not None:
             self.ports = _from_base(base, counts)
         elif not self.ports:
-            self.ports = _free_ports(counts, first, self.options.bind)
+            self.ports, messages = _free_ports(counts, first, self.options.bind)
         for name, count in counts.items():
             self.ports[name] = [*self.ports.get(name, []), *({} for _ in range(count))][:count]
         for port, (name, number, key) in pinned.items():
             self.ports[name][number][key] = port
         if base is None:
-            return self._complete(pinned)
+            return messages + self._complete(pinned)
         ports = list(_all_ports(self.ports))
         for port in ports:
             reason = "" if port in pinned else _unavailable_reason(port, HOST, self.options.bind)
@@ -382,36 +382,43 @@ def _from_base(base: int, counts: Mapping[str, int]) -> Ports:
     }
 
 
-def _free_ports(counts: Mapping[str, int], first: int | None, bind: str) -> Ports:
-    """Return ports that follow one base. If no base is free, return none, so that they are chosen one by one."""
-    pick = random.SystemRandom()
-    for attempt in range(_TRIES):
-        base = pick.choice(_BASES)
-        if first is not None and not attempt:
-            base = first
-        found = _from_base(base, counts)
-        if _reserved(base) and not any(_unavailable_reason(port, HOST, bind) for port in _all_ports(found)):
-            return found
-    return {}
+def _free_ports(counts: Mapping[str, int], first: int | None, bind: str) -> tuple[Ports, list[str]]:
+    """Return ports that follow one base, and a message if that is not ``first``.
 
-
-def _reserved(base: int) -> bool:
-    """Try to reserve the ports from ``base`` on, with a lock that lasts until this process exits.
-
-    Until the members listen, the ports look free to other clusters that start at the same time.
+    If no base is free, there are no ports, so that they are chosen one by one.
     """
-    try:
-        lock = os.open(
-            os.path.join(tempfile.gettempdir(), f"quorate-ports-{base}"), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o666
-        )
-    except OSError:
-        return False
-    try:
-        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except OSError:
-        os.close(lock)
-        return False
-    return True
+    messages = []
+    for base in ([] if first is None else [first]) + random.SystemRandom().sample(_BASES, len(_BASES)):
+        found = _from_base(base, counts)
+        reason = _reserve(base, found, bind)
+        if not reason:
+            return found, messages
+        if base == first:
+            messages.append(
+                f"the default ports from {first} are unavailable ({reason}); "
+                f"this data folder keeps other ports until it is started with --port-base {first}"
+            )
+    return {}, messages
+
+
+def _reserve(base: int, ports: Ports, bind: str) -> str:
+    """Reserve the ports from ``base`` on until this process exits. Return the reason if that fails, otherwise "".
+
+    Until the members listen, their ports look free to other clusters that start at the same time. The lock is the UDP
+    port ``base``: unlike a file, it is the same for all users, and leaves nothing behind.
+    """
+    with socket.socket(type=socket.SOCK_DGRAM) as lock:
+        try:
+            lock.bind((HOST, base))
+            # A socket that is connected to itself receives nothing from others.
+            lock.connect((HOST, base))
+        except OSError as error:
+            return "another `quorate up` has reserved them" if error.errno == errno.EADDRINUSE else _reason(error)
+        for port in _all_ports(ports):
+            if reason := _unavailable_reason(port, HOST, bind):
+                return f"port {port}: {reason}"
+        lock.detach()
+    return ""
 
 
 def _free_port(excluded: set[int], bind: str) -> int:

@@ -5,6 +5,7 @@ import os
 import socket
 import subprocess
 import sys
+import tempfile
 import tomllib
 from pathlib import Path
 
@@ -96,15 +97,36 @@ def test_port_base_overrides_recorded_ports(tmp_path: Path) -> None:
 
 def test_default_ports_are_used_if_free(tmp_path: Path) -> None:
     base = free_row(PORTS_SPANNED)
-    found = []
+    found, messages = [], []
     for name in ("one", "two"):
         folder = opened(tmp_path / name)
-        folder.choose_ports(1, None, base)
+        messages += folder.choose_ports(1, None, base)
         found.append(folder.ports["zookeeper"][0]["client"])
         closed(folder)
     # The first folder reserves the ports, although its members do not listen yet.
     assert found[0] == base
     assert found[1] != base
+    (message,) = messages
+    assert message.startswith(f"the default ports from {base} are unavailable (another `quorate up` has reserved them)")
+
+
+def test_default_ports_do_not_depend_on_the_temporary_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Another user's files in that folder cannot be opened."""
+    monkeypatch.setattr(tempfile, "tempdir", os.devnull)
+    base, folder = free_row(PORTS_SPANNED), opened(tmp_path)
+    assert folder.choose_ports(1, None, base) == []
+    closed(folder)
+    assert folder.ports["zookeeper"][0]["client"] == base
+
+
+def test_busy_default_port_is_named(tmp_path: Path) -> None:
+    base, folder = free_row(PORTS_SPANNED), opened(tmp_path)
+    with socket.create_server(("127.0.0.1", base + 40)):
+        assert folder.choose_ports(1, None, base) == [
+            f"the default ports from {base} are unavailable (port {base + 40}: address already in use); "
+            f"this data folder keeps other ports until it is started with --port-base {base}"
+        ]
+    closed(folder)
 
 
 def test_busy_port_of_port_base_is_rejected(tmp_path: Path) -> None:

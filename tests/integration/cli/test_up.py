@@ -20,10 +20,10 @@ import redis
 import trustme
 from kazoo.client import KazooClient
 from tests.support.certificates import issue
-from tests.support.processes import wait_until
+from tests.support.processes import free_row, wait_until
 from tests.support.up import Up
 
-from quorate.cluster.data_dir import CONTROL, MARKER
+from quorate.cluster.data_dir import CONTROL, MARKER, PORTS_SPANNED
 from quorate.kv.client.sync import Client
 from quorate.simulation import protocols
 
@@ -49,6 +49,11 @@ def client(addresses: list[str]) -> KazooClient:
     return KazooClient(",".join(addresses), timeout=10.0)
 
 
+def own_ports() -> tuple[str, str]:
+    """Return the option for ports that no cluster of another test takes while this one is restarted."""
+    return "--port-base", str(free_row(PORTS_SPANNED))
+
+
 def wait_gone(processes: list[psutil.Process]) -> None:
     _, alive = psutil.wait_procs(processes, timeout=TIMEOUT_S)
     assert alive == []
@@ -57,7 +62,7 @@ def wait_gone(processes: list[psutil.Process]) -> None:
 def test_all_services_start_and_keep_data_across_restart(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("CLUSTER_ID", " for another program, and invalid for Kafka")
     folder = str(tmp_path / "data")
-    first = Up("--data-dir", folder, lines=7)
+    first = Up("--data-dir", folder, *own_ports(), lines=7)
     try:
         services = first.services()
         assert list(services) == ["zookeeper", "kv", "consul", "eureka", "sentinel", "redis", "kafka"]
@@ -85,7 +90,7 @@ def test_all_services_start_and_keep_data_across_restart(tmp_path: Path, monkeyp
 
 def test_elected_master_survives_restart(tmp_path: Path) -> None:
     words = ("--data-dir", str(tmp_path / "data"), "--services", "sentinel,redis")
-    first = Up(*words, lines=2)
+    first = Up(*words, *own_ports(), lines=2)
     second = None
     try:
         services = first.services()
@@ -211,7 +216,7 @@ def test_other_services_start_without_redis(tmp_path: Path) -> None:
         assert list(running.services()) == ["sentinel"]
         status, out, err = running.end()
         assert (status, out) == (0, "")
-        assert err.startswith("no Redis is started: there is no missing or missing on the PATH: ")
+        assert "no Redis is started: there is no missing or missing on the PATH: " in err
     finally:
         running.process.kill()
         running.process.communicate()
@@ -220,7 +225,7 @@ def test_other_services_start_without_redis(tmp_path: Path) -> None:
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_zookeeper_keeps_data_across_restart(up: Callable[..., Up], tmp_path: Path, nodes: int) -> None:
     folder = str(tmp_path / "data")
-    first = up("--data-dir", folder, "--nodes", str(nodes))
+    first = up("--data-dir", folder, "--nodes", str(nodes), *own_ports())
     addresses = first.addresses()
     assert len(addresses) == nodes
     zk = client(addresses)
@@ -308,7 +313,7 @@ def test_members_recover_from_repeated_kills(tmp_path: Path) -> None:
 @pytest.mark.skipif(sys.platform != "linux", reason="needs Linux's parent-death signal")
 def test_sigkill_leaves_no_orphans_and_allows_restart(up: Callable[..., Up], tmp_path: Path) -> None:
     folder = str(tmp_path / "data")
-    first = up("--data-dir", folder)
+    first = up("--data-dir", folder, *own_ports())
     addresses = first.addresses()
     members = first.members()
     first.process.kill()
@@ -338,6 +343,23 @@ def test_busy_port_fails_before_members_start(up: Callable[..., Up], tmp_path: P
     assert err == f"quorate: port {port} of --port-base {port} is unavailable: address already in use\n"
     assert not (tmp_path / "two" / MARKER).exists()
     assert running.end()[0] == 0
+
+
+def test_cluster_without_the_default_ports_says_so(tmp_path: Path) -> None:
+    with contextlib.ExitStack() as taken:
+        # The ports are changed, because other tests take and release the real ones at any time.
+        base = free_row(PORTS_SPANNED)
+        console, _ = [taken.enter_context(socket.create_server(("127.0.0.1", port))) for port in (0, base)]
+        port = console.getsockname()[1]
+        defaults = f"up.USUAL_BASE, up.console_launcher.USUAL_PORT = {base}, {port}"
+        code = f"from quorate.cli.commands import up; {defaults}; from quorate.cli.main import main; main()"
+        running = Up("--data-dir", str(tmp_path / "data"), "--services", "zookeeper=1", program=("-c", code))
+        try:
+            running.addresses()
+        finally:
+            _, _, err = running.end()
+    assert f"the default ports from {base} are unavailable (port {base}: address already in use)" in err
+    assert f"the console's default port {port} is in use" in err
 
 
 def test_closed_output_pipes_do_not_stop_the_cluster(up: Callable[..., Up], tmp_path: Path) -> None:

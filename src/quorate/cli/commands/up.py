@@ -144,6 +144,8 @@ def _console(arguments: argparse.Namespace, data_dir: str, secured: bool) -> con
     if arguments.no_console or (arguments.with_parent and arguments.console_port is None):
         return None
     listener = console_launcher.listen(HOST, arguments.console_port)
+    if arguments.console_port is None and listener.getsockname()[1] != console_launcher.USUAL_PORT:
+        sys.stderr.write(f"the console's default port {console_launcher.USUAL_PORT} is in use, so it gets another\n")
     return console_launcher.ConsoleLauncher(listener, data_dir, arguments.faults, secured)
 
 
