@@ -9,9 +9,12 @@ from typing import Final
 
 from quorate.common.environment import MILLISECOND, BaseHandler, Connection, Environment, Timer
 from quorate.errors import RemoteProtocolError
+from quorate.net.http.server_state import IDLE_MS
 
 BODY_MAX: Final = 4 << 10
 """The default limit for a response body, in bytes. An ``Exchange`` does not wait for the rest."""
+_REUSE_MAX: Final = (IDLE_MS - 5000) * MILLISECOND
+"""The longest time between two requests on one connection. A later one could cross the server's idle timeout."""
 
 ResponseCallback = Callable[[int, bytes], None]
 """Receives the status and the start of the body, or 0 and a short reason if there was no response."""
@@ -130,7 +133,8 @@ class Exchange(BaseHandler):
         self._callback: ResponseCallback | None = callback
         self._body_max = body_max
         self._connection: Connection | None = None
-        self._timer: Timer | None = env.call_at(env.now() + self._timeout, self._on_timeout)
+        self._sent = env.now()
+        self._timer: Timer | None = env.call_at(self._sent + self._timeout, self._on_timeout)
         env.connect(*address, self, timeout_ms)
 
     @property
@@ -139,11 +143,13 @@ class Exchange(BaseHandler):
         return self._protocol
 
     def resend(self, body: bytes, callback: ResponseCallback) -> bool:
-        """After a response, send the same request with another body. Return False if the connection is closed."""
-        if self._connection is None:
+        """After a response, send the same request with another body. Return False if it needs a new connection."""
+        now = self._env.now()
+        if self._connection is None or now - self._sent > _REUSE_MAX:
+            self.cancel()
             return False
-        self._callback = callback
-        self._timer = self._env.call_at(self._env.now() + self._timeout, self._on_timeout)
+        self._callback, self._sent = callback, now
+        self._timer = self._env.call_at(now + self._timeout, self._on_timeout)
         self._connection.write(self._encode(body))
         return True
 
