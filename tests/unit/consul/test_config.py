@@ -40,6 +40,11 @@ def test_error_names_its_place_and_no_secret(tmp_path: Path, text: str, message:
     assert "s3cret" not in str(raised.value)
 
 
+def test_last_of_repeated_json_keys_wins_even_if_it_is_null() -> None:
+    config = from_hcl('{"node_name": "a", "node_name": "b", "datacenter": "a", "datacenter": null}')
+    assert (config.node_name, config.datacenter) == ("b", "dc1")
+
+
 def test_flags_override_files_and_lists_are_appended(tmp_path: Path) -> None:
     files = {
         "b.hcl": 'node_name = "b" domain = "b" datacenter = "b" retry_join = ["b"] node_meta { x = "b" y = "b" }',

@@ -55,6 +55,24 @@ def test_strictest_of_duplicate_rules_wins(first: str) -> None:
 
 
 @pytest.mark.parametrize(
+    ("text", "policy"),
+    [
+        ('{"key_prefix": {"a": {"policy": "deny"}}, "key_prefix": {"": {"policy": "read"}}}', "deny"),
+        ('{"key": {"a": {"policy": "deny"}, "a": {"policy": "read"}}}', "deny"),
+        ('{"key": {"a": {"policy": "write", "policy": "read"}}}', "read"),
+        ('{"key": {"a": {"policy": "read", "Policy": "deny"}}}', "deny"),
+        ('{"key_prefix": {}, "key": {"a": {"policy": "read", "other": "x"}}}', "read"),
+        ('{"operator": "write", "operator": "read"}', "read"),
+        ('operator = "write" operator = "read"', "read"),
+    ],
+)
+def test_repeated_keys_have_the_same_effect_as_in_consul(text: str, policy: str) -> None:
+    rules = Rules(parse(text), allowed=False)
+    resource = ("operator", "") if "operator" in text else ("key", "a")
+    assert (rules.allows(*resource, False), rules.allows(*resource, True)) == (policy == "read", False)
+
+
+@pytest.mark.parametrize(
     ("text", "message"),
     [
         ('\nkeys "a" { policy = "read" }', "line 2: keys is not known, expected one of agent"),
@@ -66,7 +84,7 @@ def test_strictest_of_duplicate_rules_wins(first: str) -> None:
         ('operator "x" { policy = "read" }', 'line 1: operator: expected operator = "read"'),
         ('key "a" { policy = read }', "line 1: expected a quoted string or another value, found a word without quotes"),
         ("key 'a'", "line 1: expected = or {, found '"),
-        ('{"key": ["a"]}', "key: expected"),
+        ('{\n"key": ["a"]}', "line 2: key: expected"),
     ],
 )  # fmt: skip
 def test_syntax_error_reports_its_line(text: str, message: str) -> None:

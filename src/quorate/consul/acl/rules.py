@@ -12,8 +12,7 @@ longest prefix.
 Source: Consul's documentation ("ACL Rules") and the behavior of Consul 1.8.7.
 """
 
-import json
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
 from quorate.consul import hcl
@@ -28,8 +27,6 @@ GLOBAL_RESOURCES: Final = ("acl", "keyring", "operator")
 """The resource types that have no names."""
 _PRECEDENCE: Final = (READ, WRITE, DENY)
 """If several rules name the same resource, the policy that is last in this order wins."""
-_IGNORED_SETTINGS: Final = ("intentions",)
-"""The block settings that apply only to Consul's proxies."""
 
 
 class Rule(NamedTuple):
@@ -82,24 +79,19 @@ class Rules:
 
 def parse(text: str) -> list[Rule]:
     """Parse rules in HCL or JSON. Raises ValueError, which gives the position and what was expected."""
-    if text.lstrip().startswith("{"):
-        return list(_parse_json(text))
-    return list(_parse_hcl(text))
-
-
-def _parse_json(text: str) -> Iterator[Rule]:
-    try:
-        found = json.loads(text)
-    except RecursionError:
-        raise ValueError("the rules are nested too deeply, expected at most three levels") from None
-    for kind, value in found.items():
-        if isinstance(value, str):
-            yield _rule(kind, None, value)
-        elif isinstance(value, dict) and all(isinstance(settings, dict) for settings in value.values()):
-            for name, settings in value.items():
-                yield _rule(kind, name, settings.get("policy"))
-        else:
-            raise ValueError(f'{kind}: expected {{"name": {{"policy": "read"}}}}')
+    block = hcl.parse_json(text) if text.lstrip().startswith("{") else hcl.parse(text)
+    rules: list[Rule] = []
+    for kind, value, line in block.entries:
+        found: list[tuple[str | None, Any]] = [(None, value)]
+        if isinstance(value, hcl.Block) and all(isinstance(entry.value, hcl.Block) for entry in value.entries):
+            found = [(name, _policy(settings)) for name, settings, _ in value.entries]
+        try:
+            rules += [_rule(kind, name, policy) for name, policy in found]
+        except ValueError as error:
+            raise hcl.ParseError(str(error), line) from None
+    # As in Consul, repeated blocks add up, but a repeated value replaces the earlier one.
+    last = {rule.kind: rule for rule in rules}
+    return [rule for rule in rules if rule.kind not in GLOBAL_RESOURCES or rule is last[rule.kind]]
 
 
 def _rule(kind: str, name: str | None, policy: Any) -> Rule:
@@ -117,21 +109,10 @@ def _rule(kind: str, name: str | None, policy: Any) -> Rule:
     return Rule(plain, name or "", kind != plain, policy)
 
 
-def _parse_hcl(text: str) -> Iterator[Rule]:
-    for kind, value, line in hcl.parse(text).entries:
-        named = value.entries if isinstance(value, hcl.Block) else []
-        found: list[tuple[str | None, Any]] = [(None, value)]
-        if named and all(isinstance(entry.value, hcl.Block) for entry in named):
-            found = [(name, _policy(settings)) for name, settings, _ in named]
-        try:
-            yield from [_rule(kind, name, policy) for name, policy in found]
-        except ValueError as error:
-            raise hcl.ParseError(str(error), line) from None
-
-
 def _policy(settings: hcl.Block) -> Any:
-    """Return the policy in the block of a rule, or None."""
-    for setting, _, line in settings.entries:
-        if setting != "policy" and setting not in _IGNORED_SETTINGS:
-            raise hcl.ParseError(f"expected policy, found {setting}", line)
-    return {entry.key: entry.value for entry in settings.entries}.get("policy")
+    """Return the last policy in the block of a rule. Consul ignores unknown settings. Raises ParseError."""
+    for setting, value, _ in reversed(settings.entries):
+        if setting.lower() == "policy":
+            return value
+    first = settings.entries[0] if settings.entries else hcl.Entry("nothing", None, settings.line)
+    raise hcl.ParseError(f"expected policy, found {first.key}", first.line)

@@ -57,9 +57,8 @@ class Value(NamedTuple):
                 value = [value] if isinstance(value, hcl.Block) else value
                 if isinstance(value, list) and name in found and isinstance(found[name].value, list):
                     value = found[name].value + value
-            if value is not None:
-                found[name] = self._replace(key=f"{self.key}.{name}" if self.key else name, value=value, line=line)
-        return found
+            found[name] = self._replace(key=f"{self.key}.{name}" if self.key else name, value=value, line=line)
+        return {name: child for name, child in found.items() if child.value is not None}
 
     def typed(self, kind: str) -> "Value":
         """Return this with a value of type ``kind``. Raises ConfigError, which does not show the value.
