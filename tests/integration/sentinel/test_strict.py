@@ -1,11 +1,12 @@
 """Strict mode with real servers: its set-up check, and SENTINEL RECOVER. tests/faults/chaos has the failovers."""
 
+import re
 from pathlib import Path
 
 import pytest
 import redis
-from tests.support.processes import wait_until
-from tests.support.redis import MASTER_NAME, REDIS, REDIS_8, STRICT, TIMEOUT_S, VALKEY, Fleet
+from tests.support.processes import ROOT, wait_until
+from tests.support.redis import MASTER_NAME, REDIS, REDIS_8, STRICT, TIMEOUT_S, VALKEY, DataServer, Fleet
 
 pytestmark = pytest.mark.parametrize(
     "kind", [VALKEY, pytest.param(REDIS, marks=pytest.mark.compat), pytest.param(REDIS_8, marks=pytest.mark.soak)]
@@ -21,6 +22,21 @@ def test_server_that_any_client_can_replicate_is_reported(kind: str, tmp_path: P
         expected = "the rules of its user 'default' must end with -psync -sync -config|rewrite -acl|save"
         wait_until(lambda: expected in fleet.sentinels[0].log(), TIMEOUT_S, "the sentinel reports the user")
         assert fleet.servers[0].execute("ACL", "GETUSER", "quorate-replica")[2:4] == ["passwords", []]
+
+
+def test_documented_users_keep_the_password_required(kind: str, tmp_path: Path) -> None:
+    users = dict(re.findall(r"^    (user \S+) (.*)$", (ROOT / "docs/sentinel.md").read_text(), re.MULTILINE))
+    assert "user default" in users
+    server = DataServer(tmp_path / "server", kind, settings={"requirepass": "CLIENT_PASSWORD", **users})
+    server.start(wait=False)
+    try:
+        wait_until(lambda: "Ready to accept connections" in server.log(), TIMEOUT_S, "the server listens")
+        with pytest.raises(redis.AuthenticationError):
+            server.execute("GET", "key")
+        with server.client(password="CLIENT_PASSWORD") as connection:
+            assert connection.set("key", "value")
+    finally:
+        server.kill()
 
 
 def test_data_outlasts_a_restart_of_all_servers_until_the_operator_names_a_master(kind: str, tmp_path: Path) -> None:

@@ -168,8 +168,8 @@ def apply(config: SentinelConfig, name: str, values: Sequence[str]) -> None:
         return
     if name == "rename-command":
         raise ValueError(
-            "is not supported in a Quorate sentinel; restrict the user's ACL instead (user default on nopass +@all "
-            f"-{' '.join(values[:1])})"
+            "is not supported in a Quorate sentinel; restrict the users' ACLs instead, by ending their rules with "
+            f"-{' '.join(values[:1])}"
         )
     target: SentinelConfig | Any = config
     found = _SUPPORTED.get(name)
