@@ -146,6 +146,13 @@ def test_the_first_example_of_kafka() -> None:
     assert (done.returncode, done.stdout) == (0, "b'apples'\n"), done.stderr
 
 
+def test_no_example_injects_a_fault_by_member_number() -> None:
+    """The effect would depend on the member that won the election."""
+    by_number = r"\w\[\d\]\.(?:kill|stop|pause|cut)\(|quorate fault .*/\d"
+    for page in (README, CHINESE, *(ROOT / "docs").rglob("*.md")):
+        assert not re.findall(by_number, page.read_text()), page
+
+
 def test_the_readme_names_every_extra() -> None:
     extras = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
     rows = README.read_text().partition("| brings |\n")[2].partition("\n\n")[0].splitlines()
