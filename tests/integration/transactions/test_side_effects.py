@@ -241,7 +241,6 @@ def scene(ledger: Bank) -> Iterator[Bank]:
     ledger.pg_run("drop sequence numbers")
     ledger.my_run("drop sequence numbers")
     ledger.my_run("drop table loose")
-    Path("/tmp/rows").unlink(missing_ok=True)
 
 
 EFFECT_QUERIES = {
@@ -252,7 +251,7 @@ EFFECT_QUERIES = {
         [(1,)],
     ),
     "dblink": ("select what from public.ledger_rows", [("1",)]),
-    "copy": ("select pg_read_file('/tmp/rows')", [("1\n",)]),
+    "copy": ("select pg_read_file('rows')", [("1\n",)]),
     "nextval(numbers)": ("select next_not_cached_value > 1 from numbers", [(1,)]),
     "sort_buffer": ("select @@sort_buffer_size", [(100000,)]),
     "@mine": ("select @mine", [(5,)]),
@@ -268,13 +267,14 @@ def test_documented_limits_match_the_servers(scene: Bank, decisions: Path) -> No
     orders, _ = scene.participants()
     stock = MariaDB("stock", ignore_tables=["loose"], **scene.mariadb.parameters)
     seen: dict[str, int] = {}
+    ((folder,),) = scene.pg_run("show data_directory")
     with Coordinator(
         decisions, [orders, stock, no_voter()], sweep_every=None, timeout=TRANSACTION_TIMEOUT
     ) as coordinator:
         for server, name, open_ in (("PostgreSQL", "orders", scene.pg), ("MariaDB", "stock", scene.my)):
             for statement, then in rows(server):
                 seen[then] = seen.get(then, 0) + 1
-                statement = statement.replace("dbname=postgres", scene.postgres.conninfo)
+                statement = statement.replace("dbname=postgres", scene.postgres.conninfo).replace("/tmp", folder)
                 with contextlib.closing(open_()) as connection:
                     found = _result_of(coordinator, connection, name, statement)
                     assert found == (then if then.startswith("refused") else "aborted"), statement
