@@ -6,22 +6,24 @@ Usage: failover.py HOST:PORT[,HOST:PORT...]
 import sys
 import time
 
-from kazoo.client import KazooClient
+from kazoo.client import KazooClient, KazooState
 from kazoo.exceptions import KazooException
 
 zk = KazooClient(sys.argv[1], connection_retry={"max_tries": -1, "delay": 0.01, "max_delay": 0.1})
 zk.start()
 zk.ensure_path("/account")
+# If the connection breaks between two writes, the second one just waits. Only a listener notices that.
+states: list[str] = []
+zk.add_listener(states.append)
 print("writing", flush=True)
 written = time.monotonic()
-lost = False
 while True:
     try:
         zk.set("/account", b"100")
     except KazooException:
-        lost = True
         continue
     now = time.monotonic()
-    if lost:
+    if KazooState.CONNECTED in states:
+        states.clear()
         print(f"lost its member, and wrote again after {(now - written) * 1000:.0f} ms", flush=True)
-    written, lost = now, False
+    written = now
