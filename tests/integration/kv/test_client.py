@@ -251,10 +251,11 @@ def test_always_conflicting_transaction_fails_at_deadline(cluster: KvCluster, kv
             other.put("acc", b"0")
             transaction.put("never", b"")
 
-        # The deadline can also pass during a commit, whose outcome is then unknown.
+        # The deadline passes between two attempts, during the commit, or during the read.
         why = (
-            r"^transaction: timed out after 0\.3 s "
-            r"\((\d+ attempts failed\)|no response\); the write may or may not have been applied)$"
+            r"^transaction: timed out after 0\.3 s \(\d+ attempts failed\)$"
+            r"|^transaction: timed out after 0\.3 s \(no response\); the write may or may not have been applied$"
+            r"|^get: timed out after 0\.3 s \(no response\)$"
         )
         with pytest.raises(DeadlineExceededError, match=why):
             kv.transact(always_conflicts, timeout=0.3)
@@ -502,7 +503,7 @@ def test_members_are_listed_added_replaced_and_removed(tmp_path: Path) -> None:
         assert (status, err) == (0, "")
         assert [line.split()[1] for line in out.splitlines()[1:]] == ["1", "2", "4"]
         assert quorate(cluster, "member", "lead", "4")[0] == 0
-        assert cluster.leader() == 4
+        assert cluster.steady() == 4
         cluster.kill(1)
         assert kv.put("after", b"") == 1
         cluster.kill(4)
