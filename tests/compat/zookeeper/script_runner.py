@@ -38,9 +38,10 @@ SESSIONS = "abcdefgh"
 
 
 class Run:
-    """The execution of one script on one server."""
+    """The execution of one script on one server. ``settle`` waits until all members have applied all writes."""
 
-    def __init__(self, host: str, port: int, script: Script) -> None:
+    def __init__(self, host: str, port: int, script: Script, settle: Callable[[], None] = lambda: None) -> None:
+        self.settle = settle
         self.host, self.port = host, port
         self.script = script
         self.clients: dict[str, RawClient] = {}
@@ -95,6 +96,9 @@ class Run:
                 parts.append("closed")
                 del self.clients[step.connection]
             self.transcript.append(f"{step.connection}: {label} {step.body[:60]!r} -> " + "; ".join(parts))
+            if step.op == Op.CLOSE_SESSION:
+                # Until Apache's leader has applied the close, it counts the session's nodes as children.
+                self.settle()
         for name, client in list(self.clients.items()):
             if name != step.connection or isinstance(step.op, str):
                 self.others(name, client)

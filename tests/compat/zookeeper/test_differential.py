@@ -11,7 +11,7 @@ from tests.support.zookeeper_wire import RawClient
 
 from quorate.zookeeper.protocol.constants import Op
 
-Server = tuple[str, int]
+Server = tuple[str, int, Ensemble]
 
 
 @pytest.fixture(scope="module", params=[1, 3], ids=["standalone", "ensemble"])
@@ -32,20 +32,19 @@ def _pick(ensemble: Ensemble) -> Server:
         client.call(Op.CLOSE_SESSION)
     ensemble.wait_converged()
     member = next(member for member in ensemble.members if member.mode in ("follower", "standalone"))
-    return member.host, member.client_port
+    return member.host, member.client_port, ensemble
 
 
 @pytest.mark.parametrize("name", SCRIPTS)
 def test_responses_match_apache(servers: tuple[Server, Server], name: str) -> None:
-    theirs, ours = servers
-    expected = Run(*theirs, SCRIPTS[name]).run()
-    assert Run(*ours, SCRIPTS[name]).run() == expected
+    theirs, ours = (Run(host, port, SCRIPTS[name], ensemble.wait_converged).run() for host, port, ensemble in servers)
+    assert ours == theirs
 
 
 @pytest.mark.parametrize("name", HANDSHAKES)
 def test_handshakes_match_apache(servers: tuple[Server, Server], name: str) -> None:
-    theirs, ours = servers
-    assert handshake(*ours, **HANDSHAKES[name]) == handshake(*theirs, **HANDSHAKES[name])
+    theirs, ours = (handshake(host, port, **HANDSHAKES[name]) for host, port, _ in servers)
+    assert ours == theirs
 
 
 def test_suite_has_at_least_300_requests() -> None:
