@@ -197,12 +197,12 @@ class KvCluster:
         with socket.socket() as probe:
             return probe.connect_ex((self.host(sid), self.ports[sid][2])) == 0
 
-    def status(self, sid: int) -> dict[str, Any] | None:
-        """Return the status of the member's first group, or None if the member does not respond."""
+    def status(self, sid: int, group: int = 1) -> dict[str, Any] | None:
+        """Return the status of one of the member's groups, or None if the member does not respond."""
         connection = http.client.HTTPConnection(self.http(sid), timeout=2.0)
         try:
             connection.request("GET", "/quorate/v1/status")
-            found: dict[str, Any] = json.loads(connection.getresponse().read())["groups"][0]
+            found: dict[str, Any] = json.loads(connection.getresponse().read())["groups"][group - 1]
         except (OSError, http.client.HTTPException):
             return None
         finally:

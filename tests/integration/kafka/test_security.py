@@ -153,5 +153,9 @@ def test_wrong_password_is_rejected(secured: Secured) -> None:
     admin = AdminClient(settings)
     with pytest.raises(KafkaException):
         admin.list_topics(timeout=3)
-    wait_until(lambda: admin.poll(0.1) >= 0 and bool(reasons), TIMEOUT_S, "the client reports the error")
-    assert any("Invalid username or password" in reason for reason in reasons)
+    # A node that is still starting causes other errors first.
+    wait_until(
+        lambda: admin.poll(0.1) >= 0 and any("Invalid username or password" in reason for reason in reasons),
+        TIMEOUT_S,
+        "the client reports the wrong password",
+    )

@@ -77,7 +77,8 @@ def test_partitioned_leader_is_replaced(cluster: Cluster, client: KazooClient) -
     assert zookeeper.leader != leader
     written(client, "/elsewhere")
     zookeeper.heal()
-    assert leader.role == "follower"
+    # The others can elect a successor before the old leader has noticed the partition.
+    wait_until(lambda: leader.role == "follower", TIMEOUT_S, "the old leader follows")
     alone = KazooClient(leader.address)
     alone.start(TIMEOUT_S)
     alone.sync("/")
@@ -197,6 +198,7 @@ def test_reset_empties_every_service(cluster: Cluster, client: KazooClient) -> N
         cluster.reset()
         assert store.list() == []
         assert not services.instances("web")
+    client.sync("/")
     with pytest.raises(NoNodeError):
         client.get_children("/some")
 

@@ -201,7 +201,14 @@ def test_transaction_in_the_decision_shard_needs_no_prepare(kv: Client, cluster:
 
 
 def test_rolled_back_or_empty_transaction_writes_nothing(kv: Client, cluster: KvCluster) -> None:
-    before = [kv.status()["shards"][group - 1]["applied"] for group in (1, 2, 4)]
+    def applied() -> list[int]:
+        """Ask all members, because a follower may not have applied the fixture's writes yet."""
+        return [
+            max((cluster.status(sid, group) or {}).get("applied", 0) for sid in cluster.processes)
+            for group in (1, 2, 4)
+        ]
+
+    before = applied()
     with coordinator(cluster) as co:
         tx = co.transaction()
         tx.kv.put("a", b"new")
@@ -212,7 +219,7 @@ def test_rolled_back_or_empty_transaction_writes_nothing(kv: Client, cluster: Kv
     assert nothing.state == "committed"
     assert values(kv) == [b"old"] * 3
     assert shard_outcomes(kv, tx.gtid) == [commands.UNDECIDED] * 3
-    assert [kv.status()["shards"][group - 1]["applied"] for group in (1, 2, 4)] == before
+    assert applied() == before != [0] * 3
 
 
 # ---- Coordinator crashes

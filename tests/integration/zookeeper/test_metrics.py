@@ -91,9 +91,10 @@ def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Served]:
     with ensemble:
         for member in ensemble.members:
             work(member)
-        ensemble.wait_converged()
         leader = ensemble.leader()
-        wait_until(lambda: metrics(leader)["stale_sessions_expired"] != "0", 30, "the abandoned sessions expire")
+        # The sessions may expire in different ticks. Each expiry is a write, which changes the metrics.
+        wait_until(lambda: metrics(leader)["ephemerals_count"] == "0", 30, "all abandoned sessions expire")
+        ensemble.wait_converged()
         wait_until(
             lambda: all(metrics(member)["cnt_jvm_pause_time_ms"] != "0" for member in ensemble.members),
             30,

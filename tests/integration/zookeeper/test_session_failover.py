@@ -69,8 +69,9 @@ def test_sessions_outlive_the_leader(ensemble: Ensemble, connect: Connect) -> No
     for number, client in enumerate(clients):
         client.create(f"/e{number}", b"", ephemeral=True)
     sessions = [client.client_id for client in clients]
-    leader = ensemble.leader()
-    leader.kill()
+    ensemble.leader().kill()
+    # A follower still serves reads until it notices the crash, and only then drops its clients.
+    ensemble.leader()
     for number, client in enumerate(clients):
         wait_readable(client, f"/e{number}")
     assert [client.client_id for client in clients] == sessions
