@@ -20,7 +20,7 @@ from kazoo.client import KazooClient
 from kazoo.exceptions import BadVersionError, NoAuthError, NodeExistsError, NoNodeError, NotEmptyError, RolledBackError
 from kazoo.security import make_acl, make_digest_acl
 from tests.support.fields import fields_of
-from tests.support.processes import QUICK_JAVA, classpath, why_no_apache
+from tests.support.processes import QUICK_JAVA, classpath, free_ports, why_no_apache
 from tests.support.zookeeper_trees import STAT
 
 from quorate.common.jute import INT, LONG, pack_buffer, pack_string
@@ -45,8 +45,7 @@ class Apache:
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            self.port: int = free.getsockname()[1]
+        (self.port,) = free_ports(1)
 
     def __enter__(self) -> "Apache":
         assert JAVA is not None

@@ -221,7 +221,7 @@ def test_leadership_transfer(tmp_path: Path) -> None:
             for sid in (1, 2, 3):
                 hosts.start(sid)
             await hosts.propose("a")
-            leader = await hosts.leader()
+            leader = await hosts.keep_leader()
             target = next(sid for sid in (1, 2, 3) if sid != leader.settings.sid)
             results: list[QuorateError | None] = []
             leader.hand_over(1, target, results.append)

@@ -90,6 +90,7 @@ def test_failed_change_is_reported_and_can_be_retried(tmp_path: Path) -> None:
             for sid in (1, 2, 3):
                 hosts.start(sid)
             await hosts.propose("a")
+            await hosts.keep_leader()
             error = await add(hosts, hosts.member(4), 300)
             assert str(error) == (
                 "member 4 did not catch up in 0.3 s: there is no connection with it; check that it is running, with "
@@ -122,7 +123,7 @@ def test_duplicate_change_waits_and_conflicting_change_fails(tmp_path: Path) -> 
         try:
             for sid in (1, 2, 3):
                 hosts.start(sid)
-            leader = await hosts.leader()
+            leader = await hosts.keep_leader()
             results: dict[str, QuorateError | None] = {}
 
             def request(name: str, member: PaxosMember) -> None:

@@ -7,7 +7,7 @@ import json
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from itertools import count
 from typing import Any
 
@@ -17,8 +17,10 @@ from kazoo.security import make_digest_acl
 from tests.support.bank import TRANSACTION_TIMEOUT
 from tests.support.ensembles import THEIRS_IN_COMPAT, Ensemble
 from tests.support.flaky_proxy import FlakyProxy
-from tests.support.processes import in_a_child
+from tests.support.processes import in_a_child, wait_until
+from tests.support.zookeeper_wire import RawClient, ServerClosedError
 
+from quorate.common.address import split_host_port
 from quorate.errors import UsageError
 from quorate.transactions import AbortedError, Coordinator
 from quorate.transactions.drivers.ensemble import EnsembleError, get
@@ -30,6 +32,7 @@ from quorate.transactions.logs.zookeeper import ZooKeeperLog
 from quorate.transactions.protocol.flow import call_method
 from quorate.transactions.protocol.records import Decision, DecisionRecord
 from quorate.transactions.sync import Coordinator as BlockingCoordinator
+from quorate.zookeeper.protocol.constants import Op
 
 BEGAN = 1_800_000_000.0
 _spaces = count()
@@ -205,16 +208,19 @@ def test_unstarted_client_is_reported(ensemble: Ensemble) -> None:
 
 def expire(client: KazooClient, address: str) -> None:
     """Expire the client's session by attaching a second client to it and closing that."""
-    before = client.client_id
-    other = KazooClient(address, client_id=before)
-    other.start()
-    other.stop()
-    other.close()
-    again = client.handler.event_object()
-    client.add_listener(lambda state: again.set() if state == "CONNECTED" and client.client_id != before else None)
-    if client.client_id in (None, before):
-        again.wait(30)
-    assert client.client_id not in (None, before)
+    before = session, password = client.client_id
+    host, port = split_host_port(address)
+
+    def is_closed() -> bool:
+        # kazoo reconnects by itself, and may take the session back before the request arrives.
+        with suppress(ServerClosedError), RawClient(host, port, session=session, password=password) as other:
+            if not other.handshake.session:
+                return True
+            other.call(Op.CLOSE_SESSION)
+        return False
+
+    wait_until(is_closed, 60, "the session is closed")
+    wait_until(lambda: client.client_id not in (None, before), 60, "the client has a new session")
 
 
 def test_expired_session_is_replaced(ensemble: Ensemble, space: str) -> None:
