@@ -387,7 +387,7 @@ def _free_ports(counts: Mapping[str, int], first: int | None, bind: str) -> tupl
 
     If no base is free, there are no ports, so that they are chosen one by one.
     """
-    messages = []
+    messages: list[str] = []
     for base in ([] if first is None else [first]) + random.SystemRandom().sample(_BASES, len(_BASES)):
         found = _from_base(base, counts)
         reason = _reserve(base, found, bind)
