@@ -1,12 +1,22 @@
 """The simulations detect planted bugs. Otherwise a passing simulation would prove nothing."""
 
+import functools
+import json
 import warnings
 
 import pytest
 from tests.mutation.bugs import bugs
 from tests.mutation.search import RUNS_MAX, SEEDS, SEEDS_FILE, find_seed
 
+from quorate.simulation.protocols import load
+
 MINIMUM_DETECTED = {"zab": 55, "paxos": 20}
+
+
+@functools.cache
+def failure_without_bug(protocol: str, seed: int, options: str) -> str:
+    """Many bugs share their seed and options, which are given as JSON."""
+    return load(protocol).run(seed, json.loads(options)).failure
 
 
 @pytest.mark.parametrize(("protocol", "name"), [(protocol, name) for protocol in SEEDS for name in SEEDS[protocol]])
@@ -16,7 +26,7 @@ def test_planted_bug_is_detected(protocol: str, name: str) -> None:
     assert seed is not None, f"not detected in {RUNS_MAX} runs: {bug.description}"
     if seed != recorded:
         warnings.warn(f"{name}: seed {seed} detects it, {recorded} no longer does; see {SEEDS_FILE}", stacklevel=1)
-    failure = bug.simulation.run(seed, bug.options(seed)).failure
+    failure = failure_without_bug(protocol, seed, json.dumps(bug.options(seed)))
     assert not failure, f"seed {seed} also fails without the bug: {failure}"
 
 
