@@ -1,7 +1,7 @@
 # make up          start three nodes of each service on this machine (ARGS="--nodes 1 --port-base 2181")
 # make test-unit   run the unit tests
 # make test        run the unit, simulation and integration tests (ARGS="tests/unit/kafka -k isr" selects others)
-# make test-all    run every tier but soak: also test-compat, test-faults and test-mutation, which install much more
+# make test-all    run every tier but soak: also test-slow, test-compat, test-faults and test-mutation
 # make test-databases  run the transaction tests on MySQL 8.4, MySQL 9 and PostgreSQL 18; `make soak` ends with it
 # make soak        run random seeds, chaos and fuzzing for an hour (MINUTES=10)
 # make coverage    list the lines, deletions and options that no real process reaches (ARGS=FILE adds to the last run)
@@ -32,7 +32,7 @@ TESTS := tests/compat/zookeeper/test_differential.py tests/simulation/zookeeper/
 	tests/integration/kafka/test_clients.py tests/integration/kafka/test_security.py
 else
 PYTEST := $(BIN)/python -m pytest
-TESTS := -m "not soak and not compat" tests/integration tests/simulation tests/unit
+TESTS := -m "not soak and not compat and not slow" tests/integration tests/simulation tests/unit
 endif
 # macOS has no nproc.
 CPUS := $(shell nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
@@ -40,7 +40,7 @@ CPUS := $(shell nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
 BY_FILE := -n $(shell echo $$((2 * $(CPUS)))) --dist loadfile --no-loadscope-reorder
 CPU_BOUND := -n $(CPUS) --dist worksteal
 SHORT = --quiet --tb=short --disable-warnings -o console_output_style=classic --report build/reports/$@.txt
-TIERS := test-unit test test-compat test-faults test-mutation test-databases
+TIERS := test-unit test test-slow test-compat test-faults test-mutation test-databases
 TRANSACTIONS := $(foreach tier,integration compat faults faults/chaos,tests/$(tier)/transactions)
 
 # pytest caches its rewritten assertions, even if the environment tells Python not to write bytecode.
@@ -60,6 +60,7 @@ bytecode: $(VENV)/runtime.stamp
 $(TIERS) soak coverage: $(VENV)/test.stamp bytecode $(PACKAGE)
 test: $(if $(COMPILED),deps-compat,deps-test) $(VENV)/collected.stamp
 test-compat test-databases coverage: deps-compat
+test-slow: deps-test
 test-faults: deps-faults
 test-mutation: deps-mutation
 soak: deps-compat deps-mutation
@@ -76,6 +77,9 @@ test-unit:
 test:
 	@$(PYTEST) $(SHORT) $(BY_FILE) $(or $(ARGS),$(TESTS))
 
+test-slow:
+	@$(PYTEST) $(SHORT) $(BY_FILE) $(or $(ARGS),-m "slow and not compat and not soak" tests/integration tests/simulation)
+
 test-compat:
 	@$(PYTEST) $(SHORT) $(BY_FILE) $(or $(ARGS),-m "compat and not soak" tests/compat tests/integration)
 
@@ -85,7 +89,7 @@ test-faults:
 test-mutation:
 	@$(PYTEST) $(SHORT) $(CPU_BOUND) $(or $(ARGS),tests/mutation)
 
-test-all: test test-compat test-faults test-mutation
+test-all: test test-slow test-compat test-faults test-mutation
 
 soak:
 	QUORATE_SOAK_MINUTES=$(MINUTES) $(PYTEST) -ra -m "soak or chaos" $(ARGS)

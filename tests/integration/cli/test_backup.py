@@ -22,6 +22,8 @@ from tests.support.processes import free_ports, wait_until
 from quorate.cli.main import main
 from quorate.kv.client.errors import ConflictError
 
+pytestmark = pytest.mark.slow
+
 TIMEOUT_S = 60.0
 
 

@@ -11,6 +11,8 @@ from tests.support.processes import free_ports
 
 from quorate.cli.interrupts import INTERRUPTED
 
+pytestmark = pytest.mark.slow
+
 TIMEOUT_S = 60.0
 SIMULATE = ["simulate", "zab", "--seeds", "1..1000000", "--workers", "1"]
 MOMENTS = {

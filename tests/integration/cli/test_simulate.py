@@ -125,6 +125,7 @@ def test_invalid_seed_syntax(text: str) -> None:
         parse_seeds(text)
 
 
+@pytest.mark.slow
 def test_progress_is_shown_only_on_a_terminal(tmp_path: Path) -> None:
     ours, theirs = pty.openpty()
     try:
@@ -300,6 +301,7 @@ def run_in_subprocess(folder: Path, hash_seed: str, *words: str) -> tuple[str, b
     return done.stdout.replace(file.name, ""), file.read_bytes()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", ["1", "2", "6", "7"])
 def test_trace_is_independent_of_hash_seed(seed: str, tmp_path: Path) -> None:
     first = run_in_subprocess(tmp_path, "1", "zab", "--seed", seed)

@@ -12,6 +12,8 @@ from tests.support import corruption
 from tests.support.kafka import OURS, Cluster, Node
 from tests.support.processes import wait_until
 
+pytestmark = pytest.mark.slow
+
 COMPACT = {"cleanup.policy": "compact", "segment.bytes": str(1 << 20), "min.cleanable.dirty.ratio": "0.01"}
 Pair = tuple[bytes | None, bytes | None]
 

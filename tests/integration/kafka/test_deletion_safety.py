@@ -23,6 +23,8 @@ from tests.support.processes import wait_until
 
 from quorate.kafka.log.file_names import METADATA_OFFSET
 
+pytestmark = pytest.mark.slow
+
 RECORDS = [b"%d" % number for number in range(20)]
 
 

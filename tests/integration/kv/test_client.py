@@ -490,6 +490,7 @@ def test_kv_commands(cluster: KvCluster, kv: Client) -> None:
     )
 
 
+@pytest.mark.slow
 def test_members_are_listed_added_replaced_and_removed(tmp_path: Path) -> None:
     with KvCluster(tmp_path, 3, spare=2) as cluster, cluster.client() as kv:
         for number in range(100):
@@ -554,6 +555,7 @@ def test_duplicate_member_id_is_logged(tmp_path: Path) -> None:
             process.kill()
 
 
+@pytest.mark.slow
 def test_cluster_key_is_rotated_online(tmp_path: Path) -> None:
     """One member gets the new key too early. Both sides log the mismatch, and it is fixed without a restart."""
     new = "fedcba9876543210" * 4

@@ -268,6 +268,7 @@ def populated(mode: str) -> Iterator[Disks]:
         disks.teardown()
 
 
+@pytest.mark.slow
 @pytest.mark.chaos
 @pytest.mark.parametrize("mode", MODES)
 def test_generated_sequences(mode: str) -> None:

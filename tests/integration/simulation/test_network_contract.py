@@ -277,6 +277,7 @@ plain_and_tls = pytest.mark.parametrize("tls", [False, True], ids=["plain", "tls
 CLIENT, SERVER = 0, 1
 
 
+@pytest.mark.slow
 @pytest.mark.chaos
 @plain_and_tls
 def test_generated_sequences(folder: Path, tls: bool) -> None:

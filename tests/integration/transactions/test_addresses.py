@@ -24,6 +24,8 @@ from quorate.transactions import Postgres
 from quorate.transactions.aio import Coordinator as AsyncCoordinator
 from quorate.transactions.sync import Coordinator
 
+pytestmark = pytest.mark.slow
+
 PG_OUT = "update accounts set balance = balance - 7 where id = 1"
 MY_IN = "update accounts set balance = balance + 7 where id = 1"
 

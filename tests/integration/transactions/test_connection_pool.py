@@ -23,6 +23,8 @@ from quorate.transactions import AbortedError, MariaDB, Postgres, aio
 from quorate.transactions.errors import ConfigurationError
 from quorate.transactions.sync import Coordinator
 
+pytestmark = pytest.mark.slow
+
 LONG_TIMEOUT = 60.0
 
 

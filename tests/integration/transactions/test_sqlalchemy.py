@@ -377,6 +377,7 @@ def test_killed_connection_aborts(shop: Shop, then: str) -> None:
     shop.bank.check(moved=0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("twophase", [False, True])
 @pytest.mark.parametrize("name", ["orders", "stock"])
 def test_server_crash_after_the_decision(
@@ -927,6 +928,7 @@ def test_async_two_phase(bank: Bank, decisions: Path, drivers: tuple[str, str]) 
     bank.check(moved=7)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("point", ["orders: prepare transaction", "log: decide", "stock: xa commit"])
 @pytest.mark.parametrize("twophase", [False, True])
 def test_cancelled_commit_stays_atomic(

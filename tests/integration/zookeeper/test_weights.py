@@ -4,10 +4,13 @@ import shutil
 from contextlib import closing
 from pathlib import Path
 
+import pytest
 from tests.compat.zookeeper.mixed_ensemble import write
 from tests.support.ensembles import OURS, Ensemble, Member
 from tests.support.processes import free_ports, wait_until
 from tests.support.zookeeper_trees import assert_equal_trees
+
+pytestmark = pytest.mark.slow
 
 WEIGHTS = {"group.1": "1:2:3", "weight.1": "3", "tickTime": "500"}
 

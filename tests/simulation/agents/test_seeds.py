@@ -1,8 +1,11 @@
 """Consul agents and their servers under faults: registrations, liveness, sessions, locks and forwarded writes."""
 
+import pytest
 from tests.support.simulation_seeds import passed
 
 from quorate.simulation.agents.run import SIMULATION
+
+pytestmark = pytest.mark.slow
 
 FIXED = (3, 17, 50)
 

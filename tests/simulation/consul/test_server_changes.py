@@ -16,6 +16,8 @@ from tests.support.virtual_cluster import VirtualCluster
 from quorate.consul.server.autopilot import Autopilot
 from quorate.simulation.engine.scheduler import SECOND
 
+pytestmark = pytest.mark.slow
+
 ACTIONS = ("split", "heal", "block", "crash", "pause", "slow", "wipe", *("start", "leave", "remove") * 2)
 
 

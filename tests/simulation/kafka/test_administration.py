@@ -34,6 +34,8 @@ from quorate.kafka.protocol import Api, Message
 from quorate.kafka.protocol.batches import TRANSACTIONAL, Record, batches, build, records
 from quorate.simulation.engine.scheduler import SECOND
 
+pytestmark = pytest.mark.slow
+
 log = logging.getLogger(__name__)
 
 CONTROLLER = 1

@@ -12,6 +12,8 @@ from quorate.kafka.log.retention import delete_old_segments
 from quorate.kafka.log.volume import Task
 from quorate.kafka.protocol.batches import BatchHeader, batches, set_log_fields
 
+pytestmark = pytest.mark.slow
+
 BatchKey = tuple[int, int, int, int]
 """A batch's first offset, last offset, leader epoch and CRC."""
 

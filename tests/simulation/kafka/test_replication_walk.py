@@ -6,6 +6,8 @@ No acknowledged record may be lost, and all replicas must end up in sync and equ
 import pytest
 from tests.support.replication_model import Walk
 
+pytestmark = pytest.mark.slow
+
 STEPS = 500
 
 

@@ -7,6 +7,8 @@ from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 from quorate.simulation.kafka import options
 from quorate.simulation.kafka.run import SIMULATION, Run
 
+pytestmark = pytest.mark.slow
+
 FIXED = 12
 
 PROBES = (

@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from typing import Any
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from tests.unit.kv.intents import commit, finish, prepare, put, restored
@@ -23,6 +24,8 @@ from quorate.kv.protocol.commands import (
 from quorate.kv.protocol.results import Result
 from quorate.kv.store import intents
 from quorate.kv.store.state_machine import KvStateMachine
+
+pytestmark = pytest.mark.slow
 
 KEYS = st.sampled_from([b"a", b"b", b"c", b"d"])
 

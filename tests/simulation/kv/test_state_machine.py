@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from tests.unit.kv.machines import KEYS, apply_one, commit, copy
@@ -25,6 +26,8 @@ from quorate.kv.protocol.commands import (
     pack_command,
 )
 from quorate.kv.store.state_machine import KvStateMachine
+
+pytestmark = pytest.mark.slow
 
 State = dict[bytes, tuple[bytes, int, int, int]]
 """Maps each key to its value, version, creation revision and modification revision."""

@@ -5,6 +5,8 @@ from tests.unit.consensus.paxos.group import Group
 
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
 
+pytestmark = pytest.mark.slow
+
 SEEDS = 60
 
 

@@ -9,6 +9,8 @@ from tests.support.simulation_seeds import passed
 
 from quorate.simulation.paxos.run import SIMULATION
 
+pytestmark = pytest.mark.slow
+
 FIXED = 60
 EAGER = 10
 IN_STEPS = 8

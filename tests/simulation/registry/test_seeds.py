@@ -12,6 +12,8 @@ from quorate.registry.health.monitor import HealthMonitor
 from quorate.registry.health.witnesses import Witnesses
 from quorate.simulation.registry.run import SIMULATION
 
+pytestmark = pytest.mark.slow
+
 FIXED = 12
 MEMBERS_FAIL = {
     "enabled": ["silent_client", "node_dies", "node_cut"],

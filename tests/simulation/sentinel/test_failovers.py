@@ -101,6 +101,7 @@ def test_no_failover_without_a_good_replica() -> None:
     assert scenario.monitor(1).failover(scenario.master(1)) == "NOGOODSLAVE No suitable replica to promote"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2, 8))
 def test_one_failure_causes_one_failover(seed: int) -> None:
     scenario = Scenario(seed, sentinels=5, quorum=3, down_after=200 * MILLISECOND) if seed % 2 else Scenario(seed)

@@ -291,6 +291,7 @@ def test_own_failover_that_cannot_be_aborted_is_reported(caplog: pytest.LogCaptu
     check_forced(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("sentinels", "requests"), [(3, 2), (3, 3), (5, 2), (5, 3), (5, 5)])
 def test_simultaneous_requests_cause_one_failover(sentinels: int, requests: int) -> None:
     scenario = Scenario(sentinels=sentinels, replicas=2)

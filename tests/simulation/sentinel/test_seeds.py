@@ -6,6 +6,8 @@ from tests.support.simulation_seeds import passed
 from quorate.simulation.engine.scheduler import SECOND
 from quorate.simulation.sentinel.run import SIMULATION
 
+pytestmark = pytest.mark.slow
+
 FIXED = 12
 
 PROBES = (

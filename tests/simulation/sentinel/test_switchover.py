@@ -8,6 +8,8 @@ from tests.simulation.sentinel.scenario import FIRST, Scenario
 from quorate.sentinel.protocol.rdb_versions import can_load_rdb
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 
+pytestmark = pytest.mark.slow
+
 REPLICAS = (FIRST + 1, FIRST + 2)
 
 

@@ -1,8 +1,11 @@
 """Cross-shard transactions with full members and coordinators under faults. See ``support.simulation_seeds``."""
 
+import pytest
 from tests.support.simulation_seeds import passed
 
 from quorate.simulation.shards.run import SIMULATION
+
+pytestmark = pytest.mark.slow
 
 FIXED = (*range(1, 25), 35)
 """The last seed covers rare events."""

@@ -8,6 +8,8 @@ from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 from quorate.simulation.transactions.run import SIMULATION
 from quorate.transactions.participants.kafka.entries import Status
 
+pytestmark = pytest.mark.slow
+
 FIXED = (*range(1, 51), 65, 72, 73, 112)
 """The last seeds cover rare events."""
 

@@ -8,6 +8,8 @@ from tests.unit.verification.workload import KINDS, generate, model_for
 from quorate.verification.checkers.linearizability import Verdict, check
 from quorate.verification.history import History
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("lost", [0.0, 0.02])
 @pytest.mark.parametrize("kind", KINDS)

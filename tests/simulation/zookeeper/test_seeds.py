@@ -4,9 +4,12 @@ import os
 import subprocess
 import sys
 
+import pytest
 from tests.support.simulation_seeds import passed
 
 from quorate.simulation.zookeeper.run import SIMULATION
+
+pytestmark = pytest.mark.slow
 
 FIXED = 40
 

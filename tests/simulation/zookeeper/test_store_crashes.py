@@ -24,6 +24,8 @@ from quorate.zookeeper.persistence.store import Store, StoreSettings
 from quorate.zookeeper.persistence.txn_log import HEADER, SECTOR
 from quorate.zookeeper.tree.data_tree import DataTree
 
+pytestmark = pytest.mark.slow
+
 History = tuple[tuple[int, bytes], ...]
 """(zxid, data) of every znode. The znode with zxid n is /n<zxid>."""
 State = tuple[History, int, int]
