@@ -47,7 +47,7 @@ DOCUMENTED_ALIASES = {(PACKAGE / "zookeeper/client/connection.py", "ask")}
 """Old names of the public API that stay as aliases, so that users' programs keep working."""
 RETIRED_PROSE = re.compile(r"\b(whoever|nobody|somebody|anybody|patience|dear)\b", re.IGNORECASE)
 FIXED_KEY = '"patience"'
-"""An option of the Kafka simulation. Saved runs contain it, so it cannot be renamed."""
+"""The old name of an attribute that the conformance kit still accepts."""
 VAGUE_OPENING = re.compile(r"(What|Who|Whom|Whose|Which|Where|When|Why|How|Of)\b")
 CORES = (
     "common",

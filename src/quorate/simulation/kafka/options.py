@@ -9,8 +9,6 @@ from typing import Any, Final
 from quorate.simulation.engine import nemesis, swarm
 from quorate.simulation.engine.scheduler import MICROSECOND, MILLISECOND, SECOND, RandomStream
 
-DELIVERY_TIMEOUT: Final = "patience"
-"""The key of the option for the producers' delivery timeout. Saved runs and ``--option`` use this spelling."""
 FAULTS: Final = (*nemesis.FAULTS, "wipe", "lagging", "rolling", "reassign", "prefer", "liar", "bit_rot")
 
 
@@ -35,7 +33,7 @@ def draw(seed: int) -> dict[str, Any]:
         "producers": stream.between(1, 4),
         "consumers": stream.between(0, 2),
         "think": stream.choice((20, 50, 200)) * MILLISECOND,
-        DELIVERY_TIMEOUT: stream.choice((2, 10, 60)) * SECOND,
+        "delivery_timeout": stream.choice((2, 10, 60)) * SECOND,
         "faults": stream.between(2, 20),
         "transactors": stream.between(0, 2),
         "old_transactors": RandomStream(seed, "protocol").choice((0, 0, 1, 2)),

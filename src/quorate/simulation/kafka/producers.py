@@ -16,7 +16,6 @@ from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.kafka.protocol.batches import Record, build
 from quorate.simulation.engine.scheduler import MILLISECOND
 from quorate.simulation.kafka.client import KafkaClient
-from quorate.simulation.kafka.options import DELIVERY_TIMEOUT
 from quorate.simulation.kafka.world import TOPIC
 from quorate.verification.history import History, Operation
 
@@ -91,7 +90,7 @@ class _PartitionQueue:
         self._sequence += len(operations)
         self.batches.append(batch)
         client.env.call_at(
-            client.env.now() + client.world.options[DELIVERY_TIMEOUT], lambda: self._on_delivery_timeout(batch)
+            client.env.now() + client.world.options["delivery_timeout"], lambda: self._on_delivery_timeout(batch)
         )
         self.send()
 

@@ -16,7 +16,6 @@ from quorate.simulation.kafka.client import AdminClient, KafkaClient
 from quorate.simulation.kafka.consumers import Consumer, FinalReader
 from quorate.simulation.kafka.faults import Nemesis
 from quorate.simulation.kafka.groups import ClassicGroupMember, ModernGroupMember, assignment_problem
-from quorate.simulation.kafka.options import DELIVERY_TIMEOUT
 from quorate.simulation.kafka.producers import IDEMPOTENT, LEADER, PLAIN, Producer
 from quorate.simulation.kafka.trace_format import KafkaFormatter
 from quorate.simulation.kafka.transactions import (
@@ -124,7 +123,7 @@ class Run(run.Run[World]):
         After the timeout, report ``what`` and the problem as a liveness violation.
         """
         options = self.world.options
-        timeout = 60 * SECOND + 5 * options["session"] + 3 * options["lag"] + options[DELIVERY_TIMEOUT]
+        timeout = 60 * SECOND + 5 * options["session"] + 3 * options["lag"] + options["delivery_timeout"]
         self.wait_until(lambda: not problem(), timeout, _POLL_INTERVAL, lambda: f"{what}: {problem()}")
 
     def _read_all(self) -> None:

@@ -13,7 +13,6 @@ from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.kafka.protocol.batches import TRANSACTIONAL, Record, batches, build, records
 from quorate.simulation.engine.scheduler import MILLISECOND
 from quorate.simulation.kafka.client import KafkaClient
-from quorate.simulation.kafka.options import DELIVERY_TIMEOUT
 
 TRANSACTIONS: Final = "x"
 """The topic that only the transactional producers write to."""
@@ -170,7 +169,7 @@ class TransactionalProducer:
             messages.append(f"{self.client.name}:{self._count}")
         transaction.messages[partition] = messages
         data = self._batch(partition, messages)
-        until = self.client.env.now() + self.client.world.options[DELIVERY_TIMEOUT]
+        until = self.client.env.now() + self.client.world.options["delivery_timeout"]
 
         def callback(code: ErrorCode | None) -> None:
             if code == ErrorCode.NONE:
@@ -232,7 +231,8 @@ class TransactionalProducer:
                 partition = next(iter(transaction.messages))
                 late = self._batch(partition, ["late"])
                 self.client.later(
-                    self.client.world.options[DELIVERY_TIMEOUT], lambda: self._send(partition, late, lambda code: None)
+                    self.client.world.options["delivery_timeout"],
+                    lambda: self._send(partition, late, lambda code: None),
                 )
             self._init_producer_id()
         else:
