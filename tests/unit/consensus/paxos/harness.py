@@ -1,0 +1,372 @@
+"""Test drivers for one Paxos member, which has sid 1. The test plays the other members.
+
+:class:`Solo` is a core. :class:`Node` is a host with one group, a journal and snapshots. Random faults are covered by
+``group`` and tests/simulation.
+"""
+
+from collections.abc import Callable, Hashable, Iterator, Sequence
+from random import Random
+from typing import Any, TypeVar
+from unittest.mock import Mock
+
+from tests.support.clock import Clock
+
+from quorate.common import disk as disks
+from quorate.common.environment import Handler, Listener
+from quorate.consensus.paxos import journal, snapshot_transfer, snapshots, wire
+from quorate.consensus.paxos.group import Limits
+from quorate.consensus.paxos.host import Host, HostSettings
+from quorate.consensus.paxos.members import PEER, Members, PaxosMember, pack
+from quorate.consensus.paxos.messages import (
+    Accepted,
+    AcceptSync,
+    Behind,
+    Entries,
+    Event,
+    Heartbeat,
+    HeartbeatReply,
+    Kind,
+    Message,
+    PaxosEntry,
+    Prepare,
+    Probe,
+    ProbeReply,
+    Promise,
+    Write,
+    ballot_of,
+    proposer_of,
+)
+from quorate.consensus.paxos.peer import PaxosPeer
+from quorate.consensus.paxos.settings import MILLISECOND, PaxosSettings
+from quorate.consensus.state_machine import Restorer
+from quorate.errors import RemoteProtocolError
+from quorate.simulation.engine.disk.device import VirtualDisk
+from quorate.simulation.engine.disk.files import VirtualFiles
+from quorate.simulation.engine.scheduler import RandomStream, Scheduler
+
+Item = TypeVar("Item")
+
+OLD, NEW, NEWER = ballot_of(1, 2), ballot_of(2, 3), ballot_of(3, 2)
+"""Three ballots of other members, in increasing order."""
+NOOP = PaxosEntry(Kind.NOOP, b"")
+LEASE = 200 * MILLISECOND
+GROUP = 1
+
+
+def commands(letters: str) -> Entries:
+    """Return one command for each letter."""
+    return tuple(PaxosEntry(Kind.COMMAND, letter.encode()) for letter in letters)
+
+
+def members(*sids: int) -> Members:
+    return tuple(PaxosMember(sid, {PEER: f"10.0.0.{sid}:7000"}) for sid in sids)
+
+
+def configuration(*sids: int) -> PaxosEntry:
+    return PaxosEntry(Kind.MEMBERS, pack(members(*sids)))
+
+
+def only(kind: type[Item], items: Sequence[object]) -> list[Item]:
+    return [item for item in items if isinstance(item, kind)]
+
+
+class Solo:
+    """One core that is connected to members 2 to 5. Its output collects in ``writes``, ``events`` and ``sent``."""
+
+    def __init__(
+        self, size: int = 3, *, lease: int = 0, accept_quorum: int = 0, accepted: int = 0, **recovered: Any
+    ) -> None:
+        """Start the core. ``recovered`` has further arguments of ``PaxosPeer``."""
+        self.now = 1000 * MILLISECOND
+        sids = tuple(range(1, size + 1))
+        settings = PaxosSettings(1, sids, lease=lease, accept_quorum=accept_quorum, clock_error=10_000)
+        recovered.setdefault("promised", accepted)
+        self.peer = PaxosPeer(settings, self.now, Random(1), accepted=accepted, members=members(*sids), **recovered)
+        self.log = self.peer.acceptor.log
+        self.writes: list[Write] = []
+        self.events: list[Event] = []
+        self.sent: dict[int, list[Message]] = {}
+        for sid in (2, 3, 4, 5):
+            self.peer.connected(sid)
+
+    def drain(self) -> None:
+        drained = self.peer.drain()
+        self.writes += drained.writes
+        self.events += drained.events
+        for sid, messages in drained.messages.items():
+            self.sent.setdefault(sid, []).extend(messages)
+
+    def receive(self, sender: int, *messages: Message) -> None:
+        for message in messages:
+            self.peer.receive(sender, message)
+        self.drain()
+
+    def tick(self, nanoseconds: int) -> None:
+        self.now += nanoseconds
+        self.peer.tick(self.now)
+        self.drain()
+
+    def persist(self, count: int | None = None) -> list[Write]:
+        """Complete and return the next ``count`` writes, by default all that are pending."""
+        self.drain()
+        done = self.writes[:count]
+        del self.writes[:count]
+        for write in done:
+            self.peer.persisted(write.token)
+        self.drain()
+        return done
+
+    def take(self, sid: int) -> list[Message]:
+        return self.sent.pop(sid, [])
+
+    def reconnect(self, sid: int) -> None:
+        self.peer.disconnected(sid)
+        self.sent.pop(sid, None)
+        self.peer.connected(sid)
+        self.drain()
+
+    def propose(self, letters: str) -> None:
+        for letter in letters:
+            self.peer.propose(letter.encode())
+        self.drain()
+
+    def read(self, key: Hashable) -> None:
+        self.peer.read(key)
+        self.drain()
+
+    def campaign(self) -> int:
+        """Start phase 1 after an election timeout, and return the ballot. The own promise is not durable yet."""
+        self.tick(self.peer.deadline() - self.now)
+        ballot = only(Probe, self.sent[2])[-1].ballot
+        for sid in self.log.sids[1:]:
+            self.receive(sid, ProbeReply(ballot, True, 0))
+        assert self.peer.leader is not None
+        return ballot
+
+    def establish(self, *followers: int) -> int:
+        """Finish phase 1 with followers that have empty logs, and return the ballot. No entry of it is chosen yet."""
+        ballot = self.campaign()
+        self.persist()
+        for sid in followers:
+            self.receive(sid, Promise(ballot, 0, 0, 0, 1, ()))
+        self.persist()
+        self.sent.clear()
+        return ballot
+
+    def lead(self, *followers: int) -> int:
+        """Become a leader that accepts commands, and return the ballot."""
+        ballot = self.establish(*followers)
+        for sid in followers:
+            self.receive(sid, Accepted(ballot, self.log.last))
+        assert self.peer.leading
+        self.sent.clear()
+        self.events.clear()
+        return ballot
+
+
+class ManualDisk(VirtualDisk):
+    """A virtual disk that works only during :meth:`work`, and not while it is ``held``."""
+
+    def __init__(self, files: VirtualFiles | None = None) -> None:
+        self.scheduler = Scheduler()
+        self.held = False
+        files = files or VirtualFiles(RandomStream(1, "files"))
+        super().__init__(self.scheduler, RandomStream(1, "disk"), files, MILLISECOND)
+        self.open(lambda call: call())
+
+    def work(self) -> bool:
+        """Complete all operations. Return whether there were any."""
+        before = self.scheduler.events
+        while not self.held and self.scheduler.step():
+            pass
+        return self.scheduler.events > before
+
+
+def after_power_loss(files: VirtualFiles) -> VirtualFiles:
+    """Return a copy of ``files`` without any change that was not synced."""
+    durable, copy = files.durable(), VirtualFiles(RandomStream(1, "files"))
+    for folder in ("", journal.FOLDER, snapshots.folder_of(GROUP)):
+        if folder in files.folders:
+            copy.make_folder(folder)
+            for name in durable.list(folder):
+                path = f"{folder}/{name}".lstrip("/")
+                if path not in files.folders:
+                    copy.execute(disks.Write(path, 0, [durable.read(path)]))
+                    copy.sync(path)
+            copy.sync(folder)
+    return copy
+
+
+def snapshot_file(index: int, state: str, configured: Members, group: int = GROUP) -> bytes:
+    """Return the file of a snapshot of :class:`Letters`."""
+    clock, disk = Clock(), ManualDisk()
+    disk.make_folder(snapshots.folder_of(group))
+    pieces = iter([letter.encode() for letter in state])
+    snapshots.Writer(clock, disk, group, index, configured, pieces, set, lambda error: None)
+    while disk.work():
+        clock.go()
+    return disk.read(snapshots.path_of(group, index))
+
+
+class Letters:
+    """A service whose state is the concatenation of its commands. It is also its own restorer."""
+
+    def __init__(self) -> None:
+        self.state = ""
+        self.indices: list[int] = []
+        self.roles: list[tuple[int, bool, str]] = []
+        """The leader, whether this member leads, and the state, at each change of role."""
+        self.reads: dict[Hashable, str | None] = {}
+        """The state that each read saw, or None if it failed."""
+        self.finished = False
+
+    def check(self, payload: bytes) -> None:
+        if not payload.isalpha():
+            raise RemoteProtocolError(f"{payload!r} is not a letter")
+
+    def apply(self, index: int, payload: bytes) -> None:
+        self.feed(payload)
+        self.indices.append(index)
+
+    def role_changed(self, leader: int, leading: bool) -> None:
+        self.roles.append((leader, leading, self.state))
+
+    def read_ready(self, key: Hashable) -> None:
+        self.reads[key] = self.state
+
+    def read_failed(self, key: Hashable) -> None:
+        self.reads[key] = None
+
+    def flush(self) -> None:
+        """Do nothing: there are no clients."""
+
+    def snapshot(self) -> Iterator[bytes]:
+        return iter([letter.encode() for letter in self.state])
+
+    def restorer(self) -> Restorer:
+        return Letters()
+
+    def feed(self, piece: bytes) -> None:
+        self.state += piece.decode()
+
+    def finish(self) -> None:
+        self.finished = True
+
+    def adopt(self, restorer: Restorer) -> None:
+        assert isinstance(restorer, Letters)
+        assert restorer.finished
+        self.state = restorer.state
+
+
+class _Environment(Clock):
+    def listen(
+        self, host: str, port: int, accept: Callable[[], Handler], backlog: int = 0, *, members: bool = False
+    ) -> Listener:
+        return Mock()
+
+
+class Node:
+    """One host of a group of three, with separate disks for the journal and the snapshots.
+
+    Its messages collect in ``sent``, and the reasons why it has stopped in ``failures``.
+    """
+
+    def __init__(
+        self, files: VirtualFiles | None = None, *, lease: int = 0, hold_snapshots: bool = False, **limits: int
+    ) -> None:
+        """Recover from ``files`` and start. ``limits`` has the arguments of ``Limits``."""
+        self.clock = _Environment()
+        self.journal_disk = ManualDisk(files)
+        self.files = self.journal_disk.files
+        self.snapshot_disk = ManualDisk(self.files)
+        self.snapshot_disk.held = hold_snapshots
+        self.service = Letters()
+        self.sent: dict[int, list[Message]] = {}
+        self.failures: list[str] = []
+        self._limits = limits
+        settings = HostSettings(1, members(1, 2, 3), ("", 7000), lease=lease, limits=Limits(**limits), preallocate=0)
+        self.host = Host(
+            self.clock, self.journal_disk, self.snapshot_disk, settings, lambda *_, **__: self.service, self._failed
+        )
+        self.host.links.send = self._send  # type: ignore[method-assign]  # the test replaces the network
+        self.group = self.host.groups[GROUP]
+        self.log = self.group.peer.acceptor.log
+        self.host.start()
+        self.run()
+        for sid in (2, 3, 4):
+            self.host.link_up(sid)
+
+    def _failed(self, reason: str) -> None:
+        self.failures.append(reason)
+
+    def _send(self, sid: int, frame: bytes) -> None:
+        sent = self.sent.setdefault(sid, [])
+        for _, kind, body in wire.items(frame[4:]):
+            if kind == wire.HEARTBEATS:
+                sent += [beat for _, beat in wire.unpack_heartbeats(body)]
+            elif kind == wire.HEARTBEAT_REPLIES:
+                sent += [reply for _, reply in wire.unpack_heartbeat_replies(body)]
+            elif kind != wire.SNAPSHOT_REQUEST:
+                sent.append(wire.unpack(kind, body))
+
+    def run(self, milliseconds: int = 0) -> None:
+        """Advance the clock, and then run until the host and its disks are idle."""
+        self.clock.go(milliseconds)
+        while self.journal_disk.work() | self.snapshot_disk.work():
+            self.clock.go()
+
+    def deliver(self, sender: int, *items: list[bytes]) -> None:
+        """Deliver packed items in one frame, without a drain."""
+        self.host.received(sender, b"".join(piece for item in items for piece in item))
+
+    def receive(self, sender: int, *messages: Message) -> None:
+        self.deliver(sender, *[_packed(message) for message in messages])
+        self.run()
+
+    def take(self, sid: int) -> list[Message]:
+        return self.sent.pop(sid, [])
+
+    def restarted(self) -> "Node":
+        """Return the node that starts after a power loss."""
+        return Node(after_power_loss(self.files), hold_snapshots=False, **self._limits)
+
+    def follow(self, ballot: int, entries: Entries, decided: int) -> None:
+        """Promise ``ballot``, and accept ``entries`` as the whole log."""
+        self.receive(proposer_of(ballot), Prepare(ballot, 0, 0, 0))
+        self.receive(proposer_of(ballot), AcceptSync(ballot, 1, entries, decided))
+
+    def establish(self) -> int:
+        """Finish phase 1 with the support of member 2, and return the ballot."""
+        while not (probes := only(Probe, self.take(2))):
+            self.run(100)
+        ballot = probes[0].ballot
+        self.receive(2, ProbeReply(ballot, True, 0))
+        self.receive(2, Promise(ballot, 0, 0, 0, 1, ()))
+        return ballot
+
+    def lead(self) -> int:
+        """Become a leader that accepts commands, and return the ballot."""
+        ballot = self.establish()
+        self.receive(2, Accepted(ballot, self.log.last))
+        assert self.group.leading
+        self.sent.clear()
+        return ballot
+
+    def download(self, ballot: int, index: int, file: bytes) -> None:
+        """Receive ``file``, the snapshot at ``index``, from the leader of ``ballot``."""
+        self.receive(proposer_of(ballot), Prepare(ballot, 0, 0, 0), Behind(ballot, index))
+        self.deliver(proposer_of(ballot), chunk(index, file))
+        self.run()
+
+
+def chunk(index: int, file: bytes) -> list[bytes]:
+    """Return the item that carries a whole snapshot."""
+    return wire.pack_item(GROUP, wire.SNAPSHOT_CHUNK, [snapshot_transfer.CHUNK.pack(index, len(file), 0), file])
+
+
+def _packed(message: Message) -> list[bytes]:
+    if isinstance(message, Heartbeat):
+        return wire.pack_heartbeats([(GROUP, message)])
+    if isinstance(message, HeartbeatReply):
+        return wire.pack_heartbeat_replies([(GROUP, message)])
+    return wire.pack(GROUP, message)
