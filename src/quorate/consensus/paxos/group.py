@@ -46,7 +46,7 @@ class Limits:
     Args:
         snapshot_bytes: The bytes of log after which a snapshot is due.
         snapshot_entries: The number of entries after which a snapshot is due.
-        kept_entries: The number of entries before a snapshot that are kept for lagging members.
+        kept_entries: The number of entries before a snapshot that are kept for lagging members, until a restart.
         chunk_bytes: The bytes of a snapshot that are sent in one message.
         held_bytes: The bytes, beyond the snapshot's size, by which the log may grow while a member downloads it. 0
             means four times ``snapshot_bytes``.

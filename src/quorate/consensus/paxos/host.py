@@ -208,7 +208,6 @@ class Host(Driver):
 
     def _recover(self, number: int, found: GroupLog, factory: ServiceFactory) -> Group:
         settings, disk = self.settings, self.snapshot_disk
-        snapshots.clean(disk, number, self._cleaned)
         group = Group(self, number, settings.limits, settings.folder)
         group.service = factory(self.env, group)
         index, members = self._restore(group)
@@ -218,11 +217,18 @@ class Host(Driver):
                 0,
                 f"no snapshot covers the trimmed entries up to {found.base}",
             )
-        base, entries = found.base, found.entries
-        if index > found.last:
-            # The snapshot came from another member, and the process crashed before the journal recorded it.
-            base, entries = index, []
+        # A snapshot can be durable before the journal has the chosen entries that it covers. The journal may then hold
+        # other entries at those indices, so the log starts after the snapshot.
+        entries = found.entries[index - found.base :]
+
+        def record_snapshot() -> None:
             self.journal.write([(number, Install(index, 0))], self._cleaned)
+
+        # The journal drops its entries only when ``clean`` has synced the snapshot.
+        overlaps = found.base < index <= found.last
+        snapshots.clean(disk, number, self._written(record_snapshot) if overlaps else self._cleaned)
+        if index > found.last:
+            record_snapshot()  # the next append must follow it
         group.peer = PaxosPeer(
             settings.core_settings(),
             self.env.now(),
@@ -230,8 +236,7 @@ class Host(Driver):
             promised=found.promised,
             accepted=found.accepted,
             entries=entries,
-            decided=index,
-            base=base,
+            base=index,
             members=members or (settings.members if settings.core_settings().members else ()),
         )
         group.restored(index, sum(len(entry.payload) for entry in entries))

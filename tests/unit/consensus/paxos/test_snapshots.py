@@ -4,6 +4,7 @@ import pytest
 from tests.unit.consensus.paxos.harness import (
     GROUP,
     NEW,
+    NEWER,
     NOOP,
     OLD,
     Letters,
@@ -14,11 +15,13 @@ from tests.unit.consensus.paxos.harness import (
     commands,
     configuration,
     members,
+    only,
     snapshot_file,
 )
 
 from quorate.common.disk import Remove, Rename
 from quorate.consensus.paxos import snapshot_transfer, snapshots, wire
+from quorate.consensus.paxos.journal import Journal
 from quorate.consensus.paxos.messages import (
     AcceptSync,
     Behind,
@@ -27,6 +30,7 @@ from quorate.consensus.paxos.messages import (
     Heartbeat,
     Nack,
     Prepare,
+    Promise,
 )
 from quorate.errors import CorruptionError, UsageError
 
@@ -257,3 +261,42 @@ def test_every_damage_to_a_snapshot_is_detected() -> None:
     for each in damaged:
         with pytest.raises((CorruptionError, UsageError)):
             load(each)
+
+
+@pytest.mark.parametrize("stale", [commands("axy"), commands("axyz")], ids=["up to the snapshot", "beyond it"])
+def test_recovery_does_not_take_entries_under_a_downloaded_snapshot_for_chosen(stale: Entries) -> None:
+    """Entries x and y were never chosen. Another member must not get them in place of b and c."""
+    node = crashed_during_install(stale)
+    node.receive(3, AcceptSync(NEW, 4, commands("d"), 4))
+    for member in (node, node.restarted()):
+        member.receive(2, Prepare(NEWER, OLD, 1, 1))
+        (promise,) = only(Promise, member.take(2))
+        assert (promise.first, promise.entries) == (4, commands("d"))
+
+
+def test_recovery_does_not_take_members_from_an_entry_under_the_snapshot() -> None:
+    node = crashed_during_install((*commands("a"), configuration(1, 2), *commands("y")))
+    assert node.log.sids == (1, 2, 3)
+
+
+def test_recovery_does_not_take_entries_under_an_own_snapshot_for_chosen() -> None:
+    """A member applies chosen entries before they are in its journal, so its snapshot can be durable first."""
+    node = Node(snapshot_entries=3)
+    node.follow(OLD, commands("axy"), 1)
+    node.receive(3, Prepare(NEW, 0, 0, 0))
+    node.journal_disk.held = True
+    node.receive(3, AcceptSync(NEW, 2, commands("bc"), 3))
+    node = node.restarted()
+    assert node.service.state == "abc"
+    assert node.log.after(node.log.base) == commands("abc")[node.log.base :]
+
+
+def test_recovery_trims_the_journal_when_it_has_synced_the_snapshot() -> None:
+    node = Node()
+    node.follow(OLD, commands("abc"), 2)
+    disk = stored(snapshot_file(2, "ab", members(1, 2, 3)), 2, ManualDisk(after_power_loss(node.files)))
+    node = Node(disk.files, hold_snapshots=True)
+    assert node.restarted().log.after(0) == commands("abc")
+    node.snapshot_disk.held = False
+    node.run()
+    assert Journal(node.journal_disk).recover()[0][GROUP].base == 2
