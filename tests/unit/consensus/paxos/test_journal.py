@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from functools import partial
 
 import pytest
+from tests.unit.consensus.paxos.harness import ManualDisk, after_power_loss
 
 from quorate.common.disk import Remove
 from quorate.consensus.paxos.journal import FOLDER, HEADER, RECORD, GroupLog, Journal, path_of
@@ -317,3 +318,187 @@ def test_journal_truncated_before_watermark_is_corruption() -> None:
         files.disk.open(lambda call: call())
         with pytest.raises(CorruptionError, match=rf"journal/00000001: offset \d+: .* durable up to offset {size}"):
             Journal(files.disk).recover(watermark)
+
+
+# ---- The order of writes and syncs
+
+
+def started(disk: ManualDisk, segment: int = 1 << 20) -> Journal:
+    journal = Journal(disk, segment=segment, preallocate=0)
+    journal.recover()
+    return journal
+
+
+def test_segment_starts_only_when_the_earlier_ones_are_durable_and_writes_keep_their_order() -> None:
+    disk = ManualDisk()
+    journal = started(disk, segment=1000)
+    for payload in (bytes(1000), b"second"):
+        journal.write([(1, append(payload))], lambda error: journal.write([(1, append(b"last"))], lambda error: None))
+    assert journal.segments == 1
+    disk.work()
+    assert [entry.payload for entry in Journal(disk).recover()[0][1].entries[1:]] == [b"second", b"last", b"last"]
+
+
+def test_waiting_writes_start_one_segment_at_a_time() -> None:
+    disk = ManualDisk()
+    journal = started(disk, segment=1000)
+    segments: list[int] = []
+    for _ in range(3):
+        journal.write([(1, append(bytes(1000)))], lambda error: segments.append(journal.segments))
+    disk.work()
+    assert segments == [1, 2, 3]
+
+
+def test_torn_tail_is_cut_durably_before_the_next_write() -> None:
+    files = Files()
+    files.journal([[(1, append(b"first"))], [(1, append(bytes(100)))]])
+    files.files.file(path_of(1)).resize(files.disk.size(path_of(1)) - 1)
+    disk, steps = ManualDisk(files.files), list[str]()
+    disk.on_step = steps.append
+    disk.submit([], lambda error: None)  # a busy disk puts everything that follows in one batch
+    started(disk).write([(1, append(b"next"))], lambda error: None)
+    disk.work()
+    assert steps.index("truncated") < steps.index("synced") < steps.index("write")
+
+
+def test_late_record_of_an_older_snapshot_does_not_lower_the_base() -> None:
+    files = Files()
+    files.journal([[(1, append(b"a", b"b", bytes(1000))), (1, Install(2, 1)), (1, Install(1, 1))]] * 2, segment=1000)
+    assert files.recover()[0][1].base == 2
+
+
+def test_recovered_journal_settles_when_its_file_and_its_name_are_durable() -> None:
+    files = Files()
+    files.journal([[(1, append(b"first"))]])
+    disk = ManualDisk()
+    disk.make_folder(FOLDER)
+    disk.files.get_or_create(path_of(1)).write(0, files.disk.read(path_of(1)))
+    survivors: list[VirtualFiles] = []
+    started(disk).settle(lambda error: survivors.append(after_power_loss(disk.files)))
+    disk.work()
+    assert Journal(ManualDisk(survivors[0])).recover()[0][1].last == 1
+
+
+def test_failed_write_does_not_advance_the_watermark() -> None:
+    disk = ManualDisk()
+    journal = started(disk)
+    disk.files.syncs_to_fail = 1
+    journal.write([(1, append(b"lost"))], lambda error: None)
+    disk.work()
+    assert not journal.is_on_disk
+    assert Journal(ManualDisk()).recover(journal.watermark()) == ({}, [])
+
+
+def three_segments() -> tuple[Files, Journal]:
+    """Return a journal with one entry of group 1 in each of three segments."""
+    files = Files()
+    return files, files.journal([[(1, append(bytes(1000)))] for _ in range(3)], segment=1000)
+
+
+def test_watermark_follows_the_journal_into_a_new_segment() -> None:
+    files, journal = three_segments()
+    assert Journal(files.disk).recover(journal.watermark())[0][1].last == 3
+    files.files.remove(path_of(3))
+    with pytest.raises(CorruptionError, match="watermark"):
+        Journal(files.disk).recover(journal.watermark())
+
+
+def test_segment_numbers_are_hexadecimal() -> None:
+    files = Files()
+    files.journal([[(1, append(bytes(100)))] for _ in range(17)], segment=100)
+    assert files.recover()[0][1].last == 17
+
+
+@pytest.mark.parametrize(
+    ("size", "message"), [(0, "no records"), (HEADER.size, "no records"), (500, "incomplete record")]
+)
+def test_only_the_newest_segment_may_be_torn(size: int, message: str) -> None:
+    files, _ = three_segments()
+    files.files.file(path_of(2)).resize(size)
+    with pytest.raises(CorruptionError, match=f"{message}.*and there is a later segment"):
+        files.recover()
+
+
+def test_older_segment_that_lost_whole_records_is_corruption() -> None:
+    files, _ = three_segments()
+    files.files.file(path_of(2)).resize(HEADER.size + RECORD.size + 32 + 1)
+    with pytest.raises(CorruptionError, match="does not match the earlier segments"):
+        files.recover()
+
+
+def test_oldest_segment_must_not_be_missing_without_a_snapshot() -> None:
+    files, _ = three_segments()
+    files.files.remove(path_of(1))
+    with pytest.raises(CorruptionError, match="entries 1 to 1 are missing"):
+        files.recover()
+
+
+def test_segment_without_the_state_of_a_group_is_corruption() -> None:
+    """The group would lose its promise when the earlier segments are removed."""
+    files = Files()
+    files.journal([[(1, append(bytes(1000))), (2, StorePromise(7, 1))], [(2, append(b"next"))]], segment=1000)
+    state = RECORD.size + 32 + 1
+    rest = files.disk.read(path_of(2), HEADER.size + 2 * state)
+    files.files.file(path_of(2)).resize(HEADER.size + state)
+    files.change(HEADER.size + state, rest, 2)
+    with pytest.raises(CorruptionError, match="the state of group 2 is missing"):
+        files.recover()
+
+
+@pytest.mark.parametrize("version", [0, 2])
+def test_journal_of_another_format_is_refused(version: int) -> None:
+    files, _ = three_segments()
+    files.change(8, version.to_bytes(4))
+    with pytest.raises(UsageError, match=f"of format {version}, expected format 1"):
+        files.recover()
+
+
+@pytest.mark.parametrize("source", [1, 3])
+def test_copy_of_another_segment_is_corruption(source: int) -> None:
+    files, _ = three_segments()
+    files.change(0, files.disk.read(path_of(source)), 2)
+    with pytest.raises(CorruptionError, match=f"its header names segment {source}"):
+        files.recover()
+
+
+def records(writes: Sequence[Write]) -> tuple[bytes, list[bytes]]:
+    """Return the header and the records of a segment with these writes of group 1."""
+    files = Files()
+    files.journal([[(1, write) for write in writes]])
+    data, found = files.disk.read(path_of(1), HEADER.size), []
+    while data:
+        size = RECORD.size + RECORD.unpack_from(data)[0] + 1
+        found.append(data[:size])
+        data = data[size:]
+    return files.disk.read(path_of(1), 0, HEADER.size), found
+
+
+@pytest.mark.parametrize(
+    ("order", "recovered"),
+    [
+        ("append1 append2 part1 part2 adopt", b"abcd"),
+        ("append1 append2 part1 part2", b"ab"),
+        ("append1 append2 part1 part1 part2 adopt", b"abcd"),
+        ("append2", None),
+        ("append1 append1", None),
+        ("append1 part1 part2 adopt", None),
+        ("append1 append2 part2", None),
+        ("append1 append2 part1 part2 part2", None),
+        ("append1 append2 part1 adopt", None),
+    ],
+)
+def test_missing_or_repeated_record_is_corruption(
+    order: str, recovered: bytes | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Only an adoption that a crash has interrupted may be incomplete, and may start again."""
+    monkeypatch.setattr("quorate.consensus.paxos.journal.PART_BYTES", 1)
+    header, found = records([append(b"a"), append(b"b"), AdoptLog(7, 3, append(b"c", b"d").entries, 1)])
+    named = dict(zip(("append1", "append2", "part1", "part2", "adopt"), found, strict=True))
+    disk = ManualDisk()
+    disk.make_folder(FOLDER)
+    disk.files.get_or_create(path_of(1)).write(0, header + b"".join(named[name] for name in order.split()))
+    if recovered is None:
+        with pytest.raises(CorruptionError):
+            Journal(disk).recover()
+    else:
+        assert b"".join(entry.payload for entry in Journal(disk).recover()[0][1].entries) == recovered

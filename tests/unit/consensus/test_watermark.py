@@ -1,0 +1,34 @@
+"""The file that records how far a log was durable."""
+
+import pytest
+from tests.support.clock import Clock
+from tests.unit.consensus.paxos.harness import ManualDisk, after_power_loss
+
+from quorate.consensus.watermark import FILE, Watermark, read
+from quorate.errors import CorruptionError
+
+
+def stored(member: int, body: bytes) -> ManualDisk:
+    """Return the disk after a watermark was stored and the power failed."""
+    disk = ManualDisk()
+    Watermark(Clock(), disk, member, "").store(body, lambda error: None)
+    disk.work()
+    return ManualDisk(after_power_loss(disk.files))
+
+
+def test_stored_watermark_survives_a_power_loss() -> None:
+    assert read(stored(2, b"position"), 2, "") == b"position"
+
+
+@pytest.mark.parametrize("member", [1, 3])
+def test_folder_of_another_member_is_refused(member: int) -> None:
+    with pytest.raises(CorruptionError, match="belongs to member 2"):
+        read(stored(2, b"position"), member, "")
+
+
+@pytest.mark.parametrize("byte", [b"\x00", b"\xff"])
+def test_damaged_watermark_is_not_believed(byte: bytes) -> None:
+    for offset in range(22, 26):
+        disk = stored(2, b"position")
+        disk.files.file(FILE).write(offset, byte)
+        assert read(disk, 2, "") == b""
