@@ -13,6 +13,7 @@ from quorate.consensus.zab.messages import (
     Commits,
     Diff,
     FollowerInfo,
+    LeaderInfo,
     NewLeader,
     Ping,
     Proposals,
@@ -484,3 +485,61 @@ def test_proposal_acks_may_precede_newleader_ack() -> None:
     solo.receive(-2, Acks(first_zxid(1), first_zxid(1)))
     assert UpToDate() in solo.take(-2)
     assert zxid(1, 1) in solo.applied()
+
+
+def test_leader_counts_itself_only_for_the_batches_that_are_durable() -> None:
+    solo = leader()
+    for payload in (b"first", b"second"):
+        solo.peer.propose(payload)
+        solo.drain()
+    solo.receive(-1, Acks(zxid(1, 1), zxid(1, 2)))
+    solo.persist(1)
+    assert solo.applied() == [zxid(1, 1)]
+
+
+def test_waiting_syncs_commit_nothing_beyond_the_quorum() -> None:
+    solo = leader()
+    for key in ("first", "second", "third"):
+        solo.peer.propose(b"write")
+        solo.peer.sync(0, key)
+    solo.drain()
+    solo.persist()
+    solo.take_events()
+    solo.receive(-1, Acks(zxid(1, 1), zxid(1, 1)))
+    assert solo.take_events() == [ZabEntry(zxid(1, 1), b"write"), Synced(0, "first")]
+
+
+def test_ack_of_a_later_epoch_is_a_protocol_error() -> None:
+    solo = leader()
+    with pytest.raises(RemoteProtocolError, match="never proposed"):
+        solo.receive(-1, Acks(first_zxid(2), first_zxid(2)))
+
+
+@pytest.mark.parametrize(("sid", "observer"), [(2, False), (20, True)], ids=["follower", "observer"])
+def test_joining_learner_gets_each_entry_once_and_an_observer_only_committed_ones(sid: int, observer: bool) -> None:
+    solo = leader(observers=1)
+    solo.inform(-sid, sid, observer=observer)
+    first, second, third = (ZabEntry(zxid(1, counter), b"write") for counter in (1, 2, 3))
+    solo.peer.propose(b"write")
+    solo.drain()
+    solo.persist()
+    solo.receive(-1, Acks(first.zxid, first.zxid))
+    assert [type(message) for message in solo.take(-sid)] == [LeaderInfo]
+    solo.peer.propose(b"write")
+    solo.peer.propose(b"write")
+    solo.receive(-sid, AckEpoch(0, 0))
+    solo.persist()
+    solo.receive(-1, Acks(second.zxid, third.zxid))
+    _, history, commits, _, later = solo.take(-sid)
+    assert history == Proposals([first] if observer else [first, second, third])
+    assert commits == Commits(first.zxid, first.zxid)
+    assert later == (Proposals([second, third], inform=True) if observer else Commits(second.zxid, third.zxid))
+
+
+def test_leader_steps_down_if_its_connected_followers_are_not_in_sync() -> None:
+    solo = leader()
+    solo.inform(-2, 2)
+    solo.peer.disconnected(solo.now, -1)
+    assert solo.peer.leading
+    solo.tick(SYNC_LIMIT * TICK)
+    assert (solo.role.state, solo.role.serving) == (State.LOOKING, False)

@@ -70,3 +70,13 @@ def test_a_participant_of_weight_zero_does_not_vote() -> None:
 def test_an_invalid_configuration_is_refused(more: str, message: str) -> None:
     with pytest.raises(ValueError, match=message):
         listed(1, 2, more=more)
+
+
+def test_half_of_the_voters_are_no_quorum() -> None:
+    four = listed(1, 2, 3, 4)
+    assert (four.is_quorum([1, 2]), four.is_quorum([1, 2, 3])) == (False, True)
+    assert four.acknowledged({1: 9, 2: 9}) == 0
+
+
+def test_an_unlisted_member_does_not_take_the_role_of_another() -> None:
+    assert listed(1, 3).server(2) is None

@@ -18,7 +18,7 @@ from quorate.consensus.zab.messages import (
 )
 from quorate.consensus.zab.peer import Peer
 from quorate.consensus.zab.replica import StoreAcceptedEpoch, StoreCurrentEpoch
-from quorate.errors import RemoteProtocolError
+from quorate.errors import LocalProtocolError, RemoteProtocolError
 
 
 def sent_types(solo: Solo, link: int) -> list[type]:
@@ -304,3 +304,54 @@ def test_learner_with_leaders_sid_is_rejected() -> None:
     solo.peer.accepted(0, -1)
     with pytest.raises(RemoteProtocolError, match="our own sid"):
         solo.peer.receive(-1, FollowerInfo(3, 0, False))
+
+
+def test_late_learner_gets_the_epoch_only_when_it_is_durable() -> None:
+    solo = Solo(3)
+    solo.lead()
+    solo.inform(-1, 1)
+    solo.inform(-2, 2)
+    assert solo.take(-2) == []
+    solo.persist()
+    assert solo.take(-2) == [LeaderInfo(1)]
+
+
+def test_ackepoch_before_the_epoch_is_proposed_is_a_protocol_error() -> None:
+    solo = Solo(5, voters=(1, 2, 3, 4, 5))
+    solo.lead()
+    solo.inform(-1, 1)
+    with pytest.raises(RemoteProtocolError, match="out of order"):
+        solo.receive(-1, AckEpoch(0, 0))
+
+
+def test_more_recent_history_is_not_truncated_by_the_leader_that_steps_down() -> None:
+    solo = Solo(3, tail=entries(1, 1, 2), accepted_epoch=1, current_epoch=1)
+    solo.lead()
+    solo.inform(-1, 1, accepted_epoch=1)
+    solo.persist()
+    solo.receive(-1, AckEpoch(zxid(1, 3), 1))
+    assert (solo.persist(), sent_types(solo, -1), solo.peer.epoch) == ([], [LeaderInfo], 1)
+
+
+def test_voter_that_connects_as_an_observer_counts_in_no_phase() -> None:
+    """An observer acknowledges NEWLEADER without the promises of a follower."""
+    solo = Solo(3)
+    solo.lead()
+    solo.inform(-1, 1, observer=True)
+    assert solo.persist() == []
+    solo.inform(-2, 2)
+    solo.persist()
+    solo.receive(-1, AckEpoch(0, 0))
+    assert solo.persist() == []
+    solo.receive(-2, AckEpoch(0, 0))
+    solo.persist()
+    solo.receive(-1, Acks(first_zxid(1), first_zxid(1)))
+    assert not solo.role.serving
+
+
+def test_leader_takes_no_proposal_before_its_epoch_is_established() -> None:
+    solo = Solo(3)
+    solo.lead()
+    assert not solo.peer.leading
+    with pytest.raises(LocalProtocolError, match="established epoch"):
+        solo.peer.propose(b"early")

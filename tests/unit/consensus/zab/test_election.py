@@ -406,3 +406,32 @@ def test_the_result_of_an_abandoned_dial_is_not_taken_for_that_of_the_next(succe
     solo.drain()
     assert (solo.dialled, solo.peer.dialling) == ([3, 2], True)
     assert solo.disconnects == ([-1] if succeeds else [])
+
+
+def abstaining() -> Solo:
+    """Return member 1 of three, which has lost its history."""
+    solo = Solo(1)
+    solo.peer.replica.mark_incomplete()
+    solo.peer.start(solo.now)
+    solo.peer.reachable(solo.now, frozenset({2}))
+    return solo
+
+
+def test_an_incomplete_member_does_not_complete_the_quorum_of_a_leader() -> None:
+    solo = abstaining()
+    solo.receive(2, Notification(State.LEADING, Vote(2, 0, 0), 7))
+    assert solo.dialled == []
+
+
+def test_an_incomplete_member_does_not_resume_its_former_leadership() -> None:
+    solo = abstaining()
+    for sid in (2, 3):
+        solo.receive(sid, Notification(State.FOLLOWING, Vote(1, zxid(1, 5), 1), solo.peer.election.round))
+    assert solo.peer.leader is None
+
+
+def test_an_incomplete_member_supports_the_best_of_all_votes() -> None:
+    solo, best = abstaining(), Vote(3, zxid(1, 5), 1)
+    solo.look(3, best)
+    solo.look(2, Vote(2, zxid(1, 4), 1))
+    assert solo.peer.election.vote == best

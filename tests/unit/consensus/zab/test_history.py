@@ -100,3 +100,23 @@ def test_state_is_hashable_and_distinguishes_histories() -> None:
     other.commit(zxid(1, 1))
     assert one.state() != other.state()
     assert hash(one.state()) != hash(other.state())
+
+
+def test_commit_before_the_first_entry_of_the_tail_commits_nothing() -> None:
+    history = History(zxid(1, 4), entries(2, 1, 2), 10)
+    assert history.commit(zxid(2, 0)) == []
+
+
+@pytest.mark.parametrize("batch", [1, 2, 3, 4])
+def test_every_entry_after_the_base_is_available(batch: int) -> None:
+    """A leader sends a DIFF from any zxid that is not before the base."""
+    history = History(zxid(1, 0), entries(1, 1, 12), 3)
+    for last in range(batch, 13, batch):
+        history.commit(zxid(1, last))
+        base = max(last - 3, 0)
+        assert (history.base, history.after(history.base)) == (zxid(1, base), entries(1, base + 1, 12))
+
+
+def test_a_zxid_between_two_epochs_is_not_in_the_history() -> None:
+    history = History(zxid(1, 4), [entry(1, 5), entry(3, 1)], 10)
+    assert zxid(2, 1) not in history

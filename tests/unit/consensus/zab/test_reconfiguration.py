@@ -5,6 +5,7 @@ from tests.unit.consensus.zab.harness import INIT_LIMIT, SYNC_LIMIT, TICK, Solo,
 
 from quorate.common.environment import MILLISECOND
 from quorate.consensus.zab.configuration import Configuration
+from quorate.consensus.zab.election import FINALIZE_WAIT
 from quorate.consensus.zab.messages import (
     AckEpoch,
     Acks,
@@ -23,7 +24,15 @@ from quorate.consensus.zab.messages import (
     ZabEntry,
     first_zxid,
 )
-from quorate.consensus.zab.replica import Append, StoreConfiguration, StoreCurrentEpoch, ZabSettings
+from quorate.consensus.zab.replica import (
+    Append,
+    InstallSnapshot,
+    RoleChange,
+    StoreConfiguration,
+    StoreCurrentEpoch,
+    ZabSettings,
+)
+from quorate.errors import LocalProtocolError
 from quorate.verification.explorer.zab_node import configuration_of
 
 OLD = configuration_of((1, 2, 3), version=zxid(1, 1))
@@ -92,6 +101,16 @@ def test_only_entries_from_before_the_commit_still_need_the_old_quorum() -> None
     assert solo.applied() == [RECONFIG]
     acknowledge(solo, RECONFIG + 1, 1)
     assert solo.applied() == [RECONFIG, RECONFIG + 1, RECONFIG + 2]
+
+
+def test_entries_from_before_the_commit_also_need_the_new_quorum() -> None:
+    solo = reconfiguring()
+    solo.peer.propose(b"also joint")
+    solo.drain()
+    solo.persist()
+    acknowledge(solo, RECONFIG, 1, 4)
+    acknowledge(solo, RECONFIG + 1, 1)
+    assert solo.applied() == [RECONFIG]
 
 
 def test_a_replaced_configuration_is_released_while_the_next_reconfig_is_pending() -> None:
@@ -169,6 +188,7 @@ def test_a_learner_is_not_synchronised_during_a_reconfig_or_without_the_last_one
     acknowledge(solo, RECONFIG, 1, 4)
     solo.receive(-7, AckEpoch(0, 0))
     assert solo.disconnects == [-6, -7]
+    assert solo.take(-6) == solo.take(-7) == [LeaderInfo(EPOCH)]
 
 
 def test_the_first_leader_gives_the_initial_configuration_a_version() -> None:
@@ -361,3 +381,185 @@ def test_a_leader_writes_to_the_election_link_of_an_absent_member() -> None:
         solo.tick(TICK)
         assert solo.peer.leading
         assert solo.take(2) == [], "regular votes would keep an Apache member from dialling its peers"
+
+
+def test_a_learner_with_a_newer_configuration_does_not_count_for_the_epoch() -> None:
+    solo = member(3)
+    solo.lead()
+    solo.inform(-1, 1, version=NEW.version)
+    assert solo.persist() == []
+
+
+def test_a_pending_configuration_does_not_promote_an_active_voter_that_observes() -> None:
+    solo = member(3, pending=configuration_of((1, 3), version=RECONFIG), epoch=EPOCH)
+    solo.lead()
+    solo.inform(-1, 1, observer=True, version=OLD.version)
+    assert solo.persist() == []
+
+
+def test_a_first_leader_keeps_a_pending_configuration() -> None:
+    solo = member(3, configuration_of((1, 2, 3)), NEW, EPOCH)
+    solo.lead()
+    join(solo, 1, 4)
+    assert solo.peer.replica.active == NEW
+
+
+def test_a_leader_that_the_pending_configuration_removes_does_not_serve() -> None:
+    solo = member(3, pending=configuration_of((1, 2), version=RECONFIG), epoch=EPOCH)
+    solo.lead()
+    join(solo, 1, 2)
+    assert (solo.peer.replica.active.voters, solo.role.serving, solo.peer.leading) == ((1, 2), False, False)
+
+
+@pytest.mark.parametrize("observers", [(), (3,)], ids=["removed", "observer"])
+def test_a_leader_without_a_vote_has_sent_all_its_entries_and_takes_no_more(observers: tuple[int, ...]) -> None:
+    solo = reconfiguring(configuration_of((4,), observers, version=RECONFIG))
+    acknowledge(solo, RECONFIG, 1)
+    last = solo.peer.propose(b"not drained")
+    acknowledge(solo, RECONFIG, 4)
+    assert solo.take(-4)[-2:] == [Proposals([ZabEntry(last, b"not drained")]), Activate(RECONFIG, 4)]
+    with pytest.raises(LocalProtocolError):
+        solo.peer.propose(b"late")
+
+
+def test_an_activation_reaches_observers_and_learners_that_are_still_synchronising() -> None:
+    solo = member(3)
+    solo.lead()
+    join(solo, 1, 4)
+    for sid in (6, 7, 8):
+        solo.inform(-sid, sid, observer=sid == 7, version=OLD.version)
+    for sid in (6, 7):
+        solo.receive(-sid, AckEpoch(0, 0))
+    solo.peer.reconfigure(b"reconfig", None, NEW)
+    solo.drain()
+    solo.persist()
+    acknowledge(solo, RECONFIG, 1, 4)
+    assert [solo.take(-sid)[-1] for sid in (6, 7, 8)] == [
+        Activate(RECONFIG, 3),
+        Activate(RECONFIG, 3, reconfig_entry(NEW)),
+        LeaderInfo(EPOCH),
+    ]
+
+
+def synchronising(pending: Configuration | None = None, epoch: int = EPOCH + 1) -> Solo:
+    """Return member 1, which has acknowledged ``epoch`` to leader 3."""
+    solo = member(1, pending=pending)
+    solo.follow(3)
+    solo.receive(-1, LeaderInfo(epoch))
+    solo.persist()
+    solo.take(-1)
+    return solo
+
+
+def test_an_observer_applies_and_activates_a_reconfig_and_returns_as_a_voter() -> None:
+    solo = member(4, configuration_of((1, 2, 3), (4,), version=OLD.version))
+    solo.serve(3, EPOCH, Diff(0))
+    solo.receive(-1, Activate(RECONFIG, 3, reconfig_entry(NEW)))
+    assert (solo.applied(), solo.peer.replica.active) == ([RECONFIG], NEW)
+    assert (solo.role.state, solo.role.serving) == (State.FOLLOWING, False)
+
+
+@pytest.mark.parametrize("successor", [2, 4])
+def test_a_follower_leaves_a_leader_that_names_a_successor(successor: int) -> None:
+    solo = member(1)
+    solo.serve(3, EPOCH, Diff(0))
+    new = configuration_of((1, 2, 4), version=RECONFIG)
+    solo.receive(-1, Proposals([reconfig_entry(new)]), Activate(RECONFIG, successor))
+    assert (solo.role.serving, solo.dialled) == (False, [3, successor])
+
+
+def test_a_follower_does_not_serve_under_a_leader_that_the_announced_configuration_removes() -> None:
+    solo = synchronising()
+    solo.receive(-1, Diff(0), NewLeader(first_zxid(EPOCH + 1), configuration_of((1, 2), version=RECONFIG).text))
+    solo.persist()
+    solo.receive(-1, UpToDate())
+    assert not any(event.serving for event in solo.events if isinstance(event, RoleChange))
+
+
+def test_an_activation_applies_only_to_its_own_configuration() -> None:
+    solo, later = member(1), configuration_of((3, 4, 6), version=RECONFIG + 1)
+    solo.serve(3, EPOCH, Diff(0))
+    solo.receive(-1, Proposals([reconfig_entry(NEW), reconfig_entry(later)]), Activate(RECONFIG, 3))
+    assert (solo.peer.replica.active, solo.peer.replica.pending) == (NEW, later)
+
+
+def test_a_pending_configuration_that_the_history_lacks_is_never_activated() -> None:
+    solo, later = synchronising(NEW), configuration_of((1, 3, 6), version=zxid(EPOCH + 1, 1))
+    solo.receive(-1, Diff(0), Proposals([*entries(1, 1, 1), reconfig_entry(later)]))
+    assert (solo.peer.replica.active, solo.peer.replica.pending) == (OLD, later)
+
+
+def test_a_reconfig_after_newleader_activates_the_announced_configuration() -> None:
+    solo, later = synchronising(), configuration_of((3, 4, 6), version=zxid(EPOCH + 1, 1))
+    solo.receive(-1, Diff(0), NewLeader(first_zxid(EPOCH + 1), NEW.text), Proposals([reconfig_entry(later)]))
+    assert (solo.peer.replica.active, solo.peer.replica.pending) == (NEW, later)
+
+
+def test_a_repeated_reconfig_does_not_discard_a_later_pending_one() -> None:
+    solo = synchronising(NEW)
+    solo.receive(-1, Diff(0), Proposals([reconfig_entry(OLD)]))
+    assert solo.peer.replica.pending == NEW
+
+
+def test_a_reconfig_after_a_snapshot_becomes_pending_just_before_the_snapshot_is_written() -> None:
+    solo = synchronising()
+    solo.receive(-1, Snap(OLD.version), Proposals([reconfig_entry(NEW)]))
+    assert solo.persist() == []
+    solo.receive(-1, NewLeader(first_zxid(EPOCH + 1), OLD.text))
+    assert [type(write) for write in solo.persist()] == [StoreConfiguration, InstallSnapshot, StoreCurrentEpoch]
+    assert solo.peer.replica.pending == NEW
+
+
+def test_a_pending_configuration_is_discarded_only_after_the_history_that_holds_it() -> None:
+    solo = synchronising(NEW)
+    solo.receive(-1, Snap(OLD.version), NewLeader(first_zxid(EPOCH + 1), OLD.text))
+    assert [type(write) for write in solo.persist()] == [InstallSnapshot, StoreConfiguration, StoreCurrentEpoch]
+
+
+def test_withheld_acknowledgements_follow_the_activation_and_the_log() -> None:
+    solo, newleader = synchronising(), first_zxid(EPOCH + 1)
+    solo.receive(-1, Diff(0), Proposals([entry(EPOCH + 1, 1)]), NewLeader(newleader, NEW.text))
+    solo.persist()
+    solo.receive(-1, Proposals([entry(EPOCH + 1, 2)]), UpToDate())
+    assert [type(write) for write in solo.persist(1)] == [StoreConfiguration]
+    assert solo.take(-1) == [Acks(newleader, newleader)] * 2
+    solo.receive(-1, Proposals([entry(EPOCH + 1, 3)]))
+    solo.persist()
+    assert solo.take(-1) == [Acks(newleader + 1, newleader + 2), Acks(newleader + 3, newleader + 3)]
+
+
+def test_uptodate_activates_a_reconfig_that_was_committed_during_the_synchronisation() -> None:
+    solo = synchronising(epoch=EPOCH)
+    solo.receive(-1, Diff(0), Proposals([reconfig_entry(NEW)]), Commits(RECONFIG, RECONFIG))
+    solo.receive(-1, NewLeader(first_zxid(EPOCH), NEW.text))
+    solo.persist()
+    solo.receive(-1, UpToDate())
+    assert solo.peer.replica.active == NEW
+
+
+def test_a_vote_changes_no_configuration_of_a_follower_or_of_a_static_member() -> None:
+    static = Solo(1)
+    for solo, active in ((synchronising(), OLD), (static, static.peer.replica.active)):
+        solo.receive(2, Notification(State.LOOKING, Vote(2, 0, 0), 1, config=NEW.text))
+        assert solo.peer.replica.active == active
+
+
+def test_a_leader_steps_down_for_a_newer_configuration_and_logs_its_proposals() -> None:
+    solo = member(3)
+    solo.lead()
+    join(solo, 1)
+    solo.peer.propose(b"not drained")
+    solo.receive(2, Notification(State.LOOKING, Vote(2, 0, 0), 1, config=OLD.with_version(zxid(9, 1)).text))
+    assert (solo.peer.leading, solo.disconnects) == (False, [-1])
+    assert [type(write) for write in solo.persist()] == [Append, StoreConfiguration]
+
+
+def test_a_member_without_history_that_is_a_quorum_alone_abstains_for_init_limit() -> None:
+    """Its disk may have been replaced."""
+    solo = member(2, WEIGHTLESS_LEADER, epoch=0)
+    for nanoseconds in (TICK, (INIT_LIMIT - 1) * TICK - 1):
+        solo.tick(nanoseconds)
+        assert solo.peer.election.abstains
+    solo.tick(1)
+    solo.tick(FINALIZE_WAIT)
+    assert solo.role.state == State.LEADING

@@ -145,3 +145,16 @@ def test_a_single_voter_serves_its_observers() -> None:
     solo.persist()
     solo.inform(-1, 2, observer=True)
     assert solo.take(-1) != []
+
+
+def test_only_durable_batches_and_their_syncs_complete() -> None:
+    core = Standalone(0, [], 10)
+    core.start(0)
+    writes = []
+    for key in ("first", "second"):
+        core.propose(key.encode())
+        core.sync(0, key)
+        writes += core.drain().writes
+    assert writes == [Append([ZabEntry(1, b"first")], 1), Append([ZabEntry(2, b"second")], 2)]
+    core.persisted(1)
+    assert core.drain().events == [ZabEntry(1, b"first"), Synced(0, "first")]

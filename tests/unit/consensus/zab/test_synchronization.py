@@ -6,12 +6,14 @@ from tests.unit.consensus.zab.harness import Solo, entries, settings, zxid
 from quorate.consensus.zab.messages import (
     AckEpoch,
     Acks,
+    Activate,
     Commits,
     Diff,
     LeaderInfo,
     Message,
     NewLeader,
     Notification,
+    Packet,
     Ping,
     Proposals,
     Snap,
@@ -387,6 +389,10 @@ def test_snap_when_initial_history_of_epoch_may_differ(last: int) -> None:
     assert sent[0] == Snap(0)
 
 
+def test_snap_for_the_start_of_a_first_epoch_that_the_leader_never_saw() -> None:
+    assert opening(zxid(1, 0), tail=entries(3, 1, 2), accepted_epoch=3, current_epoch=3)[0] == Snap(0)
+
+
 def test_the_leader_commits_its_history_with_the_quorum_that_acknowledged_newleader() -> None:
     solo = Solo(3, tail=LOG, accepted_epoch=3, current_epoch=3)
     solo.lead()
@@ -414,3 +420,79 @@ def test_the_leaders_own_recovered_log_is_durable_before_it_enters_the_epoch() -
     assert [type(write) for write in solo.persist()] == [StoreAcceptedEpoch]
     solo.receive(-2, AckEpoch(zxid(1, 2), 1))
     assert [type(write) for write in solo.persist()] == [StoreCurrentEpoch]
+
+
+# ---- Learner: unexpected packets and interruptions
+
+
+@pytest.mark.parametrize(
+    "packets",
+    [
+        [LeaderInfo(8)],
+        [Proposals(entries(7, 1, 1))],
+        [Commits(0, 0)],
+        [Diff(0), Trunc(0)],
+        [Diff(0), Activate(0, 3)],
+        [Diff(0), NewLeader(first_zxid(8))],
+        [Diff(0), UpToDate()],
+        [Diff(0), Proposals(entries(7, 1, 1)), NewLeader(first_zxid(7)), UpToDate()],
+    ],
+    ids=lambda packets: "-".join(type(packet).__name__ for packet in packets),
+)
+def test_packet_out_of_order_is_a_protocol_error(packets: list[Packet]) -> None:
+    solo = learner()
+    solo.receive(-1, *packets[:-1])
+    with pytest.raises(RemoteProtocolError):
+        solo.receive(-1, packets[-1])
+
+
+@pytest.mark.parametrize("other", [-1, -3])
+def test_packets_on_another_link_are_ignored(other: int) -> None:
+    solo = Solo(1)
+    solo.serve(3, 7, Diff(0), link=-2)
+    solo.receive(other, Proposals(entries(7, 1, 1)), Commits(zxid(7, 1), zxid(7, 1)))
+    assert (solo.persist(), solo.applied()) == ([], [])
+
+
+def test_entries_after_a_snapshot_are_committed_in_the_new_history() -> None:
+    solo = learner()
+    solo.receive(-1, Snap(zxid(6, 1)), Proposals(entries(6, 2, 3)), Commits(zxid(6, 2), zxid(6, 3)))
+    solo.receive(-1, NewLeader(first_zxid(7)))
+    solo.persist()
+    solo.receive(-1, UpToDate())
+    assert solo.applied() == [zxid(6, 2), zxid(6, 3)]
+
+
+@pytest.mark.parametrize("opening", [Diff(0), Snap(zxid(6, 1))], ids=["DIFF", "SNAP"])
+def test_log_and_history_agree_after_a_disconnect_with_unwritten_entries(opening: Packet) -> None:
+    """The next leader takes the last zxid of the history for the end of the log."""
+    solo = learner()
+    solo.receive(-1, opening, NewLeader(first_zxid(7)))
+    solo.persist()
+    solo.peer.receive(-1, Proposals(entries(7, 1, 2)))
+    solo.peer.disconnected(solo.now, -1)
+    solo.drain()
+    assert [write.entries for write in solo.persist() if isinstance(write, Append)] == [entries(7, 1, 2)]
+    assert solo.peer.replica.history.last == zxid(7, 2)
+
+
+def test_disconnect_during_a_snapshot_write_keeps_the_entries_of_that_write() -> None:
+    solo = learner()
+    solo.receive(-1, Snap(zxid(6, 1)), Proposals(entries(7, 1, 2)), NewLeader(first_zxid(7)))
+    solo.receive(-1, Proposals(entries(7, 3, 3)))
+    solo.peer.disconnected(solo.now, -1)
+    assert solo.peer.replica.history.last == zxid(7, 2)
+
+
+def test_incomplete_member_stores_the_epoch_again_when_it_has_the_history() -> None:
+    solo = learner(tail=entries(7, 1, 1), accepted_epoch=7, current_epoch=7)
+    solo.peer.replica.mark_incomplete()
+    solo.receive(-1, Diff(zxid(7, 1)), NewLeader(first_zxid(7)))
+    assert [type(write) for write in solo.persist()] == [StoreCurrentEpoch]
+    assert not solo.peer.replica.incomplete
+
+
+def test_incomplete_member_does_not_claim_an_epoch_that_it_never_entered() -> None:
+    replica = Solo(1, tail=entries(7, 1, 1), accepted_epoch=7, current_epoch=6).peer.replica
+    replica.mark_incomplete()
+    assert replica.current_epoch == 6
