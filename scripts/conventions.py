@@ -48,6 +48,8 @@ DOCUMENTED_ALIASES = {(PACKAGE / "zookeeper/client/connection.py", "ask")}
 RETIRED_PROSE = re.compile(r"\b(whoever|nobody|somebody|anybody|patience|dear)\b", re.IGNORECASE)
 FIXED_KEY = '"patience"'
 """The old name of an attribute that the conformance kit still accepts."""
+POSSESSIVE_GROUP = re.compile(r"\)[*+?]\+")
+"""Python before 3.11.5, such as Debian 12's, matches these wrongly (gh-106052). Atomic groups work."""
 VAGUE_OPENING = re.compile(r"(What|Who|Whom|Whose|Which|Where|When|Why|How|Of)\b")
 CORES = (
     "common",
@@ -117,6 +119,12 @@ def check_prose(path: Path, source: str, tree: ast.AST) -> Iterator[Problem]:
             yield path, number, f"{found[0]!r} is a retired word; name the subject, or use the field's term"
 
 
+def check_patterns(path: Path, source: str) -> Iterator[Problem]:
+    for number, line in enumerate(source.split("\n"), 1):
+        if POSSESSIVE_GROUP.search(line):
+            yield path, number, "a group has a possessive quantifier; expected an atomic group, such as (?>(?:ab)*)"
+
+
 def check_determinism(path: Path, tree: ast.AST) -> Iterator[Problem]:
     """A core gets random numbers and the date as arguments. import-linter checks whole modules, such as ``time``."""
     for node in ast.walk(tree):
@@ -161,6 +169,7 @@ def check_package() -> Iterator[Problem]:
         tree = ast.parse(source)
         yield from check_names(path, tree)
         yield from check_prose(path, source, tree)
+        yield from check_patterns(path, source)
         if path != PLATFORM_MODULE:
             yield from check_portability(path, tree)
         if is_core(path):

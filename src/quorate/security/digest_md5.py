@@ -19,7 +19,7 @@ MAX_TOKEN: Final = 4096
 """The maximum size of a challenge or response in bytes (RFC 2831, 2.1.1 and 2.1.2: below 2048 and 4096)."""
 _FIRST_NONCE_COUNT: Final = "00000001"
 """The nonce count. Each nonce is used only once."""
-_DIRECTIVE = re.compile(r'[\s,]*+([a-zA-Z-]++)\s*+=\s*+(?:"((?:[^"\\]|\\.)*+)"|([^\s",]*+))\s*+(?=,|\Z)', re.DOTALL)
+_DIRECTIVE = re.compile(r'[\s,]*+([a-zA-Z-]++)\s*+=\s*+(?:"((?>(?:[^"\\]|\\.)*))"|([^\s",]*+))\s*+(?=,|\Z)', re.DOTALL)
 """One directive. The pattern does not backtrack, so matching takes linear time."""
 _ESCAPED = re.compile(r"\\(.)", re.DOTALL)
 _QUOTED = re.compile(r'(["\\])')

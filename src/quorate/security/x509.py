@@ -30,11 +30,11 @@ _KNOWN_KEYWORDS = (
 )
 _ESCAPE = r'\\(?:[0-9a-f]{2}|[,=+<>#;"\\ \n])'
 _PAIR = (
-    rf"\s*+(?:{_KNOWN_KEYWORDS}|(?:OID\.)?[0-2](?:\.\d++)++)\s*+="
-    rf'\s*+(?:"(?:[^"\\]|{_ESCAPE})*+"\s*+|#(?:[0-9a-f]{{2}})++\s*+|(?!#)(?:[^,;+"\\<>]|{_ESCAPE})*+)'
+    rf"\s*+(?:{_KNOWN_KEYWORDS}|(?:OID\.)?[0-2](?>(?:\.\d++)+))\s*+="
+    rf'\s*+(?:"(?>(?:[^"\\]|{_ESCAPE})*)"\s*+|#(?>(?:[0-9a-f]{{2}})+)\s*+|(?!#)(?>(?:[^,;+"\\<>]|{_ESCAPE})*))'
 )
-_NAME = re.compile(rf"(?:{_PAIR}(?:[,;+]{_PAIR})*+)?", re.IGNORECASE | re.DOTALL)
-"""A distinguished name. Clients supply the text, so all quantifiers are possessive to keep matching linear."""
+_NAME = re.compile(rf"(?:{_PAIR}(?>(?:[,;+]{_PAIR})*))?", re.IGNORECASE | re.DOTALL)
+"""A distinguished name. Clients supply the text, so no repetition backtracks, which keeps matching linear."""
 
 
 def subject(certificate: bytes) -> str:

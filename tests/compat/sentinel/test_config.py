@@ -140,7 +140,7 @@ def test_both_reject_an_invalid_file(tmp_path: Path, kind: str, text: str) -> No
 def test_every_directive_of_the_original_is_known(tmp_path: Path, kind: str) -> None:
     server = DataServer(tmp_path / "server", kind)
     # CONFIG GET shows a hidden directive only by its exact name, so ask for every name-like string of the program.
-    found = re.findall(rb"(?<=\0)[a-z0-9_]++(?:-[a-z0-9_]++)++(?=\0)", Path(server.command()[0]).read_bytes())
+    found = re.findall(rb"(?<=\0)[a-z0-9_]++(?>(?:-[a-z0-9_]++)+)(?=\0)", Path(server.command()[0]).read_bytes())
     try:
         server.start()
         with server.client() as client:

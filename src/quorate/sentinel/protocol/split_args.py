@@ -9,7 +9,8 @@ import re
 from collections.abc import Sequence
 
 _WORD = re.compile(
-    r"""\s*+(?P<plain>[^\s"']*+)(?:"(?P<double>(?:\\.|[^"\\])*+)"|'(?P<single>(?:\\'|[^'])*+)')?(?=\s|$)""", re.ASCII
+    r"""\s*+(?P<plain>[^\s"']*+)(?:"(?P<double>(?>(?:\\.|[^"\\])*))"|'(?P<single>(?>(?:\\'|[^'])*))')?(?=\s|$)""",
+    re.ASCII,
 )
 _ESCAPE = re.compile(r"\\(?:x([0-9a-fA-F]{2})|(.))")
 _ESCAPED_CHARACTERS = {"n": "\n", "r": "\r", "t": "\t", "b": "\b", "a": "\a"}

@@ -26,7 +26,7 @@ _QUOTED = re.compile(
 _BODY = re.compile(r"\bbegin\s+atomic\b", re.IGNORECASE)
 """Matches the start of a function body, whose statements do not end a transaction."""
 _ENDS = re.compile(
-    r"(?: \s | --[^\n]*\n | /\*.*?\*/ )*+ (?P<words> commit | end | abort | begin | start\s+transaction | "
+    r"(?> (?: \s | --[^\n]*\n | /\*.*?\*/ )* ) (?P<words> commit | end | abort | begin | start\s+transaction | "
     r"prepare\s+transaction "
     r"| rollback (?! \s+ (?:(?:work|transaction)\s+)? to\b) ) \b",
     re.IGNORECASE | re.VERBOSE | re.DOTALL,
