@@ -9,7 +9,9 @@ import signal
 from collections.abc import Generator, Iterator
 
 import pytest
+import trustme
 from hypothesis import HealthCheck, settings
+from tests.support import processes
 from tests.support.report import skip_reason
 from tests.support.soaking import BUDGET
 
@@ -36,6 +38,8 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
 # Each Go program is built for one test, and optimizing it takes longer than running it.
 os.environ["GOFLAGS"] = os.environ.get("GOFLAGS", "") + " '-gcflags=all=-N -l -dwarf=false' '-ldflags=-s -w'"
 
+# Most conditions connect to a server, which slows down the server that they wait for.
+processes.POLL_MAX_SECONDS = 0.05
 
 CPU_BOUND_TIERS = ("tests/simulation/", "tests/mutation/", "tests/soak/")
 
@@ -55,6 +59,17 @@ def private_cluster_record(tmp_path_factory: pytest.TempPathFactory) -> None:
     """Keep commands from finding the developer's own ``quorate up``, or that of another test process."""
     os.environ["XDG_STATE_HOME"] = str(tmp_path_factory.mktemp("state"))
     os.environ.pop("QUORATE_DATA_DIR", None)
+
+
+@pytest.fixture(scope="module", autouse=True)
+def small_trust_store(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    """Spare the tests of databases the system's certificates. PyMySQL loads them for each connection, in 0.1 s."""
+    with pytest.MonkeyPatch.context() as patch:
+        if {"transactions", "optimistic"} & set(request.node.nodeid.split("/")):
+            path = tmp_path_factory.mktemp("trust") / "ca.pem"
+            trustme.CA().cert_pem.write_to_path(path)
+            patch.setenv("SSL_CERT_FILE", str(path))
+        yield
 
 
 @pytest.fixture(scope="module", params=[0, 1], ids=["combined", "separate"])

@@ -74,13 +74,18 @@ class WaitTimeoutError(AssertionError):
     """A condition did not become true in time."""
 
 
+POLL_MAX_SECONDS = 0.005
+"""The longest pause of ``wait_until``. Benchmarks measure times with it. The tests raise it, to save CPU time."""
+
+
 def wait_until(condition: Callable[[], bool], seconds: float, what: str) -> None:
-    """Poll ``condition`` every few milliseconds; raise WaitTimeoutError naming ``what``."""
-    deadline = time.monotonic() + seconds
+    """Poll ``condition``, less often as the wait goes on; raise WaitTimeoutError naming ``what``."""
+    began = time.monotonic()
     while not condition():
-        if time.monotonic() > deadline:
+        waited = time.monotonic() - began
+        if waited > seconds:
             raise WaitTimeoutError(f"{what}: not within {seconds:g} s")
-        time.sleep(0.005)
+        time.sleep(min(0.005 + waited / 5, POLL_MAX_SECONDS))
 
 
 def free_ports(count: int, host: str = "127.0.0.1") -> list[int]:
