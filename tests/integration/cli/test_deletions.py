@@ -18,6 +18,8 @@ from quorate.transactions.logs import local
 from quorate.transactions.logs.local import LocalLog
 from quorate.transactions.protocol.records import Decision, DecisionRecord
 
+pytestmark = pytest.mark.slow
+
 TIMEOUT_S = 120.0
 
 

@@ -13,6 +13,8 @@ from pathlib import Path
 import psutil
 import pytest
 
+pytestmark = pytest.mark.slow
+
 TIMEOUT_S = 30.0
 """Seconds to wait for a condition. A passing test never waits this long."""
 

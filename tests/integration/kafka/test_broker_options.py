@@ -37,6 +37,8 @@ from quorate.kafka.metadata.image import GROUP
 from quorate.kafka.protocol import ErrorCode
 from quorate.kafka.protocol.batches import Record, build
 
+pytestmark = pytest.mark.slow
+
 TRANSACTIONAL = 0x10
 """The transactional bit of a batch's attributes."""
 

@@ -10,6 +10,8 @@ from tests.support import corruption
 from tests.support.kafka import OURS, Cluster
 from tests.support.processes import wait_until
 
+pytestmark = pytest.mark.slow
+
 ROLLING = {"segment.ms": 1}
 """With these settings, every record that is newer than its predecessor starts a new segment."""
 

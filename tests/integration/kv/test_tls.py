@@ -17,6 +17,8 @@ from tests.support.processes import wait_until
 from quorate.kv.client.errors import KvError
 from quorate.kv.client.sync import Client
 
+pytestmark = pytest.mark.slow
+
 TABLE = """certificate = "tls/node.pem"
 key = "tls/node.key"
 authority = "tls/ca.pem"

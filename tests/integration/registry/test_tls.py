@@ -18,6 +18,8 @@ from tests.support.registry_nodes import RegistryNode, rejected_request_lines
 from quorate.registry.client.errors import UnreachableError
 from quorate.registry.client.sync import Client
 
+pytestmark = pytest.mark.slow
+
 TIMEOUT = 30
 TTL = 4
 TABLE = """[tls]

@@ -20,6 +20,8 @@ from tests.support.registry_nodes import RegistryNodes, rejected_request_lines
 from quorate.registry.client.errors import RequestRejectedError
 from quorate.registry.client.sync import Client
 
+pytestmark = pytest.mark.slow
+
 TTL = 4
 
 

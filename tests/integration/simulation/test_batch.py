@@ -11,6 +11,8 @@ from quorate.errors import QuorateError, UsageError
 from quorate.simulation.engine.batch import Batch, RunSummary, Totals
 from quorate.simulation.engine.result import Result
 
+pytestmark = pytest.mark.slow
+
 BUGGY = range(1, 61)
 """Seeds of which only some fail with the forgetful service."""
 

@@ -373,6 +373,7 @@ def test_invalid_usage() -> None:
         Cluster(zookeeper=3).zookeeper  # noqa: B018
 
 
+@pytest.mark.slow
 def test_the_fixtures_empty_the_cluster_and_report_its_faults(tmp_path: Path) -> None:
     (tmp_path / "pytest.ini").write_text("[pytest]\nquorate_nodes = 3\n")
     # The documented pytest example, and a test that fails.

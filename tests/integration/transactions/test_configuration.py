@@ -26,6 +26,8 @@ from quorate.transactions.protocol.flow import call
 from quorate.transactions.protocol.participant import Branch
 from quorate.transactions.sync import Coordinator
 
+pytestmark = pytest.mark.slow
+
 PG_OUT = "update accounts set balance = balance - 7 where id = 1"
 MY_IN = "update accounts set balance = balance + 7 where id = 1"
 

@@ -36,6 +36,8 @@ from quorate.transactions.protocol.participant import Branch
 from quorate.transactions.protocol.records import Decision
 from quorate.transactions.sync import Coordinator
 
+pytestmark = pytest.mark.slow
+
 KEYS = ("a", "n", "z")
 """Keys in three different shards, none of which holds the decisions."""
 DECISION_SHARD_KEY = "quorate/other"

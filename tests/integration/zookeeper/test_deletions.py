@@ -14,6 +14,8 @@ from tests.support.zookeeper_wire import RawClient, ServerClosedError, create_bo
 from quorate.common.jute import Reader
 from quorate.zookeeper.protocol.constants import Op
 
+pytestmark = pytest.mark.slow
+
 LOG_HEADER = b"ZKLG\0\0\0\2" + bytes(8)
 
 

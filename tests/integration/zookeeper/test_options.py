@@ -22,6 +22,8 @@ from tests.support.zookeeper_wire import RawClient, ServerClosedError, create_bo
 
 from quorate.zookeeper.protocol.constants import Code, Op
 
+pytestmark = pytest.mark.slow
+
 JAVA_SUITE, SUITE = "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256", "ECDHE-ECDSA-AES128-GCM-SHA256"
 LOGIN_MODULE = "org.apache.zookeeper.server.auth.DigestLoginModule required"
 JAAS = f"""

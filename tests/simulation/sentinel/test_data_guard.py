@@ -8,6 +8,8 @@ from tests.simulation.sentinel.test_forced_failover import fail_over, send
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 from quorate.simulation.sentinel.persistence import RedisDisk
 
+pytestmark = pytest.mark.slow
+
 SECOND_SERVER, THIRD_SERVER = FIRST + 1, FIRST + 2
 FOREIGN = {b"foreign": b"1"}
 

@@ -7,6 +7,8 @@ from quorate.sentinel.monitor.election import EPOCH_LEAP, FORCED_VOTE_TIMEOUT
 from quorate.sentinel.monitor.epochs import highest_epoch
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 
+pytestmark = pytest.mark.slow
+
 ALL = (1, 2, 3)
 FIELDS = ("vote", "current", "config")
 

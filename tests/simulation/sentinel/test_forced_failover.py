@@ -10,6 +10,8 @@ from quorate.sentinel.protocol.resp import command
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 from quorate.simulation.sentinel.client import RedisCall
 
+pytestmark = pytest.mark.slow
+
 STALL_MS = 5000
 
 
@@ -291,7 +293,6 @@ def test_own_failover_that_cannot_be_aborted_is_reported(caplog: pytest.LogCaptu
     check_forced(scenario)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("sentinels", "requests"), [(3, 2), (3, 3), (5, 2), (5, 3), (5, 5)])
 def test_simultaneous_requests_cause_one_failover(sentinels: int, requests: int) -> None:
     scenario = Scenario(sentinels=sentinels, replicas=2)

@@ -7,6 +7,8 @@ from quorate.sentinel.monitor.instances import S_DOWN
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 from quorate.simulation.sentinel.world import address_of, name_of
 
+pytestmark = pytest.mark.slow
+
 TIMEOUT = 10 * SECOND
 """The duration of a slow lookup. down-after-milliseconds is 500."""
 

@@ -9,6 +9,8 @@ from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 from quorate.simulation.sentinel.acl import User
 from quorate.simulation.sentinel.world import MASTER
 
+pytestmark = pytest.mark.slow
+
 
 class Strict(Scenario):
     """A strict deployment in which all replicas have joined the set."""

@@ -24,6 +24,8 @@ from quorate.zookeeper.persistence.watermark import HistoryWatermark
 from quorate.zookeeper.server.member import ZooKeeperMember
 from quorate.zookeeper.tree.data_tree import DataTree
 
+pytestmark = pytest.mark.slow
+
 BACKUP = b"".join(snapshot_file(apply(DataTree(), [create(0x77)])))
 RESTORED = {"/n77"}
 

@@ -2,6 +2,7 @@
 
 from random import Random
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from tests.unit.zookeeper.tree_history import (
@@ -18,6 +19,8 @@ from quorate.zookeeper.persistence.snapshot import (
 )
 from quorate.zookeeper.tree.data_tree import DataTree
 from quorate.zookeeper.tree.quota import stats_path
+
+pytestmark = pytest.mark.slow
 
 
 @given(st.randoms(use_true_random=False))
