@@ -204,9 +204,9 @@ class Host(Driver):
             log.warning("%s", note)
         self.groups: dict[int, Group] = {}
         for number in settings.groups:
-            self.groups[number] = self._recover(number, logs.get(number, GroupLog()), factory)
+            self.groups[number] = self._recover(number, logs.get(number, GroupLog()), factory, journal_disk)
 
-    def _recover(self, number: int, found: GroupLog, factory: ServiceFactory) -> Group:
+    def _recover(self, number: int, found: GroupLog, factory: ServiceFactory, journal_disk: Disk) -> Group:
         settings, disk = self.settings, self.snapshot_disk
         group = Group(self, number, settings.limits, settings.folder)
         group.service = factory(self.env, group)
@@ -220,15 +220,11 @@ class Host(Driver):
         # A snapshot can be durable before the journal has the chosen entries that it covers. The journal may then hold
         # other entries at those indices, so the log starts after the snapshot.
         entries = found.entries[index - found.base :]
-
-        def record_snapshot() -> None:
+        snapshots.clean(disk, number, self._cleaned)
+        if index > found.base:
+            # The snapshot may exist only in the page cache. The journal's own disk syncs it, before any further write.
+            journal_disk.submit(snapshots.sync(number, index), self._cleaned)
             self.journal.write([(number, Install(index, 0))], self._cleaned)
-
-        # The journal drops its entries only when ``clean`` has synced the snapshot.
-        overlaps = found.base < index <= found.last
-        snapshots.clean(disk, number, self._written(record_snapshot) if overlaps else self._cleaned)
-        if index > found.last:
-            record_snapshot()  # the next append must follow it
         group.peer = PaxosPeer(
             settings.core_settings(),
             self.env.now(),

@@ -58,6 +58,11 @@ def indices(disk: Disk, group: int) -> list[int]:
     return sorted(int(name[len(_PREFIX) :], 16) for name in names if name.startswith(_PREFIX))
 
 
+def sync(group: int, index: int) -> list[Operation]:
+    """Return the operations that make a snapshot and its name durable."""
+    return [Sync(path_of(group, index)), Sync(folder_of(group))]
+
+
 def clean(disk: Disk, group: int, done: Done) -> None:
     """Create the group's directory, and remove temporary files and all snapshots except the newest."""
     folder = folder_of(group)
@@ -66,8 +71,8 @@ def clean(disk: Disk, group: int, done: Done) -> None:
     rest = [f"{folder}/{name}" for name in disk.list(folder) if not name.startswith(_PREFIX)]
     rest += [path_of(group, index) for index in available[:-1]]
     # The newest snapshot may exist only in the page cache, so sync it before removing the others.
-    newest = [Sync(path_of(group, available[-1]))] if available else []
-    disk.submit([*newest, Sync(folder), *[Remove(path) for path in rest], Sync(folder)], done)
+    synced = sync(group, available[-1]) if available else [Sync(folder)]
+    disk.submit([*synced, *[Remove(path) for path in rest], Sync(folder)], done)
 
 
 class Writer:

@@ -291,12 +291,24 @@ def test_recovery_does_not_take_entries_under_an_own_snapshot_for_chosen() -> No
     assert node.log.after(node.log.base) == commands("abc")[node.log.base :]
 
 
-def test_recovery_trims_the_journal_when_it_has_synced_the_snapshot() -> None:
+def test_recovery_trims_the_journal_up_to_the_snapshot() -> None:
     node = Node()
     node.follow(OLD, commands("abc"), 2)
     disk = stored(snapshot_file(2, "ab", members(1, 2, 3)), 2, ManualDisk(after_power_loss(node.files)))
     node = Node(disk.files, hold_snapshots=True)
-    assert node.restarted().log.after(0) == commands("abc")
-    node.snapshot_disk.held = False
-    node.run()
     assert Journal(node.journal_disk).recover()[0][GROUP].base == 2
+    node = node.restarted()
+    assert (node.service.state, node.log.after(2)) == ("ab", commands("c"))
+
+
+@pytest.mark.parametrize("stale", [commands("a"), commands("axy")], ids=["before the snapshot", "up to it"])
+def test_journal_does_not_get_ahead_of_a_recovered_snapshot_that_is_not_durable(stale: Entries) -> None:
+    """A kill leaves the snapshot's name in the page cache, and a power loss follows while the snapshot disk is slow."""
+    node = Node()
+    node.follow(OLD, stale, 1)
+    disk = stored(snapshot_file(3, "abc", members(1, 2, 3)), 3, ManualDisk(after_power_loss(node.files)))
+    node = Node(disk.files, hold_snapshots=True)
+    node.receive(3, Prepare(NEW, 0, 0, 0), AcceptSync(NEW, 4, commands("d"), 3))
+    node = node.restarted()
+    node.receive(3, Prepare(NEW, 0, 0, 0), AcceptSync(NEW, 4, commands("d"), 4))
+    assert node.service.state == "abcd"
