@@ -265,6 +265,7 @@ class Host(Driver):
         self.journal.settle(self._written(self._begin))
 
     def _begin(self) -> None:
+        self.journal.remove_old(self._cleaned)
         self.links.begin()
         self._refresh_addresses()
         for group in self.groups.values():

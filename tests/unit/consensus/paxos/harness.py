@@ -272,7 +272,13 @@ class Node:
     """
 
     def __init__(
-        self, files: VirtualFiles | None = None, *, lease: int = 0, hold_snapshots: bool = False, **limits: int
+        self,
+        files: VirtualFiles | None = None,
+        *,
+        lease: int = 0,
+        hold_snapshots: bool = False,
+        segment: int = 64 << 20,
+        **limits: int,
     ) -> None:
         """Recover from ``files`` and start. ``limits`` has the arguments of ``Limits``."""
         self.clock = _Environment()
@@ -283,8 +289,10 @@ class Node:
         self.service = Letters()
         self.sent: dict[int, list[Message]] = {}
         self.failures: list[str] = []
-        self._limits = limits
-        settings = HostSettings(1, members(1, 2, 3), ("", 7000), lease=lease, limits=Limits(**limits), preallocate=0)
+        self._limits = limits | {"segment": segment}
+        settings = HostSettings(
+            1, members(1, 2, 3), ("", 7000), lease=lease, limits=Limits(**limits), segment=segment, preallocate=0
+        )
         self.host = Host(
             self.clock, self.journal_disk, self.snapshot_disk, settings, lambda *_, **__: self.service, self._failed
         )

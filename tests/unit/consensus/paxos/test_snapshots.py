@@ -23,12 +23,15 @@ from quorate.common.disk import Remove, Rename
 from quorate.consensus.paxos import snapshot_transfer, snapshots, wire
 from quorate.consensus.paxos.journal import Journal
 from quorate.consensus.paxos.messages import (
+    Accept,
     AcceptSync,
     Behind,
     Chosen,
     Entries,
     Heartbeat,
+    Kind,
     Nack,
+    PaxosEntry,
     Prepare,
     Promise,
 )
@@ -312,3 +315,16 @@ def test_journal_does_not_get_ahead_of_a_recovered_snapshot_that_is_not_durable(
     node = node.restarted()
     node.receive(3, Prepare(NEW, 0, 0, 0), AcceptSync(NEW, 4, commands("d"), 4))
     assert node.service.state == "abcd"
+
+
+def test_recovery_removes_the_segments_that_the_snapshot_covers() -> None:
+    """No group needs them any more, so none would be asked to make room, and the journal would grow."""
+    node = Node(segment=1000, snapshot_entries=5)
+    node.follow(OLD, (), 0)
+    for index in range(1, 30):
+        node.receive(2, Accept(OLD, index, (PaxosEntry(Kind.COMMAND, b"a" * 200),), index))
+        assert node.host.journal.segments <= 5
+        if index == 7:
+            node = node.restarted()
+            node.receive(2, Prepare(OLD, OLD, index, index), AcceptSync(OLD, index + 1, (), index))
+    assert node.group.applied == 29
