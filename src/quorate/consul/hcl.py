@@ -198,13 +198,19 @@ class _Parser:
                     depth += (text[self._at] == "{") - (text[self._at] == "}")
                     self._at += 1
             piece = text[part.start() : self._at]
-            parts.append(piece.encode().decode("unicode_escape") if piece[0] == "\\" else piece)
+            # As in Go, a hex or octal escape is one byte, not one character.
+            encoding = "latin-1" if piece[0] == "\\" and piece[1] not in "uU" else "utf-8"
+            piece = piece.encode().decode("unicode_escape") if piece[0] == "\\" else piece
+            parts.append(piece.encode(encoding, "surrogatepass"))
         if text.startswith("\\", self._at):
             raise ParseError(r"invalid escape in a string, expected for example \\ or \n", self._line)
         if not text.startswith('"', self._at):
             raise ParseError("a string has no closing quote", self._line)
         self._at += 1
-        return "".join(parts)
+        try:
+            return b"".join(parts).decode()
+        except UnicodeDecodeError:
+            raise ParseError("the escapes in a string are not valid UTF-8", self._line) from None
 
     def _heredoc(self, marker: str, indented: bool) -> str:
         end = re.compile(rf"^([ \t]*){marker}$", re.MULTILINE).search(self._text, self._at)

@@ -72,6 +72,12 @@ def test_repeated_keys_have_the_same_effect_as_in_consul(text: str, policy: str)
     assert (rules.allows(*resource, False), rules.allows(*resource, True)) == (policy == "read", False)
 
 
+@pytest.mark.parametrize("name", [r"\xc3\xa9", r"\303\251", r"\u00e9", r"\U000000e9", "é"])
+def test_hex_and_octal_escapes_are_bytes_of_utf_8(name: str) -> None:
+    rules = Rules(parse(f'key "{name}" {{ policy = "deny" }}'), allowed=True)
+    assert not rules.allows("key", "é", False)
+
+
 @pytest.mark.parametrize(
     ("text", "message"),
     [
@@ -83,6 +89,8 @@ def test_repeated_keys_have_the_same_effect_as_in_consul(text: str, policy: str)
         ('key = "read"', 'line 1: key: expected key "name" { policy = "read" }'),
         ('operator "x" { policy = "read" }', 'line 1: operator: expected operator = "read"'),
         ('key "a" { policy = read }', "line 1: expected a quoted string or another value, found a word without quotes"),
+        (r'key_prefix "\xc3" { policy = "deny" }', "line 1: the escapes in a string are not valid UTF-8"),
+        (r'key "\ud83d" { policy = "deny" }', "line 1: the escapes in a string are not valid UTF-8"),
         ("key 'a'", "line 1: expected = or {, found '"),
         ('{\n"key": ["a"]}', "line 2: key: expected"),
     ],
