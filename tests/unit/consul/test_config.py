@@ -45,6 +45,10 @@ def test_last_of_repeated_json_keys_wins_even_if_it_is_null() -> None:
     assert (config.node_name, config.datacenter) == ("b", "dc1")
 
 
+def test_null_does_not_remove_a_key_with_another_spelling() -> None:
+    assert from_hcl('{"datacenter": "a", "Datacenter": null}').datacenter == "a"
+
+
 def test_flags_override_files_and_lists_are_appended(tmp_path: Path) -> None:
     files = {
         "b.hcl": 'node_name = "b" domain = "b" datacenter = "b" retry_join = ["b"] node_meta { x = "b" y = "b" }',

@@ -50,15 +50,19 @@ class Value(NamedTuple):
         In HCL, a block is a list of one block, and the lists of a repeated key are joined.
         """
         found: dict[str, Value] = {}
-        for name, value, line in self.value.entries:
+        entries = self.value.entries
+        if self.is_json:
+            entries = {entry.key: entry for entry in entries}.values()  # the last of repeated keys wins
+        for name, value, line in entries:
             if aliases is not None:
                 name = aliases.get(name.lower(), name.lower())
             if not self.is_json:
                 value = [value] if isinstance(value, hcl.Block) else value
                 if isinstance(value, list) and name in found and isinstance(found[name].value, list):
                     value = found[name].value + value
-            found[name] = self._replace(key=f"{self.key}.{name}" if self.key else name, value=value, line=line)
-        return {name: child for name, child in found.items() if child.value is not None}
+            if value is not None:
+                found[name] = self._replace(key=f"{self.key}.{name}" if self.key else name, value=value, line=line)
+        return found
 
     def typed(self, kind: str) -> "Value":
         """Return this with a value of type ``kind``. Raises ConfigError, which does not show the value.
