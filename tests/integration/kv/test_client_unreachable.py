@@ -4,9 +4,17 @@ import socket
 import threading
 
 import pytest
+from tests.support.processes import free_ports
 
-from quorate.kv.client import DeadlineExceededError
+from quorate.kv.client import DeadlineExceededError, routing
 from quorate.kv.client.sync import Client
+
+
+@pytest.fixture(autouse=True)
+def patient_attempts(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The message names the last attempt's error, which must not be a timeout on a busy machine."""
+    monkeypatch.setattr(routing, "CONNECT_SECONDS", 60.0)
+    monkeypatch.setattr(routing, "CONNECT_AGAIN_SECONDS", 60.0)
 
 
 def error_message(address: str) -> str:
@@ -16,10 +24,17 @@ def error_message(address: str) -> str:
 
 
 def test_connection_refused_is_reported() -> None:
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        port = listener.getsockname()[1]
+    (port,) = free_ports(1)
     message = error_message(f"127.0.0.1:{port}")
     assert message == f"no member can be reached: timed out after 0.3 s (127.0.0.1:{port}: connection refused)"
+
+
+def test_message_names_the_whole_time_limit() -> None:
+    """It does not depend on how much of it was left at the first attempt."""
+    (port,) = free_ports(1)
+    with Client(f"127.0.0.1:{port}", timeout=0.01) as client, pytest.raises(DeadlineExceededError) as caught:
+        client.get("key")
+    assert "timed out after 0.01 s" in str(caught.value)
 
 
 def test_wrong_service_on_port_is_reported() -> None:

@@ -196,10 +196,10 @@ class Client:
         seconds = self.timeout if timeout is None else timeout
         return asyncio.get_running_loop().time() + seconds, seconds
 
-    async def group_of(self, key: bytes, deadline: float) -> int:
+    async def group_of(self, key: bytes, deadline: float, seconds: float) -> int:
         """Return the group of the shard that holds ``key``. ``deadline`` is in loop time."""
         if not self._router.shards:
-            await self._router.ready(deadline)
+            await self._router.ready(deadline, seconds)
         return self._router.shard_of(key).group
 
     # ---- Reads
@@ -252,7 +252,7 @@ class Client:
 
         With ``leader``, the request goes to the leader even if any member could serve it.
         """
-        group = await self.group_of(key, deadline)
+        group = await self.group_of(key, deadline, seconds)
         while True:
             found = await self.read_once("get", group, key, revision, deadline, seconds, staleness, leader)
             if not found.lockers or not await self._resolver.settle("get", group, found.lockers, deadline, seconds):
@@ -303,7 +303,7 @@ class Client:
 
         The page has at most ``limit`` keys. A limit of 0 lets the server choose.
         """
-        group = await self.group_of(start, deadline)
+        group = await self.group_of(start, deadline, seconds)
         while True:
             stale = _STALE if revision else int(staleness * 1e9)
             body = wire.LIST_HEAD.pack(stale, revision, limit, wire.KEYS_ONLY if keys_only else 0) + wire.pack_range(
@@ -362,7 +362,7 @@ class Client:
         found: list[Item] = []
         group = pinned = 0
         while True:
-            of = await self.group_of(first, deadline)
+            of = await self.group_of(first, deadline, seconds)
             if of != group:
                 group, pinned = of, revision
             left = limit - len(found) if limit else 0
@@ -414,7 +414,7 @@ class Client:
         )
         deadline, seconds = self._deadline(timeout)
         router = self._router
-        group = router.shard_of(data).group if router.shards else await self.group_of(data, deadline)
+        group = router.shard_of(data).group if router.shards else await self.group_of(data, deadline, seconds)
         session = self._sessions.get(group) or self._session(group)
         response = await session.submit("put", commands.COMMIT, body, deadline, seconds)
         done = results.unpack_done_one(response)
@@ -477,7 +477,7 @@ class Client:
         own_intent: bytes = b"",
     ) -> Committed:
         deadline, seconds = self._deadline(timeout)
-        group = await self.group_of(key, deadline)
+        group = await self.group_of(key, deadline, seconds)
         return await self._commit_in(operation, group, tuple(conditions), writes, deadline, seconds, 0, own_intent)
 
     async def _commit_in(
@@ -575,7 +575,7 @@ class Client:
         if not 0 <= revision < 1 << 63:
             raise UsageError(f"a compaction at revision {revision}, expected a number of 63 bits")
         deadline, seconds = self._deadline(timeout)
-        group = await self.group_of(key_bytes(key), deadline)
+        group = await self.group_of(key_bytes(key), deadline, seconds)
         body = commands.numbers_body([revision])
         return (await self._session(group).write("compact", commands.COMPACT, body, deadline, seconds)).numbers[0]
 
@@ -591,8 +591,8 @@ class Client:
 
     async def groups(self, keys: Sequence[Key] = (), *, timeout: float | None = None) -> Sequence[int]:
         """Return the group of each key's shard, or the groups of all shards if ``keys`` is empty."""
-        deadline, _ = self._deadline(timeout)
-        await self._router.ready(deadline)
+        deadline, seconds = self._deadline(timeout)
+        await self._router.ready(deadline, seconds)
         if not keys:
             return [shard.group for shard in self._router.shards]
         return [self._router.shard_of(key_bytes(key)).group for key in keys]
@@ -655,7 +655,7 @@ class Client:
     async def held(self, group: int, *, timeout: float | None = None) -> Sequence[PreparedIntent]:
         """Return all prepared intents of a shard."""
         deadline, seconds = self._deadline(timeout)
-        await self._router.ready(deadline)
+        await self._router.ready(deadline, seconds)
         body = wire.U32.pack(group)
         _, response = await self._router.call("intents", group, wire.INTENTS, body, deadline, seconds, write=False)
         (count,) = wire.U32.unpack_from(response)
@@ -668,7 +668,7 @@ class Client:
         The state may also be ``commands.PREPARED``.
         """
         deadline, seconds = self._deadline(timeout)
-        await self._router.ready(deadline)
+        await self._router.ready(deadline, seconds)
         body = wire.U32.pack(group) + id_.encode()
         _, response = await self._router.call("outcome", group, wire.OUTCOME, body, deadline, seconds, write=False)
         kind, revision = wire.OUTCOME_RESPONSE.unpack(response)
@@ -783,7 +783,7 @@ class Client:
             OutcomeUnknownError: The session expired.
         """
         deadline, seconds = self._deadline(timeout)
-        group = await self.group_of(key_bytes(key), deadline)
+        group = await self.group_of(key_bytes(key), deadline, seconds)
         body = commands.grant_lease_body(0, int(ttl * 1000))
         sent = asyncio.get_running_loop().time()
         result = await self._session(group).write("lease", commands.GRANT_LEASE, body, deadline, seconds)
@@ -831,8 +831,8 @@ class Client:
             last = first + b"\0"
         else:
             first, last = _range(prefix, start, end)
-        deadline, _ = self._deadline(None)
-        await self._router.ready(deadline)
+        deadline, seconds = self._deadline(None)
+        await self._router.ready(deadline, seconds)
         shard = self._router.shard_of(first)
         stop = self._router.shard_end(shard)
         if stop and (not last or last > stop):
@@ -884,7 +884,7 @@ class Client:
     async def status(self, timeout: float | None = None) -> dict[str, Any]:
         """Return the status of a connected member: its id, the cluster's members, and each shard's counters."""
         deadline, seconds = self._deadline(timeout)
-        await self._router.ready(deadline)
+        await self._router.ready(deadline, seconds)
         group = self._router.shards[0].group
         _, response = await self._router.call(
             "status", group, wire.STATUS, b"", deadline, seconds, write=False, leader=False

@@ -194,18 +194,15 @@ class Router:
 
     # ---- Shards
 
-    async def ready(self, deadline: float) -> None:
-        """Wait until the shards are known. Raises DeadlineExceededError."""
+    async def ready(self, deadline: float, seconds: float) -> None:
+        """Wait until the shards are known. Raises DeadlineExceededError, which names the time limit ``seconds``."""
         pause = _PAUSE
-        seconds = max(0.0, deadline - asyncio.get_running_loop().time())
         while not self.shards:
             try:
                 await self._any()
             except ConnectionLostError as error:
                 if asyncio.get_running_loop().time() >= deadline:
-                    raise DeadlineExceededError(
-                        "no member can be reached", round(seconds, 1), False, str(error)
-                    ) from None
+                    raise DeadlineExceededError("no member can be reached", seconds, False, str(error)) from None
                 await asyncio.sleep(pause)
                 pause = min(pause * 2, _PAUSE_MAX)
 

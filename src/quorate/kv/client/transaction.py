@@ -22,7 +22,7 @@ UNBOUNDED = 1e9
 class ReadClient(Protocol):
     """The part of ``aio.Client`` that a transaction uses."""
 
-    async def group_of(self, key: bytes, deadline: float) -> int:
+    async def group_of(self, key: bytes, deadline: float, seconds: float) -> int:
         """Return the group of the shard that holds ``key``. ``deadline`` is in loop time."""
         ...
 
@@ -75,7 +75,7 @@ class AsyncTransaction:
         self._writes: dict[bytes, Write] = {}
 
     async def _enter(self, key: bytes) -> None:
-        group = await self._client.group_of(key, self._deadline)
+        group = await self._client.group_of(key, self._deadline, self._seconds)
         if self.group not in (0, group):
             raise UsageError(
                 f"the key {key!r} is in another shard than the keys before it: use quorate.transactions for a "
