@@ -77,8 +77,7 @@ class RecordingService:
 def _disable_timeouts(host: Host) -> None:
     """Let the member take no silence for a failure. Peers and links have their own copies of the election timeout."""
     hour = 3_600_000 * MILLISECOND
-    host.links._idle = hour
-    host.links._idle_timeouts.clear()
+    host.links._idle_timeout = lambda sid: hour  # type: ignore[method-assign]  # ``_idle`` also delays dialling
     for group in host.groups.values():
         group.peer._election_timeout = group.peer.settings.election_timeout = hour
 

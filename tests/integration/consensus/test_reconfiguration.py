@@ -31,12 +31,15 @@ def test_member_is_added_by_leader_missing_from_its_configuration(tmp_path: Path
     async def work() -> None:
         hosts = Hosts(tmp_path, 3)
         try:
-            for sid in (1, 2, 3, 4):
+            for sid in (1, 2, 3):
                 hosts.start(sid)
+            await hosts.keep_leader()
+            hosts.start(4)
             assert await hosts.change(4, True) is None
             await hand_over(hosts, 4)
             hosts.start(5)
             assert await hosts.change(5, True) is None
+            assert hosts.leading() == 4
             await hosts.propose("all five")
             await hosts.until(lambda: all(hosts.service(sid).values == ["all five"] for sid in hosts.hosts))
         finally:
