@@ -5,12 +5,14 @@ A coordinator crash is simulated by abandoning the transaction. Readers, writers
 """
 
 import asyncio
+import itertools
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import nullcontext
+from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock, patch
 
 import pytest
 from tests.support import snippets
@@ -83,6 +85,25 @@ def crash_at(point: str, when: str = "before") -> Callable[[str, str], None]:
             raise SimulatedCrash
 
     return watch
+
+
+@contextmanager
+def slow_coordinator_clock() -> Iterator[None]:
+    """Set the coordinators' clock back by ``TRANSACTION_TIMEOUT``.
+
+    A transaction that begins now is at its deadline for the store and for later recovery, while its coordinator has the
+    whole timeout. A short timeout could end during a stall, before the step that the test is about.
+    """
+    clock = Mock(wraps=time, time=lambda: time.time() - TRANSACTION_TIMEOUT)
+    with patch("quorate.transactions.engine.time", clock), patch("quorate.transactions.executors.blocking.time", clock):
+        yield
+
+
+@contextmanager
+def no_wait_for_locks() -> Iterator[None]:
+    """Let an hour pass between a client's attempts to write a locked key, so that it needs no short timeout."""
+    with patch("quorate.kv.client.intent_resolver.time", Mock(time=itertools.count(0.0, 3600.0).__next__)):
+        yield
 
 
 def shard_outcomes(kv: Client, gtid: str) -> list[int]:
@@ -165,8 +186,8 @@ def test_read_keys_are_locked_until_completion(kv: Client, cluster: KvCluster) -
     def between(when: str, point: str) -> None:
         # The shards prepare concurrently, so only now are both known to hold their locks.
         if (when, point) == ("before", "log: commit"):
-            with pytest.raises(LockedError) as raised:
-                kv.put("n", b"theirs", timeout=3.0)
+            with no_wait_for_locks(), pytest.raises(LockedError) as raised:
+                kv.put("n", b"theirs")
             refused.append(raised.value)
 
     with coordinator(cluster, watch=between) as co, co.transaction() as tx:
@@ -242,12 +263,13 @@ def test_transaction_of_a_crashed_coordinator_is_resolved(
     kv: Client, cluster: KvCluster, when: str, point: str, committed: bool, by: str
 ) -> None:
     dead = coordinator(cluster, watch=crash_at(point, when))
-    # Long enough to reach the crash point under load. An undecided transaction is aborted only after its timeout.
-    tx = dead.transaction(timeout=30.0 if committed else 2.0)
-    for key in (*KEYS, DECISION_SHARD_KEY):
-        tx.kv.put(key, b"new")
-    with pytest.raises(SimulatedCrash):
-        tx.commit()
+    # An undecided transaction is aborted only after its deadline.
+    with nullcontext() if committed else slow_coordinator_clock():
+        tx = dead.transaction()
+        for key in (*KEYS, DECISION_SHARD_KEY):
+            tx.kv.put(key, b"new")
+        with pytest.raises(SimulatedCrash):
+            tx.commit()
     if (when, point) != ("after", f"{STORE}: commit"):
         assert commands.PREPARED in shard_outcomes(kv, tx.gtid)
     expected = b"new" if committed else b"old"
@@ -306,8 +328,8 @@ def test_late_commit_loses_to_abort_by_a_reader(kv: Client, cluster: KvCluster) 
                 "a reader aborts the transaction",
             )
 
-    with coordinator(cluster, watch=sleep) as co:
-        tx = co.transaction(timeout=3.0)
+    with coordinator(cluster, watch=sleep) as co, slow_coordinator_clock():
+        tx = co.transaction()
         for key in KEYS:
             tx.kv.put(key, b"new")
         with pytest.raises(AbortedError, match="undecided, and its time is up"):
@@ -395,10 +417,10 @@ def test_two_store_participants_with_asyncio(kv: Client, cluster: KvCluster, tmp
                 one.put("a", b"new")
                 two.put("n", b"new")
                 two.put("z", b"new")
-            lost = co.transaction(timeout=3)
+            lost = co.transaction()
             for name in ("one", "two"):
                 (await lost.enlist(name)).put("a", b"no")
-            with pytest.raises(AbortedError, match="locked by transaction"):
+            with no_wait_for_locks(), pytest.raises(AbortedError, match="locked by transaction"):
                 await lost.commit()
             assert (await co.sweep()).in_doubt == []
 
@@ -420,8 +442,8 @@ def test_recovery_commits_intents_whose_decision_is_stored_elsewhere(
             store.put(key, expected)
         with pytest.raises(SimulatedCrash):
             tx.commit()
-        with pytest.raises(LockedError, match=f"{tx.gtid}, whose decision is stored elsewhere"):
-            kv.put("a", b"mine", timeout=3.0)
+        with no_wait_for_locks(), pytest.raises(LockedError, match=f"{tx.gtid}, whose decision is stored elsewhere"):
+            kv.put("a", b"mine")
         with Coordinator(
             tmp_path / "log",
             [Kv("inventory", cluster.addresses)],
@@ -440,12 +462,13 @@ def test_recovery_aborts_and_fences_in_every_shard(kv: Client, cluster: KvCluste
         tmp_path / "log", [Kv("inventory", cluster.addresses)], space="file", sweep_every=None,
         watch=crash_at("inventory: prepare", "after"),
     )  # fmt: skip
-    tx = dead.transaction(timeout=5.0)
-    store = tx.enlist("inventory")
-    for key in KEYS:
-        store.put(key, b"new")
-    with pytest.raises(SimulatedCrash):
-        tx.commit()
+    with slow_coordinator_clock():
+        tx = dead.transaction(timeout=TRANSACTION_TIMEOUT)
+        store = tx.enlist("inventory")
+        for key in KEYS:
+            store.put(key, b"new")
+        with pytest.raises(SimulatedCrash):
+            tx.commit()
     with Coordinator(
         tmp_path / "log",
         [Kv("inventory", cluster.addresses)],
@@ -468,7 +491,7 @@ def test_manual_rollback_is_a_heuristic_outcome(kv: Client, cluster: KvCluster) 
             kv.finish(held.group, held.id, False, held.deadline)
 
     with coordinator(cluster, watch=operator) as co:
-        tx = co.transaction(timeout=5)
+        tx = co.transaction()
         for key in KEYS:
             tx.kv.put(key, b"new")
         with pytest.raises(HeuristicOutcomeError, match=f"decided to commit, but {STORE} rolled back"):
