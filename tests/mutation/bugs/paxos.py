@@ -41,6 +41,7 @@ from quorate.kv.server.service import KvService
 from quorate.kv.store.snapshot import snapshot
 from quorate.kv.store.state_machine import LEASE, KvStateMachine
 from quorate.simulation.engine.scheduler import MILLISECOND
+from quorate.simulation.paxos.options import FAULTS
 from quorate.simulation.paxos.run import SIMULATION
 
 _LEASED: Final = {"heartbeat": 20 * MILLISECOND, "election_timeout": 160 * MILLISECOND, "lease": 160 * MILLISECOND}
@@ -362,7 +363,11 @@ BUGS: Final = Catalog(
         "A read is confirmed by a heartbeat that was sent before it.",
         Patch(PaxosLeader, "read", _read_by_old_heartbeat),
         faults=("deaf_leader",),
-        options={"lease": 0, "sharing": 1, "clients": 6, "requests": 1000, "faults": 40},
+        without=FAULTS,
+        # The next leader must choose an entry before the deaf one sends another heartbeat.
+        options={"lease": 0, "sharing": 1, "clients": 6, "requests": 1000, "faults": 40}
+        | {"heartbeat": 50 * MILLISECOND, "election_timeout": 200 * MILLISECOND}
+        | {"delay": MILLISECOND // 2, "disk_latency": MILLISECOND // 10},
     ),
     _bug(
         "adopted-in-pieces",
