@@ -24,15 +24,17 @@ DATABASES ?= mysql-8.4 mysql-9,postgresql-18
 ifdef COMPILED
 # The contents of the compiled wheel precede the clone's sources on the path.
 PACKAGE := build/compiled
-PYTEST := PYTHONPATH=$(CURDIR)/$(PACKAGE) $(BIN)/python -m pytest -o pythonpath=. -m "not soak and not patches"
+WANTED := not soak and not patches
+PYTEST := PYTHONPATH="$(CURDIR)/$(PACKAGE)" $(BIN)/python -m pytest -o pythonpath=. -m "$(WANTED)"
 # Some other tests patch or trace functions, which compiled modules do not allow.
 TESTS := tests/compat/zookeeper/test_differential.py tests/simulation/zookeeper/test_seeds.py \
 	tests/integration/kv/test_client.py tests/unit/zookeeper tests/unit/consensus tests/unit/kv \
 	tests/unit/kafka tests/simulation/kafka/test_seeds.py tests/faults/fuzz/test_kafka.py \
 	tests/integration/kafka/test_clients.py tests/integration/kafka/test_security.py
 else
+WANTED := not soak
 PYTEST := $(BIN)/python -m pytest
-TESTS := -m "not soak and not compat and not slow" tests/integration tests/simulation tests/unit
+TESTS := -m "$(WANTED) and not compat and not slow" tests/integration tests/simulation tests/unit
 endif
 # macOS has no nproc.
 CPUS := $(shell nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
@@ -78,10 +80,10 @@ test:
 	@$(PYTEST) $(SHORT) $(BY_FILE) $(or $(ARGS),$(TESTS))
 
 test-slow:
-	@$(PYTEST) $(SHORT) $(BY_FILE) $(or $(ARGS),-m "slow and not compat and not soak" tests/integration tests/simulation)
+	@$(PYTEST) $(SHORT) $(BY_FILE) $(or $(ARGS),-m "$(WANTED) and slow and not compat" tests/integration tests/simulation)
 
 test-compat:
-	@$(PYTEST) $(SHORT) $(BY_FILE) $(or $(ARGS),-m "compat and not soak" tests/compat tests/integration)
+	@$(PYTEST) $(SHORT) $(BY_FILE) $(or $(ARGS),-m "$(WANTED) and compat" tests/compat tests/integration)
 
 test-faults:
 	@$(PYTEST) $(SHORT) $(BY_FILE) $(or $(ARGS),tests/faults)

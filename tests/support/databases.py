@@ -49,8 +49,8 @@ def _find(name: str, *places: str) -> str:
 
 
 def _unpacked(name: str, program: str) -> str:
-    """Return the path of a program in the folder ``name`` of ``INSTALLED``, or "" if it is not there."""
-    return str(_readable(name) / "bin" / program) if (INSTALLED / name / "bin" / program).exists() else ""
+    """Return the path of a program in the folder ``name`` of ``INSTALLED``, or "" if the folder is missing."""
+    return "" if why_not_installed(name) else str(_readable(name) / "bin" / program)
 
 
 def why_no_postgres() -> str:
@@ -62,7 +62,7 @@ def why_no_mariadb() -> str:
 
 
 def why_not_installed(version: str) -> str:
-    """Return why a server of ``VERSIONS`` cannot run, or ""."""
+    """Return why the server in a folder of ``INSTALLED`` cannot run, or ""."""
     return "" if (INSTALLED / version / "programs").exists() else f"{version} is not installed"
 
 
@@ -80,11 +80,14 @@ def _scratch() -> tempfile.TemporaryDirectory[str]:
 
 @functools.cache
 def _readable(name: str) -> Path:
-    """Return the folder of an installed server. It is copied if the server's account may be unable to reach it."""
+    """Return a link to the folder of an installed server, or a copy if the server's account may not reach it."""
     folder = (INSTALLED / name).resolve()
+    copy = Path(_scratch().name) / name.replace("postgresql", "pg")
     if os.geteuid() != 0 or all(parent.stat().st_mode & 0o001 for parent in folder.parents):
-        return folder
-    copy = Path(shutil.copytree(folder, Path(_scratch().name) / name.replace("postgresql", "pg"), symlinks=True))
+        # mariadb-install-db fails in a path that contains a space.
+        copy.symlink_to(folder)
+        return copy
+    shutil.copytree(folder, copy, symlinks=True)
     if not (folder / "conda-meta").exists():
         return copy
     # The programs of conda-forge contain the path of their folder. Its replacement must have the same length.
