@@ -60,7 +60,7 @@ class Container:
         self._write("/etc/hosts", "127.0.0.1 localhost\n")
         self._write("/etc/nsswitch.conf", "hosts: files\n")
         self._write(
-            "/opt/quorate/bin/quorate", f'#!/bin/sh\nPYTHONPATH={PACKAGES} exec {sys.executable} -m quorate "$@"\n'
+            "/opt/quorate/bin/quorate", f'#!/bin/sh\nPYTHONPATH="{PACKAGES}" exec "{sys.executable}" -m quorate "$@"\n'
         )
         (self.root / "tmp").mkdir()
         (self.root / "tmp").chmod(0o1777)

@@ -2,6 +2,7 @@
 
 import json
 import os
+import shlex
 import ssl
 import subprocess
 import sys
@@ -23,11 +24,9 @@ def sentinel(folder: Path, *lines: str) -> SentinelNode:
 
 
 def test_scripts_are_notified_of_a_failover(tmp_path: Path) -> None:
-    script = tmp_path / "script.py"
-    script.write_text(
-        f"#!{sys.executable}\nimport json, sys\nopen({str(tmp_path / 'said')!r}, 'a').write(json.dumps(sys.argv[1:]) "
-        "+ chr(10))\n"
-    )
+    script = tmp_path / "script"
+    program = f"import json, sys; print(json.dumps(sys.argv[1:]), file=open({str(tmp_path / 'said')!r}, 'a'))"
+    script.write_text(f'#!/bin/sh\nexec {shlex.join([sys.executable, "-c", program])} "$@"\n')
     script.chmod(0o755)
     (tmp_path / "said").touch()
     lines = [f"sentinel {name} {MASTER_NAME} {script}" for name in ("notification-script", "client-reconfig-script")]
