@@ -1,4 +1,4 @@
-"""Runs a contract's state machine: with fixed examples in ``make test``, with random ones in ``make soak``."""
+"""Runs a contract's state machine: with fixed examples in CI, with random ones in ``make soak``."""
 
 import asyncio
 import time
