@@ -1,5 +1,6 @@
 """A ``quorate up`` process for tests."""
 
+import os
 import select
 import signal
 import subprocess
@@ -24,6 +25,8 @@ class Up:
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
             text=True,
+            # The output is buffered, as it is for users, even if CI's is not.
+            env={name: value for name, value in os.environ.items() if name != "PYTHONUNBUFFERED"},
         )
 
     def services(self) -> dict[str, list[str]]:

@@ -41,6 +41,17 @@ def main(argv: Sequence[str] | None = None) -> int:
             os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
             return _BROKEN_PIPE
         return _report(error, 1)
+    finally:
+        _flush_errors()
+
+
+def _flush_errors() -> None:
+    """Drop the messages that a closed standard error did not take. Python would otherwise exit with status 120."""
+    try:
+        if sys.stderr:
+            sys.stderr.flush()
+    except BrokenPipeError:
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stderr.fileno())
 
 
 def _reader_has_exited() -> bool:
