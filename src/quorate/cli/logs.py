@@ -2,12 +2,25 @@
 
 import argparse
 import logging
+from datetime import datetime
 
 LEVELS = ("debug", "info", "warning", "error")
 
 
+class _MicrosecondFormatter(logging.Formatter):
+    """Has times that are precise enough to order the messages of several members on one machine."""
+
+    def formatTime(self, record: logging.LogRecord, datefmt: str | None = None) -> str:  # noqa: N802
+        return f"{datetime.fromtimestamp(record.created):%Y-%m-%d %H:%M:%S,%f}"
+
+
 def add_argument(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--log-level", choices=LEVELS, default="info", help="the minimum level to log (default: info)")
+    parser.add_argument(
+        "--log-level",
+        choices=LEVELS,
+        default="info",
+        help="the minimum level to log; debug adds the messages of Paxos and Zab (default: info)",
+    )
 
 
 def configure(level: str, my_id: int | None) -> None:
@@ -19,5 +32,6 @@ def configure(level: str, my_id: int | None) -> None:
     logging.logThreads = logging.logProcesses = logging.logMultiprocessing = False
     handler = logging.StreamHandler()
     mark = "" if my_id is None else f" [myid:{my_id}]"
-    handler.setFormatter(logging.Formatter(f"%(asctime)s{mark} %(levelname)-5s %(name)s: %(message)s"))
+    formatter = _MicrosecondFormatter if level == "debug" else logging.Formatter
+    handler.setFormatter(formatter(f"%(asctime)s{mark} %(levelname)-5s %(name)s: %(message)s"))
     logging.basicConfig(level=level.upper(), handlers=[handler], force=True)

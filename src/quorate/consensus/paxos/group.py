@@ -10,6 +10,7 @@ from quorate.common.disk import Disk
 from quorate.common.environment import Environment
 from quorate.consensus.paxos import members, snapshot_transfer, snapshots, wire
 from quorate.consensus.paxos.members import Members, PaxosMember
+from quorate.consensus.paxos.message_format import format_ballot
 from quorate.consensus.paxos.messages import (
     Chosen,
     Entries,
@@ -250,9 +251,9 @@ class Group:
         self.leader = role.leader
         self._leading = role.ready
         if role.ready:
-            log.info("group %d: leading, ballot %#x", self.group, role.ballot)
+            log.info("group %d: leading, ballot %s", self.group, format_ballot(role.ballot))
         elif role.leader:
-            log.info("group %d: member %d leads, ballot %#x", self.group, role.leader, role.ballot)
+            log.info("group %d: member %d leads, ballot %s", self.group, role.leader, format_ballot(role.ballot))
         else:
             log.info("group %d: no leader", self.group)
         if not role.ready and self._reconfiguration is not None:

@@ -20,6 +20,7 @@ from quorate.consensus.paxos.handshake import Keys, no_key
 from quorate.consensus.paxos.journal import GroupLog, Journal
 from quorate.consensus.paxos.links import Links
 from quorate.consensus.paxos.members import PEER, Members, PaxosMember
+from quorate.consensus.paxos.message_format import describe
 from quorate.consensus.paxos.messages import Heartbeat, HeartbeatReply, Install, Message, Write
 from quorate.consensus.paxos.peer import PaxosOutput, PaxosPeer
 from quorate.consensus.paxos.reconfiguration import ChangeCallback
@@ -323,6 +324,7 @@ class Host(Driver):
         beats: dict[int, list[tuple[int, Heartbeat]]] = {}
         replies: dict[int, list[tuple[int, HeartbeatReply]]] = {}
         packed: dict[int, list[bytes]] = {}
+        debug = log.isEnabledFor(logging.DEBUG)
         for group, found in drained:
             for sid, messages in found.messages.items():
                 for message in messages:
@@ -332,6 +334,8 @@ class Host(Driver):
                     if isinstance(message, HeartbeatReply):
                         replies.setdefault(sid, []).append((group.group, message))
                         continue
+                    if debug:
+                        log.debug("group %d: to member %d: %s", group.group, sid, describe(message))
                     # A message for several members is packed only once.
                     pieces = packed.get(id(message))
                     if pieces is None:

@@ -10,25 +10,8 @@ from collections.abc import Callable, Sized
 from typing import Final, Literal, assert_never
 
 from quorate.common.jute import INT, Reader
-from quorate.consensus.zab.messages import (
-    REQUEST,
-    REVALIDATE,
-    AckEpoch,
-    Acks,
-    Activate,
-    Commits,
-    Diff,
-    FollowerInfo,
-    LeaderInfo,
-    NewLeader,
-    Packet,
-    Ping,
-    Proposals,
-    Service,
-    Snap,
-    Trunc,
-    UpToDate,
-)
+from quorate.consensus.zab.message_format import describe, format_zxid
+from quorate.consensus.zab.messages import REQUEST, REVALIDATE, Packet, Proposals, Service, Snap
 from quorate.consensus.zab.wire import NOTIFICATION_MAX, PacketDecoder, decode_initial_message, decode_notification
 from quorate.errors import RemoteProtocolError
 from quorate.zookeeper.persistence.snapshot import SnapshotParser
@@ -57,7 +40,6 @@ LISTED_MAX: Final = 4
 _PATH_MAX: Final = 80
 _REASON_MAX: Final = 160
 
-_STATES: Final = ("LOOKING", "FOLLOWING", "LEADING", "OBSERVING")
 _MALFORMED: Final = (RemoteProtocolError, RequestError, struct.error, ValueError, IndexError)
 """The errors that the decoders raise for malformed bytes. UnicodeDecodeError is a ValueError."""
 
@@ -135,17 +117,8 @@ class _Election:
                 self._greeted = True
                 parts.append(f"greeting from {sid}")
         while self._greeted and (body := frames.next(NOTIFICATION_MAX)) is not None:
-            parts.append(_notification(body))
+            parts.append(describe(decode_notification(body)))
         return frames.join(parts)
-
-
-def _notification(body: bytes) -> str:
-    message = decode_notification(body)
-    vote = message.vote
-    return (
-        f"Notification {_STATES[message.state]} round {message.round}"
-        f" vote {vote.leader} (epoch {vote.epoch}, {_hex(vote.zxid)})"
-    )
 
 
 # ---- the quorum port
@@ -184,43 +157,17 @@ class _Quorum:
 def _packet(packet: Packet) -> list[str]:
     if isinstance(packet, Proposals):
         return _proposals(packet)
-    if isinstance(packet, Acks):
-        return [f"ACK {_range(packet.first, packet.last)}"]
-    if isinstance(packet, Commits):
-        return [f"COMMIT {_range(packet.first, packet.last)}"]
-    if isinstance(packet, Activate):
-        name = "COMMITANDACTIVATE" if packet.entry is None else "INFORMANDACTIVATE"
-        return [f"{name} {_hex(packet.zxid)}, leader {packet.leader}"]
-    if isinstance(packet, Ping):
-        return ["PING"]
     if isinstance(packet, Service):
         return [_service(packet)]
-    if isinstance(packet, FollowerInfo):
-        name = "OBSERVERINFO" if packet.observer else "FOLLOWERINFO"
-        return [f"{name} from {packet.sid}, accepted epoch {packet.accepted_epoch}"]
-    if isinstance(packet, LeaderInfo):
-        return [f"LEADERINFO epoch {packet.epoch}"]
-    if isinstance(packet, AckEpoch):
-        return [f"ACKEPOCH {_hex(packet.last_zxid)}, current epoch {packet.current_epoch}"]
-    if isinstance(packet, Diff):
-        return [f"DIFF {_hex(packet.zxid)}"]
-    if isinstance(packet, Trunc):
-        return [f"TRUNC {_hex(packet.zxid)}"]
-    if isinstance(packet, Snap):
-        return [f"SNAP {_hex(packet.zxid)} complete"]
-    if isinstance(packet, NewLeader):
-        return [f"NEWLEADER {_hex(packet.zxid)}"]
-    if isinstance(packet, UpToDate):
-        return ["UPTODATE"]
-    assert_never(packet)
+    return [describe(packet) + (" complete" if isinstance(packet, Snap) else "")]
 
 
 def _proposals(packet: Proposals) -> list[str]:
     name = "INFORM" if packet.inform else "PROPOSAL"
     entries = packet.entries
     if len(entries) > LISTED_MAX:
-        return [f"{name} {_range(entries[0].zxid, entries[-1].zxid)} ({len(entries)} transactions)"]
-    return [f"{name} {_hex(entry.zxid)} {_payload(entry.payload)}" for entry in entries]
+        return [f"{describe(packet)} ({len(entries)} transactions)"]
+    return [f"{name} {format_zxid(entry.zxid)} {_payload(entry.payload)}" for entry in entries]
 
 
 def _payload(payload: bytes) -> str:
@@ -297,7 +244,7 @@ class _Client:
 def _connect_request(frame: bytes) -> str:
     request = decode_connect_request(frame)
     session = f"session {request.session & 0xFFFFFFFFFFFFFFFF:#x}" if request.session else "new session"
-    return f"connect {session} timeout {request.timeout} ms, seen {_hex(request.last_zxid)}"
+    return f"connect {session} timeout {request.timeout} ms, seen {format_zxid(request.last_zxid)}"
 
 
 def _connect_response(frame: bytes) -> str:
@@ -341,11 +288,11 @@ def _reply(frame: bytes) -> str:
     reader = Reader(frame)
     xid, zxid, error = reader.int32(), reader.int64(), reader.int32()
     if xid == PING_XID:
-        return f"pong zxid {_hex(zxid)}"
+        return f"pong zxid {format_zxid(zxid)}"
     if xid == NOTIFICATION_XID:
         event, _, path = reader.int32(), reader.int32(), reader.text()
-        return f"event {_event(event)} {_path(path)} zxid {_hex(zxid)}"
-    return f"reply xid {xid} zxid {_hex(zxid)} {_code(error)}"
+        return f"event {_event(event)} {_path(path)} zxid {format_zxid(zxid)}"
+    return f"reply xid {xid} zxid {format_zxid(zxid)} {_code(error)}"
 
 
 # ---- names and numbers
@@ -372,14 +319,6 @@ def _event(event: int) -> str:
         return Event(event).name
     except ValueError:
         return f"type {event}"
-
-
-def _hex(zxid: int) -> str:
-    return hex(zxid) if zxid >= 0 else str(zxid)
-
-
-def _range(first: int, last: int) -> str:
-    return _hex(first) if first == last else f"{_hex(first)}..{last & 0xFFFFFFFF:x}"
 
 
 def _path(path: str) -> str:

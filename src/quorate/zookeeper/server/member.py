@@ -7,8 +7,8 @@ replies to their connections. So a whole batch costs one fsync, and one socket w
 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from logging import getLogger
-from typing import Final, NamedTuple
+from logging import DEBUG, getLogger
+from typing import Final, NamedTuple, cast
 
 from quorate.common.disk import Done
 from quorate.common.environment import MILLISECOND, Environment
@@ -20,6 +20,7 @@ from quorate.consensus.zab import validation
 from quorate.consensus.zab.configuration import WILDCARD, Address, Configuration, ServerSpec, version_of
 from quorate.consensus.zab.election_links import ElectionLinks
 from quorate.consensus.zab.listeners import Listeners
+from quorate.consensus.zab.message_format import STATES, describe
 from quorate.consensus.zab.messages import (
     Activate,
     Diff,
@@ -78,13 +79,6 @@ PACKET_MAX = 64 << 20
 """The maximum data bytes in a quorum packet. A closeSession that lists many ephemerals can exceed any request."""
 
 _RECONFIG: Final = int(Op.RECONFIG)
-
-_STATES = {
-    State.LOOKING: "LOOKING",
-    State.FOLLOWING: "FOLLOWING",
-    State.LEADING: "LEADING",
-    State.OBSERVING: "OBSERVING",
-}
 
 
 class Ports(NamedTuple):
@@ -333,6 +327,8 @@ class ZooKeeperMember(Driver):
     def _send(self, drained: ZabOutput) -> None:
         following = self.peer is not None and self.peer.learner is not None
         for channel, messages in drained.messages.items():
+            if log.isEnabledFor(DEBUG):
+                self._log_sent(channel, messages)
             if channel >= 0:
                 self.election_links.send(channel, messages)
                 continue
@@ -341,6 +337,18 @@ class ZooKeeperMember(Driver):
             elif len(messages) > 1:  # DIFF and TRUNC are never the only message
                 self.server.stats.diff_count += sum([isinstance(message, Diff | Trunc) for message in messages])
             self.quorum_links.send(channel, messages)
+
+    def _log_sent(self, channel: int, messages: list[Message]) -> None:
+        """Log the messages other than pings. A channel is a member's id, or a quorum link if it is negative."""
+        peer, sid = self.peer, channel
+        assert peer is not None
+        if channel < 0 and peer.learner is not None:
+            sid = peer.learner.leader
+        elif peer.leader is not None and channel in peer.leader.learners:
+            sid = peer.leader.learners[channel].sid
+        for message in messages:
+            if not isinstance(message, Ping):
+                log.debug("to member %s: %s", sid if sid >= 0 else "?", describe(cast(Notification | Packet, message)))
 
     def _fill_pings(self, messages: list[Message]) -> None:
         for message in messages:
@@ -479,12 +487,12 @@ class ZooKeeperMember(Driver):
                 server.stop_serving()
             self._containers_at = NEVER
             reason = f": {self.core.reason}" if role.state == State.LOOKING else ""
-            log.info("%s%s", _STATES[role.state], reason)
+            log.info("%s%s", STATES[role.state], reason)
             self._role_changed()
             return
         if self.peer is not None:
             server.tree.publish_config(self.configuration.text, self.configuration.version, self.env.wall_ms())
-            log.info("%s, epoch %#x, leader %d: serving", _STATES[role.state], role.epoch, role.leader)
+            log.info("%s, epoch %#x, leader %d: serving", STATES[role.state], role.epoch, role.leader)
         if role.state == State.LEADING:
             # As in Apache. Backups and migrations use the newest snapshot after a start, without a log.
             self.store.make_snapshot_due()
