@@ -11,7 +11,7 @@ empty, healthy ensemble.
 """
 
 from quorate.cluster.control_client import ClusterError
-from quorate.inspection.kafka import Record
+from quorate.inspection.kafka import Partition, Record
 from quorate.testing.cluster import Cluster
 from quorate.testing.kafka import KafkaService
 from quorate.testing.members import Member, Service
@@ -28,6 +28,7 @@ __all__ = [
     "Kv",
     "KvService",
     "Member",
+    "Partition",
     "Record",
     "RedisService",
     "Registry",

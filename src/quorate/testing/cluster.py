@@ -12,6 +12,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from types import TracebackType
+from typing import Literal
 
 from quorate.cluster.control_client import ClusterError
 from quorate.cluster.services import SERVICES
@@ -45,6 +46,7 @@ class Cluster:
         sentinel: int | Sentinel = 0,
         kafka: int | Kafka = 0,
         data_dir: str | os.PathLike[str] | None = None,
+        log_level: Literal["debug", "info", "warning", "error"] = "info",
     ) -> None:
         """Choose the services to start, each by its specification or by its number of members: 1, 3 or 5.
 
@@ -55,6 +57,7 @@ class Cluster:
             sentinel: The sentinels. They also start real Redis or Valkey servers: a master and its replicas.
             kafka: The Kafka nodes.
             data_dir: A directory that is kept after ``close``. By default, a temporary one is used.
+            log_level: The minimum level in the members' logs. With "debug", they include the messages of Paxos and Zab.
 
         Raises:
             UsageError: No service was chosen, or an argument is invalid.
@@ -71,6 +74,7 @@ class Cluster:
         self._specs = {name: part for spec in specs for name, part in spec.services.items()}
         self._security = _security_file(self._specs)
         self._given_data_dir = None if data_dir is None else os.fspath(data_dir)
+        self._log_level = log_level
         self._parts: ServiceSet | None = None
         self._process: subprocess.Popen[bytes] | None = None
         self.data_dir = ""
@@ -85,7 +89,7 @@ class Cluster:
             raise ClusterError("the cluster is already running")
         self.data_dir = self._given_data_dir or tempfile.mkdtemp(prefix="quorate-testing-")
         command = [sys.executable, "-m", "quorate", "up", "--with-parent", "--faults", "--data-dir", self.data_dir]
-        command += _options(self._specs)
+        command += ["--log-level", self._log_level, *_options(self._specs)]
         with tempfile.TemporaryFile() as output, tempfile.NamedTemporaryFile("w", encoding="utf-8") as security:
             if self._security:
                 security.write(self._security)

@@ -1,16 +1,21 @@
 """The Kafka brokers of a test cluster."""
 
 import asyncio
+import time
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import suppress
+from contextlib import closing, suppress
+from functools import partial
+from http.client import HTTPConnection
 from typing import Any, Final, TypeVar
 
 from quorate.cluster.control_client import ClusterError
+from quorate.cluster.services import HOST
 from quorate.cluster.services.kafka import PLAIN_MODULE, SCRAM_MODULE, security_protocol
 from quorate.cluster.services.table import ADMIN, jaas_module
 from quorate.common.properties import escape
 from quorate.inspection.errors import AlreadyExistsError, NotFoundError
-from quorate.inspection.kafka import KafkaClient, Login, NewRecord, Record
+from quorate.inspection.kafka import KafkaClient, Login, NewRecord, Partition, Record
+from quorate.inspection.kafka.connections import RetriableError
 from quorate.testing import kafka_admin
 from quorate.testing.blocking_client import TIMEOUT_S
 from quorate.testing.members import HostsService, Member
@@ -149,6 +154,38 @@ class KafkaService(HostsService):
 
         if reason := self._run(work, timeout):
             raise TimeoutError(f"after {timeout:g} s, {reason}")
+
+    def partition(self, topic: str, partition: int = 0) -> Partition:
+        """Return a partition's replicas, ISR and high watermark (``end_offset``), as its leader reports them.
+
+        Brokers appear as their member numbers. The errors are those of ``leader_of``.
+        """
+        deadline = time.monotonic() + TIMEOUT_S / 2
+        while True:
+            leader = self.leader_of(topic, partition).address
+            try:
+                return self._run(partial(kafka_admin.describe_partition, leader, topic, partition))
+            except RetriableError:  # The leader has just changed.
+                if time.monotonic() > deadline:
+                    raise
+                time.sleep(_POLL_S)
+
+    def log_end_offsets(self, topic: str, partition: int = 0) -> dict[int, int]:
+        """Return the offset after the last record of each running replica, by member number.
+
+        Unlike the high watermark, it includes the records that are not committed yet. A paused broker raises OSError.
+        """
+        sample = f'kafka_log_log_logendoffset{{partition="{partition}",topic="{topic}"}} '
+        offsets = {}
+        for number, member in enumerate(self.members, 1):
+            if member.pid:
+                with closing(HTTPConnection(HOST, member.ports["metrics"], timeout=TIMEOUT_S)) as connection:
+                    connection.request("GET", "/metrics")
+                    lines = connection.getresponse().read().decode().splitlines()
+                for line in lines:
+                    if line.startswith(sample):
+                        offsets[number] = int(line.removeprefix(sample))
+        return offsets
 
     def leader_of(self, topic: str, partition: int = 0) -> Member:
         """Return the broker that leads a partition, waiting for an election. Raises ClusterError if there is none."""

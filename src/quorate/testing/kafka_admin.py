@@ -7,8 +7,9 @@ from contextlib import suppress
 from typing import Final
 
 from quorate.inspection.errors import NotFoundError
-from quorate.inspection.kafka import KafkaClient
+from quorate.inspection.kafka import KafkaClient, Partition
 from quorate.inspection.kafka.connections import RetriableError, check, gather
+from quorate.inspection.kafka.topics import LATEST
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.kafka.security.login import SCRAM_HASHES
 
@@ -38,6 +39,20 @@ async def _request_all(client: KafkaClient, api: Api, message: Message) -> dict[
         return dict(zip(addresses, responses, strict=True))
 
     return await client.retry(attempt)
+
+
+async def describe_partition(leader: str, topic: str, partition: int, client: KafkaClient) -> Partition:
+    """Return the view of the broker at the address ``leader``. Raises RetriableError if it does not lead."""
+    action = f"describe partition {partition} of topic {topic}"
+    rows = [{"name": topic, "partitions": [{"partition_index": partition, "timestamp": LATEST}]}]
+    response = await client.request(leader, Api.LIST_OFFSETS, {"replica_id": -1, "topics": rows})
+    (end,) = response["topics"][0]["partitions"]
+    check(end, action)
+    message = {"topics": [{"name": topic}], "allow_auto_topic_creation": False}
+    (found,) = (await client.request(leader, Api.METADATA, message))["topics"]
+    check(found, action)
+    row = next(row for row in found["partitions"] if row["partition_index"] == partition)
+    return Partition(partition, row["leader_id"], row["replica_nodes"], row["isr_nodes"], end_offset=end["offset"])
 
 
 async def await_brokers(client: KafkaClient, count: int) -> None:

@@ -235,6 +235,10 @@ def test_kafka_leader_failover(cluster: Cluster) -> None:
     producer.flush(TIMEOUT_S)
     assert failures == [None]
     assert kafka.leader_of("orders") != leader
+    running = [number for number in (1, 2, 3) if kafka[number] != leader]
+    assert kafka.log_end_offsets("orders") == dict.fromkeys(running, 1)
+    partition = kafka.partition("orders")
+    assert (sorted(partition.isr), partition.end_offset) == (running, 1)
     leader.start()
     kafka.reset()
     assert "orders" not in administrator.list_topics(timeout=TIMEOUT_S).topics
@@ -419,3 +423,14 @@ def test_examples_in_other_languages(program: str, command: list[str]) -> None:
         timeout=4 * TIMEOUT_S,
     )
     assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_debug_logs_have_the_protocol_messages_without_their_data() -> None:
+    with Cluster(registry=3, log_level="debug") as cluster:
+        url = f"http://{cluster.registry.consul.split(',')[0]}/v1"
+        httpx.put(f"{url}/kv/confidential", content="confidential", timeout=TIMEOUT_S).raise_for_status()
+        httpx.put(f"{url}/agent/service/register", json={"Name": "confidential"}, timeout=TIMEOUT_S).raise_for_status()
+        lines = [line for path in cluster.logs().values() for line in path.read_text().splitlines()]
+    sent = [line.partition(" to member ")[2] for line in lines if " DEBUG " in line]
+    assert {"Prepare", "Accept", "Notification", "PROPOSAL"} <= {line.split()[1] for line in sent}
+    assert not [line for line in sent if "confidential" in line]
