@@ -1,4 +1,5 @@
 # make up          start three nodes of each service on this machine (ARGS="--nodes 1 --port-base 2181")
+# make demo        watch the seven mechanisms work and survive faults (ARGS="paxos --lang zh")
 # make test-unit   run the unit tests
 # make test        run the unit, simulation and integration tests (ARGS="tests/unit/kafka -k isr" selects others)
 # make test-all    run every tier but soak: also test-slow, test-compat, test-faults and test-mutation
@@ -48,11 +49,14 @@ TRANSACTIONS := $(foreach tier,integration compat faults faults/chaos,tests/$(ti
 # pytest caches its rewritten assertions, even if the environment tells Python not to write bytecode.
 $(TIERS) soak coverage: export PYTHONDONTWRITEBYTECODE =
 
-.PHONY: up $(TIERS) test-all soak coverage bytecode lint docs wheel bench bench-deps clean
+.PHONY: up demo $(TIERS) test-all soak coverage bytecode lint docs wheel bench bench-deps clean
 .NOTPARALLEL:
 
 up: bytecode
 	@exec $(BIN)/quorate up $(ARGS)
+
+demo: bytecode
+	@exec $(BIN)/quorate demo $(ARGS)
 
 # Start-up time counts, so compile the sources even if the environment tells Python not to write bytecode.
 bytecode: $(VENV)/runtime.stamp

@@ -12,6 +12,8 @@ from pathlib import Path
 
 PACKAGE = Path("src/quorate")
 MODULES_MAX = 25
+COMMANDS = PACKAGE / "cli/commands"
+"""This folder has one module for each subcommand, however many there are."""
 
 RETIRED_WORDS = {
     "answer": "response",
@@ -184,7 +186,7 @@ def check_package() -> Iterator[Problem]:
             for path, line in places:
                 yield path, line, f"{package} has {len(places)} classes named {name}, expected one"
     for folder, count in modules.items():
-        if count > MODULES_MAX:
+        if count > MODULES_MAX and folder != COMMANDS:
             yield folder, 0, f"the folder has {count} modules, expected at most {MODULES_MAX}"
 
 

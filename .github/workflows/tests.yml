@@ -58,7 +58,7 @@ jobs:
         run: |
           python -m venv "$RUNNER_TEMP/installed"
           "$RUNNER_TEMP/installed/bin/pip" install --constraint requirements/test.txt '.[valkey]' \
-            kazoo kafka-python redis py-consul py-eureka-client
+            py-consul py-eureka-client
           "$RUNNER_TEMP/installed/bin/python" tests/compat/packaging/smoke.py
       # Without CI, a test that needs root is skipped instead of failed.
       - if: runner.os == 'Linux'

@@ -3,6 +3,7 @@
 import re
 from collections.abc import Sequence
 from typing import Final
+from unicodedata import east_asian_width
 
 UNPRINTABLE: Final = re.compile("[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
 """Control characters, characters that break lines or reorder text, and surrogates, which cannot be encoded."""
@@ -18,6 +19,11 @@ def printable(text: str | bytes, keep: str = "") -> str:
 def table(rows: Sequence[Sequence[str]]) -> str:
     """Format ``rows`` as aligned, printable lines that each end with a newline. The first row is the header."""
     rows = [[printable(cell) for cell in row] for row in rows]
-    widths = [max(len(row[column]) for row in rows) for column in range(len(rows[0]))]
-    lines = ["  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip() for row in rows]
-    return "\n".join(lines) + "\n"
+    widths = [max(_width(row[column]) for row in rows) for column in range(len(rows[0]))]
+    padded = [[cell + " " * (width - _width(cell)) for cell, width in zip(row, widths, strict=True)] for row in rows]
+    return "".join("  ".join(row).rstrip() + "\n" for row in padded)
+
+
+def _width(text: str) -> int:
+    """Return the columns that ``text`` takes in a terminal. A Chinese character takes two."""
+    return len(text) if text.isascii() else sum(1 + (east_asian_width(character) in "WF") for character in text)

@@ -10,6 +10,7 @@ from quorate import __version__
 from quorate.errors import UsageError
 
 _COMMANDS = {
+    "demo": "watch a consistency mechanism work, and survive a fault",
     "up": "start and supervise a local cluster of all services",
     "down": "stop the local cluster",
     "logs": "show the logs of the local cluster",

@@ -315,15 +315,15 @@ def default_source_address() -> str:
         return str(probe.getsockname()[0])
 
 
-def socket_folder_parent() -> str:
+def socket_folder_parent(room: int = 40) -> str:
     """Return the directory for temporary directories of unix sockets: the usual one, unless its path is too long.
 
-    There is room for 40 more bytes below it.
+    There is room for ``room`` more bytes below it.
     """
     import tempfile
 
     usual = tempfile.gettempdir()
-    return usual if len(os.fsencode(usual)) + 40 <= SOCKET_PATH_MAX else "/tmp"
+    return usual if len(os.fsencode(usual)) + room <= SOCKET_PATH_MAX else "/tmp"
 
 
 @contextlib.contextmanager

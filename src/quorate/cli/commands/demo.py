@@ -1,0 +1,151 @@
+"""``quorate demo NAME``: shows a consistency mechanism with real processes, and checks the result.
+
+Each demo runs in its own process group and temporary directory. This process only waits, and then removes both. So
+Ctrl-C cannot interrupt a client or the clean-up halfway.
+"""
+
+import argparse
+import io
+import json
+import os
+import secrets
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from contextlib import suppress
+from importlib import import_module
+from pathlib import Path
+from typing import Final
+
+import quorate
+from quorate.cluster.data_dir import wait_until_unlocked
+from quorate.common.text_table import table
+from quorate.demos import MECHANISMS, TABLE_MARKER, Mechanism
+from quorate.demos.narration import BOLD, DIM, LANGUAGES, TIMEOUT_S, styled, translate
+from quorate.errors import UsageError
+from quorate.runtime.disk.secret_files import hide_arguments
+from quorate.runtime.process import pdeathsig, syscalls
+
+_ALL: Final = "all"
+_TWO_PHASE: Final = "2pc"
+_SOCKET_ROOM: Final = 64
+"""The bytes for a demo's directory, and for the socket paths of the clusters in it."""
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "name",
+        metavar="NAME",
+        nargs="?",
+        default=_ALL,
+        choices=(*MECHANISMS, _ALL),
+        help=f"one of {', '.join(MECHANISMS)}, or {_ALL} (the default)",
+    )
+    parser.add_argument("--lang", choices=LANGUAGES, help="the language of the output (default: that of the locale)")
+    parser.add_argument(
+        "--postgres",
+        metavar="ADDRESS",
+        default="",
+        help=f"a PostgreSQL database that takes part in {_TWO_PHASE}, as a URL or a connection string; the demo "
+        "creates one table there, and drops it",
+    )
+
+
+def run(arguments: argparse.Namespace) -> int:
+    """Return 0 if every check held, 1 if one did not, or 128 plus the number of the signal that ended the run."""
+    if arguments.postgres and arguments.name not in (_TWO_PHASE, _ALL):
+        raise UsageError(f"--postgres has no effect on the demo {arguments.name}, expected {_TWO_PHASE} or {_ALL}")
+    hide_arguments([arguments.postgres] if arguments.postgres else [])
+    language = arguments.lang or _locale_language()
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(errors="replace")
+    runner = _Runner(language)
+    rows = [[translate(language, heading) for heading in ("Demo", "Time", "Check", "Result")]]
+    status = 0
+    for name in MECHANISMS if arguments.name == _ALL else [arguments.name]:
+        mechanism, began = MECHANISMS[name], time.monotonic()
+        _print(styled(f"━━ {translate(language, mechanism.title)} ━━", BOLD))
+        passed, result = runner.run(mechanism, arguments.postgres if name == _TWO_PHASE else "")
+        if runner.signal:
+            return 128 + runner.signal
+        files = {"demo": _path(f"demos.{mechanism.demo}"), "source": _path(mechanism.source)}
+        _print("", styled(translate(language, "Read the demo in {demo}, and the mechanism in {source}", **files), DIM))
+        verdict = translate(language, "passed" if passed else "FAILED")
+        rows.append([name, f"{time.monotonic() - began:.0f} s", verdict, result])
+        status |= not passed
+        if arguments.name == _ALL:
+            _print("")
+    if arguments.name == _ALL:
+        sys.stdout.write(table(rows))
+    return status
+
+
+def _locale_language() -> str:
+    """Return the language that the variables of gettext select. The locale need not be installed."""
+    names = (os.environ.get(variable) for variable in ("LANGUAGE", "LC_ALL", "LC_MESSAGES", "LANG"))
+    return "zh" if next(filter(None, names), "").startswith("zh") else "en"
+
+
+def _path(module: str) -> Path:
+    """Return the file of one of Quorate's modules, relative to the working directory if it is below that."""
+    path = Path(quorate.__file__).parent.joinpath(*module.split(".")).with_suffix(".py")
+    return path.relative_to(Path.cwd()) if path.is_relative_to(Path.cwd()) else path
+
+
+def _print(*lines: str) -> None:
+    sys.stdout.writelines(f"{line}\n" for line in lines)
+    sys.stdout.flush()
+
+
+class _Runner:
+    """Runs demos until a signal arrives. ``signal`` is then its number."""
+
+    def __init__(self, language: str) -> None:
+        self.signal = 0
+        self._language = language
+        self._group = 0
+        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+            if signal.getsignal(number) != signal.SIG_IGN:
+                signal.signal(number, self._interrupt)
+
+    def _interrupt(self, number: int, frame: object) -> None:
+        self.signal = number
+        self._kill()
+
+    def _kill(self) -> None:
+        """Kill the demo, its helpers and its supervisors. The members of a cluster die with their supervisor."""
+        if self._group:
+            with suppress(ProcessLookupError, PermissionError):  # macOS refuses if there are only zombies
+                os.killpg(self._group, signal.SIGKILL)
+
+    def run(self, mechanism: Mechanism, postgres: str) -> tuple[bool, str]:
+        """Run one demo, remove all that it has created, and return whether it passed, and its result."""
+        module, run_id = f"quorate.demos.{mechanism.demo}", secrets.token_hex(4)
+        parent = syscalls.socket_folder_parent(_SOCKET_ROOM)
+        with tempfile.TemporaryDirectory(prefix="quorate-demo-", dir=parent) as name:
+            folder = Path(name)
+            settings = {"module": module, "language": self._language, "id": run_id, "postgres": postgres}
+            (folder / "demo.json").write_text(json.dumps(settings), encoding="utf-8")
+            process = subprocess.Popen(
+                [sys.executable, "-P", "-m", "quorate.demos", name],
+                stdin=subprocess.DEVNULL,
+                env={**os.environ, "TMPDIR": name, "PYTHONIOENCODING": f"{sys.stdout.encoding}:replace"},
+                process_group=0,
+                preexec_fn=pdeathsig.die_with_parent(),
+            )
+            self._group = process.pid
+            if self.signal:
+                self._kill()
+            status = process.wait()
+            self._kill()
+            self._group = 0
+            for data_dir in folder.glob("*/"):
+                with suppress(FileNotFoundError, NotADirectoryError):
+                    wait_until_unlocked(str(data_dir), TIMEOUT_S)
+            result = folder / "result.txt"
+            text = result.read_text(encoding="utf-8") if result.exists() else f"exit status {status}"
+            if (folder / TABLE_MARKER).exists():
+                import_module("quorate.demos.postgres_ledger").drop(postgres, run_id)
+        return status == 0, text

@@ -1,0 +1,32 @@
+"""The demos of ``quorate demo``: one module for each consistency mechanism.
+
+A demo shows what goes wrong without the mechanism, the mechanism at work, and a fault. It starts real processes with
+``quorate.testing``, uses ordinary clients, and checks every claim that it prints.
+
+Each module has a function ``run(demo)``. ``narration`` prints for it, and ``zh.toml`` has the Chinese texts.
+"""
+
+from typing import Final, NamedTuple
+
+TABLE_MARKER: Final = "postgres"
+"""A file in the run's temporary directory. If it exists, the run may have created a table in the user's database."""
+
+
+class Mechanism(NamedTuple):
+    """A mechanism's name, the module of its demo in this package, and the module that implements it."""
+
+    title: str
+    demo: str
+    source: str
+
+
+MECHANISMS: Final = {
+    "2pc": Mechanism("Two-phase commit", "two_phase_commit", "transactions.protocol.commit"),
+    "optimistic": Mechanism("Optimistic locking", "optimistic_locking", "optimistic.retry"),
+    "paxos": Mechanism("Multi-Paxos", "paxos", "consensus.paxos.peer"),
+    "zab": Mechanism("Zab", "zab", "consensus.zab.leader"),
+    "kafka": Mechanism("Kafka's replication", "kafka_replication", "kafka.replication.isr"),
+    "sentinel": Mechanism("Redis Sentinel", "redis_sentinel", "sentinel.monitor.state_machine"),
+    "registry": Mechanism("Service registry", "service_registry", "registry.curator"),
+}
+"""The mechanisms by the name that ``quorate demo`` takes."""

@@ -1,0 +1,45 @@
+"""The process in which ``quorate demo`` runs one demo.
+
+Its argument is a directory with the file ``demo.json``. It adds ``result.txt``, and exits with 0 if all checks held.
+"""
+
+import json
+import logging
+import os
+import sys
+import traceback
+from importlib import import_module
+from pathlib import Path
+
+from quorate.demos.narration import RED, Demo, styled, translate
+from quorate.errors import QuorateError
+
+
+def main(folder: Path) -> int:
+    """Run the demo, and return the exit status."""
+    settings = json.loads((folder / "demo.json").read_text(encoding="utf-8"))
+    module = import_module(settings.pop("module"))
+    demo = Demo(**settings)
+    # The clients would log every connection that a fault breaks.
+    logging.disable()
+    try:
+        module.run(demo)
+        status, result = 0, demo.result
+    except BrokenPipeError:
+        raise
+    except Exception as error:
+        if not isinstance(error, QuorateError):
+            traceback.print_exc()
+        status, result = 1, " ".join(str(error).split()) or type(error).__name__
+        sys.stdout.write(f"   {styled(translate(demo.language, 'FAILED: {reason}', reason=result), RED)}\n")
+    (folder / "result.txt").write_text(result, encoding="utf-8")
+    sys.stdout.flush()
+    return status
+
+
+if __name__ == "__main__":
+    # After a failure, the threads of clients may still be retrying. The parent ends all processes that are left.
+    try:
+        os._exit(main(Path(sys.argv[1])))
+    except BrokenPipeError:
+        os._exit(1)

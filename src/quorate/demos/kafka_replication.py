@@ -1,0 +1,125 @@
+"""Kafka's replication: a record is committed when all in-sync replicas (the ISR) have it.
+
+The high watermark is the offset up to which they all do. Consumers read only up to there.
+"""
+
+from typing import Any
+
+from kafka import KafkaProducer
+
+from quorate.demos.narration import TIMEOUT_S, Demo
+from quorate.testing import Cluster, KafkaService
+
+BATCH = 100
+
+
+class Topic:
+    """A topic with one partition, and its producer."""
+
+    def __init__(self, demo: Demo, kafka: KafkaService, name: str, acks: int | str) -> None:
+        self.demo, self.kafka, self.name, self.acks = demo, kafka, name, acks
+        settings = {"acks": acks, "enable_idempotence": acks == "all", "linger_ms": 50}
+        self.producer = KafkaProducer(**kafka.kafka_python_config(), **settings)
+        self.futures: list[Any] = []
+        kafka.create_topic(name, partitions=1, config={"min.insync.replicas": 2})
+
+    def send(self) -> None:
+        """Send a batch of numbered records, and return when they begin to reach the leader."""
+        before = len(self.futures)
+        for _ in range(BATCH):
+            self.futures.append(self.producer.send(self.name, b"%d" % len(self.futures)))
+        self.demo.wait_for(lambda: max(self.kafka.log_end_offsets(self.name).values()) > before, "the leader")
+
+    def flush(self) -> None:
+        """Wait until all records are acknowledged."""
+        for future in self.futures:
+            future.get(TIMEOUT_S)
+
+    def await_replicas(self) -> None:
+        def in_sync() -> bool:
+            partition, ends = self.kafka.partition(self.name), self.kafka.log_end_offsets(self.name)
+            return len(partition.isr) == 3 and list(ends.values()) == [partition.end_offset] * 3
+
+        self.demo.wait_for(in_sync, "the replicas")
+
+    def show(self) -> None:
+        acknowledged = sum(future.succeeded() for future in self.futures)
+        partition, ends = self.kafka.partition(self.name), self.kafka.log_end_offsets(self.name)
+        self.demo.event(
+            self.name,
+            "log ends {ends}  ISR {isr:5}  high watermark {watermark}  acknowledged {acknowledged}",
+            ends=" ".join(f"{ends.get(number, '-'):>3}" for number in (1, 2, 3)),
+            isr=",".join(map(str, sorted(partition.isr))),
+            watermark=partition.end_offset,
+            acknowledged=acknowledged,
+        )
+
+    def close(self) -> dict[str, int]:
+        """Close the producer, and count the records."""
+        self.producer.close()
+        values = [record.value for record in self.kafka.records(self.name)]
+        acknowledged = sum(future.succeeded() for future in self.futures)
+        return {"count": acknowledged, "present": len(set(values)), "duplicates": len(values) - len(set(values))}
+
+
+def lose_the_leader(demo: Demo, kafka: KafkaService, topic: Topic) -> None:
+    """Send a batch to a leader that its followers cannot reach, and then kill that leader."""
+    leader = kafka.leader_of(topic.name)
+    demo.fault(leader, "the leader is cut off from its followers")
+    kafka.cut(leader)
+    topic.send()
+    if topic.acks == 1:
+        topic.flush()
+    topic.show()
+    demo.fault(leader, "the leader is killed with SIGKILL")
+    leader.kill()
+    demo.event(kafka.leader_of(topic.name), "is the new leader, elected from the ISR")
+    topic.flush()  # The producer sends the records that are not acknowledged to the new leader.
+    topic.show()
+    kafka.heal()
+    leader.start()
+    topic.await_replicas()
+    demo.event(leader, "has restarted, and made its log equal to the new leader's")
+    topic.show()
+
+
+def run(demo: Demo) -> None:
+    with Cluster(kafka=3) as cluster:
+        kafka = cluster.kafka
+
+        demo.part("Without it: acks=1 does not wait for the followers")
+        demo.say("The brokers 1, 2 and 3 each have a replica. A producer sends {count} records at a time.", count=BATCH)
+        topic = Topic(demo, kafka, "clicks", acks=1)
+        topic.send()
+        topic.flush()
+        topic.await_replicas()
+        topic.show()
+        lose_the_leader(demo, kafka, topic)
+        found = topic.close()
+        demo.anomaly(found["present"] < found["count"], "{count} acknowledged, but only {present} present", **found)
+
+        demo.part("The mechanism: acks=all waits until the high watermark has passed the record")
+        demo.say("The high watermark is the lowest log end among the in-sync replicas (the ISR).")
+        topic = Topic(demo, kafka, "orders", acks="all")
+        topic.send()
+        topic.flush()
+        topic.show()
+        demo.say("A follower that stops fetching holds it back, until that follower leaves the ISR.")
+        follower = next(broker for broker in kafka.followers if broker != kafka.leader_of("orders"))
+        demo.fault(follower, "is cut off from the other members")
+        kafka.cut(follower)
+        topic.send()
+        topic.show()
+        topic.flush()
+        topic.show()
+        kafka.heal()
+        topic.await_replicas()
+        demo.event(follower, "is connected again, has caught up, and rejoins the ISR")
+        topic.show()
+
+        demo.part("A fault: the failover of part 1, now with acks=all")
+        demo.say("The leader acknowledges nothing alone, so the producer sends the records again.")
+        lose_the_leader(demo, kafka, topic)
+        found = topic.close()
+        intact = found["present"] == found["count"] and not found["duplicates"]
+        demo.check(intact, "{count} acknowledged, {present} present, {duplicates} duplicates", **found)

@@ -1,0 +1,92 @@
+"""Multi-Paxos: a value that a majority has accepted is chosen, and every later leader keeps it."""
+
+from quorate.demos.narration import TIMEOUT_S, Demo
+from quorate.kv.client import DeadlineExceededError
+from quorate.kv.client.sync import Client
+from quorate.testing import Cluster, Kv
+
+# These lines are in the members' debug logs. A ballot is the round and the member that proposes it.
+ELECTION = {
+    r"member (?P<to>\d): Prepare .*ballot=(?P<ballot>\S+)": "Prepare   ballot {ballot}: will you follow me?",
+    r"member (?P<to>\d): Promise .*ballot=(?P<ballot>\S+).* last=(?P<last>\d+)": (
+        "Promise   ballot {ballot}: no lower one from now on; my log ends at {last}"
+    ),
+    r"leading, ballot (?P<ballot>\S+)": "has a majority, and leads in ballot {ballot}",
+    r"no leader": "has no leader",
+}
+REPLICATION = {
+    r"member (?P<to>\d): Accept ballot=(?P<ballot>\S+) .*entries=[1-9].* first=(?P<first>\d+)": (
+        "Accept    ballot {ballot}, entry {first}"
+    ),
+    r"member (?P<to>\d): Accepted ballot=(?P<ballot>\S+) last=(?P<last>\d+)": (
+        "Accepted  ballot {ballot}, entry {last} is on my disk"
+    ),
+}
+REPAIR = {
+    r"member (?P<to>\d): AcceptSync ballot=(?P<ballot>\S+) .*first=(?P<first>\d+)": (
+        "AcceptSync ballot {ballot}: replace your log from entry {first} on"
+    ),
+    r"member (?P<to>\d): Nack ballot=(?P<ballot>\S+) promised=(?P<promised>\S+)": (
+        "Nack      ballot {ballot}: I have promised {promised}"
+    ),
+}
+WRITES = 100
+
+
+def run(demo: Demo) -> None:
+    demo.part("Without it: two servers, and each decides alone")
+    demo.say("Alice and Bob book seat 7, at different servers. Each server checks that it is free.")
+    with Cluster(kv=1) as first, Cluster(kv=1) as second:
+        owners = set()
+        for name, server, cluster in (("alice", "server-1", first), ("bob", "server-2", second)):
+            with Client(cluster.kv.hosts, timeout=TIMEOUT_S) as kv:
+                kv.put("seat/7", name.encode(), version=0)  # only if the key does not exist
+                demo.event(server, "confirms seat 7 for {name}", name=name)
+                owners |= {item.value for item in kv.list("seat/")}
+    demo.anomaly(len(owners) > 1, "The seat has {count} owners", count=len(owners))
+
+    demo.part("The mechanism: a majority elects a leader, and a majority accepts each value")
+    demo.say("Three members start. Phase 1 is needed only once for each leader.")
+    members = Kv(3, config={"kv.election_timeout_ms": 2000})  # slow enough to watch
+    with Cluster(kv=members, log_level="debug") as cluster, Client(cluster.kv.hosts, timeout=TIMEOUT_S) as kv:
+        store, chosen = cluster.kv, {}
+
+        def book(client: Client, key: str, name: bytes, timeout: float = TIMEOUT_S) -> None:
+            client.put(key, name, version=0, timeout=timeout)
+            chosen[key] = name
+
+        with demo.following(store, ELECTION, until=["Prepare", "Promise"], history=True):
+            book(kv, "seat/0", b"driver")
+        demo.say("Phase 2 runs for each write. Two of three members are enough.")
+        with demo.following(store, REPLICATION, until=["Accept ", "Accepted"]):
+            book(kv, "seat/7", b"alice")
+            demo.event("client", "the write of {key} is chosen, and acknowledged", key="seat/7")
+        for number in range(WRITES):
+            book(kv, f"ticket/{number}", b"sold")
+        demo.event("client", "{count} more writes are acknowledged", count=WRITES)
+
+        demo.part("A fault: the leader is cut off from the other members")
+        demo.say("The old leader still gets a write for seat 8, but it is now a minority.")
+        old = store.leader
+        with demo.following(store, ELECTION | REPLICATION | REPAIR, until=["Promise", "leading"]):
+            demo.fault(old, "is cut off from the other members")
+            store.cut(old)
+            try:
+                book(kv, "seat/8", b"alice", timeout=0.5)
+            except DeadlineExceededError:
+                demo.event("client", "the write of {key} has no majority, and times out", key="seat/8")
+            new = store.leader
+        demo.say("The majority goes on, and gives seat 8 to Bob. Then the network is repaired.")
+        with Client(new.address, timeout=TIMEOUT_S) as majority:
+            book(majority, "seat/8", b"bob")
+            demo.event("client", "the write of {key} is chosen, and acknowledged", key="seat/8")
+        with demo.following(store, REPAIR, until=["AcceptSync"]):
+            store.heal()
+            copies = []
+            for member in store:
+                with Client(member.address, timeout=TIMEOUT_S) as one:  # Any member serves reads from its own copy.
+                    copies.append({item.key: item.value for item in one.list()})
+        demo.event(old, "now has {name} for seat 8", name=copies[store.members.index(old)]["seat/8"].decode())
+        present = sum(all(copy.get(key) == value for copy in copies) for key, value in chosen.items())
+        text = "{count} acknowledged, {present} present on all three members"
+        demo.check(copies == [chosen] * 3, text, count=len(chosen), present=present)

@@ -1,0 +1,107 @@
+"""Redis Sentinel: the sentinels agree that the master is down, elect one of them, and that one promotes a replica.
+
+Redis replicates asynchronously, so a failover keeps only the writes that had reached the replica. ``WAIT`` tells a
+client which these are.
+"""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from redis import Redis, Sentinel
+
+from quorate.demos.narration import TIMEOUT_S, Demo
+from quorate.testing import Cluster, SentinelService
+
+# These are the events of Redis Sentinel, from the sentinels' logs.
+FAILOVER = {
+    r"\+sdown master \w+ (?P<name>\S+)": "+sdown: {name} does not answer me (subjectively down)",
+    r"\+odown master \w+ (?P<name>\S+) #quorum (?P<count>\d)": "+odown: {count} of us agree (objectively down)",
+    r"\+try-failover": "+try-failover: asks the others for their votes",
+    r"\+vote-for-leader (?P<name>\S+) (?P<epoch>\d+)": "+vote-for-leader: {name}, in epoch {epoch}",
+    r"\+elected-leader": "+elected-leader: has a majority, and runs the failover",
+    r"\+promoted-slave slave \S+ (?P<name>\S+)": "+promoted-slave: {name} is now the master",
+    r"\+slave-reconf-done slave \S+ (?P<name>\S+)": "+slave-reconf-done: {name} follows the new master",
+    r"\+switch-master \w+ \S+ (?P<name>\S+)": "+switch-master: sends clients to {name}",
+}
+BATCH = 100
+
+
+@contextmanager
+def deployment() -> Iterator[tuple[SentinelService, Redis]]:
+    """Start three sentinels, a master and two replicas. The client asks the sentinels for the master's address."""
+    with Cluster(sentinel=3) as cluster:
+        sentinels = cluster.sentinel
+        with Sentinel(**sentinels.redis_py_config(), socket_timeout=2 * TIMEOUT_S).master_for(
+            sentinels.master_name
+        ) as client:  # type: ignore[no-untyped-call]
+            yield sentinels, client
+
+
+def write(client: Redis, first: int) -> None:
+    for number in range(first, first + BATCH):
+        client.sadd("orders", number)
+
+
+def confirm(demo: Demo, client: Redis, replicas: int, timeout_s: float) -> bool:
+    """Return whether the writes of the client's connection reach this many replicas in time."""
+    reached = client.wait(replicas, int(timeout_s * 1000))
+    demo.event("client", "WAIT: {reached} of {replicas} replicas have the writes", reached=reached, replicas=replicas)
+    return reached == replicas
+
+
+def break_replication(demo: Demo, sentinels: SentinelService, client: Redis) -> None:
+    """Disconnect the replicas from the master, and keep them from connecting again."""
+    demo.fault(sentinels.master, "the master loses its links to the replicas")
+    client.execute_command("ACL SETUSER default -psync -sync")  # type: ignore[no-untyped-call]
+    client.client_kill_filter(_type="replica")
+
+
+def run(demo: Demo) -> None:
+    demo.part("Without waiting for the replicas: a failover loses the newest writes")
+    demo.say("The master acknowledges each write at once, and sends it to its two replicas later.")
+    with deployment() as (sentinels, client):
+        write(client, 0)
+        client.wait(2, int(TIMEOUT_S * 1000))  # These writes are old enough to be on the replicas.
+        demo.event("client", "{count} writes are acknowledged", count=BATCH)
+        break_replication(demo, sentinels, client)
+        write(client, BATCH)
+        demo.event("client", "{count} more writes are acknowledged", count=BATCH)
+        master = sentinels.master
+        demo.fault(master, "the master is killed with SIGKILL")
+        master.kill()
+        demo.event(sentinels.master, "is the new master")
+        found = {"count": 2 * BATCH, "present": client.scard("orders")}
+    demo.anomaly(found["present"] != found["count"], "{count} acknowledged, but only {present} present", **found)
+
+    demo.part("The mechanism: sentinels watch the master, and the client waits for the replicas")
+    demo.say("The client counts a write as done only when WAIT reports it on both replicas.")
+    with deployment() as (sentinels, client):
+        names = {server.address.replace(":", " "): server.name for server in sentinels.redis}
+        for member, (host, port) in zip(sentinels, sentinels.hosts, strict=True):
+            with Redis(host, port, decode_responses=True) as sentinel:
+                names[sentinel.execute_command("SENTINEL MYID")] = member.name  # type: ignore[no-untyped-call]
+                view = sentinel.info("sentinel")["master0"]
+            known = {"master": names[view["address"].replace(":", " ")], "replicas": view["slaves"]}
+            demo.event(member, "watches the master {master} and {replicas} replicas", **known)
+        write(client, 0)
+        confirmed = BATCH * confirm(demo, client, 2, TIMEOUT_S)
+
+        demo.part("A fault: the failover of part 1, now with WAIT")
+        demo.say("The client now notices that its writes are unsafe, and repeats them after the failover.")
+        break_replication(demo, sentinels, client)
+        write(client, BATCH)
+        confirmed += BATCH * confirm(demo, client, 2, 0.2)
+        master = sentinels.master
+        sentinels.delay(5)  # The logs have milliseconds. This keeps a request and its reply apart.
+        with demo.following(
+            sentinels, FAILOVER, until=["+odown", "+elected-leader", "+slave-reconf-done"], names=names
+        ):
+            demo.fault(master, "the master is killed with SIGKILL")
+            master.kill()
+            demo.event(sentinels.master, "is the new master")
+        write(client, confirmed)
+        demo.event("client", "repeats the {count} writes that were not confirmed", count=BATCH)
+        confirmed += BATCH * confirm(demo, client, 1, TIMEOUT_S)
+        present = client.scard("orders")
+    text = "{count} confirmed by WAIT, {present} present on the new master"
+    demo.check(present == confirmed == 2 * BATCH, text, count=confirmed, present=present)

@@ -1,0 +1,139 @@
+"""A service registry: each instance keeps an ephemeral znode, and a watcher hears when the list changes.
+
+The znodes are in Curator's format, so the registry also shows them through the APIs of Consul and Eureka.
+"""
+
+import json
+import logging
+import multiprocessing
+import socket
+import threading
+from http.client import HTTPConnection
+from multiprocessing.process import BaseProcess
+from typing import Any
+
+from kazoo.client import KazooClient
+from kazoo.retry import KazooRetry
+
+from quorate.demos.narration import TIMEOUT_S, Demo
+from quorate.testing import Cluster, Member
+
+PATH = "/services/web"
+SESSION_S = 4
+CALLS = 30
+
+
+def connect(hosts: str, session_s: float) -> KazooClient:
+    retry = KazooRetry(max_tries=-1, max_delay=0.2, deadline=TIMEOUT_S)
+    zk = KazooClient(hosts, timeout=session_s, connection_retry=retry, command_retry=retry)
+    zk.start(TIMEOUT_S)
+    return zk
+
+
+def instance(hosts: str, name: str) -> None:
+    """Listen on a port and stay registered, until this process is killed or its parent ends."""
+    logging.disable()  # kazoo would log every lost connection.
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        host, port = listener.getsockname()
+        record = json.dumps({"name": "web", "id": name, "address": host, "port": port}).encode()
+        zk, connected, parent = connect(hosts, SESSION_S), threading.Event(), multiprocessing.parent_process()
+        zk.add_listener(lambda state: connected.set() if state == "CONNECTED" else None)
+        connected.set()
+        while parent and parent.is_alive():
+            # The znode ends with the session. An instance that has outlived its session must register again.
+            if connected.wait(1):
+                connected.clear()
+                zk.retry(lambda: zk.exists(f"{PATH}/{name}") or zk.create(f"{PATH}/{name}", record, ephemeral=True))
+
+
+def failed_calls(ports: list[int]) -> int:
+    """Connect to the instances in turn, and return the number of failures."""
+    failures = 0
+    for call in range(CALLS):
+        with socket.socket() as connection:
+            failures += connection.connect_ex(("127.0.0.1", ports[call % len(ports)])) != 0
+    return failures
+
+
+def get(member: Member, path: str) -> Any:
+    """Return the JSON of one of the registry's HTTP APIs, or None if the request fails."""
+    connection = HTTPConnection("127.0.0.1", member.ports["http"], timeout=TIMEOUT_S)
+    connection.request("GET", path, headers={"Accept": "application/json", "Connection": "close"})
+    with connection.getresponse() as response:
+        return json.load(response) if response.status == 200 else None
+
+
+def run(demo: Demo) -> None:
+    with Cluster(registry=3) as cluster:
+        ensemble, registry = cluster.zookeeper, cluster.registry
+        zk = connect(ensemble.hosts, 30)
+        zk.ensure_path(PATH)
+        spawn = multiprocessing.get_context("spawn")
+        running: dict[str, BaseProcess] = {}
+
+        def start(*names: str) -> None:
+            for name in names:
+                running[name] = spawn.Process(target=instance, args=(ensemble.hosts, name), daemon=True)
+                running[name].start()
+
+        def kill(name: str) -> None:
+            demo.fault(name, "process {pid} is killed with SIGKILL", pid=running[name].pid)
+            running[name].kill()
+            running.pop(name).join()
+
+        def ports(names: list[str]) -> list[int]:
+            return [json.loads(zk.retry(zk.get, f"{PATH}/{name}")[0])["port"] for name in names]
+
+        demo.part("Without it: a list of addresses that is never updated")
+        demo.say("A caller learns the addresses of two instances once, and calls them in turn.")
+        start("web-1", "web-2")
+        demo.wait_for(lambda: len(zk.get_children(PATH)) == 2, "the instances")
+        fixed = ports(["web-1", "web-2"])
+        kill("web-1")
+        failed = failed_calls(fixed)
+        demo.anomaly(failed > 0, "{failed} of {calls} calls fail", failed=failed, calls=CALLS)
+
+        demo.part("The mechanism: ephemeral znodes, and a watch on their parent")
+        demo.say("An instance stays listed until its session has been silent for {seconds} s.", seconds=SESSION_S)
+        watched: list[str] = []
+
+        def changed(names: list[str]) -> None:
+            if sorted(names) != watched:
+                demo.event("watcher", "the instances are {names}", names=", ".join(sorted(names)))
+                watched[:] = sorted(names)
+
+        def await_watcher() -> None:
+            demo.wait_for(lambda: watched == sorted(running), "the watcher")
+
+        zk.ChildrenWatch(PATH, changed)
+        await_watcher()
+        demo.say("Two new instances start, and register themselves.")
+        start("web-3", "web-4")
+        await_watcher()
+
+        demo.part("A fault: an instance dies, and then ZooKeeper's leader")
+        kill("web-2")
+        await_watcher()
+        failed = failed_calls(ports(watched))
+        demo.check(failed == 0, "{failed} of {calls} calls fail", failed=failed, calls=CALLS)
+        demo.say("Sessions and znodes are replicated, so they outlive a server. Another instance starts.")
+        leader = ensemble.leader
+        demo.fault(leader, "the leader is killed with SIGKILL")
+        leader.kill()
+        demo.event(ensemble.leader, "is the new leader")
+        start("web-5")
+        await_watcher()
+
+        def consul() -> list[str]:
+            return sorted(each["Service"]["ID"] for each in get(registry[1], "/v1/health/service/web?passing") or ())
+
+        def eureka() -> list[str]:
+            found = get(registry[2], "/eureka/apps/WEB")
+            return sorted(each["instanceId"] for each in found["application"]["instance"]) if found else []
+
+        for name, listing in (("consul-api", consul), ("eureka-api", eureka)):
+            demo.wait_for(lambda: listing() == watched, "the registry")  # noqa: B023
+            demo.event(name, "the instances are {names}", names=", ".join(listing()))
+        text = "{count} instances run, and ZooKeeper, Consul and Eureka list exactly these"
+        demo.check(watched == consul() == eureka() == sorted(running), text, count=len(running))
+        zk.stop()

@@ -1,0 +1,168 @@
+"""Two-phase commit: a transfer between two banks happens at both or at neither, even if its coordinator dies.
+
+Each bank is a separate key-value store. A third store, with three members, holds the coordinators' decisions.
+"""
+
+import multiprocessing
+import os
+import signal
+from collections.abc import Callable, Generator
+from dataclasses import dataclass
+from typing import Any
+
+from quorate.demos.narration import TIMEOUT_S, Demo
+from quorate.kv.client.sync import Client
+from quorate.testing import Cluster
+from quorate.transactions import AbortedError, Branch, Kv, Participant, Postgres, VotedNoError
+from quorate.transactions.sync import Coordinator
+
+
+class Narrated(Participant):
+    """Makes a participant print its votes and its outcomes."""
+
+    demo: Demo
+
+    def prepare(self, branch: Branch) -> Generator[Any, Any, Any]:
+        try:
+            vote = yield from super().prepare(branch)  # type: ignore[safe-super]
+        except VotedNoError as error:
+            self.demo.event(self.name, "PREPARE: votes no ({reason})", reason=error)
+            raise
+        self.demo.event(self.name, "PREPARE: stores the change, keeps its locks, and votes yes")
+        return vote
+
+    def commit(self, branch: Branch) -> Generator[Any, Any, None]:
+        yield from super().commit(branch)  # type: ignore[safe-super]
+        self.demo.event(self.name, "COMMIT: applies the change")
+
+    def rollback(self, branch: Branch) -> Generator[Any, Any, None]:
+        yield from super().rollback(branch)  # type: ignore[safe-super]
+        self.demo.event(self.name, "ROLLBACK: discards the change")
+
+
+class Bank(Narrated, Kv):
+    """A bank with one account."""
+
+
+class Ledger(Narrated, Postgres):
+    """The optional third participant."""
+
+
+@dataclass
+class Program:
+    """The application, with the addresses of the three stores."""
+
+    demo: Demo
+    bank_a: str
+    bank_b: str
+    decisions: str
+
+    def coordinator(self, crash: str = "") -> Coordinator:
+        """Return a coordinator that dies "before" or "after" it writes a decision, if ``crash`` says so."""
+        seen: set[tuple[str, str]] = set()
+
+        def watch(when: str, step: str) -> None:
+            if (when, step) == ("after", "log: decide") and (when, step) not in seen:
+                self.demo.event("coordinator", "has written the decision to the replicated log")
+            seen.add((when, step))
+            if (crash, "log: decide") in seen:
+                self.die("coordinator")
+
+        participants: list[Narrated] = [Bank("bank-a", self.bank_a), Bank("bank-b", self.bank_b)]
+        if self.demo.postgres:
+            participants.append(Ledger("postgres", self.demo.postgres))
+        for participant in participants:
+            participant.demo = self.demo
+        return Coordinator(self.decisions, participants, space=f"demo-{self.demo.id}", sweep_every=None, watch=watch)
+
+    def transfer(self, crash: str = "", timeout: float = TIMEOUT_S, meanwhile: Callable[[], object] = object) -> None:
+        """Move 30 from Alice to Bob, in one transaction."""
+        with self.coordinator(crash) as coordinator, coordinator.transaction(timeout) as tx:
+            bank_a, bank_b = tx.enlist("bank-a"), tx.enlist("bank-b")
+            bank_a.put("alice", b"%d" % (int(bank_a.get("alice")) - 30))
+            bank_b.put("bob", b"%d" % (int(bank_b.get("bob")) + 30))
+            if self.demo.postgres:
+                tx.enlist("postgres").execute(f"insert into quorate_demo_{self.demo.id} values (30)")
+            meanwhile()
+
+    def transfer_in_two_writes(self) -> None:
+        with Client(self.bank_a, timeout=TIMEOUT_S) as bank_a:
+            balance = int(bank_a.list()[0].value) - 30
+            bank_a.put("alice", b"%d" % balance)
+        self.demo.event("bank-a", "Alice now has {balance}", balance=balance)
+        self.die("program")
+
+    def die(self, name: str) -> None:
+        self.demo.fault(name, "process {pid} is killed with SIGKILL", pid=os.getpid())
+        os.kill(os.getpid(), signal.SIGKILL)
+
+    def recover(self) -> None:
+        """Finish the transactions of other coordinators. Normally, each coordinator does this in the background."""
+        with self.coordinator() as coordinator:
+            self.demo.event("coordinator", "process {pid} looks for prepared transactions", pid=os.getpid())
+            self.demo.wait_for(lambda: not coordinator.sweep().in_doubt, "recovery")
+
+
+def in_new_process(function: Callable[..., None], *arguments: object) -> None:
+    process = multiprocessing.get_context("spawn").Process(target=function, args=arguments)
+    process.start()
+    process.join()
+
+
+def run(demo: Demo) -> None:
+    if demo.postgres:
+        from quorate.demos import postgres_ledger
+
+        postgres_ledger.create(demo.postgres, demo.id)
+    with (
+        Cluster(kv=1) as a,
+        Cluster(kv=1) as b,
+        Cluster(kv=3) as log,
+        Client(a.kv.hosts, timeout=TIMEOUT_S) as bank_a,
+        Client(b.kv.hosts, timeout=TIMEOUT_S) as bank_b,
+    ):
+        program = Program(demo, a.kv.hosts, b.kv.hosts, log.kv.hosts)
+
+        def balances() -> dict[str, int]:
+            alice, bob = (int(item.value) for item in (*bank_a.list(), *bank_b.list()))
+            return {"alice": alice, "bob": bob, "total": alice + bob}
+
+        def check(transfers: int, text: str) -> None:
+            found = balances()
+            if demo.postgres:
+                rows = postgres_ledger.count(demo.postgres, demo.id)
+                demo.check(rows == transfers, "Rows in PostgreSQL: {rows}", rows=rows)
+            demo.check((found["alice"], found["bob"]) == (100 - 30 * transfers, 100 + 30 * transfers), text, **found)
+
+        demo.part("Without it: two separate writes")
+        demo.say("Alice has 100 at bank-a, and Bob has 100 at bank-b. A program moves 30 to Bob.")
+        bank_a.put("alice", b"100")
+        bank_b.put("bob", b"100")
+        in_new_process(program.transfer_in_two_writes)
+        found = balances()
+        demo.anomaly(found["total"] < 200, "Money is lost: Alice {alice} + Bob {bob} = {total}", **found)
+        bank_a.put("alice", b"100")
+
+        demo.part("The mechanism: first all participants vote, and then all follow one decision")
+        demo.say("Both have 100 again. The same transfer is now one transaction.")
+        program.transfer()
+        check(1, "Committed at both banks: Alice {alice} + Bob {bob} = {total}")
+        demo.say("During the next transfer, another client writes to Bob's account.")
+        try:
+            program.transfer(meanwhile=lambda: bank_b.put("bob", b"130"))
+        except AbortedError:
+            demo.event("coordinator", "raises AbortedError")
+        check(1, "One no aborted it at both banks: Alice {alice} + Bob {bob} = {total}")
+
+        demo.part("A fault: the coordinator dies after the votes")
+        demo.say("It dies before its decision. A participant that voted yes may not decide alone.")
+        in_new_process(program.transfer, "before", 4)
+        locked = sum(len(bank.held(group=1)) for bank in (bank_a, bank_b))
+        demo.check(locked == 2, "The transaction is in doubt: {count} banks keep their locks", count=locked)
+        demo.say("Another process finds no decision. It waits for the timeout, and decides to abort.")
+        program.recover()
+        check(1, "Recovery rolled it back at both banks: Alice {alice} + Bob {bob} = {total}")
+        demo.say("The next coordinator dies after its decision, before any participant knows it.")
+        in_new_process(program.transfer, "after")
+        program.recover()
+        check(2, "Recovery committed it at both banks: Alice {alice} + Bob {bob} = {total}")

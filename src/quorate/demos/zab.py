@@ -1,0 +1,101 @@
+"""Zab: one leader numbers all writes, a majority logs each, and all members apply them in that order."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from kazoo.client import KazooClient
+from kazoo.retry import KazooRetry
+
+from quorate.demos.narration import TIMEOUT_S, Demo
+from quorate.testing import Cluster
+
+# These lines are in the members' debug logs. A zxid is the leader's epoch, followed by a counter of eight digits.
+BROADCAST = {
+    r"member (?P<to>\d): PROPOSAL (?P<zxid>\S+)": "PROPOSAL {zxid}",
+    r"member (?P<to>\d): ACK (?P<zxid>\S+)": "ACK      {zxid}: it is on my disk",
+    r"member (?P<to>\d): COMMIT (?P<zxid>\S+)": "COMMIT   {zxid}: a majority has it",
+}
+ELECTION = {
+    r"Notification LOOKING round \d+ vote (?P<vote>\d) \(epoch \d+, (?P<zxid>\w+)": (
+        "votes for member {vote}, whose last zxid is {zxid}"
+    ),
+    r"member (?P<to>\d): LEADERINFO epoch (?P<epoch>\d+)": "LEADERINFO: I propose epoch {epoch}",
+    r"member (?P<to>\d): ACKEPOCH (?P<zxid>\w+)": "ACKEPOCH: agreed; my last zxid is {zxid}",
+    r"LEADING, epoch 0x(?P<epoch>\w+)": "leads in epoch {epoch}",
+}
+CATCH_UP = {
+    r"member (?P<to>\d): ACKEPOCH (?P<zxid>\w+)": "ACKEPOCH: agreed; my last zxid is {zxid}",
+    r"member (?P<to>\d): TRUNC (?P<zxid>\w+)": "TRUNC: discard all after {zxid}; it was never committed",
+    r"member (?P<to>\d): DIFF (?P<zxid>\w+)": "DIFF: here is what you missed, up to {zxid}",
+    r"member (?P<to>\d): SNAP (?P<zxid>\w+)": "SNAP: here is all the data, as of {zxid}",
+    r"member (?P<to>\d): UPTODATE": "UPTODATE: you may serve clients",
+    r"FOLLOWING, epoch 0x(?P<epoch>\w+), leader (?P<leader>\d)": "follows member {leader} in epoch {epoch}",
+}
+WRITES = 500
+
+
+@contextmanager
+def connect(hosts: str) -> Iterator[KazooClient]:
+    retry = KazooRetry(max_tries=-1, max_delay=0.2, deadline=TIMEOUT_S)
+    zk = KazooClient(hosts, timeout=30, connection_retry=retry, command_retry=retry)
+    zk.start(TIMEOUT_S)
+    try:
+        yield zk
+    finally:
+        zk.stop()
+        zk.close()
+
+
+def run(demo: Demo) -> None:
+    demo.part("Without it: each client writes to each copy")
+    demo.say("Two clients update two separate servers. Their requests arrive in different orders.")
+    with (
+        Cluster(zookeeper=1) as first,
+        Cluster(zookeeper=1) as second,
+        connect(first.zookeeper.hosts) as one,
+        connect(second.zookeeper.hosts) as two,
+    ):
+        for name, server, values in (("server-1", one, ("red", "blue")), ("server-2", two, ("blue", "red"))):
+            server.create("/color")
+            for value in values:
+                server.set("/color", value.encode())
+                demo.event(name, "sets /color to {value}", value=value)
+        a, b = (server.get("/color")[0].decode() for server in (one, two))
+    demo.anomaly(a != b, "Both got the same writes, but one has {a} and the other {b}", a=a, b=b)
+
+    demo.part("The mechanism: the leader gives each write its place in one order")
+    with Cluster(zookeeper=3, log_level="debug") as cluster:
+        ensemble = cluster.zookeeper
+        old = ensemble.leader
+        demo.say("A client writes through a follower, which passes the request to {leader}.", leader=old.name)
+        with connect(ensemble.followers[0].address) as zk:
+            zk.sync("/")
+            with demo.following(ensemble, BROADCAST, until=["PROPOSAL", "ACK", "COMMIT"]):
+                _, stat = zk.create("/orders", include_data=True)
+                demo.event("client", "{path} is created with zxid {zxid:#x}", path="/orders", zxid=stat.czxid)
+
+            def write(numbers: range) -> None:
+                for number in numbers:
+                    zk.retry(zk.ensure_path, f"/orders/{number}")  # A repeated attempt does no harm.
+                demo.event("client", "{count} more writes are acknowledged", count=len(numbers))
+
+            write(range(WRITES // 2))
+
+            demo.part("A fault: the leader dies")
+            demo.say("The others elect the member with the newest history. It begins a new epoch.")
+            with demo.following(ensemble, ELECTION, until=["Notification", "LEADING, epoch"]):
+                demo.fault(old, "the leader is killed with SIGKILL")
+                old.kill()
+                zk.retry(zk.sync, "/")
+            write(range(WRITES // 2, WRITES))
+
+        demo.say("The old leader starts again. It must catch up before it serves clients.")
+        with demo.following(ensemble, CATCH_UP, until=["UPTODATE", "FOLLOWING, epoch"]):
+            old.start()
+        present = {str(number) for number in range(WRITES)}
+        for member in ensemble:
+            with connect(member.address) as zk:
+                zk.sync("/")
+                present &= set(zk.get_children("/orders"))
+        text = "{count} acknowledged, {present} present on all three members"
+        demo.check(len(present) == WRITES, text, count=WRITES, present=len(present))

@@ -1,0 +1,123 @@
+"""``quorate demo``: every demo shows its point, and leaves nothing behind however it ends."""
+
+import os
+import re
+import signal
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+import psutil
+import psycopg
+import pytest
+from tests.support.databases import Postgres, why_no_postgres
+from tests.support.processes import ROOT, free_ports, wait_until
+
+from quorate.demos import MECHANISMS
+
+
+def running_in(session: int) -> list[str]:
+    found = []
+    for process in psutil.process_iter():
+        with suppress(OSError, psutil.Error):
+            if os.getsid(process.pid) == session and process.status() != psutil.STATUS_ZOMBIE:
+                found.append(" ".join(process.cmdline()))
+    return found
+
+
+@contextmanager
+def demo(*arguments: str, locale: str = "C.UTF-8") -> Iterator["subprocess.Popen[str]"]:
+    """Start the command as a terminal's job. Afterwards, check that it has left no file and no process."""
+    # pytest's own folders have paths that are too long for unix sockets, so the demo would not use them.
+    with tempfile.TemporaryDirectory(dir="/tmp") as folder:
+        with subprocess.Popen(
+            [sys.executable, "-m", "quorate", "demo", *arguments],
+            cwd=ROOT,
+            env={**os.environ, "TMPDIR": folder, "LANGUAGE": "", "LC_ALL": locale, "PYTHONIOENCODING": "utf-8"},
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            encoding="utf-8",
+            start_new_session=True,
+        ) as process:
+            try:
+                yield process
+            finally:
+                process.terminate()
+        assert os.listdir(folder) == []
+        wait_until(lambda: not running_in(process.pid), 30, "the end of the demo's processes")
+
+
+def passed(*arguments: str, locale: str = "C.UTF-8") -> str:
+    with demo(*arguments, locale=locale) as process:
+        output, errors = process.communicate()
+    assert (process.returncode, errors) == (0, ""), output
+    return output
+
+
+def interrupt(process: "subprocess.Popen[str]", after: str, number: signal.Signals = signal.SIGINT) -> None:
+    assert process.stdout is not None
+    assert any(after in line for line in process.stdout)
+    os.killpg(process.pid, number)
+    _, errors = process.communicate()
+    assert (process.returncode, errors) == (128 + number, "")
+
+
+@pytest.mark.parametrize("name", MECHANISMS)
+def test_a_demo_shows_its_point(name: str) -> None:
+    output = passed(name)
+    assert re.findall(r"^(\d)\. ", output, re.MULTILINE) == ["1", "2", "3"]
+    assert re.fullmatch("✗✓+", "".join(re.findall("[✗✓]", output)))
+    files = re.findall(r"src/\S+\.py", output.splitlines()[-1])
+    assert [(ROOT / file).is_file() for file in files] == [True, True]
+
+
+@pytest.mark.slow
+def test_all_demos_end_with_a_table_in_the_language_of_the_locale() -> None:
+    rows = passed("all", locale="zh_CN.UTF-8").splitlines()[-len(MECHANISMS) :]
+    assert [(row.split()[0], row.split()[3]) for row in rows] == [(name, "通过") for name in MECHANISMS]
+
+
+@pytest.mark.parametrize(
+    ("name", "after", "number"),
+    [
+        ("all", "━━", signal.SIGINT),
+        ("sentinel", "acknowledged", signal.SIGINT),
+        pytest.param("kafka", "cut off", signal.SIGHUP, marks=pytest.mark.slow),
+        pytest.param("registry", "watcher", signal.SIGTERM, marks=pytest.mark.slow),
+    ],
+)
+def test_a_signal_ends_the_run(name: str, after: str, number: signal.Signals) -> None:
+    with demo(name) as process:
+        interrupt(process, after, number)
+
+
+def test_a_reader_that_exits_ends_the_run() -> None:
+    with demo("all") as process:
+        assert process.stdout is not None
+        assert process.stderr is not None
+        process.stdout.readline()
+        process.stdout.close()
+        assert (process.stderr.read(), process.wait()) == ("", 141)
+
+
+def test_a_demo_that_cannot_run_fails() -> None:
+    with demo("2pc", "--lang=zh", f"--postgres=host=127.0.0.1 port={free_ports(1)[0]}") as process:
+        output, errors = process.communicate()
+    assert (process.returncode, errors) == (1, "")
+    assert "失败：PostgreSQL: " in output
+
+
+@pytest.mark.slow
+def test_postgres_takes_part_and_keeps_nothing(tmp_path: Path) -> None:
+    if reason := why_no_postgres():
+        pytest.skip(reason)
+    with Postgres(tmp_path / "postgres") as server, psycopg.connect(server.conninfo, autocommit=True) as connection:
+        remains = "select gid from pg_prepared_xacts union select tablename from pg_tables where schemaname = 'public'"
+        assert "Rows in PostgreSQL: 2" in passed("2pc", "--postgres", server.conninfo)
+        assert connection.execute(remains).fetchall() == []
+        with demo("2pc", "--postgres", server.conninfo) as process:
+            interrupt(process, "in doubt")
+        assert connection.execute(remains).fetchall() == []
