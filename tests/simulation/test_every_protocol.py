@@ -3,9 +3,46 @@
 import pytest
 from tests.support.soaking import FIXED_SEED
 
+from quorate.simulation.engine.scheduler import SECOND
+from quorate.simulation.engine.trace import DELIVER, SEND
+from quorate.simulation.engine.trace_format import SEPARATOR
 from quorate.simulation.protocols import PROTOCOLS, load
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 def test_fixed_seed_violates_no_invariant(protocol: str) -> None:
     assert not load(protocol).run(FIXED_SEED).failure
+
+
+MESSAGES = {
+    "zab": ("PROPOSAL", "ACK", "COMMIT", "reply"),
+    "paxos": ("Prepare", "Promise", "Accept", "Accepted", "OK"),
+    "shards": ("Accept", "PREPARE", "FINISH", "OK"),
+    "txn": ("XA PREPARE", "vote yes", "write decision COMMIT", "XA COMMIT"),
+    "sentinel": ("PING", "PONG", "PUBLISH __sentinel__:hello", "SENTINEL is-master-down-by-addr", "SLAVEOF NO ONE"),
+    "registry": ("PROPOSAL", "addWatch", "event"),
+    "agents": ("PROPOSAL", "Accept", "POST", "HTTP/1.1 200"),
+    "kafka": ("Accept", "Produce acks=all", "Fetch", "Fetch response"),
+}
+OPTIONS: dict[str, dict[str, object]] = {
+    "zab": {"voters": 3},
+    "paxos": {"members": 3, "accept_quorum": 0},
+    "sentinel": {"strict": False, "again": True},
+}
+
+
+@pytest.mark.parametrize(
+    "protocol", [name if name in ("paxos", "txn") else pytest.param(name, marks=pytest.mark.slow) for name in PROTOCOLS]
+)
+def test_trace_has_named_messages_and_the_same_digest(protocol: str) -> None:
+    simulation, options = load(protocol), {"enabled": [], "duration": SECOND, **OPTIONS.get(protocol, {})}
+    result = simulation.run(3, options, True)
+    assert result.trace is not None
+    sent = {event.link: event for event in result.trace if event.kind == SEND}
+    pairs = [(sent[event.link], event) for event in result.trace if event.kind == DELIVER]
+    assert all((send.where, send.other) == (arrival.other, arrival.where) for send, arrival in pairs)
+    assert {lane for send in sent.values() for lane in (send.where, send.other)} <= set(result.lanes)
+    texts = {f"{text} " for send, _ in pairs for text in send.text.split(SEPARATOR)}
+    assert [name for name in MESSAGES[protocol] if not any(text.startswith(f"{name} ") for text in texts)] == []
+    assert [text for text in texts if text.startswith("garbage")] == []
+    assert result.digest == simulation.run(3, options).digest

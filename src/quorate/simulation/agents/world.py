@@ -33,13 +33,16 @@ from quorate.net.http.server import HttpServer
 from quorate.registry.health.links import unpack_messages
 from quorate.registry.health.witnesses import HEARTBEATS, PATHS
 from quorate.registry.registry import Registry
+from quorate.simulation.agents.trace_format import store_formatters
 from quorate.simulation.engine.disk.device import VirtualDisk
 from quorate.simulation.engine.disk.files import VirtualFiles
 from quorate.simulation.engine.disk.volumes import WatermarkedVolumes
 from quorate.simulation.engine.machine import Machine, SimulatedEnvironment
 from quorate.simulation.engine.scheduler import SECOND, RandomStream
+from quorate.simulation.engine.trace_format import http_formatters
 from quorate.simulation.paxos import world as store
 from quorate.simulation.zookeeper.member import CLIENT_PORT, address_of, member_config
+from quorate.simulation.zookeeper.trace_format import FORMATTERS
 from quorate.zookeeper.persistence.store import Store, StoreSettings
 from quorate.zookeeper.server.member import ZooKeeperMember
 
@@ -152,6 +155,7 @@ class World(store.World):
 
     def __init__(self, seed: int, options: dict[str, Any], keep_trace: bool) -> None:
         super().__init__(seed, options, keep_trace)
+        self.network.formatters |= {**FORMATTERS, _AGENT_PORT: http_formatters, _FORWARDING_PORT: store_formatters}
         self.servers = self.first
         self.clients = tuple(range(_FIRST_CLIENT, _FIRST_CLIENT + options["agents"]))
         self.started.update(self.clients)

@@ -64,8 +64,8 @@ class Network:
         self.trace = trace
         self.ends: list[ConnectionEnd] = []
         """The ends of all unfinished connections, oldest first."""
-        self.new_formatter: Callable[[int, bool], TraceFormatter] | None = None
-        """Creates a formatter, given the listener's port and whether the direction is toward the listener."""
+        self.formatters: dict[int, Callable[[], tuple[TraceFormatter, TraceFormatter]]] = {}
+        """For each listening port, creates a traced connection's formatters: toward the listener, and back."""
         self.on_connection: Callable[[ConnectionEnd, ConnectionEnd], None] | None = None
         """Called for each new connection with its connecting end and its accepting end."""
         self._stream = stream
@@ -73,7 +73,6 @@ class Network:
         self._listeners: dict[tuple[str, int], _Listener] = {}
         self._blocked: dict[tuple[Machine, Machine], int] = {}
         self._ports = 40_000
-        self._links = 0
 
     def attach(self, machine: Machine) -> None:
         self._machines[machine.address] = machine
@@ -159,9 +158,8 @@ class Network:
         client = ConnectionEnd(self, attempt.environment, attempt.handler, here, there)
         server = ConnectionEnd(self, listener.environment, None, there, here)
         client.other, server.other = server, client
-        if self.new_formatter is not None:
-            client.formatter = self.new_formatter(listener.port, True)
-            server.formatter = self.new_formatter(listener.port, False)
+        if self.trace.events is not None and listener.port in self.formatters:
+            client.formatter, server.formatter = self.formatters[listener.port]()
         if self.on_connection is not None:
             self.on_connection(client, server)
         self.ends += (client, server)
@@ -170,10 +168,6 @@ class Network:
     def forget(self, end: "ConnectionEnd") -> None:
         if end.finished and end.other.finished:
             self.ends = [other for other in self.ends if other is not end and other is not end.other]
-
-    def next_link(self) -> int:
-        self._links += 1
-        return self._links
 
 
 class _Listener:
@@ -451,7 +445,7 @@ class ConnectionEnd:
         other._last_arrival = arrival
         link = 0
         if self.formatter is not None and data is not _CONNECTED and data is not _FIN:
-            link = network.next_link()
+            link = network.trace.next_link()
             network.trace.show(
                 network.scheduler.now,
                 kinds.SEND,

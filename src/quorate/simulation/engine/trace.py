@@ -53,11 +53,17 @@ class Event(NamedTuple):
 class Trace:
     """The digest of a run and, if ``keep`` is set, its events."""
 
-    __slots__ = ("digest", "events")
+    __slots__ = ("_links", "digest", "events")
 
     def __init__(self, keep: bool) -> None:
         self.digest = 0
         self.events: list[Event] | None = [] if keep else None
+        self._links = 0
+
+    def next_link(self) -> int:
+        """Return a new message number."""
+        self._links += 1
+        return self._links
 
     def note(self, time: int, kind: str, where: str, other: str = "", text: str = "") -> None:
         """Record an event and add it to the digest."""

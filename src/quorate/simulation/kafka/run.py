@@ -17,7 +17,6 @@ from quorate.simulation.kafka.consumers import Consumer, FinalReader
 from quorate.simulation.kafka.faults import Nemesis
 from quorate.simulation.kafka.groups import ClassicGroupMember, ModernGroupMember, assignment_problem
 from quorate.simulation.kafka.producers import IDEMPOTENT, LEADER, PLAIN, Producer
-from quorate.simulation.kafka.trace_format import KafkaFormatter
 from quorate.simulation.kafka.transactions import (
     TRANSACTIONS,
     CommittedReader,
@@ -40,8 +39,6 @@ class Run(run.Run[World]):
     def __init__(self, seed: int, options: dict[str, object], keep_trace: bool) -> None:
         super().__init__(World(seed, options, keep_trace), options)
         self.logged = self.world.logged
-        if keep_trace:
-            self.world.network.new_formatter = KafkaFormatter
         self.history = History(lambda: self.world.scheduler.now, model="kafka")
         self._clients = 0
 

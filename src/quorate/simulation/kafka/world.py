@@ -33,6 +33,7 @@ from quorate.simulation.engine.machine import Machine, SimulatedEnvironment
 from quorate.simulation.engine.network import ConnectionEnd
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
 from quorate.simulation.kafka.byzantine import FetchForger
+from quorate.simulation.kafka.trace_format import kafka_formatters
 
 TOPIC: Final = "t"
 PORT: Final = 9092
@@ -119,6 +120,7 @@ class World(Cluster[NodeIncarnation, NodeVolumes]):
 
     def __init__(self, seed: int, options: dict[str, Any], keep_trace: bool) -> None:
         super().__init__(seed, options, keep_trace, options["session"])
+        self.network.formatters = {PORT: kafka_formatters, CONTROLLER_PORT: kafka_formatters}
         self.nodes = tuple(range(1, options["nodes"] + 1))
         """The ids of the brokers."""
         self.controllers = (11, 12, 13) if options["apart"] else self.nodes

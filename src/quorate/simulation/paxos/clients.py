@@ -19,6 +19,7 @@ from quorate.kv.protocol.commands import (
 from quorate.kv.protocol.items import StoredItem
 from quorate.kv.protocol.results import unpack_result
 from quorate.simulation.engine.scheduler import RandomStream
+from quorate.simulation.engine.trace_format import Exchange
 from quorate.simulation.paxos.invariants import GroupHistory
 from quorate.simulation.paxos.world import World
 from quorate.verification.history import History, Operation
@@ -61,6 +62,8 @@ class KvClient:
         self._command = b""
         self._attempt = 0
         """The number of the current attempt. Responses to older attempts are ignored."""
+        self._exchange: Exchange | None = None
+        """The current attempt in the trace, if one is kept."""
         self._tries = 0
         self._last_version = 0
         self._value = 0
@@ -148,13 +151,19 @@ class KvClient:
         sid = world.leader(self._group) if self._stream.chance(0.7) else 0
         sid = sid or self._stream.choice(sorted(world.started))
         world.scheduler.after(2 * world.options["election_timeout"], self._on_timeout, attempt)
-        world.enter(sid, self._submit, sid, attempt)
+        if world.trace.events is not None:
+            operation = self._operation
+            words = (operation.name, operation.key, operation.value)
+            self._exchange = world.exchange(self._name, sid, " ".join(str(word) for word in words if word))
+        world.enter(sid, self._submit, sid, attempt, self._exchange)
 
-    def _submit(self, sid: int, attempt: int) -> None:
+    def _submit(self, sid: int, attempt: int, exchange: Exchange | None) -> None:
         """Submit the operation inside the member's process."""
         service = self._world.service(sid, self._group)
         if service is None:
             return
+        if exchange is not None:
+            exchange.request_arrived()
         if not self._command:
             operation = self._operation
             assert operation is not None
@@ -170,7 +179,7 @@ class KvClient:
         elif service.leading:
             service.submit(self._command, lambda result: self._on_write(attempt, result))
         else:
-            self._retry(attempt)
+            self._rejected(attempt)
 
     def _on_timeout(self, attempt: int) -> None:
         if attempt == self._attempt and self._operation is not None:
@@ -187,15 +196,26 @@ class KvClient:
 
     # ---- responses
 
+    def _show_response(self, text: str) -> None:
+        if self._exchange is not None:
+            self._exchange.respond(text)
+            self._exchange.response_arrived()
+
+    def _rejected(self, attempt: int) -> None:
+        if attempt == self._attempt:
+            self._show_response("UNAVAILABLE")
+        self._retry(attempt)
+
     def _on_read(self, attempt: int, item: StoredItem | None, index: int) -> None:
         """Handle a read that was served at log ``index``; -1 means that it failed."""
         if attempt != self._attempt:
             return
         if index < 0:
-            self._retry(attempt)
+            self._rejected(attempt)
             return
         assert self._operation is not None
         self._seen.reads[self._operation] = index
+        self._show_response("not found" if item is None else "OK")
         if item is None:
             self._last_version = 0
             self._end("ok", None)
@@ -207,11 +227,12 @@ class KvClient:
         if attempt != self._attempt:
             return
         if data is None:
-            self._retry(attempt)
+            self._rejected(attempt)
             return
         operation = self._operation
         assert operation is not None
         result = unpack_result(data)
+        self._show_response("CONFLICT" if result.status == commands.CONFLICT else "OK")
         if operation.name == "open":
             self.session.id = result.numbers[0]
             self._end("ok", None)

@@ -41,7 +41,7 @@ class Run(run.Run[World]):
             self._recover()
         if not world.failure:
             self._check_history()
-        lanes = [world.machines[sid].name for sid in sorted(world.started)]
+        lanes = [world.machines[sid].name for sid in sorted(world.started)] + sorted(world.callers)
         return self.result(self.nemesis.schedule, len(self.clients.history.operations), lanes)
 
     def _run_faults(self) -> None:

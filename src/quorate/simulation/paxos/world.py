@@ -31,6 +31,8 @@ from quorate.simulation.engine.disk.volumes import WatermarkedVolumes
 from quorate.simulation.engine.machine import SimulatedEnvironment
 from quorate.simulation.engine.result import InvariantError
 from quorate.simulation.engine.scheduler import RandomStream
+from quorate.simulation.engine.trace_format import Exchange
+from quorate.simulation.paxos.trace_format import paxos_formatters
 
 PORT = 7000
 ROUNDS_MAX = 1 << 40
@@ -249,6 +251,7 @@ class World(Cluster[HostIncarnation, WatermarkedVolumes]):
 
     def __init__(self, seed: int, options: dict[str, Any], keep_trace: bool) -> None:
         super().__init__(seed, options, keep_trace, options["election_timeout"])
+        self.network.formatters[PORT] = paxos_formatters
         self.groups = tuple(range(1, options["groups"] + 1))
         self.first = tuple(range(1, options["members"] + 1))
         self.sids = tuple(range(1, options["members"] + SPARE_MEMBERS + 1))
@@ -265,6 +268,8 @@ class World(Cluster[HostIncarnation, WatermarkedVolumes]):
         """The most recent messages of the faulty peer, which it uses for forgeries."""
         self.on_next_start: dict[int, Callable[[], None]] = {}
         """For each member, a callback for its next start."""
+        self.callers: dict[str, None] = {}
+        """In a traced run, the clients that have called a member's service directly."""
         self.stranded: dict[int, int] = {}
         """For each lease holder, the only member that it can reach."""
         for sid in self.sids:
@@ -319,6 +324,11 @@ class World(Cluster[HostIncarnation, WatermarkedVolumes]):
             machine = self.machines[sid]
             enter = machine.enter_first if first else machine.enter
             enter(incarnation.env, call, *args)
+
+    def exchange(self, client: str, sid: int, request: str) -> Exchange:
+        """Show a client's direct call of a member's service in the trace."""
+        self.callers[client] = None
+        return Exchange(self, client, self.machines[sid].name, request)
 
     def leader(self, group: int = 1) -> int:
         """Return the member that leads with the highest ballot, or 0 if none leads."""

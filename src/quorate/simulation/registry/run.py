@@ -18,6 +18,7 @@ from quorate.simulation.engine import run
 from quorate.simulation.engine import trace as kinds
 from quorate.simulation.engine.result import Result
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
+from quorate.simulation.engine.trace_format import http_formatters
 from quorate.simulation.registry import options as swarm
 from quorate.simulation.registry.faults import Nemesis
 from quorate.simulation.registry.nodes import PORT, RegistryNode
@@ -32,23 +33,12 @@ _RETRY_INTERVAL: Final = 20 * SECOND
 _CHECK: Final = "c"
 
 
-class _HttpFormatter:
-    """Formats the HTTP traffic between nodes by its first line."""
-
-    def feed(self, data: bytes) -> str:
-        return data.partition(b"\r\n")[0].decode(errors="replace")
-
-
 class Run(run.Run[World]):
     """One run of the registry simulation."""
 
     def __init__(self, seed: int, options: dict[str, Any], keep_trace: bool) -> None:
         super().__init__(World(seed, options, keep_trace), options)
-        network = self.world.network
-        if (new_formatter := network.new_formatter) is not None:
-            network.new_formatter = lambda port, toward: (
-                _HttpFormatter() if port == PORT else new_formatter(port, toward)
-            )
+        self.world.network.formatters[PORT] = http_formatters
         self.logged = self.world.logged
         self.nodes: list[RegistryNode] = [
             RegistryNode(self.world, number, self) for number in range(1, options["nodes"] + 1)

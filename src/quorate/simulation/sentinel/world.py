@@ -29,6 +29,7 @@ from quorate.simulation.sentinel.invariants import SentinelInvariants
 from quorate.simulation.sentinel.persistence import OPEN_USERS, SENTINEL_PASSWORD, STRICT_USERS, RedisDisk
 from quorate.simulation.sentinel.state_disk import StateDisk
 from quorate.simulation.sentinel.strict_invariants import StrictInvariants
+from quorate.simulation.sentinel.trace_format import resp_formatters
 
 PORT: Final = 26379
 FIRST_SERVER: Final = 11
@@ -153,6 +154,7 @@ class World(Cluster[SentinelIncarnation | ServerIncarnation, Volumes]):
 
     def __init__(self, seed: int, options: dict[str, Any], keep_trace: bool) -> None:
         super().__init__(seed, options, keep_trace, options["down_after"])
+        self.network.formatters = {PORT: resp_formatters, redis.PORT: resp_formatters}
         self.sentinels = tuple(range(1, options["sentinels"] + 1))
         self.servers = tuple(range(FIRST_SERVER, FIRST_SERVER + options["replicas"] + 1))
         random = Random(f"{seed}/ids")

@@ -62,7 +62,7 @@ class SimKv:
 
     # ---- sending
 
-    def _attempt(self, group: int, service_call: ServiceCall) -> PendingResult:
+    def _attempt(self, what: str, group: int, service_call: ServiceCall) -> PendingResult:
         """Send one request to some member. It arrives even if the sender has timed out or died."""
         world, stream = self._world, self._stream
         pending = PendingResult()
@@ -76,14 +76,24 @@ class SimKv:
 
         def arrive() -> None:
             sid = world.leader(group) if stream.chance(0.8) else 0
-            world.enter(sid or stream.choice(sorted(world.started)), invoke, sid)
+            member = sid or stream.choice(sorted(world.started))
+            if world.trace.events is not None:  # The member is chosen only now, so the arrow omits the delay.
+                pending.exchange = world.exchange(self.by, member, f"{what.upper()} shard {group}")
+            world.enter(member, invoke, sid)
 
         def invoke(sid: int) -> None:
+            if pending.exchange is not None:
+                pending.exchange.request_arrived()
             service = world.service(sid, group) if sid else None
             if service is None:
-                respond(None)
+                reply(None)
             else:
-                service_call(service, respond)
+                service_call(service, reply)
+
+        def reply(result: Any) -> None:
+            if pending.exchange is not None and not responded:
+                pending.exchange.respond(_describe(result))
+            respond(result)
 
         late = stream.log_uniform(10 * MILLISECOND, 8 * SECOND) if stream.chance(world.options["late_rate"]) else 0
         world.scheduler.after(1 + late + stream.around(world.options["delay"]), arrive)
@@ -95,7 +105,7 @@ class SimKv:
     ) -> Flow[Any]:
         pause = self._world.options["heartbeat"] / SECOND
         while True:
-            found = yield from call(f"{what}: {group}", self._attempt, group, service_call)
+            found = yield from call(f"{what}: {group}", self._attempt, what, group, service_call)
             if found is not None:
                 return found
             if (yield from now()) + pause > until:
@@ -283,6 +293,13 @@ class SimKv:
         body = commands.tidy_body(prefix.encode(), int(before * 1000))
         result = yield from self._submit("tidy", commands.TIDY, body, group, until)
         return result.numbers[0]
+
+
+def _describe(result: object) -> str:
+    """Describe a member's response for the trace."""
+    if isinstance(result, bytes) and (status := unpack_result(result).status) != commands.OK:
+        return {commands.CONFLICT: "CONFLICT", commands.LOCKED: "LOCKED"}.get(status, f"status {status}")
+    return "UNAVAILABLE" if result is None else "OK"
 
 
 def _write(command: bytes) -> ServiceCall:

@@ -39,6 +39,7 @@ class ShardProcess:
     def __init__(self, world: World, history: History, number: int) -> None:
         self.world = world
         self.name = f"p{number}"
+        world.trace.show(world.scheduler.now, kinds.START, self.name, "", "", 0)
         self.stream = RandomStream(world.seed, f"process {number}")
         skew = world.options["skew"] / SECOND
         self.skew = (self.stream.between(0, 2000) / 1000 - 1) * skew
@@ -74,6 +75,7 @@ class ShardProcess:
         if not duration:
             world.probe(f"dies {when} {point.rpartition(': ')[0] or point}")
             world.trace.note(world.scheduler.now, kinds.CRASH, "", text=f"{self.name} dies {when} {point}")
+            world.trace.show(world.scheduler.now, kinds.CRASH, self.name, "", "killed", 0)
             self.executor.alive = False
             return None
         world.probe("sleeps")

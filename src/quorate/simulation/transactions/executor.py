@@ -4,6 +4,8 @@ from collections.abc import Callable, Generator
 from typing import Any
 
 from quorate.simulation.engine.scheduler import SECOND, Scheduler
+from quorate.simulation.engine.trace_format import Exchange
+from quorate.simulation.transactions.trace_format import describe_request, describe_response
 from quorate.transactions.errors import StepTimeoutError
 from quorate.transactions.protocol.flow import All, Call, Done, Failed, Flow, Sleep, Step
 
@@ -11,11 +13,20 @@ ResultCallback = Callable[[Done[Any] | Failed], None]
 
 
 class PendingResult:
-    """A result that arrives later, like a future. Only the first call of ``resolve`` counts."""
+    """A result that arrives later, like a future. Only the first call of ``resolve`` counts.
 
-    __slots__ = ("_listener", "_result")
+    Attributes:
+        server: the lane of the server that computes the result, or "" if the trace does not show the request.
+        request: the request, for ``trace_format.describe_request``.
+        exchange: shows the request and the response, if the run is traced.
+    """
 
-    def __init__(self) -> None:
+    __slots__ = ("_listener", "_result", "exchange", "request", "server")
+
+    def __init__(self, server: str = "", request: object = None) -> None:
+        self.server = server
+        self.request = request
+        self.exchange: Exchange | None = None
         self._listener: ResultCallback | None = None
         self._result: Done[Any] | Failed | None = None
 
@@ -24,9 +35,19 @@ class PendingResult:
         if self._result is not None:
             listener(self._result)
 
+    def show_arrival(self) -> None:
+        if self.exchange is not None:
+            self.exchange.request_arrived()
+
+    def show_response(self, result: Done[Any] | Failed) -> None:
+        if self.exchange is not None:
+            self.exchange.respond(describe_response(self.exchange.request, result))
+
     def resolve(self, result: Done[Any] | Failed) -> None:
         if self._result is None:
             self._result = result
+            if self.exchange is not None:
+                self.exchange.response_arrived()
             if self._listener is not None:
                 self._listener(result)
 
@@ -61,6 +82,8 @@ class VirtualExecutor:
         self._at_point = at_point
         self.alive = True
         self.asleep_until = 0
+        self.new_exchange: Callable[[str, str], Exchange] | None = None
+        """In a traced run, shows a request of this process, given the server and the text."""
 
     def start(self, flow: Flow[Any], callback: ResultCallback) -> None:
         self._resume(FlowTask(flow, None, callback), None, None)
@@ -110,6 +133,8 @@ class VirtualExecutor:
             task.stack.append(found)
             self._resume(task, None, None)
         elif hasattr(found, "listen"):
+            if self.new_exchange is not None and isinstance(found, PendingResult) and found.server:
+                found.exchange = self.new_exchange(found.server, describe_request(step.point, found.request))
             task.wait += 1
             wait = task.wait
             if task.until is not None:

@@ -103,7 +103,7 @@ class SimKafka:
         return 1 + self._stream.around(self._world.options["delay"])
 
     def _send(self, broker: int, api: Api, message: Message) -> PendingResult:
-        pending, stream = PendingResult(), self._stream
+        pending, stream = PendingResult(NAME, api), self._stream
         arrival = max(self._scheduler.now, self._silent_until[broker]) + self._delay()
         late, lost = stream.chance(self.late_rate), stream.chance(self.loss_rate)
         if late or lost:
@@ -114,13 +114,15 @@ class SimKafka:
             elif stream.chance(0.5):
                 return pending
         self.in_flight += 1
-        self._scheduler.at(arrival, self._arrive, broker, api, message, None if late or lost else pending)
+        self._scheduler.at(arrival, self._arrive, broker, api, message, pending, late or lost)
         return pending
 
-    def _arrive(self, broker: int, api: Api, message: Message, pending: PendingResult | None) -> None:
+    def _arrive(self, broker: int, api: Api, message: Message, pending: PendingResult, broken: bool) -> None:
         self.in_flight -= 1
+        pending.show_arrival()
         response = self._handlers[api](broker, message)
-        if pending is not None:
+        if not broken:
+            pending.show_response(Done(response))
             self._scheduler.after(self._delay(), pending.resolve, Done(response))
 
     # ---- faults

@@ -1,11 +1,13 @@
 """The coordinators: processes that run transactions and recovery sweeps with the production code."""
 
+from functools import partial
 from typing import Any, cast
 
 from quorate.errors import QuorateError
 from quorate.kv.client.records import put
 from quorate.simulation.engine import trace as kinds
 from quorate.simulation.engine.scheduler import SECOND, RandomStream
+from quorate.simulation.engine.trace_format import Exchange
 from quorate.simulation.transactions.executor import PendingResult, VirtualExecutor
 from quorate.simulation.transactions.kafka_cluster import NAME as KAFKA
 from quorate.simulation.transactions.kafka_workload import KafkaWorkload
@@ -55,6 +57,8 @@ class CoordinatorProcess:
         skew = world.options["skew"] / SECOND if "skew" in world.options["enabled"] else 0.0
         self.skew = (self.stream.between(0, 2000) / 1000 - 1) * skew
         self.executor = VirtualExecutor(world.scheduler, lambda: world.seconds() + self.skew, self._at_point)
+        if world.trace.events is not None:
+            self.executor.new_exchange = partial(Exchange, world, self.name)
         self.armed: list[Any] | None = None
         """The pending fault: [protocol points until it fires, "die", "sleep" or "silent", duration in nanoseconds]."""
         self.slept = 0

@@ -13,6 +13,7 @@ from quorate.simulation.transactions import options as swarm
 from quorate.simulation.transactions.faults import Nemesis
 from quorate.simulation.transactions.kafka_cluster import NAME as KAFKA
 from quorate.simulation.transactions.processes import CoordinatorProcess
+from quorate.simulation.transactions.store import NAME as LOG
 from quorate.simulation.transactions.world import World
 from quorate.transactions.protocol.flow import Done, Failed
 
@@ -31,6 +32,9 @@ class Run(run.Run[World]):
 
     def execute(self) -> Result:
         world = self.world
+        servers = [*[server.name for server in world.servers], *([] if world.kafka is None else [KAFKA]), LOG]
+        for name in servers:
+            world.trace.show(0, kinds.START, name, "", "", 0)
         for _ in range(self.options["processes"]):
             self._start_process()
         self.nemesis.start()
@@ -42,9 +46,7 @@ class Run(run.Run[World]):
         if world.kafka is not None and not world.failure:
             world.kafka.check_final_state(world.reported, len(self.processes), world.store.failures + world.overdue)
         world.commits = sum(world.outcomes.values())
-        lanes = [*[process.name for process in self.processes], *[server.name for server in world.servers]]
-        if world.kafka is not None:
-            lanes.append(KAFKA)
+        lanes = [*[process.name for process in self.processes], *servers]
         return self.result(self.nemesis.schedule, len(world.wrote), lanes)
 
     def _start_process(self) -> None:
@@ -61,6 +63,7 @@ class Run(run.Run[World]):
         self.nemesis.stop()
         fresh = CoordinatorProcess(world, len(self.processes))
         self.processes.append(fresh)
+        world.trace.show(healed, kinds.START, fresh.name, "", "", 0)
         limit = healed + _RECOVERY_TIMEOUT
         while not self._clean and not world.failure:
             if world.scheduler.now > limit:

@@ -125,7 +125,7 @@ class SimDatabase:
         return 1 + self.stream.around(self.delay) * slow
 
     def send(self, session: "SimSession", statement: str) -> PendingResult:
-        pending = PendingResult()
+        pending = PendingResult(self.name, statement)
         session.in_flight = True
         broken = self.resets and self.stream.chance(self.resets)
         if broken and self.stream.chance(0.5):
@@ -139,6 +139,7 @@ class SimDatabase:
 
     def _break(self, session: "SimSession", pending: PendingResult) -> None:
         session.broken = True
+        pending.exchange = None  # No response arrives.
         pending.resolve(Failed(ConnectionBrokenError("the connection was reset")))
         self.end_session(session)
 
@@ -149,11 +150,13 @@ class SimDatabase:
                 self._delay(), pending.resolve, Failed(ConnectionBrokenError("the connection is lost"))
             )
             return
+        pending.show_arrival()
         result: Done[Any] | Failed
         try:
             result = Done(self.execute(session, statement))
         except (SqlError, ConnectionBrokenError) as error:
             result = Failed(error)
+        pending.show_response(result)
         if broken:
             self.scheduler.after(self._delay(), self._break, session, pending)
             return
@@ -162,6 +165,7 @@ class SimDatabase:
     def _replied(self, session: "SimSession", pending: PendingResult, result: Done[Any] | Failed) -> None:
         if session.broken or not self.up:
             session.broken = True
+            pending.exchange = None  # The response is lost.
             result = Failed(ConnectionBrokenError("the connection is lost"))
         session.in_flight = False
         pending.resolve(result)

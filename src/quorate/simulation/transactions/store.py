@@ -4,7 +4,7 @@ Replication is simulated separately, in ``paxos``.
 """
 
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, Final
 
 from quorate.kv.client.errors import ConflictError, DeadlineExceededError, LockedError
 from quorate.kv.client.records import Item, key_bytes
@@ -15,6 +15,9 @@ from quorate.kv.protocol.results import KeyConflict, Locker
 from quorate.simulation.engine.scheduler import SECOND, RandomStream, Scheduler
 from quorate.simulation.transactions.executor import PendingResult
 from quorate.transactions.protocol.flow import Done, Failed
+
+NAME: Final = "log"
+"""The store's lane in the trace. It holds the decision log."""
 
 
 class SimStore:
@@ -55,15 +58,15 @@ class SimStore:
         self, conditions: Sequence[Condition], writes: Sequence[Write], *, timeout: float = 0.0, transaction: str = ""
     ) -> PendingResult:
         locked = bool(transaction and self.locked and self._stream.chance(self.locked))
-        return self._request(lambda: self._commit(conditions, writes, locked), write=True)
+        return self._request(lambda: self._commit(conditions, writes, locked), writes)
 
     # ---- request handling
 
     def _pause(self) -> int:
         return 1 + self._stream.around(self._delay)
 
-    def _request(self, work: Any, write: bool = False) -> PendingResult:
-        pending = PendingResult()
+    def _request(self, work: Any, writes: Sequence[Write] | None = None) -> PendingResult:
+        pending, write = PendingResult(NAME, writes), writes is not None
         if self.unavailable or (self.loss_rate and self._stream.chance(self.loss_rate)):
             self.failures += 1
             done = write and self._stream.chance(0.5)
@@ -71,7 +74,7 @@ class SimStore:
                 # The client times out, but the write is applied, perhaps much later.
                 self.pending_writes += 1
                 late = 3 * SECOND if self.late and self._stream.chance(self.late) else 0
-                self._scheduler.after(self._pause() + self._stream.around(late), self._apply_late, work)
+                self._scheduler.after(self._pause() + self._stream.around(late), self._apply_late, work, pending)
             self._scheduler.after(
                 self._stream.between(SECOND // 10, SECOND),
                 pending.resolve,
@@ -81,7 +84,8 @@ class SimStore:
         self._scheduler.after(self._pause(), self._do, work, pending)
         return pending
 
-    def _apply_late(self, work: Any) -> None:
+    def _apply_late(self, work: Any, pending: PendingResult) -> None:
+        pending.show_arrival()
         self.pending_writes -= 1
         try:
             work()
@@ -89,11 +93,13 @@ class SimStore:
             return
 
     def _do(self, work: Any, pending: PendingResult) -> None:
+        pending.show_arrival()
         result: Done[Any] | Failed
         try:
             result = Done(work())
         except (ConflictError, LockedError) as error:
             result = Failed(error)
+        pending.show_response(result)
         self._scheduler.after(self._pause(), pending.resolve, result)
 
     def _get(self, key: bytes) -> Item | None:

@@ -7,6 +7,8 @@ bytes, and the first time also the decoding error.
 
 import struct
 from collections.abc import Callable, Sized
+from contextlib import suppress
+from functools import partial
 from typing import Final, Literal, assert_never
 
 from quorate.common.jute import INT, Reader
@@ -14,6 +16,9 @@ from quorate.consensus.zab.message_format import describe, format_zxid
 from quorate.consensus.zab.messages import REQUEST, REVALIDATE, Packet, Proposals, Service, Snap
 from quorate.consensus.zab.wire import NOTIFICATION_MAX, PacketDecoder, decode_initial_message, decode_notification
 from quorate.errors import RemoteProtocolError
+from quorate.simulation.engine.trace_format import SEPARATOR, Formatters, StreamFormatter
+from quorate.simulation.zookeeper.member import CLIENT_PORT, ELECTION_PORT, QUORUM_PORT
+from quorate.zookeeper.client.requests import unpack_stat
 from quorate.zookeeper.persistence.snapshot import SnapshotParser
 from quorate.zookeeper.protocol.constants import (
     AUTH_XID,
@@ -26,50 +31,54 @@ from quorate.zookeeper.protocol.constants import (
     Op,
 )
 from quorate.zookeeper.protocol.handshake import decode_connect_request
-from quorate.zookeeper.protocol.requests import RequestError, read_multi, read_path
+from quorate.zookeeper.protocol.requests import RequestError, read_create, read_multi, read_path, read_set_data
 from quorate.zookeeper.protocol.txns import Create, Delete, Error, Multi, Record, SetData, Txn, unpack_txn
 
 PortKind = Literal["quorum", "election", "client"]
 
-SEPARATOR: Final = "; "
-"""The separator between the frames of one chunk. Each frame's text starts with its type."""
 FRAME_MAX: Final = 64 << 20
 """A longer frame is treated as garbage."""
 LISTED_MAX: Final = 4
 """The maximum number of proposals to list individually. More are shown as a range."""
 _PATH_MAX: Final = 80
-_REASON_MAX: Final = 160
+_DATA_MAX: Final = 20
 
 _MALFORMED: Final = (RemoteProtocolError, RequestError, struct.error, ValueError, IndexError)
 """The errors that the decoders raise for malformed bytes. UnicodeDecodeError is a ValueError."""
 
 
-class ZooKeeperFormatter:
-    """Formats one direction of one connection. ``toward_server`` is the direction toward the listening end."""
+class ZooKeeperFormatter(StreamFormatter):
+    """Formats one direction of one connection.
 
-    __slots__ = ("_broken", "_read")
+    Args:
+        kind: the kind of the listening port.
+        toward_server: whether this is the direction toward the listening end.
+        ops: a client's outstanding operations by xid, which both directions share to decode the replies.
+    """
 
-    def __init__(self, kind: PortKind, toward_server: bool) -> None:
-        self._broken = False
+    def __init__(self, kind: PortKind, toward_server: bool, ops: dict[int, int] | None = None) -> None:
         if kind == "quorum":
-            self._read = _Quorum(toward_server).feed
+            read = _Quorum(toward_server).feed
         elif kind == "election":
-            self._read = _Election(toward_server).feed
+            read = _Election(toward_server).feed
         elif kind == "client":
-            self._read = _Client(toward_server).feed
+            read = _Client(toward_server, {} if ops is None else ops).feed
         else:
             assert_never(kind)
+        super().__init__(lambda data: [read(data)])
 
-    def feed(self, data: bytes) -> str:
-        """Describe the frames that ``data`` completes, joined by SEPARATOR, or else the incomplete frame."""
-        if self._broken:
-            return f"garbage {len(data)} bytes"
-        try:
-            return self._read(data)
-        except Exception as error:  # No decoder error may end the run that is being traced.
-            self._broken = True
-            reason = " ".join(str(error).split())[:_REASON_MAX] or type(error).__name__
-            return f"garbage {len(data)} bytes: {reason}"
+
+def _formatters(kind: PortKind) -> Formatters:
+    ops: dict[int, int] = {}
+    return ZooKeeperFormatter(kind, True, ops), ZooKeeperFormatter(kind, False, ops)
+
+
+FORMATTERS: Final = {
+    CLIENT_PORT: partial(_formatters, "client"),
+    QUORUM_PORT: partial(_formatters, "quorum"),
+    ELECTION_PORT: partial(_formatters, "election"),
+}
+"""The entries of ``Network.formatters`` for a member's ports."""
 
 
 class _Frames:
@@ -215,7 +224,8 @@ def _service(packet: Service) -> str:
 
 
 class _Client:
-    def __init__(self, toward_server: bool) -> None:
+    def __init__(self, toward_server: bool, ops: dict[int, int]) -> None:
+        self._ops = ops
         self._frames = _Frames()
         self._toward_server = toward_server
         self._first = True
@@ -237,8 +247,8 @@ class _Client:
     def _frame(self, frame: bytes) -> str:
         first, self._first = self._first, False
         if self._toward_server:
-            return _connect_request(frame) if first else _client_request(frame)
-        return _connect_response(frame) if first else _reply(frame)
+            return _connect_request(frame) if first else _client_request(frame, self._ops)
+        return _connect_response(frame) if first else _reply(frame, self._ops)
 
 
 def _connect_request(frame: bytes) -> str:
@@ -256,11 +266,12 @@ def _connect_response(frame: bytes) -> str:
     return f"connected session {session & 0xFFFFFFFFFFFFFFFF:#x} timeout {timeout} ms"
 
 
-def _client_request(frame: bytes) -> str:
+def _client_request(frame: bytes, ops: dict[int, int]) -> str:
     reader = Reader(frame)
     xid, op = reader.int32(), reader.int32()
     if xid == PING_XID:
         return "ping"
+    ops[xid] = op
     what = _request(op, frame[reader.offset :])
     return what if xid in (AUTH_XID, SET_WATCHES_XID) else f"{what} xid {xid}"
 
@@ -279,12 +290,38 @@ def _request(op: int, body: bytes) -> str:
             parts = read_multi(body)
             listed = ", ".join(f"{op_name(part.op)} {_path(part.path)}" for part in parts[:LISTED_MAX])
             return f"{name} [{listed}{_more(parts)}]"
-        return f"{name} {_path(read_path(body, 0)[0])}" if op != Op.MULTI_READ else name
+        if op == Op.MULTI_READ:
+            return name
+        text = f"{name} {_path(read_path(body, 0)[0])}"
     except _MALFORMED:
         return f"{name} malformed"
+    with suppress(*_MALFORMED):
+        text += _arguments(op, body)
+    return text
 
 
-def _reply(frame: bytes) -> str:
+def _arguments(op: int, body: bytes) -> str:
+    """Describe what makes a request conditional, ephemeral or a watch."""
+    if op == Op.SET_DATA:
+        _, data, version, _ = read_set_data(body, 0)
+        return "" if version == -1 else f" {_data(data)} if version {version}"
+    if op in (Op.CREATE, Op.CREATE2):
+        return " ephemeral" if read_create(body, 0)[3] in (1, 3) else ""
+    return " watch" if op in (Op.GET_DATA, Op.EXISTS, Op.GET_CHILDREN, Op.GET_CHILDREN2) and body[-1] else ""
+
+
+def _result(op: int | None, reader: Reader) -> str:
+    """Describe the body of a successful reply."""
+    if op in (Op.GET_DATA, Op.SET_DATA):
+        data = f" {_data(reader.buffer())}" if op == Op.GET_DATA else ""
+        return f",{data} version {unpack_stat(reader.data, reader.offset).version}"
+    if op in (Op.GET_CHILDREN, Op.GET_CHILDREN2):
+        names = [_path(reader.text()) for _ in range(reader.int32())]
+        return f", [{', '.join(names[:LISTED_MAX])}{_more(names)}]"
+    return ""
+
+
+def _reply(frame: bytes, ops: dict[int, int]) -> str:
     reader = Reader(frame)
     xid, zxid, error = reader.int32(), reader.int64(), reader.int32()
     if xid == PING_XID:
@@ -292,7 +329,8 @@ def _reply(frame: bytes) -> str:
     if xid == NOTIFICATION_XID:
         event, _, path = reader.int32(), reader.int32(), reader.text()
         return f"event {_event(event)} {_path(path)} zxid {format_zxid(zxid)}"
-    return f"reply xid {xid} zxid {format_zxid(zxid)} {_code(error)}"
+    op = ops.pop(xid, None)
+    return f"reply xid {xid} zxid {format_zxid(zxid)} {_code(error)}{'' if error else _result(op, reader)}"
 
 
 # ---- names and numbers
@@ -324,6 +362,10 @@ def _event(event: int) -> str:
 def _path(path: str) -> str:
     shown = path if path.isprintable() else ascii(path)[1:-1]
     return shown if len(shown) <= _PATH_MAX else f"{shown[:_PATH_MAX]}…"
+
+
+def _data(data: bytes | None) -> str:
+    return repr((data or b"")[:_DATA_MAX])[1:]
 
 
 def _more(items: Sized) -> str:

@@ -8,7 +8,7 @@ import logging
 import re
 from collections import deque
 from operator import attrgetter
-from typing import Any, Final, Protocol, cast
+from typing import Any, Protocol, cast
 
 from quorate.consensus.watermark import Watermark
 from quorate.consensus.zab.configuration import Configuration, PeerType
@@ -45,14 +45,12 @@ from quorate.simulation.zookeeper.configurations import Configurations, is_quoru
 from quorate.simulation.zookeeper.disks import MemberDisks
 from quorate.simulation.zookeeper.member import (
     CLIENT_PORT,
-    ELECTION_PORT,
-    QUORUM_PORT,
     MemberPromises,
     address_of,
     member_config,
 )
 from quorate.simulation.zookeeper.roster import MOVED, Roster, server_line
-from quorate.simulation.zookeeper.trace_format import PortKind, ZooKeeperFormatter
+from quorate.simulation.zookeeper.trace_format import FORMATTERS
 from quorate.verification.checkers.log_agreement import LogAgreement
 from quorate.zookeeper.admin.four_letter_words import execute
 from quorate.zookeeper.admin.member_status import MemberStatus
@@ -63,9 +61,6 @@ from quorate.zookeeper.protocol.constants import CONFIG_NODE
 from quorate.zookeeper.server.member import ZooKeeperMember
 from quorate.zookeeper.server.server import Server
 from quorate.zookeeper.tree.data_tree import DataTree
-
-_PORT_KINDS: Final[dict[int, PortKind]] = {CLIENT_PORT: "client", QUORUM_PORT: "quorum", ELECTION_PORT: "election"}
-_PORT_KINDS.update({port + MOVED: kind for port, kind in _PORT_KINDS.items()})
 
 
 class Sniper(Protocol):
@@ -242,8 +237,12 @@ class _Observer:
     def persisted(self, token: int) -> None:
         unsynced = self._unsynced
         promises = self._world.promises[self._sid]
+        before = promises.synced
         while unsynced and unsynced[0][0] <= token:
             promises.synced = max(promises.synced, unsynced.popleft()[1])
+        if self._world.trace.events is not None and promises.synced > before:
+            name = self._world.machines[self._sid].name
+            self._world.trace.show(self._world.scheduler.now, kinds.WRITE, name, "", f"fsync {promises.synced:#x}", 0)
         if not self._settled and self._world.roster is not None:
             self._settled = True
             if names := self._world.disks[self._sid].unsynced_configuration():
@@ -401,10 +400,7 @@ class World(Cluster[MemberIncarnation, MemberDisks]):
 
     def __init__(self, seed: int, options: dict[str, Any], keep_trace: bool) -> None:
         super().__init__(seed, options, keep_trace, options["tick"])
-        if keep_trace:
-            self.network.new_formatter = lambda port, toward_server: ZooKeeperFormatter(
-                _PORT_KINDS[port], toward_server
-            )
+        self.network.formatters = {port + moved: new for port, new in FORMATTERS.items() for moved in (0, MOVED)}
         voters, observers = options["voters"], options["observers"]
         self.roster = Roster(seed, options) if "reconfig" in options["enabled"] else None
         self.members = tuple(range(1, voters + observers + 1)) if self.roster is None else self.roster.machines
