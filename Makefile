@@ -8,6 +8,7 @@
 # make coverage    list the lines, deletions and options that no real process reaches (ARGS=FILE adds to the last run)
 # make lint        check style, types, layers and conventions
 # make docs        build the documentation site in build/site, and check its links
+# make diagrams    redraw docs/images/mechanism-*.svg from simulation traces
 # make wheel       build dist/quorate_server-*.whl
 # make bench       benchmark ZooKeeper against Apache's; `make bench-deps` installs what all benchmarks need
 # make clean       remove what was built, but keep ./data
@@ -49,7 +50,7 @@ TRANSACTIONS := $(foreach tier,integration compat faults faults/chaos,tests/$(ti
 # pytest caches its rewritten assertions, even if the environment tells Python not to write bytecode.
 $(TIERS) soak coverage: export PYTHONDONTWRITEBYTECODE =
 
-.PHONY: up demo $(TIERS) test-all soak coverage bytecode lint docs wheel bench bench-deps clean
+.PHONY: up demo $(TIERS) test-all soak coverage bytecode lint docs diagrams wheel bench bench-deps clean
 .NOTPARALLEL:
 
 up: bytecode
@@ -121,6 +122,9 @@ lint: $(VENV)/lint.stamp
 
 docs: $(VENV)/docs.stamp
 	$(BIN)/python -m mkdocs build --strict
+
+diagrams: $(VENV)/runtime.stamp
+	$(BIN)/python scripts/diagrams.py
 
 WHEEL = $(BIN)/python -m pip wheel --quiet --disable-pip-version-check --no-deps --no-build-isolation
 
