@@ -6,29 +6,22 @@ from quorate.kv.client.sync import Client
 from quorate.testing import Cluster, Kv
 
 # These lines are in the members' debug logs. A ballot is the round and the member that proposes it.
+SENT = r"to member (?P<to>\d): {} ballot (?P<ballot>[\d.]+)"
 ELECTION = {
-    r"member (?P<to>\d): Prepare .*ballot=(?P<ballot>\S+)": "Prepare   ballot {ballot}: will you follow me?",
-    r"member (?P<to>\d): Promise .*ballot=(?P<ballot>\S+).* last=(?P<last>\d+)": (
+    SENT.format("Prepare"): "Prepare   ballot {ballot}: will you follow me?",
+    SENT.format("Promise") + r".* last (?P<last>\d+)": (
         "Promise   ballot {ballot}: no lower one from now on; my log ends at {last}"
     ),
     r"leading, ballot (?P<ballot>\S+)": "has a majority, and leads in ballot {ballot}",
     r"no leader": "has no leader",
 }
 REPLICATION = {
-    r"member (?P<to>\d): Accept ballot=(?P<ballot>\S+) .*entries=[1-9].* first=(?P<first>\d+)": (
-        "Accept    ballot {ballot}, entry {first}"
-    ),
-    r"member (?P<to>\d): Accepted ballot=(?P<ballot>\S+) last=(?P<last>\d+)": (
-        "Accepted  ballot {ballot}, entry {last} is on my disk"
-    ),
-}
-REPAIR = {
-    r"member (?P<to>\d): AcceptSync ballot=(?P<ballot>\S+) .*first=(?P<first>\d+)": (
+    SENT.format("Accept") + r", index (?P<first>\d+)": "Accept    ballot {ballot}, entry {first}",
+    SENT.format("Accepted") + r", last (?P<last>\d+)": "Accepted  ballot {ballot}, entry {last} is on my disk",
+    SENT.format("AcceptSync") + r", index (?P<first>\d+)": (
         "AcceptSync ballot {ballot}: replace your log from entry {first} on"
     ),
-    r"member (?P<to>\d): Nack ballot=(?P<ballot>\S+) promised=(?P<promised>\S+)": (
-        "Nack      ballot {ballot}: I have promised {promised}"
-    ),
+    SENT.format("Nack") + r", promised (?P<promised>\S+)": "Nack      ballot {ballot}: I have promised {promised}",
 }
 WRITES = 100
 
@@ -68,7 +61,7 @@ def run(demo: Demo) -> None:
         demo.part("A fault: the leader is cut off from the other members")
         demo.say("The old leader still gets a write for seat 8, but it is now a minority.")
         old = store.leader
-        with demo.following(store, ELECTION | REPLICATION | REPAIR, until=["Promise", "leading"]):
+        with demo.following(store, ELECTION | REPLICATION, until=["Promise", "leading"]):
             demo.fault(old, "is cut off from the other members")
             store.cut(old)
             try:
@@ -80,7 +73,7 @@ def run(demo: Demo) -> None:
         with Client(new.address, timeout=TIMEOUT_S) as majority:
             book(majority, "seat/8", b"bob")
             demo.event("client", "the write of {key} is chosen, and acknowledged", key="seat/8")
-        with demo.following(store, REPAIR, until=["AcceptSync"]):
+        with demo.following(store, REPLICATION, until=["AcceptSync"]):
             store.heal()
             copies = []
             for member in store:

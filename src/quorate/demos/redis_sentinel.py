@@ -33,7 +33,7 @@ def deployment() -> Iterator[tuple[SentinelService, Redis]]:
         sentinels = cluster.sentinel
         with Sentinel(**sentinels.redis_py_config(), socket_timeout=2 * TIMEOUT_S).master_for(
             sentinels.master_name
-        ) as client:  # type: ignore[no-untyped-call]
+        ) as client:
             yield sentinels, client
 
 
@@ -79,7 +79,7 @@ def run(demo: Demo) -> None:
         names = {server.address.replace(":", " "): server.name for server in sentinels.redis}
         for member, (host, port) in zip(sentinels, sentinels.hosts, strict=True):
             with Redis(host, port, decode_responses=True) as sentinel:
-                names[sentinel.execute_command("SENTINEL MYID")] = member.name  # type: ignore[no-untyped-call]
+                names[sentinel.execute_command("SENTINEL MYID")] = member.name
                 view = sentinel.info("sentinel")["master0"]
             known = {"master": names[view["address"].replace(":", " ")], "replicas": view["slaves"]}
             demo.event(member, "watches the master {master} and {replicas} replicas", **known)

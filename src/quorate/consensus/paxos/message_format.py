@@ -1,6 +1,6 @@
 """Describes Paxos messages in one line each, for debug logs and simulation traces. Payloads are never shown."""
 
-from quorate.consensus.paxos.messages import Message, proposer_of, round_of
+from quorate.consensus.paxos.messages import Accept, AcceptSync, Message, Promise, proposer_of, round_of
 
 _BALLOTS = ("ballot", "accepted", "promised", "released")
 
@@ -11,12 +11,18 @@ def format_ballot(ballot: int) -> str:
 
 
 def describe(message: Message) -> str:
-    """Return the message's name and its fields in alphabetical order, such as ``Accepted ballot=2.1 last=7``."""
-    fields = zip(message.__slots__, message.fields(), strict=True)
-    return " ".join([type(message).__name__, *(f"{name}={_value(name, value)}" for name, value in fields)])
-
-
-def _value(name: str, value: object) -> object:
-    if isinstance(value, tuple):
-        return len(value)
-    return format_ballot(value) if name in _BALLOTS and isinstance(value, int) else value
+    """Return a message's name and fields, such as ``Accept ballot 2.1, index 7..8, decided 6``."""
+    fields = dict(zip(message.__slots__, message.fields(), strict=True))
+    parts = []
+    if isinstance(message, Accept | AcceptSync | Promise):
+        del fields["first"], fields["entries"]
+        if message.entries:
+            last = message.first + len(message.entries) - 1
+            parts.append(f"index {last}" if last == message.first else f"index {message.first}..{last}")
+    for name, value in fields.items():
+        if name not in _BALLOTS:
+            parts.append(f"{name} {value}")
+        elif isinstance(value, int) and value:
+            ballot = f"{name} {format_ballot(value)}"
+            parts.insert(0 if name == "ballot" else len(parts), ballot)
+    return f"{type(message).__name__} {', '.join(parts)}"

@@ -1,9 +1,10 @@
-"""Formats the messages between Paxos members for the trace. A ballot is shown as ``round.proposer``."""
+"""Formats the messages between Paxos members for the trace."""
 
 from collections.abc import Iterator
 from typing import Final
 
-from quorate.consensus.paxos import messages, wire
+from quorate.consensus.paxos import wire
+from quorate.consensus.paxos.message_format import describe
 from quorate.simulation.engine.trace_format import Formatters, StreamFormatter
 
 _HANDSHAKE_BYTES: Final = 83
@@ -14,25 +15,6 @@ _OTHER_ITEMS: Final = {
     wire.CHANGE: "ChangeMembers",
     wire.CHANGED: "MembersChanged",
 }
-_BALLOTS: Final = frozenset(("ballot", "promised", "accepted", "released"))
-
-
-def describe(message: messages.Message) -> str:
-    """Return a message's name and fields, such as ``Accept ballot 2.1, index 7..8, decided 6``."""
-    fields = dict(zip(message.__slots__, message.fields(), strict=True))
-    parts = []
-    if isinstance(message, messages.Accept | messages.AcceptSync | messages.Promise):
-        del fields["first"], fields["entries"]
-        if message.entries:
-            last = message.first + len(message.entries) - 1
-            parts.append(f"index {last}" if last == message.first else f"index {message.first}..{last}")
-    for name, value in fields.items():
-        if name not in _BALLOTS:
-            parts.append(f"{name} {value}")
-        elif isinstance(value, int) and value:
-            ballot = f"{name} {messages.round_of(value)}.{messages.proposer_of(value)}"
-            parts.insert(0 if name == "ballot" else len(parts), ballot)
-    return f"{type(message).__name__} {', '.join(parts)}"
 
 
 class PaxosReader:
