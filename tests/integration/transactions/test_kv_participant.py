@@ -28,6 +28,7 @@ from quorate.kv.client.sync import Client
 from quorate.kv.protocol import commands
 from quorate.kv.protocol.commands import Write
 from quorate.optimistic import retry
+from quorate.testing import Cluster
 from quorate.transactions import AbortedError, HeuristicOutcomeError, Kv, Outcome
 from quorate.transactions.aio import Coordinator as AsyncCoordinator
 from quorate.transactions.executors.blocking import BlockingExecutor
@@ -595,3 +596,17 @@ def test_decision_written_while_the_horizon_advances_is_found(kv: Client) -> Non
     kv.decisions("delete", horizon)
     assert record is not None
     assert record.decision is Decision.COMMIT
+
+
+def test_a_sweep_leaves_a_running_commit_to_its_own_process(tmp_path: Path) -> None:
+    """It would otherwise log a recovery although nothing has crashed."""
+    with (
+        Cluster(kv=1) as stock,
+        Coordinator(tmp_path / "decisions", [Kv("stock", stock.kv.hosts)], sweep_every=None) as coordinator,
+    ):
+        tx = coordinator.transaction(TRANSACTION_TIMEOUT)
+        tx.enlist("stock").put("a", b"new")
+        tx.prepare()
+        decided = tx.decide()
+        assert coordinator.sweep().committed == []
+        tx.apply(decided)

@@ -179,6 +179,9 @@ class Kv(Participant):
             state.shards = (yield from self._shards(write_set)) if write_set.conditions() or write_set.writes() else {}
         return state
 
+    def holds(self, branch: Branch) -> bool:
+        return branch.gtid.text in self._branches
+
     def let_go(self, branch: Branch) -> None:
         """Discard this process's state of the branch. A prepared branch stays prepared in the store."""
         self._branches.pop(branch.gtid.text, None)
