@@ -46,7 +46,13 @@ plugins:
             show_source: false
 
 nav:
-  - Home: index.md
+  - Home:
+      - index.md
+      - getting-started.md
+      - compatibility.md
+  - Consistency:
+      - consistency.md
+      - consistency.zh-CN.md
   - Services:
       - ZooKeeper: zookeeper.md
       - ZooKeeper membership: zookeeper-membership.md

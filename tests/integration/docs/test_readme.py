@@ -13,12 +13,15 @@ import pytest
 from tests.support import snippets
 from tests.support.processes import ROOT, free_ports
 
+from quorate.demos import MECHANISMS
 from quorate.testing import Cluster
 
 README, CHINESE = (ROOT / name for name in ("README.md", "README.zh-CN.md"))
+GETTING_STARTED = ROOT / "docs/getting-started.md"
+CONSISTENCY = [ROOT / "docs" / name for name in ("consistency.md", "consistency.zh-CN.md")]
 TIMEOUT_S = 60
 ADDRESSES = "127.0.0.1:31101,127.0.0.1:31102,127.0.0.1:31103"
-"""The addresses that the README uses."""
+"""The addresses that the docs use."""
 
 
 class Up:
@@ -60,7 +63,7 @@ def indented_after(text: str, what: str) -> str:
 
 
 def test_kazoo_example_output(up: Up) -> None:
-    text = README.read_text()
+    text = GETTING_STARTED.read_text()
     program = re.search(r"```python\n(from kazoo.*?)```", text, re.DOTALL)
     assert program is not None
     code = program[1].replace(ADDRESSES, up.addresses)
@@ -70,7 +73,7 @@ def test_kazoo_example_output(up: Up) -> None:
 
 
 def test_the_commands_run_twice(up: Up) -> None:
-    example = README.read_text().partition("```sh\n")[2].partition("```")[0]
+    example = GETTING_STARTED.read_text().partition("```sh\n")[2].partition("```")[0]
     (up.folder / ".venv").symlink_to(sys.prefix)
     for _ in range(2):
         done = subprocess.run(
@@ -88,7 +91,7 @@ def test_fenced_lock_example_output(up: Up) -> None:
 
 
 def test_failover_transcript_matches_real_run(up: Up) -> None:
-    shown = indented_after(README.read_text(), "with `pip install kazoo`:\n").splitlines()
+    shown = indented_after(GETTING_STARTED.read_text(), "start a writer:\n").splitlines()
     command, *lines = shown
     words = command.removeprefix("$ python ").replace(ADDRESSES, up.addresses).split()
     for kill_leader in (False, True):  # The second run finds the znodes of the first.
@@ -116,6 +119,12 @@ def test_the_pytest_example_passes_twice(tmp_path: Path) -> None:
             timeout=4 * TIMEOUT_S,
         )
         assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_the_transaction_example_commits() -> None:
+    program = snippets.snippet("../README.md", "Coordinator(")
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=4 * TIMEOUT_S)
+    assert (done.returncode, done.stdout, done.stderr) == (0, "committed\n", "")
 
 
 def test_the_first_example_of_operations(tmp_path: Path) -> None:
@@ -153,9 +162,9 @@ def test_no_example_injects_a_fault_by_member_number() -> None:
         assert not re.findall(by_number, page.read_text()), page
 
 
-def test_the_readme_names_every_extra() -> None:
+def test_the_docs_name_every_extra() -> None:
     extras = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
-    rows = README.read_text().partition("| brings |\n")[2].partition("\n\n")[0].splitlines()
+    rows = GETTING_STARTED.read_text().partition("| brings |\n")[2].partition("\n\n")[0].splitlines()
     assert {name for row in rows for name in re.findall(r"`(.+?)`", row.split("|")[1])} == set(extras)
 
 
@@ -176,5 +185,24 @@ def test_the_chinese_readme_has_the_same_commands_tables_and_links() -> None:
     assert names_of(CHINESE) == names_of(README)
     figures = [re.findall(r"\| [\d.,]+ (?:m?s|MiB) ", path.read_text()) for path in (README, CHINESE)]
     assert figures[0] == figures[1] != []
-    links = [re.findall(r"\((docs/[^)]*|(?!README)[A-Z]+\.md)\)", path.read_text()) for path in (README, CHINESE)]
-    assert links[0] == links[1]
+    assert links_of(CHINESE) == links_of(README)
+
+
+def links_of(path: Path) -> list[str]:
+    """Return the link targets, without the links to the other language, and the anchors in translated pages."""
+    targets = re.findall(r"\]\((?!#|README|consistency)([^)]*)\)", path.read_text())
+    return [re.sub(r"consistency(\.zh-CN)?\.md.*", "consistency.md", target) for target in targets]
+
+
+def test_the_pages_on_consistency_have_the_same_links() -> None:
+    assert links_of(CONSISTENCY[0]) == links_of(CONSISTENCY[1])
+
+
+@pytest.mark.parametrize("page", CONSISTENCY, ids=["en", "zh"])
+def test_the_pages_on_consistency_quote_the_demos_as_they_are(page: Path) -> None:
+    chinese = tomllib.loads((ROOT / "src/quorate/demos/zh.toml").read_text())
+    templates = [re.sub(r"\\\{.*?\\\}", ".+", re.escape(text)) for text in (*chinese, *chinese.values())]
+    line = re.compile(rf"(?:\d\. |   [✓✗] | +[\d.]+ s  .{{15}} |   )(?:{'|'.join(templates)})")
+    transcripts = re.findall(r"```text\n\$ quorate demo (\w+).*?\n(.*?)```", page.read_text(), re.DOTALL)
+    assert [name for name, _ in transcripts] == list(MECHANISMS)
+    assert [each for _, text in transcripts for each in text.splitlines() if each and not line.fullmatch(each)] == []

@@ -1,4 +1,4 @@
-"""Runs the README's transaction example twice as a separate program, with only its addresses and timeout replaced."""
+"""Runs the transaction of "Getting started" twice as a program, with only its addresses and timeout replaced."""
 
 import subprocess
 import sys
@@ -10,7 +10,7 @@ from quorate.kv.client.sync import Client
 from quorate.testing import Cluster
 
 
-def test_readme_example_commits_in_both_databases_and_the_store(bank: Bank) -> None:
+def test_the_example_commits_in_both_databases_and_the_store(bank: Bank) -> None:
     bank.pg_run("drop table if exists orders")
     bank.pg_run("create table orders (item text, amount int)")
     bank.my_run("drop table if exists stock")
@@ -18,7 +18,7 @@ def test_readme_example_commits_in_both_databases_and_the_store(bank: Bank) -> N
     bank.my_run("insert into stock values ('apples', 10)")
     with Cluster(kv=1) as cluster:
         program = (
-            snippets.snippet("../README.md", "Coordinator(")
+            snippets.snippet("getting-started.md", "Coordinator(")
             .replace("host=db1 dbname=shop user=app", bank.postgres.conninfo)
             .replace('host="db2", database="shop", user="app"', f"**{bank.mariadb.parameters!r}")
             .replace("127.0.0.1:31141,127.0.0.1:31142,127.0.0.1:31143", cluster.kv.hosts)
