@@ -1,6 +1,7 @@
 """The process in which ``quorate demo`` runs one demo.
 
-Its argument is a directory with the file ``demo.json``. It adds ``result.txt``, and exits with 0 if all checks held.
+It reads its settings as JSON from standard input, and writes its result to the file that its argument names. It exits
+with 0 if all checks held.
 """
 
 import json
@@ -15,9 +16,9 @@ from quorate.demos.narration import RED, Demo, styled, translate
 from quorate.errors import QuorateError
 
 
-def main(folder: Path) -> int:
+def main(result_file: Path) -> int:
     """Run the demo, and return the exit status."""
-    settings = json.loads((folder / "demo.json").read_text(encoding="utf-8"))
+    settings = json.load(sys.stdin)
     module = import_module(settings.pop("module"))
     demo = Demo(**settings)
     # The clients would log every connection that a fault breaks.
@@ -25,14 +26,12 @@ def main(folder: Path) -> int:
     try:
         module.run(demo)
         status, result = 0, demo.result
-    except BrokenPipeError:
-        raise
     except Exception as error:
         if not isinstance(error, QuorateError):
             traceback.print_exc()
         status, result = 1, " ".join(str(error).split()) or type(error).__name__
         sys.stdout.write(f"   {styled(translate(demo.language, 'FAILED: {reason}', reason=result), RED)}\n")
-    (folder / "result.txt").write_text(result, encoding="utf-8")
+    result_file.write_text(result, encoding="utf-8")
     sys.stdout.flush()
     return status
 

@@ -42,7 +42,8 @@ class Topic:
 
         self.demo.wait_for(in_sync, "the replicas")
 
-    def show(self) -> None:
+    def show(self) -> tuple[int, list[int]]:
+        """Print the partition's state. Return the number of acknowledged records, and the log ends."""
         acknowledged = sum(future.succeeded() for future in self.futures)
         partition, ends = self.kafka.partition(self.name), self.kafka.log_end_offsets(self.name)
         self.demo.event(
@@ -53,6 +54,7 @@ class Topic:
             watermark=partition.end_offset,
             acknowledged=acknowledged,
         )
+        return acknowledged, list(ends.values())
 
     def close(self) -> dict[str, int]:
         """Close the producer, and count the records."""
@@ -70,7 +72,9 @@ def lose_the_leader(demo: Demo, kafka: KafkaService, topic: Topic) -> None:
     topic.send()
     if topic.acks == 1:
         topic.flush()
-    topic.show()
+    acknowledged, ends = topic.show()
+    if topic.acks == "all":
+        demo.check(acknowledged < max(ends), "The leader has records that it does not acknowledge")
     demo.fault(leader, "the leader is killed with SIGKILL")
     leader.kill()
     demo.event(kafka.leader_of(topic.name), "is the new leader, elected from the ISR")
@@ -109,9 +113,12 @@ def run(demo: Demo) -> None:
         demo.fault(follower, "is cut off from the other members")
         kafka.cut(follower)
         topic.send()
-        topic.show()
+        acknowledged, ends = topic.show()
+        demo.check(acknowledged < max(ends), "The leader has records that it does not acknowledge")
         topic.flush()
-        topic.show()
+        acknowledged, ends = topic.show()
+        text = "{count} acknowledged, although one replica has only {least}"
+        demo.check(acknowledged > min(ends), text, count=acknowledged, least=min(ends))
         kafka.heal()
         topic.await_replicas()
         demo.event(follower, "is connected again, has caught up, and rejoins the ISR")

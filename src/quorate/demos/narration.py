@@ -131,8 +131,8 @@ class Demo:
 
         Args:
             service: The service.
-            events: The template for each regular expression to search for. The named groups are its values. The group
-                ``to`` is the number of the member that receives a message. A repeated line is printed only once.
+            events: Regular expressions, and the template for the first that is found. The named groups are its values.
+                The group ``to`` is the number of the member that receives a message. No line is printed twice.
             until: Texts that the logs must contain. The block ends when all of them have appeared.
             history: Whether to begin with the members' start, instead of now.
             names: Texts to replace in the log lines before the search, such as addresses.
@@ -154,7 +154,8 @@ class Demo:
                     text = translate(self.language, template, **values)
                     if (source, text) not in printed:
                         printed.add((source, text))
-                        print(self._timed(when, source, text), flush=True)  # noqa: T201
+                        _write(self._timed(when, source, text))
+                    return
 
         def poll() -> None:
             while not stopped.wait(_POLL_S):
@@ -179,6 +180,8 @@ class Demo:
         if not expected:
             raise CheckFailedError(translate(self.language, "this statement does not hold: {text}", text=text))
         self.result = text
+        if not mark.encode(sys.stdout.encoding, "ignore"):
+            mark = "[ok]" if style == GREEN else "[!]"
         self._print(f"   {styled(f'{mark} {text}', style)}")
 
     def _print(self, *lines: str) -> None:
@@ -186,8 +189,15 @@ class Demo:
         with _printing:
             for log in _logs:
                 log.catch_up()
-            sys.stdout.writelines(f"{line}\n" for line in lines)
-            sys.stdout.flush()
+            _write(*lines)
+
+
+def _write(*lines: str) -> None:
+    try:
+        sys.stdout.writelines(f"{line}\n" for line in lines)
+        sys.stdout.flush()
+    except BrokenPipeError:
+        os._exit(1)  # The reader has exited. ``quorate demo`` notices that too, and cleans up.
 
 
 class _Log:

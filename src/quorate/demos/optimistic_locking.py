@@ -51,22 +51,23 @@ def run(demo: Demo) -> None:
         demo.anomaly(found["total"] < found["made"], "{made} increments, but the counter is {total}", **found)
 
         demo.part("The mechanism: write only if the version is still the one that was read")
-        demo.say("Two clients read the counter at the same time.")
+        demo.say("Two clients both read the counter before either writes.")
         kv.delete("counter")
         kv.put("counter", b"0")
-        first, second = read(kv), read(kv)
-        for name, item in (("client-1", first), ("client-2", second)):
-            demo.event(name, "reads {value} at version {version}", value=int(item.value), version=item.version)
-        version = kv.put("counter", b"1", version=first.version)
-        demo.event("client-1", "writes {value}: accepted as version {version}", value=1, version=version)
-        try:
-            kv.put("counter", b"1", version=second.version)
-        except ConflictError as error:
-            demo.event("client-2", "writes {value}: rejected ({error})", value=1, error=error)
-        increment(kv)
-        item = read(kv)
-        demo.event("client-2", "reads again, and writes {value}", value=int(item.value))
-        demo.check(item.value == b"2", "{made} increments, and the counter is {total}", made=2, total=int(item.value))
+        with Client(cluster.kv.hosts, timeout=TIMEOUT_S) as other:
+            first, second = read(kv), read(other)
+            for name, item in (("client-1", first), ("client-2", second)):
+                demo.event(name, "reads {value} at version {version}", value=int(item.value), version=item.version)
+            version = kv.put("counter", b"1", version=first.version)
+            demo.event("client-1", "writes {value}: accepted as version {version}", value=1, version=version)
+            try:
+                other.put("counter", b"1", version=second.version)
+            except ConflictError as error:
+                demo.event("client-2", "writes {value}: rejected ({error})", value=1, error=error)
+                increment(other)
+                demo.event("client-2", "reads again, and writes {value}", value=int(read(other).value))
+        total = int(read(kv).value)
+        demo.check(total == 2, "{made} increments, and the counter is {total}", made=2, total=total)
         demo.say("The {writers} clients run again, and retry after each conflict.", writers=WRITERS)
         retry = Retry(deadline=TIMEOUT_S)
         found = count(retry(increment)) | {"conflicts": retry.metrics.conflicts}
@@ -74,7 +75,7 @@ def run(demo: Demo) -> None:
         demo.check(exact, "{made} increments, {conflicts} retries, and the counter is {total}", **found)
 
         demo.part("A fault: the store's leader dies in the middle")
-        demo.say("A client resends a write whose response is lost. The store applies it only once.")
+        demo.say("The clients go on with the new leader. No increment may be lost, or counted twice.")
         retry, calls = Retry(deadline=TIMEOUT_S), itertools.count()
 
         def increment_with_fault(own: Client) -> None:

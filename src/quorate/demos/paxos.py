@@ -23,6 +23,10 @@ REPLICATION = {
     ),
     SENT.format("Nack") + r", promised (?P<promised>\S+)": "Nack      ballot {ballot}: I have promised {promised}",
 }
+CUT_OFF = {  # OLD is the number of the member that is cut off.
+    r"to member (?P<to>\d): Accept ballot (?P<ballot>\d+\.OLD), index": "Accept    ballot {ballot}: does not arrive",
+    r"to member (?P<to>OLD): Prepare ballot (?P<ballot>[\d.]+)": "Prepare   ballot {ballot}: does not arrive",
+}
 WRITES = 100
 
 
@@ -48,6 +52,15 @@ def run(demo: Demo) -> None:
             client.put(key, name, version=0, timeout=timeout)
             chosen[key] = name
 
+        def check_copies() -> None:
+            copies = []
+            for member in store:
+                with Client(member.address, timeout=TIMEOUT_S) as one:  # Any member serves reads from its own copy.
+                    copies.append({item.key: item.value for item in one.list()})
+            present = sum(all(copy.get(key) == value for copy in copies) for key, value in chosen.items())
+            text = "{count} acknowledged, {present} present on all three members"
+            demo.check(copies == [chosen] * 3, text, count=len(chosen), present=present)
+
         with demo.following(store, ELECTION, until=["Prepare", "Promise"], history=True):
             book(kv, "seat/0", b"driver")
         demo.say("Phase 2 runs for each write. Two of three members are enough.")
@@ -57,11 +70,13 @@ def run(demo: Demo) -> None:
         for number in range(WRITES):
             book(kv, f"ticket/{number}", b"sold")
         demo.event("client", "{count} more writes are acknowledged", count=WRITES)
+        check_copies()
 
         demo.part("A fault: the leader is cut off from the other members")
         demo.say("The old leader still gets a write for seat 8, but it is now a minority.")
         old = store.leader
-        with demo.following(store, ELECTION | REPLICATION, until=["Promise", "leading"]):
+        lost = {pattern.replace("OLD", old.name[-1]): text for pattern, text in CUT_OFF.items()}
+        with demo.following(store, lost | ELECTION | REPLICATION, until=["Promise", "leading"]):
             demo.fault(old, "is cut off from the other members")
             store.cut(old)
             try:
@@ -75,11 +90,7 @@ def run(demo: Demo) -> None:
             demo.event("client", "the write of {key} is chosen, and acknowledged", key="seat/8")
         with demo.following(store, REPLICATION, until=["AcceptSync"]):
             store.heal()
-            copies = []
-            for member in store:
-                with Client(member.address, timeout=TIMEOUT_S) as one:  # Any member serves reads from its own copy.
-                    copies.append({item.key: item.value for item in one.list()})
-        demo.event(old, "now has {name} for seat 8", name=copies[store.members.index(old)]["seat/8"].decode())
-        present = sum(all(copy.get(key) == value for copy in copies) for key, value in chosen.items())
-        text = "{count} acknowledged, {present} present on all three members"
-        demo.check(copies == [chosen] * 3, text, count=len(chosen), present=present)
+            with Client(old.address, timeout=TIMEOUT_S) as repaired:
+                (seat,) = repaired.list("seat/8")
+            demo.event(old, "now has {name} for seat 8", name=seat.value.decode())
+        check_copies()

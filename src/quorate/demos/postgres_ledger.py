@@ -24,6 +24,10 @@ def _execute(address: str, statement: str) -> list[tuple[object, ...]]:
 
 def create(address: str, run_id: str) -> None:
     """Create the table of a run. Raises QuorateError."""
+    try:
+        psycopg.conninfo.conninfo_to_dict(address)
+    except psycopg.Error:  # Its message could show the password.
+        raise QuorateError("--postgres: expected postgresql://USER@HOST/DATABASE, or host=… dbname=…") from None
     _execute(address, "select")  # An unreachable server needs no clean-up.
     Path(tempfile.gettempdir(), TABLE_MARKER).touch()
     _execute(address, f"create table quorate_demo_{run_id} (amount int)")

@@ -21,6 +21,7 @@ FAILOVER = {
     r"\+elected-leader": "+elected-leader: has a majority, and runs the failover",
     r"\+promoted-slave slave \S+ (?P<name>\S+)": "+promoted-slave: {name} is now the master",
     r"\+slave-reconf-done slave \S+ (?P<name>\S+)": "+slave-reconf-done: {name} follows the new master",
+    r"(?P<event>\+tilt|-failover-abort\S+)": "{event}: the failover must wait",
     r"\+switch-master \w+ \S+ (?P<name>\S+)": "+switch-master: sends clients to {name}",
 }
 BATCH = 100
@@ -51,9 +52,13 @@ def confirm(demo: Demo, client: Redis, replicas: int, timeout_s: float) -> bool:
 
 def break_replication(demo: Demo, sentinels: SentinelService, client: Redis) -> None:
     """Disconnect the replicas from the master, and keep them from connecting again."""
+    # After a stall of this machine, a sentinel distrusts its timers for 30 s (TILT), and starts no failover.
+    for host, port in sentinels.hosts:
+        with Redis(host, port) as sentinel:
+            demo.wait_for(lambda: not sentinel.info("sentinel")["sentinel_tilt"], "the end of TILT mode")
     demo.fault(sentinels.master, "the master loses its links to the replicas")
     client.execute_command("ACL SETUSER default -psync -sync")  # type: ignore[no-untyped-call]
-    client.client_kill_filter(_type="replica")
+    client.client_kill_filter(_type="slave")
 
 
 def run(demo: Demo) -> None:

@@ -112,17 +112,20 @@ def run(demo: Demo) -> None:
         await_watcher()
 
         demo.part("A fault: an instance dies, and then ZooKeeper's leader")
+        demo.say("Sessions are replicated too. The new leader keeps the live ones, and ends the dead one.")
+
+        def sessions() -> list[int]:
+            return [zk.retry(zk.get, f"{PATH}/{name}")[1].ephemeralOwner for name in running]
+
         kill("web-2")
-        await_watcher()
-        failed = failed_calls(ports(watched))
-        demo.check(failed == 0, "{failed} of {calls} calls fail", failed=failed, calls=CALLS)
-        demo.say("Sessions and znodes are replicated, so they outlive a server. Another instance starts.")
-        leader = ensemble.leader
+        before, leader = sessions(), ensemble.leader
         demo.fault(leader, "the leader is killed with SIGKILL")
         leader.kill()
         demo.event(ensemble.leader, "is the new leader")
-        start("web-5")
-        await_watcher()
+        await_watcher()  # The dead instance goes after a whole session timeout, which the others must outlive.
+        demo.check(sessions() == before, "{count} instances have kept their sessions", count=len(before))
+        failed = failed_calls(ports(watched))
+        demo.check(failed == 0, "{failed} of {calls} calls fail", failed=failed, calls=CALLS)
 
         def consul() -> list[str]:
             return sorted(each["Service"]["ID"] for each in get(registry[1], "/v1/health/service/web?passing") or ())
@@ -134,6 +137,6 @@ def run(demo: Demo) -> None:
         for name, listing in (("consul-api", consul), ("eureka-api", eureka)):
             demo.wait_for(lambda: listing() == watched, "the registry")  # noqa: B023
             demo.event(name, "the instances are {names}", names=", ".join(listing()))
-        text = "{count} instances run, and ZooKeeper, Consul and Eureka list exactly these"
+        text = "{count} instances run, and the APIs of ZooKeeper, Consul and Eureka list just these"
         demo.check(watched == consul() == eureka() == sorted(running), text, count=len(running))
         zk.stop()

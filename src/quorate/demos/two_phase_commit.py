@@ -103,10 +103,12 @@ class Program:
             self.demo.wait_for(lambda: not coordinator.sweep().in_doubt, "recovery")
 
 
-def in_new_process(function: Callable[..., None], *arguments: object) -> None:
+def until_killed(function: Callable[..., None], *arguments: object) -> None:
+    """Call a function in a new process, which must die of SIGKILL."""
     process = multiprocessing.get_context("spawn").Process(target=function, args=arguments)
     process.start()
-    process.join()
+    process.join(2 * TIMEOUT_S)
+    assert process.exitcode == -signal.SIGKILL, f"the process has the exit status {process.exitcode}, expected SIGKILL"
 
 
 def run(demo: Demo) -> None:
@@ -134,11 +136,15 @@ def run(demo: Demo) -> None:
                 demo.check(rows == transfers, "Rows in PostgreSQL: {rows}", rows=rows)
             demo.check((found["alice"], found["bob"]) == (100 - 30 * transfers, 100 + 30 * transfers), text, **found)
 
+        def check_in_doubt() -> None:
+            locked = sum(len(bank.held(group=1)) for bank in (bank_a, bank_b))
+            demo.check(locked == 2, "The transaction is in doubt: {count} banks keep their locks", count=locked)
+
         demo.part("Without it: two separate writes")
         demo.say("Alice has 100 at bank-a, and Bob has 100 at bank-b. A program moves 30 to Bob.")
         bank_a.put("alice", b"100")
         bank_b.put("bob", b"100")
-        in_new_process(program.transfer_in_two_writes)
+        until_killed(program.transfer_in_two_writes)
         found = balances()
         demo.anomaly(found["total"] < 200, "Money is lost: Alice {alice} + Bob {bob} = {total}", **found)
         bank_a.put("alice", b"100")
@@ -156,13 +162,13 @@ def run(demo: Demo) -> None:
 
         demo.part("A fault: the coordinator dies after the votes")
         demo.say("It dies before its decision. A participant that voted yes may not decide alone.")
-        in_new_process(program.transfer, "before", 4)
-        locked = sum(len(bank.held(group=1)) for bank in (bank_a, bank_b))
-        demo.check(locked == 2, "The transaction is in doubt: {count} banks keep their locks", count=locked)
+        until_killed(program.transfer, "before", 4)
+        check_in_doubt()
         demo.say("Another process finds no decision. It waits for the timeout, and decides to abort.")
         program.recover()
         check(1, "Recovery rolled it back at both banks: Alice {alice} + Bob {bob} = {total}")
         demo.say("The next coordinator dies after its decision, before any participant knows it.")
-        in_new_process(program.transfer, "after")
+        until_killed(program.transfer, "after")
+        check_in_doubt()
         program.recover()
         check(2, "Recovery committed it at both banks: Alice {alice} + Bob {bob} = {total}")

@@ -48,19 +48,16 @@ def connect(hosts: str) -> Iterator[KazooClient]:
 
 def run(demo: Demo) -> None:
     demo.part("Without it: each client writes to each copy")
-    demo.say("Two clients update two separate servers. Their requests arrive in different orders.")
-    with (
-        Cluster(zookeeper=1) as first,
-        Cluster(zookeeper=1) as second,
-        connect(first.zookeeper.hosts) as one,
-        connect(second.zookeeper.hosts) as two,
-    ):
-        for name, server, values in (("server-1", one, ("red", "blue")), ("server-2", two, ("blue", "red"))):
-            server.create("/color")
-            for value in values:
-                server.set("/color", value.encode())
-                demo.event(name, "sets /color to {value}", value=value)
-        a, b = (server.get("/color")[0].decode() for server in (one, two))
+    demo.say("Two clients each write to two separate servers, but they begin with different ones.")
+    with Cluster(zookeeper=1) as first, Cluster(zookeeper=1) as second:
+        servers = {1: first.zookeeper.hosts, 2: second.zookeeper.hosts}
+        for client, value, server in ((1, "red", 1), (2, "blue", 2), (1, "red", 2), (2, "blue", 1)):
+            with connect(servers[server]) as zk:
+                zk.ensure_path("/color")
+                zk.set("/color", value.encode())
+            demo.event(f"client-{client}", "sets /color to {value} at server {server}", value=value, server=server)
+        with connect(servers[1]) as one, connect(servers[2]) as two:
+            a, b = (zk.get("/color")[0].decode() for zk in (one, two))
     demo.anomaly(a != b, "Both got the same writes, but one has {a} and the other {b}", a=a, b=b)
 
     demo.part("The mechanism: the leader gives each write its place in one order")

@@ -14,16 +14,17 @@ import psutil
 import psycopg
 import pytest
 from tests.support.databases import Postgres, why_no_postgres
-from tests.support.processes import ROOT, free_ports, wait_until
+from tests.support.processes import free_ports, wait_until
 
 from quorate.demos import MECHANISMS
 
 
-def running_in(session: int) -> list[str]:
+def running_in(folder: str) -> list[str]:
+    """Return the processes whose working directory is in the folder."""
     found = []
     for process in psutil.process_iter():
         with suppress(OSError, psutil.Error):
-            if os.getsid(process.pid) == session and process.status() != psutil.STATUS_ZOMBIE:
+            if process.cwd().startswith(folder):
                 found.append(" ".join(process.cmdline()))
     return found
 
@@ -35,7 +36,7 @@ def demo(*arguments: str, locale: str = "C.UTF-8") -> Iterator["subprocess.Popen
     with tempfile.TemporaryDirectory(dir="/tmp") as folder:
         with subprocess.Popen(
             [sys.executable, "-m", "quorate", "demo", *arguments],
-            cwd=ROOT,
+            cwd=folder,
             env={**os.environ, "TMPDIR": folder, "LANGUAGE": "", "LC_ALL": locale, "PYTHONIOENCODING": "utf-8"},
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
@@ -47,7 +48,7 @@ def demo(*arguments: str, locale: str = "C.UTF-8") -> Iterator["subprocess.Popen
             finally:
                 process.terminate()
         assert os.listdir(folder) == []
-        wait_until(lambda: not running_in(process.pid), 30, "the end of the demo's processes")
+        wait_until(lambda: not running_in(os.path.realpath(folder)), 30, "the end of the demo's processes")
 
 
 def passed(*arguments: str, locale: str = "C.UTF-8") -> str:
@@ -70,8 +71,8 @@ def test_a_demo_shows_its_point(name: str) -> None:
     output = passed(name)
     assert re.findall(r"^(\d)\. ", output, re.MULTILINE) == ["1", "2", "3"]
     assert re.fullmatch("✗✓+", "".join(re.findall("[✗✓]", output)))
-    files = re.findall(r"src/\S+\.py", output.splitlines()[-1])
-    assert [(ROOT / file).is_file() for file in files] == [True, True]
+    files = re.findall(r"/\S+\.py", output.splitlines()[-1])
+    assert [Path(file).is_file() for file in files] == [True, True]
 
 
 @pytest.mark.slow
@@ -98,16 +99,18 @@ def test_a_reader_that_exits_ends_the_run() -> None:
     with demo("all") as process:
         assert process.stdout is not None
         assert process.stderr is not None
-        process.stdout.readline()
+        assert any("Alice has" in line for line in process.stdout)
         process.stdout.close()
         assert (process.stderr.read(), process.wait()) == ("", 141)
 
 
-def test_a_demo_that_cannot_run_fails() -> None:
-    with demo("2pc", "--lang=zh", f"--postgres=host=127.0.0.1 port={free_ports(1)[0]}") as process:
+@pytest.mark.parametrize("address", ["host=127.0.0.1 port={port} password=sekret", "postgres//user:sekret@host"])
+def test_a_demo_that_cannot_run_fails(address: str) -> None:
+    with demo("2pc", "--lang=zh", "--postgres", address.format(port=free_ports(1)[0])) as process:
         output, errors = process.communicate()
     assert (process.returncode, errors) == (1, "")
-    assert "失败：PostgreSQL: " in output
+    assert re.search("失败：(PostgreSQL|--postgres): ", output)
+    assert "sekret" not in output
 
 
 @pytest.mark.slow

@@ -1,6 +1,6 @@
 """``quorate demo NAME``: shows a consistency mechanism with real processes, and checks the result.
 
-Each demo runs in its own process group and temporary directory. This process only waits, and then removes both. So
+Each demo runs in its own session and temporary directory. This process only waits, and then removes both. So
 Ctrl-C cannot interrupt a client or the clean-up halfway.
 """
 
@@ -30,6 +30,7 @@ from quorate.runtime.process import pdeathsig, syscalls
 
 _ALL: Final = "all"
 _TWO_PHASE: Final = "2pc"
+_TIME_LIMIT_S: Final = 600
 _SOCKET_ROOM: Final = 64
 """The bytes for a demo's directory, and for the socket paths of the clusters in it."""
 
@@ -59,8 +60,9 @@ def run(arguments: argparse.Namespace) -> int:
         raise UsageError(f"--postgres has no effect on the demo {arguments.name}, expected {_TWO_PHASE} or {_ALL}")
     hide_arguments([arguments.postgres] if arguments.postgres else [])
     language = arguments.lang or _locale_language()
-    if isinstance(sys.stdout, io.TextIOWrapper):
-        sys.stdout.reconfigure(errors="replace")
+    if not isinstance(sys.stdout, io.TextIOWrapper):
+        raise UsageError("standard output is closed, expected a terminal, a pipe or a file")
+    sys.stdout.reconfigure(errors="replace")
     runner = _Runner(language)
     rows = [[translate(language, heading) for heading in ("Demo", "Time", "Check", "Result")]]
     status = 0
@@ -106,9 +108,11 @@ class _Runner:
         self.signal = 0
         self._language = language
         self._group = 0
-        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT):
             if signal.getsignal(number) != signal.SIG_IGN:
                 signal.signal(number, self._interrupt)
+        # Ctrl-Z would stop only this process, and a demo whose processes were stopped would miss its timeouts.
+        signal.signal(signal.SIGTSTP, signal.SIG_IGN)
 
     def _interrupt(self, number: int, frame: object) -> None:
         self.signal = number
@@ -125,26 +129,26 @@ class _Runner:
         module, run_id = f"quorate.demos.{mechanism.demo}", secrets.token_hex(4)
         parent = syscalls.socket_folder_parent(_SOCKET_ROOM)
         with tempfile.TemporaryDirectory(prefix="quorate-demo-", dir=parent) as name:
-            folder = Path(name)
+            folder, result = Path(name), Path(name, "result.txt")
             settings = {"module": module, "language": self._language, "id": run_id, "postgres": postgres}
-            (folder / "demo.json").write_text(json.dumps(settings), encoding="utf-8")
+            variables = {"TMPDIR": name, "PYTHONSAFEPATH": "1", "PYTHONIOENCODING": f"{sys.stdout.encoding}:replace"}
             process = subprocess.Popen(
-                [sys.executable, "-P", "-m", "quorate.demos", name],
-                stdin=subprocess.DEVNULL,
-                env={**os.environ, "TMPDIR": name, "PYTHONIOENCODING": f"{sys.stdout.encoding}:replace"},
-                process_group=0,
+                [sys.executable, "-m", "quorate.demos", result],
+                stdin=subprocess.PIPE,
+                env=os.environ | variables,
+                start_new_session=True,
                 preexec_fn=pdeathsig.die_with_parent(),
             )
             self._group = process.pid
-            if self.signal:
-                self._kill()
-            status = process.wait()
+            if not self.signal:
+                with suppress(subprocess.TimeoutExpired):
+                    process.communicate(json.dumps(settings).encode(), _TIME_LIMIT_S)
             self._kill()
+            status = process.wait()
             self._group = 0
             for data_dir in folder.glob("*/"):
                 with suppress(FileNotFoundError, NotADirectoryError):
                     wait_until_unlocked(str(data_dir), TIMEOUT_S)
-            result = folder / "result.txt"
             text = result.read_text(encoding="utf-8") if result.exists() else f"exit status {status}"
             if (folder / TABLE_MARKER).exists():
                 import_module("quorate.demos.postgres_ledger").drop(postgres, run_id)
