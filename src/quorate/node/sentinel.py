@@ -28,6 +28,7 @@ from quorate.sentinel.config.file import ConfigFile
 from quorate.sentinel.config.model import SentinelConfig
 from quorate.sentinel.monitor.events import DEBUG
 from quorate.sentinel.monitor.monitor import Monitor
+from quorate.sentinel.monitor.services import ProcessCallbacks
 from quorate.sentinel.server.connection import SentinelServer
 from quorate.sentinel.server.process import ServerProcess
 from quorate.sentinel.server.pubsub import Channels
@@ -60,9 +61,7 @@ class SentinelProcess:
         tls = config.tls
         self._tls = RedisTls(config, file.main) if tls.port or tls.replication else None
         links = env if self._tls is None or self._tls.connecting is None else env.secured(None, self._tls.connecting)
-        self._monitor = Monitor(
-            links,
-            config,
+        callbacks = ProcessCallbacks(
             self._save,
             self._resolver,
             self._publish,
@@ -70,6 +69,7 @@ class SentinelProcess:
             lambda: os._exit(_SIMULATED_FAILURE),
             lambda path: os.access(path, os.X_OK),
         )
+        self._monitor = Monitor(links, config, callbacks)
         self._scripts = ScriptQueue(env, Programs(env.loop), self._publish, self._monitor.parameters)
         self._process = _Process(env, file, self._worker, self._scripts)
         self._clients = SentinelServer(env, config, self._monitor, self._channels, self._process, dispatch.run)

@@ -23,7 +23,8 @@ These modules of ``monitor`` turn a failure into a new master:
 6. The new configuration carries the epoch of the election. Hellos spread it, the highest epoch wins everywhere, and
    ``topology`` switches the master (``+switch-master``).
 
-``monitor.instances`` has the records that these modules work on. ``monitor.monitor.Monitor`` is the entry point.
+``monitor.instances`` has the records that these modules work on, and ``monitor.services`` the objects that they share.
+``monitor.monitor.Monitor`` is the entry point.
 
 Behaviour, texts and their order follow Redis 7.0 (sentinel.c). Where Quorate acts sooner, the module explains why that
 is compatible.

@@ -8,6 +8,7 @@ from quorate.common.disk import File
 from quorate.sentinel.commands import dispatch
 from quorate.sentinel.config.model import MasterConfig, SentinelConfig
 from quorate.sentinel.monitor.monitor import Monitor
+from quorate.sentinel.monitor.services import ProcessCallbacks
 from quorate.sentinel.protocol.resp import ReplyParser, Value, command
 from quorate.sentinel.server.connection import Client, SentinelServer
 from quorate.sentinel.server.process import ServerProcess
@@ -88,15 +89,14 @@ class Bench:
         self.names: dict[str, list[str]] = {}
         """The addresses of host names. The lookup of any other name fails."""
         self.channels = Channels()
-        self.monitor = Monitor(
-            self.env,
-            self.config,
+        callbacks = ProcessCallbacks(
             self._save,
             lambda host, done: done(self.names.get(host)),
             lambda event, text, level: (self.channels.publish(event, text), None)[1],
             lambda path, arguments: None,
             lambda: None,
         )
+        self.monitor = Monitor(self.env, self.config, callbacks)
         self.clients = SentinelServer(self.env, self.config, self.monitor, self.channels, ServerProcess(), dispatch.run)
         self.monitor.start()
 

@@ -8,13 +8,14 @@ import re
 from quorate.sentinel.commands import replies, sentinel_set
 from quorate.sentinel.monitor.instances import Instance, Master, age_ms
 from quorate.sentinel.monitor.monitor import NOT_STRICT
+from quorate.sentinel.monitor.services import CRASH_AFTER_ELECTION, CRASH_AFTER_PROMOTION
 from quorate.sentinel.protocol.resp import NULL_ARRAY, ReplyError, Value, parse_integer
 from quorate.sentinel.server.command_table import COMMANDS
 from quorate.sentinel.server.connection import Client
 from quorate.sentinel.server.responses import NOT_AN_INTEGER, CommandResult, DeferredReply, error_reply
 
 NO_SUCH_MASTER = ReplyError("ERR No such master with that name")
-_FAILURES = {"crash-after-election": 1, "crash-after-promotion": 2}
+_FAILURES = {"crash-after-election": CRASH_AFTER_ELECTION, "crash-after-promotion": CRASH_AFTER_PROMOTION}
 _CONTROL_CHARACTER = re.compile(rb"[\x00-\x1f\x7f]")
 _CONFIG_USAGE = ReplyError(
     "ERR Only SENTINEL CONFIG GET <param> [<param> <param> ...] / SET <param> <value> [<param> <value> ...] are "

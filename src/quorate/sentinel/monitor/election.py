@@ -24,11 +24,8 @@ from collections.abc import Callable
 from typing import Protocol
 from zlib import crc32
 
-from quorate.common.environment import MILLISECOND, Environment, Timer
-from quorate.sentinel.config.debug_parameters import DebugParameters
-from quorate.sentinel.config.model import SentinelConfig
-from quorate.sentinel.monitor.epochs import Epochs
-from quorate.sentinel.monitor.events import WARNING, Events
+from quorate.common.environment import MILLISECOND, Timer
+from quorate.sentinel.monitor.events import WARNING
 from quorate.sentinel.monitor.failover_state import FailoverState
 from quorate.sentinel.monitor.instances import (
     FAILOVER_IN_PROGRESS,
@@ -37,11 +34,9 @@ from quorate.sentinel.monitor.instances import (
     O_DOWN,
     S_DOWN,
     WAIT_START,
-    Master,
     Sentinel,
 )
-from quorate.sentinel.monitor.persistence import Persistence
-from quorate.sentinel.monitor.tilt import Tilt
+from quorate.sentinel.monitor.services import Services
 
 SLOT = 40 * MILLISECOND
 """The delay between two candidates. It exceeds the duration of a vote (two saves in sequence), and grows on slow
@@ -86,28 +81,16 @@ class ElectionListener(Protocol):
 class Election:
     """This sentinel's role as a candidate and as a voter for one master."""
 
-    def __init__(
-        self,
-        master: Master,
-        state: FailoverState,
-        env: Environment,
-        config: SentinelConfig,
-        parameters: DebugParameters,
-        events: Events,
-        persistence: Persistence,
-        tilt: Tilt,
-        epochs: Epochs,
-        listener: ElectionListener,
-    ) -> None:
-        self._master = master
+    def __init__(self, state: FailoverState, services: Services, listener: ElectionListener) -> None:
+        self._master = state.master
         self._state = state
-        self._env = env
-        self._config = config
-        self._parameters = parameters
-        self._events = events
-        self._persistence = persistence
-        self._tilt = tilt
-        self._epochs = epochs
+        self._env = services.env
+        self._config = services.config
+        self._parameters = services.parameters
+        self._events = services.events
+        self._persistence = services.persistence
+        self._tilt = services.tilt
+        self._epochs = services.epochs
         self._listener = listener
         self._timer: Timer | None = None
         """Starts the candidacy when it is this sentinel's turn."""

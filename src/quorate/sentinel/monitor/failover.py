@@ -15,17 +15,12 @@ Differences from Redis Sentinel:
 """
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from logging import getLogger
 
-from quorate.common.environment import MILLISECOND, Environment
-from quorate.sentinel.config.debug_parameters import DebugParameters
-from quorate.sentinel.config.model import SentinelConfig
+from quorate.common.environment import MILLISECOND
 from quorate.sentinel.monitor import replicaof
-from quorate.sentinel.monitor.events import NOTICE, WARNING, Events
+from quorate.sentinel.monitor.events import NOTICE, WARNING
 from quorate.sentinel.monitor.failover_state import FailoverState
-from quorate.sentinel.monitor.heartbeat import Heartbeat
-from quorate.sentinel.monitor.hello import HelloPublisher
 from quorate.sentinel.monitor.instances import (
     FAILOVER_IN_PROGRESS,
     FORCE_FAILOVER,
@@ -44,15 +39,13 @@ from quorate.sentinel.monitor.instances import (
     WAIT_PROMOTION,
     Instance,
     InstanceLink,
-    Master,
     RedisReplica,
 )
-from quorate.sentinel.monitor.persistence import Persistence
 from quorate.sentinel.monitor.replicas.data_guard import deadlocked, promotable, report_unsynced, would_lose_data
 from quorate.sentinel.monitor.replicas.selection import candidates
-from quorate.sentinel.monitor.resolver import Endpoint, HostResolver
+from quorate.sentinel.monitor.resolver import Endpoint
+from quorate.sentinel.monitor.services import CRASH_AFTER_ELECTION, CRASH_AFTER_PROMOTION, Services
 from quorate.sentinel.monitor.switchover import Switchover
-from quorate.sentinel.monitor.tilt import Tilt
 from quorate.sentinel.monitor.topology import Topology
 
 log = getLogger(__name__)
@@ -65,64 +58,25 @@ ANNOUNCE_WITHIN = 50 * MILLISECOND
 MANUAL_PROMOTION_TIMEOUT = 8000 * MILLISECOND
 """The time from the selection to the promotion in SENTINEL FAILOVER, during which the old master may refuse writes."""
 RETRY_FIRST_MS = 1000
-CRASH_AFTER_ELECTION, CRASH_AFTER_PROMOTION = 1, 2
-
-
-@dataclass(slots=True)
-class SimulatedFailure:
-    """The state of SENTINEL SIMULATE-FAILURE."""
-
-    crash: Callable[[], None]
-    """Ends the process at once."""
-    flags: int = 0
-    """A combination of ``CRASH_AFTER_ELECTION`` and ``CRASH_AFTER_PROMOTION``, as INFO shows it."""
 
 
 class Failover:
     """The leader's part of one master's failover."""
 
-    def __init__(
-        self,
-        master: Master,
-        state: FailoverState,
-        env: Environment,
-        config: SentinelConfig,
-        parameters: DebugParameters,
-        events: Events,
-        persistence: Persistence,
-        resolver: HostResolver,
-        tilt: Tilt,
-        heartbeat: Heartbeat,
-        hellos: HelloPublisher,
-        topology: Topology,
-        simulated_failure: SimulatedFailure,
-    ) -> None:
-        self._master = master
+    def __init__(self, state: FailoverState, services: Services, topology: Topology) -> None:
+        self._master = state.master
         self._state = state
-        self._env = env
-        self._config = config
-        self._parameters = parameters
-        self._events = events
-        self._persistence = persistence
-        self._resolver = resolver
-        self._tilt = tilt
-        self._heartbeat = heartbeat
-        self._hellos = hellos
+        self._env = services.env
+        self._config = services.config
+        self._parameters = services.parameters
+        self._events = services.events
+        self._persistence = services.persistence
+        self._resolver = services.resolver
+        self._heartbeat = topology.heartbeat
+        self._hellos = services.hellos
         self._topology = topology
-        self._simulated_failure = simulated_failure
-        self._switchover = Switchover(
-            master,
-            state,
-            env,
-            config,
-            events,
-            persistence,
-            resolver,
-            heartbeat,
-            self.promote,
-            self._reselect,
-            self.abort,
-        )
+        self._simulated_failure = services.simulated_failure
+        self._switchover = Switchover(state, services, topology.heartbeat, self.promote, self._reselect, self.abort)
 
     def poll(self, replica: RedisReplica, action: Callable[[], None]) -> None:
         """Schedule an INFO for ``replica``, with exponential backoff, and ``action`` at the same time."""

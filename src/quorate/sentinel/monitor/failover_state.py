@@ -18,15 +18,15 @@ class FailoverState:
     """The only writer of ``Master.failover_state``. Each state has at most one timer, which ends with the state."""
 
     def __init__(self, master: Master, env: Environment, tilt: Tilt) -> None:
-        self._master = master
+        self.master = master
         self._env = env
         self._tilt = tilt
         self.timer: Timer | None = None
 
     def enter(self, state: str) -> None:
         """Change to ``state``, one of ``instances.FAILOVER_STATES``."""
-        self._master.failover_state = state
-        self._master.failover_state_changed_at = self._env.now()
+        self.master.failover_state = state
+        self.master.failover_state_changed_at = self._env.now()
         self.cancel_step()
 
     def step_at(self, when: int, action: Callable[[], None]) -> None:
@@ -49,12 +49,12 @@ class FailoverState:
 
     def timed_out(self) -> bool:
         """Return whether the current state has lasted longer than failover-timeout."""
-        age = self._env.now() - self._master.failover_state_changed_at
-        return age > self._master.config.failover_timeout_ms * MILLISECOND
+        age = self._env.now() - self.master.failover_state_changed_at
+        return age > self.master.config.failover_timeout_ms * MILLISECOND
 
     def clear(self) -> None:
         """Return to ``NO_FAILOVER``, and clear the failover flags of the master and its replicas."""
-        master = self._master
+        master = self.master
         self.enter(NO_FAILOVER)
         master.flags &= ~(FAILOVER_IN_PROGRESS | FORCE_FAILOVER)
         master.requesting_votes = master.switched = master.coordinated = master.forced = False

@@ -12,12 +12,9 @@ from collections.abc import Callable
 from itertools import islice
 from typing import Protocol
 
-from quorate.common.environment import MILLISECOND, Environment
-from quorate.sentinel.config.debug_parameters import DebugParameters
-from quorate.sentinel.config.model import SentinelConfig
-from quorate.sentinel.monitor.events import DEBUG, Events
-from quorate.sentinel.monitor.failure_detector import SdownDetector
-from quorate.sentinel.monitor.hello import HelloPublisher
+from quorate.common.environment import MILLISECOND
+from quorate.sentinel.monitor.events import DEBUG
+from quorate.sentinel.monitor.failure_detector import SdownDetector, SdownListener
 from quorate.sentinel.monitor.instances import (
     FAILOVER_IN_PROGRESS,
     MASTER_REBOOT,
@@ -30,8 +27,7 @@ from quorate.sentinel.monitor.instances import (
     RedisReplica,
 )
 from quorate.sentinel.monitor.links import LOST, PENDING_MAX, Link
-from quorate.sentinel.monitor.resolver import HostResolver
-from quorate.sentinel.monitor.tilt import Tilt
+from quorate.sentinel.monitor.services import Services
 from quorate.sentinel.protocol.resp import Value
 
 RECONNECT_DELAY_MIN = 20 * MILLISECOND
@@ -48,8 +44,8 @@ OPENS_PER_TURN = 16
 """The number of links that one event loop iteration opens. Their handshakes and first replies then arrive in steps."""
 
 
-class HeartbeatListener(Protocol):
-    """The receiver of the data that arrives on links."""
+class HeartbeatListener(SdownListener, Protocol):
+    """The receiver of the data that arrives on links, and of the SDOWN results."""
 
     def hello(self, payload: bytes) -> None:
         """Process a hello message."""
@@ -70,26 +66,15 @@ class HeartbeatListener(Protocol):
 class Heartbeat:
     """The ``LinkOwner`` of all links. It runs their timers and sends their periodic commands."""
 
-    def __init__(
-        self,
-        env: Environment,
-        config: SentinelConfig,
-        parameters: DebugParameters,
-        events: Events,
-        resolver: HostResolver,
-        tilt: Tilt,
-        sdown: SdownDetector,
-        hellos: HelloPublisher,
-        listener: HeartbeatListener,
-    ) -> None:
-        self._env = env
-        self._config = config
-        self._parameters = parameters
-        self._events = events
-        self._resolver = resolver
-        self._tilt = tilt
-        self._sdown = sdown
-        self._hellos = hellos
+    def __init__(self, services: Services, listener: HeartbeatListener) -> None:
+        self._env = services.env
+        self._config = services.config
+        self._parameters = services.parameters
+        self._events = services.events
+        self._resolver = services.resolver
+        self._tilt = services.tilt
+        self._sdown = SdownDetector(services.parameters, services.events, services.tilt, listener)
+        self._hellos = services.hellos
         self._listener = listener
         self._links_created = 0
         self._opens = 0

@@ -8,14 +8,11 @@ from collections.abc import Mapping
 from logging import getLogger
 
 from quorate.common.address import is_address
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import MILLISECOND
 from quorate.sentinel.config.identifiers import is_host, is_run_id
-from quorate.sentinel.config.model import SentinelConfig
-from quorate.sentinel.monitor.epochs import Epochs
-from quorate.sentinel.monitor.events import NOTICE, WARNING, Events
+from quorate.sentinel.monitor.events import NOTICE, WARNING
 from quorate.sentinel.monitor.instances import Master, Sentinel
-from quorate.sentinel.monitor.persistence import Persistence
-from quorate.sentinel.monitor.resolver import HostResolver
+from quorate.sentinel.monitor.services import Services
 from quorate.sentinel.monitor.state_machine import MasterStateMachine
 from quorate.sentinel.monitor.topology import Topology
 
@@ -28,23 +25,13 @@ _WARNING_INTERVAL = 60_000 * MILLISECOND
 class HelloHandler:
     """Discovers other sentinels from their hellos, and adopts newer configurations."""
 
-    def __init__(
-        self,
-        env: Environment,
-        config: SentinelConfig,
-        events: Events,
-        persistence: Persistence,
-        resolver: HostResolver,
-        epochs: Epochs,
-        topology: Topology,
-        machines: Mapping[Master, MasterStateMachine],
-    ) -> None:
-        self._env = env
-        self._config = config
-        self._events = events
-        self._persistence = persistence
-        self._resolver = resolver
-        self._epochs = epochs
+    def __init__(self, services: Services, topology: Topology, machines: Mapping[Master, MasterStateMachine]) -> None:
+        self._env = services.env
+        self._config = services.config
+        self._events = services.events
+        self._persistence = services.persistence
+        self._resolver = services.resolver
+        self._epochs = services.epochs
         self._topology = topology
         self._machines = machines
         self._next_warning_at = 0

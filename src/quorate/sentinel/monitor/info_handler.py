@@ -18,12 +18,10 @@ from collections.abc import Mapping
 from functools import partial
 from logging import getLogger
 
-from quorate.common.environment import MILLISECOND, Environment
-from quorate.sentinel.config.debug_parameters import DebugParameters
-from quorate.sentinel.config.model import SentinelConfig
+from quorate.common.environment import MILLISECOND
 from quorate.sentinel.monitor import replicaof
-from quorate.sentinel.monitor.events import NOTICE, VERBOSE, Events
-from quorate.sentinel.monitor.heartbeat import INFO_PERIOD_FAST, Heartbeat
+from quorate.sentinel.monitor.events import NOTICE, VERBOSE
+from quorate.sentinel.monitor.heartbeat import INFO_PERIOD_FAST
 from quorate.sentinel.monitor.instances import (
     FAILOVER_IN_PROGRESS,
     MASTER,
@@ -38,12 +36,11 @@ from quorate.sentinel.monitor.instances import (
     Master,
     RedisReplica,
 )
-from quorate.sentinel.monitor.persistence import Persistence
 from quorate.sentinel.monitor.replicas.data_guard import DataGuard, promotable
 from quorate.sentinel.monitor.replicas.probe import InfoProbe
-from quorate.sentinel.monitor.resolver import Endpoint, HostResolver
+from quorate.sentinel.monitor.resolver import Endpoint
+from quorate.sentinel.monitor.services import Services
 from quorate.sentinel.monitor.state_machine import MasterStateMachine
-from quorate.sentinel.monitor.tilt import Tilt
 from quorate.sentinel.monitor.topology import Topology
 from quorate.sentinel.protocol.info_parser import ParsedInfo
 from quorate.sentinel.protocol.resp import Value
@@ -63,30 +60,18 @@ CONVERT_AFTER = 4
 class InfoHandler:
     """Updates the instance records from INFO replies, and acts on the changes."""
 
-    def __init__(
-        self,
-        env: Environment,
-        config: SentinelConfig,
-        parameters: DebugParameters,
-        events: Events,
-        persistence: Persistence,
-        resolver: HostResolver,
-        tilt: Tilt,
-        heartbeat: Heartbeat,
-        topology: Topology,
-        machines: Mapping[Master, MasterStateMachine],
-    ) -> None:
-        self._env = env
-        self._config = config
-        self._parameters = parameters
-        self._events = events
-        self._persistence = persistence
-        self._resolver = resolver
-        self._tilt = tilt
-        self._heartbeat = heartbeat
+    def __init__(self, services: Services, topology: Topology, machines: Mapping[Master, MasterStateMachine]) -> None:
+        self._env = services.env
+        self._config = services.config
+        self._parameters = services.parameters
+        self._events = services.events
+        self._persistence = services.persistence
+        self._resolver = services.resolver
+        self._tilt = services.tilt
+        self._heartbeat = topology.heartbeat
         self._topology = topology
         self._machines = machines
-        self._guard = DataGuard(events, persistence, resolver, partial(InfoProbe, env, config, parameters, resolver))
+        self._guard = DataGuard(services.events, services.persistence, services.resolver, partial(InfoProbe, services))
 
     def received(self, instance: Instance, data: bytes, info_requested_at: int) -> None:
         """Process an INFO reply."""

@@ -11,16 +11,11 @@ from collections.abc import Callable, Sequence
 
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.net.time_slicing import in_steps
-from quorate.sentinel.config.debug_parameters import DebugParameters
 from quorate.sentinel.config.model import STRICT_USER, MasterConfig, SentinelConfig
 from quorate.sentinel.monitor.agreement.transport import Agreements
-from quorate.sentinel.monitor.epochs import Epochs
-from quorate.sentinel.monitor.events import WARNING, Events, Publish, RunScript, master_of
+from quorate.sentinel.monitor.events import WARNING, master_of
 from quorate.sentinel.monitor.eviction import Eviction
-from quorate.sentinel.monitor.failover import SimulatedFailure
-from quorate.sentinel.monitor.failure_detector import SdownDetector
 from quorate.sentinel.monitor.heartbeat import OPENS_PER_TURN, Heartbeat
-from quorate.sentinel.monitor.hello import HelloPublisher
 from quorate.sentinel.monitor.hello_handler import HelloHandler
 from quorate.sentinel.monitor.info_handler import InfoHandler
 from quorate.sentinel.monitor.instances import (
@@ -31,11 +26,10 @@ from quorate.sentinel.monitor.instances import (
     InstanceLink,
     Master,
 )
-from quorate.sentinel.monitor.persistence import Persistence, WriteConfig
-from quorate.sentinel.monitor.resolver import Endpoint, HostResolver, Lookup
-from quorate.sentinel.monitor.state_machine import MasterStateMachine, Services
+from quorate.sentinel.monitor.resolver import Endpoint
+from quorate.sentinel.monitor.services import ProcessCallbacks, Services
+from quorate.sentinel.monitor.state_machine import MasterStateMachine
 from quorate.sentinel.monitor.strict.mode import StrictMode
-from quorate.sentinel.monitor.tilt import Tilt
 from quorate.sentinel.monitor.topology import Topology
 from quorate.sentinel.protocol.glob import GlobPattern
 
@@ -48,67 +42,33 @@ STAGGER = MILLISECOND // 4
 class Monitor:
     """Monitors masters and fails them over."""
 
-    def __init__(
-        self,
-        env: Environment,
-        config: SentinelConfig,
-        save: WriteConfig,
-        resolve: Lookup,
-        publish: Publish,
-        run_script: RunScript,
-        crash: Callable[[], None],
-        executable: Callable[[str], bool] = lambda _path: True,
-    ) -> None:
+    def __init__(self, env: Environment, config: SentinelConfig, callbacks: ProcessCallbacks) -> None:
         """Create a monitor. It does nothing until ``start``.
 
         Args:
             env: The source of time, timers, random numbers and connections.
             config: The settings and the saved state. The monitor updates it.
-            save: Writes ``config`` to disk.
-            resolve: Looks up a host name.
-            publish: Receives every event.
-            run_script: Queues a notification or reconfiguration script.
-            crash: Ends the process at once with status 99, for SENTINEL SIMULATE-FAILURE.
-            executable: Checks whether a script given to SENTINEL SET can be run.
+            callbacks: The operations that need I/O, other than connections.
         """
         self.env = env
         self.config = config
-        self.executable = executable
-        self.parameters = parameters = DebugParameters()
-        self.simulated_failure = SimulatedFailure(crash)
-        self.events = events = Events(config, publish, run_script)
-        self.persistence = persistence = Persistence(env, save)
-        self.epochs = epochs = Epochs(env, config, persistence, events)
-        self.tilt = tilt = Tilt(env, parameters, events)
-        self._resolver = resolver = HostResolver(config, resolve)
-        hellos = HelloPublisher(env, config, persistence)
-        sdown = SdownDetector(parameters, events, tilt, self)
-        self.heartbeat = heartbeat = Heartbeat(env, config, parameters, events, resolver, tilt, sdown, hellos, self)
-        self.topology = topology = Topology(env, config, events, persistence, resolver, heartbeat)
+        self.executable = callbacks.executable
+        self._services = services = Services(env, config, callbacks)
+        self.parameters = services.parameters
+        self.simulated_failure = services.simulated_failure
+        self.events = services.events
+        self.persistence = services.persistence
+        self.epochs = services.epochs
+        self.tilt = services.tilt
+        self._resolver = services.resolver
+        self.topology = topology = Topology(services, Heartbeat(services, self))
         self.masters = topology.masters
         """The monitored masters by name, in the order in which they were added."""
-        self.agreements = Agreements(env, config, parameters, persistence, topology)
+        self.agreements = Agreements(services, topology)
         self._machines: dict[Master, MasterStateMachine] = {}
-        self._services = Services(
-            env,
-            config,
-            parameters,
-            events,
-            persistence,
-            resolver,
-            tilt,
-            epochs,
-            heartbeat,
-            hellos,
-            topology,
-            self.simulated_failure,
-            self.agreements,
-        )
-        self._hello_handler = HelloHandler(env, config, events, persistence, resolver, epochs, topology, self._machines)
-        self._info_handler = InfoHandler(
-            env, config, parameters, events, persistence, resolver, tilt, heartbeat, topology, self._machines
-        )
-        self._eviction = Eviction(env, tilt, topology)
+        self._hello_handler = HelloHandler(services, topology, self._machines)
+        self._info_handler = InfoHandler(services, topology, self._machines)
+        self._eviction = Eviction(env, services.tilt, topology)
 
     # ---- Lifecycle
 
@@ -137,7 +97,7 @@ class Monitor:
         master = self.topology.add_master(config, address, delay)
         if not config.strict:
             self.agreements.leave(master)  # The file may have the state of an earlier strict mode.
-        self._machines[master] = MasterStateMachine(master, self._services)
+        self._machines[master] = MasterStateMachine(master, self._services, self.topology, self.agreements)
         self.events.emit_for(WARNING, "+monitor", master, f" quorum {config.quorum}")
 
     def _remove_master(self, master: Master) -> None:
@@ -234,7 +194,7 @@ class Monitor:
         error = self.parameters.change(arguments)
         for master in self.masters.values():
             for instance in (master, *master.replicas.values(), *master.sentinels.values()):
-                self.heartbeat.reschedule(instance.link)
+                self.topology.heartbeat.reschedule(instance.link)
         return error
 
     def failover(self, master: Master, coordinated: bool = False) -> str:
@@ -289,9 +249,9 @@ class Monitor:
         """Apply a new down-after-milliseconds to the master, its replicas and its sentinels."""
         for instance in (master, *master.replicas.values(), *master.sentinels.values()):
             instance.down_after_ms = master.config.down_after_ms
-            self.heartbeat.reschedule(instance.link)
+            self.topology.heartbeat.reschedule(instance.link)
 
-    # ---- Input from links (HeartbeatListener and SdownListener)
+    # ---- Input from links (HeartbeatListener)
 
     def hello(self, payload: bytes) -> None:
         """Process a hello from a subscription or from PUBLISH. Other payloads are ignored."""

@@ -15,18 +15,14 @@ epoch. That is its vote, as Redis Sentinel would report it to a vote request. Ot
 failover is in progress, and wait.
 """
 
-from collections.abc import Sized
 from typing import Protocol
 
-from quorate.common.environment import MILLISECOND, Environment, Timer
-from quorate.sentinel.config.debug_parameters import DebugParameters
-from quorate.sentinel.config.model import SentinelConfig
-from quorate.sentinel.monitor.epochs import Epochs
-from quorate.sentinel.monitor.events import WARNING, Events
-from quorate.sentinel.monitor.heartbeat import Heartbeat
+from quorate.common.environment import MILLISECOND, Timer
+from quorate.sentinel.monitor.events import WARNING
 from quorate.sentinel.monitor.instances import MASTER_DOWN, O_DOWN, S_DOWN, WAIT_START, Master, Sentinel
 from quorate.sentinel.monitor.resolver import Endpoint
-from quorate.sentinel.monitor.tilt import Tilt
+from quorate.sentinel.monitor.services import Services
+from quorate.sentinel.monitor.topology import Topology
 from quorate.sentinel.protocol.resp import Value
 
 QUERY_INTERVAL_MIN = 10
@@ -51,28 +47,16 @@ class OdownListener(Protocol):
 class OdownDetector:
     """Queries the other sentinels about one master, and sets its ODOWN flag. The queries also carry vote requests."""
 
-    def __init__(
-        self,
-        master: Master,
-        masters: Sized,
-        env: Environment,
-        config: SentinelConfig,
-        parameters: DebugParameters,
-        events: Events,
-        tilt: Tilt,
-        epochs: Epochs,
-        heartbeat: Heartbeat,
-        listener: OdownListener,
-    ) -> None:
+    def __init__(self, master: Master, services: Services, topology: Topology, listener: OdownListener) -> None:
         self._master = master
-        self._masters = masters
-        self._env = env
-        self._config = config
-        self._parameters = parameters
-        self._events = events
-        self._tilt = tilt
-        self._epochs = epochs
-        self._heartbeat = heartbeat
+        self._masters = topology.masters
+        self._env = services.env
+        self._config = services.config
+        self._parameters = services.parameters
+        self._events = services.events
+        self._tilt = services.tilt
+        self._epochs = services.epochs
+        self._heartbeat = topology.heartbeat
         self._listener = listener
         self._interval_ms = 0
         self._timer: Timer | None = None

@@ -13,19 +13,11 @@ because masters share their links to other sentinels.
 """
 
 from collections.abc import Callable
-from dataclasses import dataclass
 
-from quorate.common.environment import Environment
-from quorate.sentinel.config.debug_parameters import DebugParameters
-from quorate.sentinel.config.model import SentinelConfig
 from quorate.sentinel.monitor.agreement.transport import Agreements
 from quorate.sentinel.monitor.election import Election
-from quorate.sentinel.monitor.epochs import Epochs
-from quorate.sentinel.monitor.events import Events
-from quorate.sentinel.monitor.failover import Failover, SimulatedFailure
+from quorate.sentinel.monitor.failover import Failover
 from quorate.sentinel.monitor.failover_state import FailoverState
-from quorate.sentinel.monitor.heartbeat import Heartbeat
-from quorate.sentinel.monitor.hello import HelloPublisher
 from quorate.sentinel.monitor.instances import (
     FAILOVER_IN_PROGRESS,
     NO_FAILOVER,
@@ -35,85 +27,37 @@ from quorate.sentinel.monitor.instances import (
     RedisReplica,
 )
 from quorate.sentinel.monitor.objective_down import OdownDetector
-from quorate.sentinel.monitor.persistence import Persistence
 from quorate.sentinel.monitor.replicas.selection import candidates
-from quorate.sentinel.monitor.resolver import Endpoint, HostResolver
+from quorate.sentinel.monitor.resolver import Endpoint
+from quorate.sentinel.monitor.services import Services
 from quorate.sentinel.monitor.strict.mode import StrictMode
-from quorate.sentinel.monitor.tilt import Tilt
 from quorate.sentinel.monitor.topology import Topology
 
 _NOT_ELECTED = "-failover-abort-not-elected"
 
 
-@dataclass(frozen=True, slots=True)
-class Services:
-    """The objects that the state machines of all masters share. None of them imports a state machine."""
-
-    env: Environment
-    config: SentinelConfig
-    parameters: DebugParameters
-    events: Events
-    persistence: Persistence
-    resolver: HostResolver
-    tilt: Tilt
-    epochs: Epochs
-    heartbeat: Heartbeat
-    hellos: HelloPublisher
-    topology: Topology
-    simulated_failure: SimulatedFailure
-    agreements: Agreements
-
-
 class MasterStateMachine:
     """Owns the ODOWN detection, the election and the failover of one master."""
 
-    def __init__(self, master: Master, services: Services) -> None:
-        env, config, parameters, events = services.env, services.config, services.parameters, services.events
-        tilt, epochs, heartbeat, topology = services.tilt, services.epochs, services.heartbeat, services.topology
-        persistence = services.persistence
+    def __init__(self, master: Master, services: Services, topology: Topology, agreements: Agreements) -> None:
         self._master = master
         self._services = services
-        state = FailoverState(master, env, tilt)
-        self._odown = OdownDetector(
-            master, topology.masters, env, config, parameters, events, tilt, epochs, heartbeat, self
-        )
-        self._election = Election(master, state, env, config, parameters, events, persistence, tilt, epochs, self)
-        self._failover = Failover(
-            master,
-            state,
-            env,
-            config,
-            parameters,
-            events,
-            persistence,
-            services.resolver,
-            tilt,
-            heartbeat,
-            services.hellos,
-            topology,
-            services.simulated_failure,
-        )
+        self._topology = topology
+        self._agreements = agreements
+        state = FailoverState(master, services.env, services.tilt)
+        self._odown = OdownDetector(master, services, topology, self)
+        self._election = Election(state, services, self)
+        self._failover = Failover(state, services, topology)
         self.strict: StrictMode | None = None
         """In strict mode, this replaces the election, and all orders to the servers."""
         self.apply_consistency()
 
     def apply_consistency(self) -> None:
         """Start or stop strict mode, as the master's settings say."""
-        services, master = self._services, self._master
+        master = self._master
         if master.config.strict and self.strict is None:
             self._election.stop()
-            self.strict = StrictMode(
-                master,
-                self._failover,
-                services.env,
-                services.config,
-                services.events,
-                services.persistence,
-                services.resolver,
-                services.epochs,
-                services.topology,
-                services.agreements,
-            )
+            self.strict = StrictMode(master, self._failover, self._services, self._topology, self._agreements)
         elif not master.config.strict:
             self._stop_strict()
 

@@ -23,10 +23,9 @@ acknowledge once a second, and it needs permissions that minimal ACLs lack.
 from collections.abc import Callable
 from logging import getLogger
 
-from quorate.common.environment import MILLISECOND, Environment
-from quorate.sentinel.config.model import SentinelConfig
+from quorate.common.environment import MILLISECOND
 from quorate.sentinel.monitor import replicaof
-from quorate.sentinel.monitor.events import NOTICE, WARNING, Events
+from quorate.sentinel.monitor.events import NOTICE, WARNING
 from quorate.sentinel.monitor.failover_state import FailoverState
 from quorate.sentinel.monitor.heartbeat import Heartbeat
 from quorate.sentinel.monitor.instances import (
@@ -37,13 +36,11 @@ from quorate.sentinel.monitor.instances import (
     WAIT_PROMOTION,
     Instance,
     InstanceLink,
-    Master,
     RedisReplica,
 )
 from quorate.sentinel.monitor.links import LOST, Reply
-from quorate.sentinel.monitor.persistence import Persistence
 from quorate.sentinel.monitor.replicaof import FENCE_ADDRESS
-from quorate.sentinel.monitor.resolver import HostResolver
+from quorate.sentinel.monitor.services import Services
 from quorate.sentinel.protocol.rdb_versions import can_load_rdb, drops_replicas
 from quorate.sentinel.protocol.resp import ReplyError, Value
 
@@ -71,25 +68,30 @@ class Switchover:
 
     def __init__(
         self,
-        master: Master,
         state: FailoverState,
-        env: Environment,
-        config: SentinelConfig,
-        events: Events,
-        persistence: Persistence,
-        resolver: HostResolver,
+        services: Services,
         heartbeat: Heartbeat,
         promote: Callable[[], None],
         reselect: Callable[[], None],
         abort: Callable[[str], None],
     ) -> None:
-        self._master = master
+        """Create the handover of one master.
+
+        Args:
+            state: The state of the master's failover.
+            services: The shared objects.
+            heartbeat: Requests INFO from the servers.
+            promote: Promotes the selected replica, which has caught up.
+            reselect: Selects a replica again, because the failover is now forced.
+            abort: Aborts the failover with the given event.
+        """
+        self._master = state.master
         self._state = state
-        self._env = env
-        self._config = config
-        self._events = events
-        self._persistence = persistence
-        self._resolver = resolver
+        self._env = services.env
+        self._config = services.config
+        self._events = services.events
+        self._persistence = services.persistence
+        self._resolver = services.resolver
         self._heartbeat = heartbeat
         self._promote = promote
         self._reselect = reselect

@@ -6,9 +6,8 @@ replies about the old master.
 """
 
 from quorate.common.address import is_address
-from quorate.common.environment import Environment
-from quorate.sentinel.config.model import MasterConfig, SentinelConfig
-from quorate.sentinel.monitor.events import NOTICE, WARNING, Events, master_of
+from quorate.sentinel.config.model import MasterConfig
+from quorate.sentinel.monitor.events import NOTICE, WARNING, master_of
 from quorate.sentinel.monitor.heartbeat import Heartbeat
 from quorate.sentinel.monitor.instances import (
     FAILOVER_IN_PROGRESS,
@@ -24,8 +23,8 @@ from quorate.sentinel.monitor.instances import (
     RedisReplica,
     Sentinel,
 )
-from quorate.sentinel.monitor.persistence import Persistence
-from quorate.sentinel.monitor.resolver import Endpoint, HostResolver
+from quorate.sentinel.monitor.resolver import Endpoint
+from quorate.sentinel.monitor.services import Services
 
 REPLICAS_MAX = 10_000
 SENTINELS_MAX = 1000
@@ -35,21 +34,14 @@ SENTINELS_MAX = 1000
 class Topology:
     """Owns the instance records, and assigns their links."""
 
-    def __init__(
-        self,
-        env: Environment,
-        config: SentinelConfig,
-        events: Events,
-        persistence: Persistence,
-        resolver: HostResolver,
-        heartbeat: Heartbeat,
-    ) -> None:
-        self._env = env
-        self._config = config
-        self._events = events
-        self._persistence = persistence
-        self._resolver = resolver
-        self._heartbeat = heartbeat
+    def __init__(self, services: Services, heartbeat: Heartbeat) -> None:
+        self._env = services.env
+        self._config = services.config
+        self._events = services.events
+        self._persistence = services.persistence
+        self._resolver = services.resolver
+        self.heartbeat = heartbeat
+        """The owner of the links."""
         self.masters: dict[str, Master] = {}
         """The monitored masters by name, in the order in which they were added."""
         self.hello_cache: dict[bytes, Sentinel] = {}
@@ -84,11 +76,11 @@ class Topology:
     def add_master(self, config: MasterConfig, address: Endpoint, delay: int = 0) -> Master:
         """Add a master with the replicas and sentinels of its configuration. They connect in ``delay`` nanoseconds."""
         now = self._env.now()
-        link = self._heartbeat.new_link()
+        link = self.heartbeat.new_link()
         master = Master(config, address, link, now)
         link.users.append(master)
         self.masters[master.name] = master
-        self._heartbeat.watch(link, delay)
+        self.heartbeat.watch(link, delay)
         for known in config.replicas:
             self.add_replica(master, self._resolver.known(known.host, known.port), delay)
         for sentinel in config.sentinels:
@@ -163,9 +155,9 @@ class Topology:
         """Add a new replica. Return None if the master has too many."""
         if len(master.replicas) >= REPLICAS_MAX:
             return None
-        link = self._heartbeat.new_link()
+        link = self.heartbeat.new_link()
         replica = self._attach_replica(master, address, link)
-        self._heartbeat.watch(link, delay)
+        self.heartbeat.watch(link, delay)
         return replica
 
     def _attach_replica(self, master: Master, address: Endpoint, link: InstanceLink) -> RedisReplica:
@@ -212,7 +204,7 @@ class Topology:
         others = [replica for replica in master.replicas.values() if replica is not promoted]
         old_report, master.member_report = master.member_report, NO_REPORT
         if promoted is None:
-            master.link = self._heartbeat.new_link()
+            master.link = self.heartbeat.new_link()
             master.runid = master.info = master.version = master.replid = ""
             master.info_at = master.offset = 0
             master.report = NO_REPORT
@@ -250,7 +242,7 @@ class Topology:
             self._events.emit_for(NOTICE, "+slave", replica)
         self._persistence.changed(master)
         for instance in (master, *master.replicas.values()):
-            self._heartbeat.refresh_now(instance.link)
+            self.heartbeat.refresh_now(instance.link)
 
     # ---- Sentinels
 
@@ -261,12 +253,12 @@ class Topology:
         link = self._sentinel_links.get(runid)
         new = link is None or link.ended
         if link is None or link.ended:
-            link = self._sentinel_links[runid] = self._heartbeat.new_link()
+            link = self._sentinel_links[runid] = self.heartbeat.new_link()
         sentinel = Sentinel(master, runid, address, link, self._env.now())
         link.users.append(sentinel)
         master.sentinels[runid] = sentinel
         if new:
-            self._heartbeat.watch(link, delay)
+            self.heartbeat.watch(link, delay)
         return sentinel
 
     def records(self, runid: str) -> list[Sentinel]:

@@ -10,6 +10,7 @@ from quorate.sentinel.config.file import ConfigFile
 from quorate.sentinel.monitor.agreement.group import Agreement
 from quorate.sentinel.monitor.instances import Master
 from quorate.sentinel.monitor.monitor import Monitor
+from quorate.sentinel.monitor.services import ProcessCallbacks
 from quorate.sentinel.protocol.resp import command
 from quorate.sentinel.server.connection import Client, SentinelServer
 from quorate.sentinel.server.process import ServerProcess
@@ -81,15 +82,14 @@ class SentinelIncarnation:
     def begin(self) -> None:
         world, config = self.world, self._file.config
         world.invariants.started(self.sid, config)
-        self.monitor = monitor = _CheckedMonitor(
-            self.env,
-            config,
+        callbacks = ProcessCallbacks(
             self._save,
             lambda host, done: world.dns.resolve(self.env, host, done),
             self._published,
             lambda path, words: None,
             self._crash,
         )
+        self.monitor = monitor = _CheckedMonitor(self.env, config, callbacks)
         monitor.on_vote = self._voted
         clients = SentinelServer(self.env, config, monitor, self._channels, ServerProcess(), self._run)
         self.env.listen(address_of(self.sid), PORT, clients.accept)

@@ -4,15 +4,14 @@ from collections.abc import Callable
 from logging import getLogger
 from typing import Protocol
 
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import MILLISECOND
 from quorate.errors import RemoteProtocolError, UsageError
 from quorate.sentinel.config.agreement_state import COMMAND, VALUE_MAX, AgreementState, Snapshot
-from quorate.sentinel.config.debug_parameters import DebugParameters
 from quorate.sentinel.monitor.agreement.channel import ESTABLISHED, LEADS, Channel, Status, random_id
 from quorate.sentinel.monitor.agreement.replica import Replica, voter_of
 from quorate.sentinel.monitor.agreement.voters import VoterRules
 from quorate.sentinel.monitor.instances import Master
-from quorate.sentinel.monitor.persistence import Persistence
+from quorate.sentinel.monitor.services import Services
 
 __all__ = ["VALUE_MAX", "Agreement", "AgreementListener"]
 
@@ -47,27 +46,18 @@ class Transport(Protocol):
 class Agreement:
     """This sentinel's part in the agreement of one master."""
 
-    def __init__(
-        self,
-        master: Master,
-        listener: AgreementListener,
-        my_id: str,
-        env: Environment,
-        parameters: DebugParameters,
-        persistence: Persistence,
-        transport: Transport,
-    ) -> None:
+    def __init__(self, master: Master, listener: AgreementListener, services: Services, transport: Transport) -> None:
         """Resume from the state in the master's configuration."""
         self.master = master
         self._listener = listener
-        self._my_id = my_id
-        self._env = env
-        self._persistence = persistence
+        self._my_id = my_id = services.config.my_id
+        self._env = env = services.env
+        self._persistence = services.persistence
         self._send = transport.send
         self._tick_at = transport.tick_at
         self.channels: dict[str, Channel] = {}
         """The channels by sentinel id."""
-        self._rules = VoterRules(master, my_id, env, parameters, self.channels)
+        self._rules = VoterRules(master, my_id, env, services.parameters, self.channels)
         self.replica: Replica | None = None
         """The member of the group, or None while this sentinel is in no group."""
         self.group = ""

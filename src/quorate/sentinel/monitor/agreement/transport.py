@@ -8,15 +8,13 @@ from collections.abc import Iterable
 from functools import partial
 from logging import getLogger
 
-from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.common.environment import MILLISECOND, Timer
 from quorate.errors import RemoteProtocolError
-from quorate.sentinel.config.debug_parameters import DebugParameters
-from quorate.sentinel.config.model import SentinelConfig
 from quorate.sentinel.monitor.agreement.group import Agreement, AgreementListener
 from quorate.sentinel.monitor.agreement.voters import NOT_MONITORING, NOT_QUORATE, NOT_STRICT
 from quorate.sentinel.monitor.instances import S_DOWN, InstanceLink, Master, Sentinel
 from quorate.sentinel.monitor.links import LOST, PENDING_MAX
-from quorate.sentinel.monitor.persistence import Persistence
+from quorate.sentinel.monitor.services import Services
 from quorate.sentinel.monitor.topology import Topology
 from quorate.sentinel.protocol.resp import ReplyError, Value
 
@@ -33,18 +31,11 @@ _ERRORS = {_UNKNOWN_MASTER: NOT_MONITORING, _DEFAULT_MODE: NOT_STRICT, _INVALID:
 class Agreements:
     """Owns one ``Agreement`` per strict master."""
 
-    def __init__(
-        self,
-        env: Environment,
-        config: SentinelConfig,
-        parameters: DebugParameters,
-        persistence: Persistence,
-        topology: Topology,
-    ) -> None:
-        self._env = env
-        self._config = config
-        self._parameters = parameters
-        self._persistence = persistence
+    def __init__(self, services: Services, topology: Topology) -> None:
+        self._services = services
+        self._env = services.env
+        self._config = services.config
+        self._persistence = services.persistence
         self._topology = topology
         self.by_master: dict[Master, Agreement] = {}
         self._queued: dict[str, list[tuple[Agreement, bytes]]] = {}
@@ -58,9 +49,7 @@ class Agreements:
 
     def join(self, master: Master, listener: AgreementListener) -> Agreement:
         """Take part in the agreement of a strict master, with the saved state if there is one."""
-        agreement = self.by_master[master] = Agreement(
-            master, listener, self._config.my_id, self._env, self._parameters, self._persistence, self
-        )
+        agreement = self.by_master[master] = Agreement(master, listener, self._services, self)
         if self._timer is None:
             self._schedule_poll()
         return agreement

@@ -2,12 +2,11 @@
 
 from collections.abc import Callable
 
-from quorate.common.environment import MILLISECOND, Environment
-from quorate.sentinel.config.debug_parameters import DebugParameters
-from quorate.sentinel.config.model import SentinelConfig
+from quorate.common.environment import MILLISECOND
 from quorate.sentinel.monitor.instances import NO_REPORT, InstanceLink, Master, RedisReplica
 from quorate.sentinel.monitor.links import Link
-from quorate.sentinel.monitor.resolver import Endpoint, HostResolver
+from quorate.sentinel.monitor.resolver import Endpoint
+from quorate.sentinel.monitor.services import Services
 from quorate.sentinel.protocol.info_parser import ParsedInfo
 from quorate.sentinel.protocol.resp import Value
 
@@ -18,21 +17,14 @@ class InfoProbe:
     """The ``LinkOwner`` of a link that is opened once. It sends no hellos, and ignores those that it receives."""
 
     def __init__(
-        self,
-        env: Environment,
-        config: SentinelConfig,
-        parameters: DebugParameters,
-        resolver: HostResolver,
-        master: Master,
-        address: tuple[str, int],
-        done: Callable[[ParsedInfo], None],
+        self, services: Services, master: Master, address: tuple[str, int], done: Callable[[ParsedInfo], None]
     ) -> None:
         """Connect with the credentials of ``master``. ``done`` receives the INFO, or ``NO_REPORT`` if there is none."""
-        self._env = env
+        self._env = env = services.env
         self._done: Callable[[ParsedInfo], None] | None = done
-        self._link: InstanceLink = Link(env, config, parameters, resolver, self)
+        self._link: InstanceLink = Link(env, services.config, services.parameters, services.resolver, self)
         self._timer = env.call_at(env.now() + PROBE_TIMEOUT, lambda: self._finish(None))
-        resolver.find(*address, lambda found: self._open(master, found))
+        services.resolver.find(*address, lambda found: self._open(master, found))
 
     def _open(self, master: Master, found: Endpoint | None) -> None:
         if found is not None and not self._link.ended:

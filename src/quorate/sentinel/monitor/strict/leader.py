@@ -9,10 +9,9 @@ from collections.abc import Callable
 from logging import getLogger
 from typing import Protocol
 
-from quorate.common.environment import MILLISECOND, Environment, Timer
-from quorate.sentinel.config.model import SentinelConfig
+from quorate.common.environment import MILLISECOND, Timer
 from quorate.sentinel.monitor.instances import O_DOWN, S_DOWN, Instance, Master
-from quorate.sentinel.monitor.resolver import HostResolver
+from quorate.sentinel.monitor.services import Services
 from quorate.sentinel.monitor.strict import orders
 from quorate.sentinel.monitor.strict.in_sync_set import REPLICAS_MAX, InSyncSet, SetMember
 from quorate.sentinel.monitor.strict.servers import Servers
@@ -67,21 +66,14 @@ class Leader:
     """One term of this sentinel as the leader."""
 
     def __init__(
-        self,
-        env: Environment,
-        config: SentinelConfig,
-        master: Master,
-        resolver: HostResolver,
-        group: str,
-        view: InSyncSet,
-        listener: LeaderListener,
+        self, master: Master, services: Services, group: str, view: InSyncSet, listener: LeaderListener
     ) -> None:
-        self._env = env
-        self._config = config
+        self._env = services.env
+        self._config = services.config
         self._master = master
         self._listener = listener
         self._view = view
-        self._servers = Servers(env, master, group, resolver, self.wake, listener.report)
+        self._servers = Servers(services.env, master, group, services.resolver, self.wake, listener.report)
         self._password = self._new_password()
         self._task: Callable[[], None] | None = None
         """The next step of the task in progress."""

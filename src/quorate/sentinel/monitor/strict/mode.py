@@ -6,16 +6,14 @@ Clients see the events, hellos and scripts of the default mode, because ``Failov
 from collections.abc import Callable
 from logging import getLogger
 
-from quorate.common.environment import MILLISECOND, Environment
-from quorate.sentinel.config.model import SentinelConfig
+from quorate.common.environment import MILLISECOND
 from quorate.sentinel.monitor.agreement.transport import Agreements
-from quorate.sentinel.monitor.epochs import Epochs
-from quorate.sentinel.monitor.events import NOTICE, WARNING, Events
+from quorate.sentinel.monitor.events import NOTICE, WARNING
 from quorate.sentinel.monitor.failover import Failover
 from quorate.sentinel.monitor.instances import Instance, Master, RedisReplica
-from quorate.sentinel.monitor.persistence import Persistence
 from quorate.sentinel.monitor.replicaof import log_divergence
-from quorate.sentinel.monitor.resolver import Endpoint, HostResolver
+from quorate.sentinel.monitor.resolver import Endpoint
+from quorate.sentinel.monitor.services import Services
 from quorate.sentinel.monitor.strict.in_sync_set import InSyncSet
 from quorate.sentinel.monitor.strict.leader import RECOVERY_TIMEOUT, Leader
 from quorate.sentinel.monitor.strict.session import TIMEOUT_MAX_MS, Pipeline
@@ -35,26 +33,17 @@ class StrictMode:
     """The ``AgreementListener`` and ``LeaderListener`` of one master."""
 
     def __init__(
-        self,
-        master: Master,
-        failover: Failover,
-        env: Environment,
-        config: SentinelConfig,
-        events: Events,
-        persistence: Persistence,
-        resolver: HostResolver,
-        epochs: Epochs,
-        topology: Topology,
-        agreements: Agreements,
+        self, master: Master, failover: Failover, services: Services, topology: Topology, agreements: Agreements
     ) -> None:
         self._master = master
         self._failover = failover
-        self._env = env
-        self._config = config
-        self._events = events
-        self._persistence = persistence
-        self._resolver = resolver
-        self._epochs = epochs
+        self._services = services
+        self._env = services.env
+        self._config = services.config
+        self._events = services.events
+        self._persistence = services.persistence
+        self._resolver = services.resolver
+        self._epochs = services.epochs
         self._topology = topology
         self._agreements = agreements
         self._leader: Leader | None = None
@@ -111,9 +100,7 @@ class StrictMode:
             self._end_term()
         elif self._leader is None:
             self.monitor_members()
-            self._leader = Leader(
-                self._env, self._config, self._master, self._resolver, self._agreement.group, self.in_sync, self
-            )
+            self._leader = Leader(self._master, self._services, self._agreement.group, self.in_sync, self)
             self._leader.wake()
 
     def _end_term(self) -> None:
