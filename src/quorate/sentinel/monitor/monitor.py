@@ -96,7 +96,8 @@ class Monitor:
     def _add_master(self, config: MasterConfig, address: Endpoint, delay: int = 0) -> None:
         master = self.topology.add_master(config, address, delay)
         if not config.strict:
-            self.agreements.leave(master)  # The file may have the state of an earlier strict mode.
+            # The operator may have turned strict mode off in the file. A voter must not return with outdated promises.
+            self.agreements.leave(master)
         self._machines[master] = MasterStateMachine(master, self._services, self.topology, self.agreements)
         self.events.emit_for(WARNING, "+monitor", master, f" quorum {config.quorum}")
 

@@ -251,8 +251,6 @@ class RedisServer:
         self.version = "7.0.15"
         self.denied: set[bytes] = set()
         """The commands that the ACL denies to every user, such as ``CONFIG`` or ``CLIENT|PAUSE``."""
-        self.rewrite_error = ""
-        """The error that CONFIG REWRITE returns, if it is set."""
         self.busy = False
         """True while a script has run for longer than busy-reply-threshold."""
         self.delay_of: Callable[[RedisConnection, bytes], int] | None = None
@@ -522,8 +520,6 @@ class RedisServer:
                 return ReplyError("ERR Unknown option or number of arguments for CONFIG SET")
             self.settings.update(changes)
         elif what == b"REWRITE":
-            if self.rewrite_error:
-                return ReplyError(self.rewrite_error)
             disk = self.disk
             disk.master, disk.users, disk.settings = self.master, deepcopy(self.users), dict(self.settings)
         return "OK"
