@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Sequence
 
 from quorate.common.address import is_loopback
 from quorate.common.environment import Listener
-from quorate.errors import UsageError
+from quorate.errors import StorageError, UsageError
 from quorate.node import open_ports as exposure
 from quorate.node.open_ports import OpenPort
 from quorate.node.redis_tls import RedisTls
@@ -28,7 +28,9 @@ from quorate.sentinel.config.file import ConfigFile
 from quorate.sentinel.config.model import SentinelConfig
 from quorate.sentinel.monitor.events import DEBUG
 from quorate.sentinel.monitor.monitor import Monitor
+from quorate.sentinel.monitor.persistence import SaveCallback
 from quorate.sentinel.monitor.services import ProcessCallbacks
+from quorate.sentinel.server.acl import RuleError
 from quorate.sentinel.server.connection import SentinelServer
 from quorate.sentinel.server.process import ServerProcess
 from quorate.sentinel.server.pubsub import Channels
@@ -103,11 +105,11 @@ class SentinelProcess:
 
     def _load_users(self, path: str) -> None:
         try:
-            mistakes = self._clients.users.load(self._process.read_acl_file())
+            self._clients.users.load(self._process.read_acl_file())
         except OSError as error:
             raise UsageError(f"the ACL file {path} cannot be read: {(error.strerror or str(error)).lower()}") from None
-        if mistakes:
-            raise UsageError(mistakes)
+        except RuleError as error:
+            raise UsageError(str(error)) from None
 
     def _listen(self, env: AsyncioEnvironment, port: int) -> None:
         backlog = self._config.tcp_backlog
@@ -138,7 +140,7 @@ class SentinelProcess:
     def _run_script(self, path: str, arguments: Sequence[str]) -> None:
         self._scripts.schedule(path, arguments)
 
-    def _save(self, done: Callable[[str], None]) -> None:
+    def _save(self, done: SaveCallback) -> None:
         # SENTINEL CONFIG SET may have changed the log level.
         logging.getLogger().setLevel(LOG_LEVELS[self._config.loglevel])
         self._state.save(done)
@@ -240,16 +242,16 @@ class _Process(ServerProcess):
         with open(self._acl_file, encoding="utf-8", errors="surrogateescape") as file:
             return file.read()
 
-    def write_acl_file(self, text: str, done: Callable[[str], None]) -> None:
+    def write_acl_file(self, text: str, done: SaveCallback) -> None:
         if not self._acl_file:
             super().write_acl_file(text, done)
             return
 
-        def write() -> str:
+        def write() -> StorageError | None:
             try:
                 replace(self._acl_file, text.encode("utf-8", "surrogateescape"))
             except OSError as error:
-                return (error.strerror or str(error)).lower()
-            return ""
+                return StorageError((error.strerror or str(error)).lower())
+            return None
 
         self._worker.submit(write, done)

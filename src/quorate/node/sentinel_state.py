@@ -6,17 +6,21 @@ import time
 from collections.abc import Callable
 from typing import Protocol
 
-from quorate.errors import ConfigError
+from quorate.errors import ConfigError, StorageError
 from quorate.runtime.disk.atomic_write import REAL_FILES, FileSystem, replace, sync_rename
 from quorate.sentinel.config.file import ConfigFile
+from quorate.sentinel.monitor.persistence import SaveCallback
 
 _log = logging.getLogger(__name__)
+
+_WriteResult = tuple[StorageError | None, float]
+"""The error of a write, if it failed, and its duration in seconds."""
 
 
 class JobQueue(Protocol):
     """A ``runtime.process.worker.Worker``, or its counterpart in a simulation."""
 
-    def submit(self, work: Callable[[], tuple[str, float]], done: Callable[[tuple[str, float]], None]) -> None:
+    def submit(self, work: Callable[[], _WriteResult], done: Callable[[_WriteResult], None]) -> None:
         """Run ``work`` after all earlier jobs, and then call ``done`` with its result."""
 
 
@@ -38,14 +42,11 @@ class StateFile:
         except OSError as error:
             _log.warning("the directory of %s cannot be synced: %s", file.path, (error.strerror or str(error)).lower())
 
-    def save(self, done: Callable[[str], None]) -> None:
-        """Write the current configuration.
-
-        Call ``done`` with "" once it is durable, or with the reason for a failure.
-        """
+    def save(self, done: SaveCallback) -> None:
+        """Write the current configuration, and call ``done`` once it is durable or the write has failed."""
         text = self._text()
 
-        def written(result: tuple[str, float]) -> None:
+        def written(result: _WriteResult) -> None:
             self._note(*result)
             done(result[0])
 
@@ -62,19 +63,19 @@ class StateFile:
                 self._file.reload()
         return self._file.render(self._file.config).encode("utf-8", "surrogateescape")
 
-    def _replaced(self, text: bytes) -> tuple[str, float]:
+    def _replaced(self, text: bytes) -> _WriteResult:
         began = time.monotonic()
         try:
             replace(self._file.path, text, files=self._files)
             self._seen = self._files.fingerprint(self._file.path)
         except OSError as error:
-            return (error.strerror or str(error)).lower(), time.monotonic() - began
-        return "", time.monotonic() - began
+            return StorageError((error.strerror or str(error)).lower()), time.monotonic() - began
+        return None, time.monotonic() - began
 
-    def _note(self, error: str, seconds: float) -> None:
+    def _note(self, error: StorageError | None, seconds: float) -> None:
         self.writes += 1
         self.seconds += seconds
-        if error:
+        if error is not None:
             self.failures += 1
             if not self._failed:
                 _log.warning(
@@ -85,4 +86,4 @@ class StateFile:
                 )
         elif self._failed:
             _log.warning("%s is writable again", self._file.path)
-        self._failed = bool(error)
+        self._failed = error is not None

@@ -13,10 +13,10 @@ from quorate.sentinel.monitor.failover import Failover
 from quorate.sentinel.monitor.hello_handler import HelloHandler
 from quorate.sentinel.monitor.info_handler import InfoHandler
 from quorate.sentinel.monitor.instances import MASTER, Master, RedisReplica
-from quorate.sentinel.monitor.persistence import Persistence
+from quorate.sentinel.monitor.persistence import Persistence, SaveCallback
 from quorate.sentinel.monitor.strict import orders
 from quorate.sentinel.monitor.strict.in_sync_set import InSyncSet, SetMember
-from quorate.sentinel.monitor.strict.leader import Leader
+from quorate.sentinel.monitor.strict.leader import Leader, NoSuccessor
 from quorate.sentinel.monitor.strict.servers import Servers
 from quorate.sentinel.monitor.strict.session import Session
 from quorate.sentinel.monitor.switchover import Switchover
@@ -36,9 +36,9 @@ _commit = Leader._commit
 _claim = orders.claim
 
 
-def _reply_before_saved(self: Persistence, done: Callable[[str], None]) -> None:
+def _reply_before_saved(self: Persistence, done: SaveCallback) -> None:
     self._schedule_save()
-    done("")
+    done(None)
 
 
 def _votes_again(self: Election, epoch: int, runid: str, reply: Callable[[str, int], None]) -> None:
@@ -91,13 +91,13 @@ def _same_password(self: Leader) -> str:
 
 def _without_fences(self: Leader) -> None:
     successor = self._successor()
-    if isinstance(successor, str):
+    if isinstance(successor, NoSuccessor):
         self._abort("-failover-abort-no-good-slave")
     else:
         self._succeed(successor[0], self._view.without(successor[0]), successor[1].info.offset)
 
 
-def _among_the_reachable(self: Leader) -> tuple[SetMember, Session] | str:
+def _among_the_reachable(self: Leader) -> tuple[SetMember, Session] | NoSuccessor:
     view = self._view
     self._view = view._replace(replicas=tuple(filter(self._servers.replica, view.replicas)))
     found = _successor(self)
@@ -105,9 +105,9 @@ def _among_the_reachable(self: Leader) -> tuple[SetMember, Session] | str:
     return found
 
 
-def _by_priority(self: Leader) -> tuple[SetMember, Session] | str:
+def _by_priority(self: Leader) -> tuple[SetMember, Session] | NoSuccessor:
     found = _successor(self)
-    if isinstance(found, str):
+    if isinstance(found, NoSuccessor):
         return found
     replicas = [(member, session) for member in self._view.replicas if (session := self._servers.replica(member))]
     return min(replicas, key=lambda one: one[1].info.priority)

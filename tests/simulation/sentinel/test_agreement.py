@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from tests.simulation.sentinel.scenario import FIRST, Scenario
 
-from quorate.errors import UsageError
+from quorate.errors import StorageError, UsageError
 from quorate.sentinel.config.agreement_state import VALUE_MAX, AgreementState
 from quorate.sentinel.monitor.agreement.group import Agreement
 from quorate.sentinel.monitor.agreement.replica import KEPT_ENTRIES
@@ -196,7 +196,7 @@ def test_a_sentinel_without_its_state_does_not_vote_until_it_has_caught_up() -> 
     group.restart(witness, amnesia=True)
     group.run_for(12 * SECOND)
     assert not group.leaders()
-    assert "only 1 of 3 voters are reachable" in group.voters[stale].problem()
+    assert "only 1 of 3 voters are reachable" in str(group.voters[stale].problem())
     group.restart(leader)
     assert group.voters[group.settled()].value == b"known to two"
 
@@ -228,7 +228,9 @@ def test_a_minority_founds_no_group_and_the_others_are_reported() -> None:
 def test_a_sentinel_that_cannot_save_neither_votes_nor_blocks_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
     group = Group(members=[])
     first = group.world.ids[group.ids([1, 2, 3])[0]]
-    monkeypatch.setattr(group.monitor(first).persistence, "_write", lambda done: done("read-only file system"))
+    monkeypatch.setattr(
+        group.monitor(first).persistence, "_write", lambda done: done(StorageError("read-only file system"))
+    )
     for sid in (1, 2, 3):
         group.join(sid)
     group.until(group.leaders)

@@ -123,7 +123,7 @@ def test_demoted_master_outranks_a_replica_that_restarts_from_its_aof(manual: bo
     world.start(SECOND_SERVER)
     scenario.run_for(2 * SECOND)
     if manual:
-        assert scenario.monitor(1).failover(scenario.master(1)) == ""
+        scenario.monitor(1).failover(scenario.master(1))
     scenario.until(lambda: b"later" in world.redis_disks[SECOND_SERVER].data, (5 if manual else 40) * SECOND)
 
 
@@ -171,7 +171,7 @@ def test_master_that_gets_its_role_back_during_the_election_stays(disconnects: b
     if disconnects:  # as after the order of another sentinel
         send(scenario, FIRST, "CLIENT", "KILL", "TYPE", "normal")
     scenario.run_for(11 * SECOND)
-    assert (world.leader(), world.disagreement()) == (FIRST, "")
+    assert (world.leader(), world.disagreement()) == (FIRST, None)
 
 
 def rediscover_a_silent_replica(scenario: Scenario) -> None:

@@ -71,7 +71,7 @@ def test_forced_failover_without_a_majority_can_leap_from_the_bound() -> None:
     claim(scenario, "current", epoch)
     scenario.kill(2)
     scenario.kill(3)
-    assert scenario.monitor(1).failover(scenario.master(1)) == ""
+    scenario.monitor(1).failover(scenario.master(1))
     scenario.until(lambda: scenario.world.leader() != FIRST)
     assert epoch + EPOCH_LEAP[0] <= scenario.master(1).config_epoch <= bound(scenario)
     scenario.world.start(2)

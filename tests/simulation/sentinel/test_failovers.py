@@ -4,6 +4,7 @@ import pytest
 from tests.simulation.sentinel.scenario import FIRST, Scenario
 
 from quorate.sentinel.monitor.instances import FORCE_FAILOVER, RECONF_SLAVES
+from quorate.sentinel.protocol.resp import CommandError
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 
 LEADER = [
@@ -82,8 +83,9 @@ def test_immediate_failure_of_the_new_master_is_handled() -> None:
 def test_planned_failover_loses_no_write_and_has_the_same_events() -> None:
     scenario = Scenario(writers=3)
     requested_at = scenario.now
-    assert scenario.monitor(1).failover(scenario.master(1)) == ""
-    assert scenario.monitor(1).failover(scenario.master(1)) == "INPROG Failover already in progress"
+    scenario.monitor(1).failover(scenario.master(1))
+    with pytest.raises(CommandError, match=r"^INPROG Failover already in progress$"):
+        scenario.monitor(1).failover(scenario.master(1))
     assert scenario.master(1).flags & FORCE_FAILOVER
     scenario.until(lambda: scenario.world.leader() != FIRST and not scenario.world.disagreement(), 2 * SECOND)
     assert scenario.event_names(1, requested_at) == LEADER
@@ -98,7 +100,8 @@ def test_no_failover_without_a_good_replica() -> None:
     scenario = Scenario(replicas=1)
     scenario.kill(FIRST + 1)
     scenario.run_for(SECOND)
-    assert scenario.monitor(1).failover(scenario.master(1)) == "NOGOODSLAVE No suitable replica to promote"
+    with pytest.raises(CommandError, match=r"^NOGOODSLAVE No suitable replica to promote$"):
+        scenario.monitor(1).failover(scenario.master(1))
 
 
 @pytest.mark.slow

@@ -297,7 +297,7 @@ def test_own_failover_that_cannot_be_aborted_is_reported(caplog: pytest.LogCaptu
 def test_simultaneous_requests_cause_one_failover(sentinels: int, requests: int) -> None:
     scenario = Scenario(sentinels=sentinels, replicas=2)
     for sid in range(1, requests + 1):
-        assert scenario.monitor(sid).failover(scenario.master(sid)) == ""
+        scenario.monitor(sid).failover(scenario.master(sid))
     scenario.until(lambda: scenario.world.leader() != FIRST, 3 * SECOND)
     scenario.run_for(3 * SECOND)
     assert sum(text.startswith("+elected-leader") for _, _, text in scenario.events) == 1
@@ -308,7 +308,7 @@ def test_request_survives_the_elections_for_other_masters() -> None:
     scenario = patient()
     for sid in (2, 3):
         scenario.monitor(sid).config.current_epoch += 2
-    assert scenario.monitor(1).failover(scenario.master(1)) == ""
+    scenario.monitor(1).failover(scenario.master(1))
     scenario.until(lambda: scenario.world.leader() != FIRST, 5 * SECOND)
 
 
@@ -316,9 +316,9 @@ def test_request_survives_the_elections_for_other_masters() -> None:
 def test_request_survives_a_coordinated_failover_that_aborts(delay_ms: int) -> None:
     scenario = patient()
     scenario.world.machines[FIRST].pause(scenario.now + 30 * SECOND)
-    assert scenario.monitor(1).failover(scenario.master(1), coordinated=True) == ""
+    scenario.monitor(1).failover(scenario.master(1), coordinated=True)
     scenario.run_for(delay_ms * MILLISECOND)
-    assert scenario.monitor(2).failover(scenario.master(2)) == ""
+    scenario.monitor(2).failover(scenario.master(2))
     scenario.until(lambda: scenario.world.leader() != FIRST, 10 * SECOND)
 
 
@@ -326,7 +326,7 @@ def test_requests_wait_for_a_slow_failover_and_end_with_it() -> None:
     scenario = patient(2)
     hang(scenario)
     for sid in scenario.world.sentinels:
-        assert scenario.monitor(sid).failover(scenario.master(sid)) == ""
+        scenario.monitor(sid).failover(scenario.master(sid))
         scenario.run_for(50 * MILLISECOND)
     scenario.run_for(15 * SECOND)
     assert scenario.world.leader() != FIRST
@@ -336,10 +336,10 @@ def test_requests_wait_for_a_slow_failover_and_end_with_it() -> None:
 def test_late_request_waits_for_the_objection_of_a_slow_leader() -> None:
     scenario = patient(2)
     hang(scenario)
-    assert scenario.monitor(1).failover(scenario.master(1)) == ""
+    scenario.monitor(1).failover(scenario.master(1))
     scenario.run_for(1300 * MILLISECOND)
     scenario.world.machines[1].pause(scenario.now + 100 * MILLISECOND)
-    assert scenario.monitor(2).failover(scenario.master(2)) == ""
+    scenario.monitor(2).failover(scenario.master(2))
     scenario.run_for(10 * SECOND)
     assert scenario.world.leader() != FIRST
     assert sum(text.startswith("+elected-leader") for _, _, text in scenario.events) == 1

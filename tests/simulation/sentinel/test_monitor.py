@@ -4,6 +4,7 @@ from tests.simulation.sentinel.scenario import FIRST, Scenario
 
 from quorate.sentinel.commands.sentinel_set import set_options
 from quorate.sentinel.monitor.replicas.selection import candidates
+from quorate.sentinel.protocol.resp import ReplyError
 
 
 def test_replicas_are_ranked_by_priority_then_offset() -> None:
@@ -21,7 +22,7 @@ def test_replicas_are_ranked_by_priority_then_offset() -> None:
 
 def test_options_before_an_invalid_one_are_applied() -> None:
     scenario = Scenario()
-    replies: list[str] = []
+    replies: list[ReplyError | None] = []
     set_options(
         scenario.monitor(1), scenario.master(1), ["quorum", "3", "quorum", "x", "parallel-syncs", "7"], replies.append
     )

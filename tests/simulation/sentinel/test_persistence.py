@@ -5,6 +5,7 @@ import re
 import pytest
 from tests.simulation.sentinel.scenario import Scenario
 
+from quorate.errors import StorageError
 from quorate.sentinel.monitor.hello import HelloPublisher
 
 
@@ -29,14 +30,14 @@ def scenario() -> Scenario:
 
 def test_saved_state_survives_a_power_failure(scenario: Scenario) -> None:
     """A power failure keeps unsynced changes at random, so the test repeats it."""
-    errors: list[str] = []
+    errors: list[StorageError | None] = []
     for epoch in range(1, 11):
         errors.clear()
         raise_epoch(scenario, epoch)
         scenario.monitor(1).persistence.when_durable(errors.append)
         scenario.until(lambda: errors)
         lose_power(scenario)
-        assert (errors, scenario.monitor(1).config.current_epoch) == ([""], epoch)
+        assert (errors, scenario.monitor(1).config.current_epoch) == ([None], epoch)
 
 
 def test_loaded_state_survives_a_power_failure(scenario: Scenario) -> None:
@@ -69,8 +70,8 @@ def test_hello_that_waits_for_a_save_omits_an_epoch_that_arrives_during_the_save
 
 
 def test_failed_save_is_reported(scenario: Scenario) -> None:
-    errors: list[str] = []
+    errors: list[StorageError | None] = []
     scenario.world.disks[1].failing = scenario.world.disks[1].files[0].full = True
     scenario.monitor(1).persistence.save(errors.append)
     scenario.until(lambda: errors)
-    assert "no space" in errors[0]
+    assert "no space" in str(errors[0])

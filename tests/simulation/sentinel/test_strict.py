@@ -5,6 +5,7 @@ from tests.simulation.sentinel.scenario import FIRST, Scenario
 
 from quorate.sentinel.monitor.instances import O_DOWN
 from quorate.sentinel.monitor.strict.in_sync_set import InSyncSet, SetMember
+from quorate.sentinel.protocol.resp import ReplyError
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 from quorate.simulation.sentinel.acl import User
 from quorate.simulation.sentinel.world import MASTER
@@ -60,9 +61,9 @@ class Strict(Scenario):
         for sid in self.world.sentinels:
             self.world.start(sid)
 
-    def recover(self, sid: int, server: int) -> list[str]:
+    def recover(self, sid: int, server: int) -> list[ReplyError | None]:
         """Give a sentinel SENTINEL RECOVER. Return the list that receives the reply."""
-        replies: list[str] = []
+        replies: list[ReplyError | None] = []
         strict = self.monitor(sid).strict(self.master(sid))
         assert strict is not None
         self.world.strict.recovery_requested(self.world.address(server)[0])
@@ -172,7 +173,7 @@ def test_restart_of_the_master_and_a_member_needs_the_operator() -> None:
     assert scenario.execute(follower, "SENTINEL", "RECOVER", MASTER, "10.9.9.9", 1) != "OK"
     replies = scenario.recover(follower, FIRST + 2)
     scenario.until(lambda: replies)
-    assert replies == [""]
+    assert replies == [None]
     scenario.until(lambda: scenario.world.leader() == FIRST + 2)
     scenario.wait_for_writes()
 
@@ -186,7 +187,7 @@ def test_recover_replies_after_its_commit(forwarded: bool) -> None:
     replies = scenario.recover(follower if forwarded else leader, FIRST + 1)
     scenario.until(lambda: replies, 100 * MILLISECOND)
     master = scenario.in_sync().master
-    assert replies == [""]
+    assert replies == [None]
     assert master is not None
     assert (master.host, master.port) == scenario.world.address(FIRST + 1)
 
@@ -199,7 +200,7 @@ def test_recover_does_not_take_the_placeholder_offset_of_a_restarted_replica_for
     scenario.until_refused("has lost its data")
     replies = scenario.recover(scenario.leading(), FIRST + 1)
     scenario.until(lambda: replies)
-    assert (replies, scenario.in_sync().floor) == ([""], 0)
+    assert (replies, scenario.in_sync().floor) == ([None], 0)
 
 
 def test_old_master_confirms_no_write_after_recover_has_replied() -> None:
@@ -207,7 +208,7 @@ def test_old_master_confirms_no_write_after_recover_has_replied() -> None:
     replies = scenario.recover(scenario.leading(), FIRST + 1)
     scenario.until(lambda: scenario.in_sync().replicas == ())
     scenario.world.machines[FIRST + 1].pause(scenario.now + 2 * SECOND)
-    scenario.until(lambda: replies == [""])
+    scenario.until(lambda: replies == [None])
     scenario.run_for(100 * MILLISECOND)
     scenario.world.writers[0].promised.clear()
     scenario.run_for(SECOND)
@@ -228,7 +229,7 @@ def test_recover_that_is_not_committed_replies_with_an_error(fault: str, code: s
     if fault == "repeated":
         scenario.recover(leader, FIRST)
     scenario.until(lambda: replies, 20 * SECOND)
-    assert [reply.split(" ")[0] for reply in replies] == [code]
+    assert [reply and reply.code for reply in replies] == [code]
 
 
 def test_group_that_has_lost_its_servers_to_another_leaves_a_restarted_one_alone() -> None:
@@ -244,7 +245,7 @@ def test_group_that_has_lost_its_servers_to_another_leaves_a_restarted_one_alone
     scenario.run_for(SECOND)
     assert scenario.server(FIRST + 1).settings[b"cluster-announce-hostname"] == b""
     replies = scenario.recover(scenario.leading(), FIRST)
-    scenario.until(lambda: replies == [""])
+    scenario.until(lambda: replies == [None])
     scenario.until_set(*scenario.world.servers)
     scenario.assert_nothing_lost()
 
@@ -315,7 +316,8 @@ def test_sentinel_that_becomes_strict_keeps_asking_whether_the_master_is_down() 
     scenario.world.machines[2].pause(scenario.now + SECOND)
     scenario.kill(FIRST)
     scenario.run_for(700 * MILLISECOND)
-    assert monitor.set_consistency(master, False) == monitor.set_consistency(master, True) == ""
+    monitor.set_consistency(master, False)
+    monitor.set_consistency(master, True)
     scenario.until(lambda: master.flags & O_DOWN, 5 * SECOND)
 
 

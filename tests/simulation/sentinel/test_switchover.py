@@ -69,7 +69,7 @@ def test_master_stays_if_the_replica_does_not_catch_up(permissions: str, fault: 
             session.online = False  # The connection stays open, but the stream stalls.
         scenario.run_for(200 * MILLISECOND)
     master = scenario.master(1)
-    assert scenario.monitor(1).failover(master, coordinated=fault == "lags") == ""
+    scenario.monitor(1).failover(master, coordinated=fault == "lags")
     scenario.until(lambda: master.handover)
     if fault == "dies":
         for sid in REPLICAS:
@@ -85,7 +85,7 @@ def test_closed_stream_counts_as_complete_only_before_redis_7(version: str, forc
     scenario = without("CLIENT|PAUSE")
     old, master = scenario.server(FIRST), scenario.master(1)
     old.version = version
-    assert scenario.monitor(1).failover(master) == ""
+    scenario.monitor(1).failover(master)
     scenario.until(lambda: master.promoted)
     old.denied.add(b"PSYNC")  # The replicas would reconnect at once.
     old.drop_replicas()
@@ -98,7 +98,7 @@ def test_closed_stream_counts_as_complete_only_before_redis_7(version: str, forc
 
 def test_master_stays_if_it_can_neither_pause_nor_be_demoted(caplog: pytest.LogCaptureFixture) -> None:
     scenario = without("CLIENT|PAUSE SLAVEOF")
-    assert scenario.monitor(1).failover(scenario.master(1), coordinated=True) == ""
+    scenario.monitor(1).failover(scenario.master(1), coordinated=True)
     scenario.until(lambda: not scenario.world.disagreement(), SECOND)
     assert "stays the master of mymaster: it rejected SLAVEOF" in caplog.text
     check_writes(scenario)
@@ -161,7 +161,7 @@ def test_lost_offsets_of_a_returning_master_are_logged(seed: int, caplog: pytest
 
 def test_connection_loss_during_demotion_leaves_a_master() -> None:
     scenario = without("CLIENT|PAUSE")
-    assert scenario.monitor(1).failover(scenario.master(1)) == ""
+    scenario.monitor(1).failover(scenario.master(1))
     scenario.until(lambda: scenario.server(FIRST).master)
     scenario.master(1).link.drop_commands()
     scenario.until(lambda: scenario.server(scenario.world.leader()).master is None, SECOND)
@@ -173,7 +173,7 @@ def handover_to_a_lagging_replica() -> Scenario:
     for session in scenario.server(FIRST).sessions:
         session.online = False
     scenario.run_for(200 * MILLISECOND)
-    assert scenario.monitor(1).failover(scenario.master(1), coordinated=True) == ""
+    scenario.monitor(1).failover(scenario.master(1), coordinated=True)
     scenario.until(lambda: scenario.master(1).handover)
     return scenario
 

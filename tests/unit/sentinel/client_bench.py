@@ -1,13 +1,12 @@
 """A sentinel with a fake clock, disk and client connections. The monitor, commands and handlers are the real ones."""
 
-from collections.abc import Callable
-
 from tests.support.clock import Clock
 
 from quorate.common.disk import File
 from quorate.sentinel.commands import dispatch
 from quorate.sentinel.config.model import MasterConfig, SentinelConfig
 from quorate.sentinel.monitor.monitor import Monitor
+from quorate.sentinel.monitor.persistence import SaveCallback
 from quorate.sentinel.monitor.services import ProcessCallbacks
 from quorate.sentinel.protocol.resp import ReplyParser, Value, command
 from quorate.sentinel.server.connection import Client, SentinelServer
@@ -84,8 +83,8 @@ class Bench:
         self.config = config or SentinelConfig()
         self.config.my_id = "f" * 40
         self.config.masters["m"] = MasterConfig("m", "10.0.0.1", 6379, 2)
-        self.saves: list[Callable[[str], None]] = []
-        """The callbacks of pending saves. Call one with an empty string to complete it."""
+        self.saves: list[SaveCallback] = []
+        """The callbacks of pending saves. Call one with None to complete it."""
         self.names: dict[str, list[str]] = {}
         """The addresses of host names. The lookup of any other name fails."""
         self.channels = Channels()
@@ -100,7 +99,7 @@ class Bench:
         self.clients = SentinelServer(self.env, self.config, self.monitor, self.channels, ServerProcess(), dispatch.run)
         self.monitor.start()
 
-    def _save(self, done: Callable[[str], None]) -> None:
+    def _save(self, done: SaveCallback) -> None:
         self.saves.append(done)
 
     def client(self, host: str = "127.0.0.1") -> FakeConnection:
@@ -109,4 +108,4 @@ class Bench:
     def saved(self) -> None:
         """Complete all pending saves."""
         while self.saves:
-            self.saves.pop(0)("")
+            self.saves.pop(0)(None)

@@ -1,7 +1,7 @@
 """The handlers of AUTH and ACL."""
 
 from quorate.sentinel.commands.replies import client_line
-from quorate.sentinel.protocol.resp import ReplyError, Value, parse_integer
+from quorate.sentinel.protocol.resp import CommandError, ReplyError, Value, parse_integer
 from quorate.sentinel.server.acl import DEFAULT, RuleError, User
 from quorate.sentinel.server.command_table import ALL, CATEGORIES, COMMANDS, find
 from quorate.sentinel.server.connection import Client
@@ -10,7 +10,6 @@ from quorate.sentinel.server.responses import (
     SYNTAX_ERROR,
     CommandResult,
     DeferredReply,
-    error_reply,
     subcommand_error,
 )
 
@@ -19,6 +18,9 @@ _PASSWORD_BITS = 256
 _PASSWORD_BITS_MAX = 4096
 _LOG_ENTRIES = 10
 """The default number of entries that ACL LOG returns."""
+_NOT_SAVED = ReplyError(
+    "ERR There was an error trying to save the ACLs. Please check the server logs for more information"
+)
 _NO_ACL_FILE = ReplyError(
     "ERR This Redis instance is not configured to use an ACL file. You may want to specify users via the ACL SETUSER "
     "command and then issue a"
@@ -31,16 +33,15 @@ def _text(word: bytes) -> str:
     return word.decode("utf-8", "surrogateescape")
 
 
-def log_in(client: Client, name: bytes, password: bytes) -> ReplyError | None:
-    """Authenticate the client. Return the error reply, or None on success."""
+def log_in(client: Client, name: bytes, password: bytes) -> None:
+    """Authenticate the client. Raises CommandError."""
     users = client.server.users
     username = _text(name)
     if users.authenticate(username, password) is None:
         users.log_denial("auth", _text(client.request[0]), username, client_line(client), client.server.env.now())
-        return WRONG_PASSWORD
+        raise CommandError(WRONG_PASSWORD)
     client.username = username
     client.authenticated = True
-    return None
 
 
 def auth(client: Client, arguments: list[bytes]) -> CommandResult:
@@ -53,7 +54,8 @@ def auth(client: Client, arguments: list[bytes]) -> CommandResult:
                 "configuration is correct?"
             )
         arguments = [DEFAULT.encode(), *arguments]
-    return log_in(client, arguments[0], arguments[1]) or "OK"
+    log_in(client, arguments[0], arguments[1])
+    return "OK"
 
 
 def cat(client: Client, arguments: list[bytes]) -> CommandResult:
@@ -165,17 +167,7 @@ def save(client: Client, arguments: list[bytes]) -> CommandResult:
     if not server.config.aclfile:
         return _NO_ACL_FILE
     deferred = DeferredReply()
-
-    def written(error: str) -> None:
-        deferred(
-            "OK"
-            if not error
-            else ReplyError(
-                "ERR There was an error trying to save the ACLs. Please check the server logs for more information"
-            )
-        )
-
-    server.process.write_acl_file(server.users.text(), written)
+    server.process.write_acl_file(server.users.text(), lambda error: deferred("OK" if error is None else _NOT_SAVED))
     return deferred
 
 
@@ -184,12 +176,11 @@ def load(client: Client, arguments: list[bytes]) -> CommandResult:
     if not server.config.aclfile:
         return _NO_ACL_FILE
     try:
-        text = server.process.read_acl_file()
+        server.users.load(server.process.read_acl_file())
     except OSError as error:
         return ReplyError(f"ERR Error loading ACLs, opening file '{server.config.aclfile}': {error.strerror}")
-    wrong = server.users.load(text)
-    if wrong:
-        return error_reply(wrong)
+    except RuleError as error:
+        return ReplyError(f"ERR {error}")
     server.users_changed()
     return "OK"
 

@@ -1,10 +1,10 @@
 """The handlers of the SENTINEL subcommands for the voters of strict masters. Redis Sentinel has none of them."""
 
-from quorate.sentinel.commands.sentinel import NO_SUCH_MASTER
+from quorate.sentinel.commands.sentinel import named_master
 from quorate.sentinel.monitor.agreement.group import Agreement
-from quorate.sentinel.protocol.resp import ReplyError, Value
+from quorate.sentinel.protocol.resp import CommandError, ReplyError, Value
 from quorate.sentinel.server.connection import Client
-from quorate.sentinel.server.responses import CommandResult, DeferredReply, error_reply
+from quorate.sentinel.server.responses import CommandResult, DeferredReply
 
 
 def _text(word: bytes) -> str:
@@ -15,12 +15,11 @@ def _bulks(texts: list[str]) -> list[Value]:
     return [text.encode("utf-8", "surrogateescape") for text in texts]
 
 
-def _agreement(client: Client, name: bytes) -> Agreement | ReplyError:
-    monitor = client.server.monitor
-    master = monitor.masters.get(_text(name))
-    if master is None:
-        return NO_SUCH_MASTER
-    return monitor.agreements.by_master.get(master) or ReplyError("ERR This master is not in strict mode")
+def _agreement(client: Client, name: bytes) -> Agreement:
+    agreement = client.server.monitor.agreements.by_master.get(named_master(client, name))
+    if agreement is None:
+        raise CommandError("ERR This master is not in strict mode")
+    return agreement
 
 
 def paxos(client: Client, arguments: list[bytes]) -> CommandResult:
@@ -35,12 +34,10 @@ def paxos(client: Client, arguments: list[bytes]) -> CommandResult:
 def voters(client: Client, arguments: list[bytes]) -> CommandResult:
     """Handle SENTINEL VOTERS. The reply is this sentinel's view."""
     agreement = _agreement(client, arguments[0])
-    if isinstance(agreement, ReplyError):
-        return agreement
     replica = agreement.replica
     members = () if replica is None else replica.log.members
     unreachable = [one for one in members if replica and one != replica.voter and not replica.peer.reaches(one.sid)]
-    group, leader, problem = _bulks([agreement.group, agreement.leader, agreement.problem()])
+    group, leader, problem = _bulks([agreement.group, agreement.leader, agreement.problem() or ""])
     return {
         b"group": group,
         b"leader": leader,
@@ -54,11 +51,8 @@ def voters(client: Client, arguments: list[bytes]) -> CommandResult:
 
 def reset_voters(client: Client, arguments: list[bytes]) -> CommandResult:
     agreement = _agreement(client, arguments[0])
-    if isinstance(agreement, ReplyError):
-        return agreement
     monitor = client.server.monitor
-    if error := monitor.agreements.reset_voters(agreement.master):
-        return error_reply(error)
+    monitor.agreements.reset_voters(agreement.master)
     deferred = DeferredReply()
     monitor.flush_config(deferred.outcome)
     return deferred

@@ -9,13 +9,13 @@ from quorate.sentinel.commands import acl, agreement, pubsub, sentinel
 from quorate.sentinel.commands import client as commands_client
 from quorate.sentinel.commands import server as commands_server
 from quorate.sentinel.commands.replies import client_line
-from quorate.sentinel.protocol.resp import ReplyError
+from quorate.sentinel.protocol.resp import CommandError, ReplyError
 from quorate.sentinel.server.command_table import find
 from quorate.sentinel.server.connection import Client
 from quorate.sentinel.server.responses import CommandResult, MultipleReplies
 
 Handler = Callable[[Client, list[bytes]], CommandResult]
-"""A command handler. It receives the arguments after the command's name."""
+"""A command handler. It receives the arguments after the command's name, and may raise CommandError."""
 
 HANDLERS: dict[str, Handler] = {
     **acl.HANDLERS,
@@ -60,4 +60,7 @@ def run(client: Client, request: list[bytes]) -> CommandResult:
             f"ERR Can't execute '{command.name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are "
             "allowed in this context"
         )
-    return HANDLERS[command.name](client, arguments)
+    try:
+        return HANDLERS[command.name](client, arguments)
+    except CommandError as error:
+        return error.reply

@@ -9,12 +9,11 @@ from quorate.sentinel.commands import replies, sentinel_set
 from quorate.sentinel.monitor.instances import Instance, Master, age_ms
 from quorate.sentinel.monitor.monitor import NOT_STRICT
 from quorate.sentinel.monitor.services import CRASH_AFTER_ELECTION, CRASH_AFTER_PROMOTION
-from quorate.sentinel.protocol.resp import NULL_ARRAY, ReplyError, Value, parse_integer
+from quorate.sentinel.protocol.resp import NULL_ARRAY, CommandError, ReplyError, Value, parse_integer
 from quorate.sentinel.server.command_table import COMMANDS
 from quorate.sentinel.server.connection import Client
-from quorate.sentinel.server.responses import NOT_AN_INTEGER, CommandResult, DeferredReply, error_reply
+from quorate.sentinel.server.responses import NOT_AN_INTEGER, CommandResult, DeferredReply
 
-NO_SUCH_MASTER = ReplyError("ERR No such master with that name")
 _FAILURES = {"crash-after-election": CRASH_AFTER_ELECTION, "crash-after-promotion": CRASH_AFTER_PROMOTION}
 _CONTROL_CHARACTER = re.compile(rb"[\x00-\x1f\x7f]")
 _CONFIG_USAGE = ReplyError(
@@ -31,8 +30,12 @@ def _bulk(text: str) -> bytes:
     return text.encode("utf-8", "surrogateescape")
 
 
-def _master(client: Client, name: bytes) -> Master | None:
-    return client.server.monitor.masters.get(_text(name))
+def named_master(client: Client, name: bytes) -> Master:
+    """Return the master that a command names. Raise CommandError if it is unknown."""
+    found = client.server.monitor.masters.get(_text(name))
+    if found is None:
+        raise CommandError("ERR No such master with that name")
+    return found
 
 
 def _describe_instance(client: Client, one: Instance) -> Value:
@@ -47,21 +50,18 @@ def masters(client: Client, arguments: list[bytes]) -> CommandResult:
 
 
 def master(client: Client, arguments: list[bytes]) -> CommandResult:
-    found = _master(client, arguments[0])
-    return NO_SUCH_MASTER if found is None else _describe_instance(client, found)
+    return _describe_instance(client, named_master(client, arguments[0]))
 
 
 def replicas(client: Client, arguments: list[bytes]) -> CommandResult:
-    found = _master(client, arguments[0])
-    if found is None:
-        return NO_SUCH_MASTER
+    found = named_master(client, arguments[0])
     shown = [replica for replica in found.replicas.values() if replica.announced and not replica.stranger]
     return [_describe_instance(client, replica) for replica in shown]
 
 
 def sentinels(client: Client, arguments: list[bytes]) -> CommandResult:
-    found = _master(client, arguments[0])
-    return NO_SUCH_MASTER if found is None else [_describe_instance(client, one) for one in found.sentinels.values()]
+    found = named_master(client, arguments[0])
+    return [_describe_instance(client, one) for one in found.sentinels.values()]
 
 
 def master_address(client: Client, arguments: list[bytes]) -> CommandResult:
@@ -78,7 +78,7 @@ def info_cache(client: Client, arguments: list[bytes]) -> CommandResult:
     now = client.server.env.now()
     cached: list[Value] = []
     for name in dict.fromkeys(arguments):
-        found = _master(client, name)
+        found = client.server.monitor.masters.get(_text(name))
         if found is not None:
             instances: list[Instance] = [found, *found.replicas.values()]
             known: list[Value] = [
@@ -89,9 +89,7 @@ def info_cache(client: Client, arguments: list[bytes]) -> CommandResult:
 
 
 def check_quorum(client: Client, arguments: list[bytes]) -> CommandResult:
-    found = _master(client, arguments[0])
-    if found is None:
-        return NO_SUCH_MASTER
+    found = named_master(client, arguments[0])
     usable, quorum, majority = client.server.monitor.check_quorum(found)
     agreement = client.server.monitor.agreements.by_master.get(found)
     if quorum and majority and agreement is not None and not agreement.leader:
@@ -136,19 +134,17 @@ def is_master_down(client: Client, arguments: list[bytes]) -> CommandResult:
 # ---- Actions
 
 
-def _check_characters(arguments: list[bytes], command: str) -> ReplyError | None:
+def _check_characters(arguments: list[bytes], command: str) -> None:
     """Refuse control characters in values that are saved and logged, as Valkey 9.1.2 and Redis 8.8 do."""
     for index, word in enumerate(arguments, 2):
         if _CONTROL_CHARACTER.search(word):
-            return ReplyError(
+            raise CommandError(
                 f"ERR Invalid argument at index {index} for SENTINEL {command}: control characters are not allowed"
             )
-    return None
 
 
 def monitor(client: Client, arguments: list[bytes]) -> CommandResult:
-    if error := _check_characters(arguments, "MONITOR"):
-        return error
+    _check_characters(arguments, "MONITOR")
     name, host, port, quorum = arguments
     votes = parse_integer(quorum)
     if votes is None:
@@ -164,10 +160,9 @@ def monitor(client: Client, arguments: list[bytes]) -> CommandResult:
 
 
 def remove(client: Client, arguments: list[bytes]) -> CommandResult:
-    if _master(client, arguments[0]) is None:
-        return NO_SUCH_MASTER
+    found = named_master(client, arguments[0])
     deferred = DeferredReply()
-    client.server.monitor.remove(_text(arguments[0]), deferred.outcome)
+    client.server.monitor.remove(found.name, deferred.outcome)
     return deferred
 
 
@@ -178,11 +173,8 @@ def reset(client: Client, arguments: list[bytes]) -> CommandResult:
 
 
 def set_options(client: Client, arguments: list[bytes]) -> CommandResult:
-    found = _master(client, arguments[0])
-    if found is None:
-        return NO_SUCH_MASTER
-    if error := _check_characters(arguments, "SET"):
-        return error
+    found = named_master(client, arguments[0])
+    _check_characters(arguments, "SET")
     deferred = DeferredReply()
     options = [_text(word) for word in arguments[1:]]
     sentinel_set.set_options(client.server.monitor, found, options, deferred.outcome)
@@ -194,15 +186,13 @@ def failover(client: Client, arguments: list[bytes]) -> CommandResult:
     coordinated = len(arguments) == 2 and arguments[1].lower() == b"coordinated"
     if len(arguments) > 1 and not coordinated:
         return ReplyError("ERR wrong number of arguments for 'sentinel|failover' command")
-    found = _master(client, arguments[0])
-    if found is None:
-        return NO_SUCH_MASTER
+    found = named_master(client, arguments[0])
     if strict := client.server.monitor.strict(found):
         deferred = DeferredReply()
         strict.failover(coordinated, not _is_sentinel(client), deferred.outcome)
         return deferred
-    error = client.server.monitor.failover(found, coordinated)
-    return error_reply(error) if error else "OK"
+    client.server.monitor.failover(found, coordinated)
+    return "OK"
 
 
 def _is_sentinel(client: Client) -> bool:
@@ -212,23 +202,19 @@ def _is_sentinel(client: Client) -> bool:
 
 def recover(client: Client, arguments: list[bytes]) -> CommandResult:
     """Handle SENTINEL RECOVER, which makes a server the strict master even if it lacks acknowledged writes."""
-    found, port = _master(client, arguments[0]), parse_integer(arguments[2])
-    if found is None:
-        return NO_SUCH_MASTER
+    found, port = named_master(client, arguments[0]), parse_integer(arguments[2])
     if port is None or not 0 < port <= 65535:
         return ReplyError("ERR Invalid port")
     strict = client.server.monitor.strict(found)
     if strict is None:
-        return ReplyError(NOT_STRICT)
+        return NOT_STRICT
     deferred = DeferredReply()
     strict.recover(_text(arguments[1]), port, not _is_sentinel(client), deferred.outcome)
     return deferred
 
 
 def add_replica(client: Client, arguments: list[bytes]) -> CommandResult:
-    found, port = _master(client, arguments[0]), parse_integer(arguments[2])
-    if found is None:
-        return NO_SUCH_MASTER
+    found, port = named_master(client, arguments[0]), parse_integer(arguments[2])
     if port is None or not 0 < port <= 65535:
         return ReplyError("ERR Invalid port")
     deferred = DeferredReply()
@@ -248,8 +234,7 @@ def config(client: Client, arguments: list[bytes]) -> CommandResult:
         found = sentinel_set.config_get(client.server.monitor, words)
         return {_bulk(name): _bulk(value) for name, value in found.items()}
     if action.lower() == "set" and len(words) >= 2:
-        if error := _check_characters(arguments, "CONFIG SET"):
-            return error
+        _check_characters(arguments, "CONFIG SET")
         deferred = DeferredReply()
         sentinel_set.config_set(client.server.monitor, words, deferred.outcome)
         return deferred
@@ -260,8 +245,8 @@ def debug(client: Client, arguments: list[bytes]) -> CommandResult:
     if not arguments:
         parameters = client.server.monitor.debug_parameters()
         return {_bulk(name): b"%d" % value for name, value in parameters.items()}
-    error = client.server.monitor.set_debug_parameters([_text(word) for word in arguments])
-    return error_reply(error) if error else "OK"
+    client.server.monitor.set_debug_parameters([_text(word) for word in arguments])
+    return "OK"
 
 
 def simulate_failure(client: Client, arguments: list[bytes]) -> CommandResult:

@@ -4,15 +4,16 @@ SENTINEL SET applies its options from left to right, and keeps those before an i
 file is written.
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from itertools import zip_longest
 
 from quorate.sentinel.config.debug_parameters import parse_positive
 from quorate.sentinel.config.identifiers import is_host
 from quorate.sentinel.monitor.events import WARNING
 from quorate.sentinel.monitor.instances import Master
-from quorate.sentinel.monitor.monitor import NOT_SAVED, Monitor
+from quorate.sentinel.monitor.monitor import Monitor
 from quorate.sentinel.protocol.glob import GlobPattern
+from quorate.sentinel.protocol.resp import CommandError, Completion
 
 _DENIED = (
     "ERR Reconfiguration of scripts path is denied for security reasons. Check the deny-scripts-reconfig configuration "
@@ -38,18 +39,20 @@ _NUMBERS = {
 # ---- SENTINEL SET
 
 
-def set_options(monitor: Monitor, master: Master, arguments: Sequence[str], reply: Callable[[str], None]) -> None:
+def set_options(monitor: Monitor, master: Master, arguments: Sequence[str], reply: Completion) -> None:
+    """Handle SENTINEL SET. ``arguments`` has the options, each followed by its values."""
     at = 0
-    error = ""
+    error = None
     while at < len(arguments):
         option = arguments[at]
         count = 2 if option.lower() == "rename-command" else 1
         values = arguments[at + 1 : at + 1 + count]
-        if len(values) < count:
-            error = _unknown(option)
-        else:
-            error = _set(monitor, master, option, values)
-        if error:
+        try:
+            if len(values) < count:
+                raise _unknown(option)
+            _set(monitor, master, option, values)
+        except CommandError as rejection:
+            error = rejection.reply
             break
         shown = ["******"] if option.lower() == "auth-pass" else values
         monitor.events.emit_for(WARNING, "+set", master, f" {option} {' '.join(shown)}")
@@ -57,47 +60,45 @@ def set_options(monitor: Monitor, master: Master, arguments: Sequence[str], repl
     if at:
         # An invalid option does not undo the options before it.
         monitor.persistence.changed(master)
-        monitor.persistence.save(lambda failed: reply(error or (NOT_SAVED if failed else "")))
+        monitor.flush_config(lambda not_saved: reply(error or not_saved))
     else:
         reply(error)
 
 
-def _set(monitor: Monitor, master: Master, option: str, values: Sequence[str]) -> str:
+def _set(monitor: Monitor, master: Master, option: str, values: Sequence[str]) -> None:
     config = master.config
     name, value = option.lower(), values[0]
     if name in _NUMBERS:
         field, minimum = _NUMBERS[name]
         number = parse_positive(value, minimum)
         if number is None:
-            return f"ERR Invalid argument '{value}' for SENTINEL SET '{option}'"
+            raise CommandError(f"ERR Invalid argument '{value}' for SENTINEL SET '{option}'")
         setattr(config, field, number)
         if name == "down-after-milliseconds":
             monitor.down_after_changed(master)
-        return ""
-    if name in _NO_SCRIPT:
+    elif name in _NO_SCRIPT:
         if monitor.config.deny_scripts_reconfig:
-            return _DENIED
+            raise CommandError(_DENIED)
         if value and not monitor.executable(value):
-            return _NO_SCRIPT[name]
+            raise CommandError(_NO_SCRIPT[name])
         setattr(config, name.replace("-", "_"), value or None)
     elif name in ("auth-pass", "auth-user"):
         if config.strict and (not value or (name == "auth-user" and value != config.auth_user)):
-            return f"ERR Strict mode needs the present auth-user and an auth-pass; cannot set '{option}'"
+            raise CommandError(f"ERR Strict mode needs the present auth-user and an auth-pass; cannot set '{option}'")
         setattr(config, name.replace("-", "_"), value or None)
         for instance in (master, *master.replicas.values()):
             instance.link.drop()
     elif name == "rename-command":
         old, new = values
         if not old or not new:
-            return f"ERR Invalid argument '{old if new else new}' for SENTINEL SET '{option}'"
+            raise CommandError(f"ERR Invalid argument '{old if new else new}' for SENTINEL SET '{option}'")
         config.renamed_commands.pop(old.lower(), None)
         if old.lower() != new.lower():
             config.renamed_commands[old.lower()] = new
     elif name == "consistency" and value.lower() in ("strict", "default"):
-        return monitor.set_consistency(master, value.lower() == "strict")
+        monitor.set_consistency(master, value.lower() == "strict")
     else:
-        return _unknown(option)
-    return ""
+        raise _unknown(option)
 
 
 # ---- SENTINEL CONFIG
@@ -125,34 +126,29 @@ def config_get(monitor: Monitor, patterns: Iterable[str]) -> dict[str, str]:
     }
 
 
-def config_set(monitor: Monitor, words: Sequence[str], reply: Callable[[str], None]) -> None:
-    """Handle SENTINEL CONFIG SET. It applies all settings or none. ``words`` alternates names and values."""
+def config_set(monitor: Monitor, words: Sequence[str], reply: Completion) -> None:
+    """Handle SENTINEL CONFIG SET. It applies all ``words`` (``name value …``), or none and raises CommandError."""
     checked = {}
     for option, value in zip_longest(words[::2], words[1::2]):
         name = option.lower()
         if name not in _values(monitor):
-            reply(f"ERR Invalid argument '{option}' to SENTINEL CONFIG SET")
-            return
+            raise CommandError(f"ERR Invalid argument '{option}' to SENTINEL CONFIG SET")
         if name in checked:
-            reply(f"ERR Duplicate argument '{option}' to SENTINEL CONFIG SET")
-            return
+            raise CommandError(f"ERR Duplicate argument '{option}' to SENTINEL CONFIG SET")
         if value is None:
-            reply(f"ERR Missing argument '{option}' value")
-            return
+            raise CommandError(f"ERR Missing argument '{option}' value")
         parsed = _parsed(name, value)
         if parsed is None:
-            reply(f"ERR Invalid value '{value}' to SENTINEL CONFIG SET '{option}'")
-            return
+            raise CommandError(f"ERR Invalid value '{value}' to SENTINEL CONFIG SET '{option}'")
         checked[name] = parsed
-    if checked.get("resolve-hostnames") is False and (host := monitor.topology.drop_host_names()):
-        reply(f"ERR resolve-hostnames must stay enabled, because the known host '{host}' has no address yet")
-        return
+    if checked.get("resolve-hostnames") is False:
+        monitor.topology.drop_host_names()
     for name, parsed in checked.items():
         setattr(monitor.config, name.replace("-", "_"), parsed)
     if "sentinel-user" in checked or "sentinel-pass" in checked:
         for link in monitor.topology.peer_links():
             link.drop()
-    monitor.persistence.save(lambda failed: reply(NOT_SAVED if failed else ""))
+    monitor.flush_config(reply)
 
 
 def _parsed(name: str, value: str) -> bool | int | str | None:
@@ -173,5 +169,5 @@ def _yes_no(value: bool) -> str:
     return "yes" if value else "no"
 
 
-def _unknown(option: str) -> str:
-    return f"ERR Unknown option or number of arguments for SENTINEL SET '{option}'"
+def _unknown(option: str) -> CommandError:
+    return CommandError(f"ERR Unknown option or number of arguments for SENTINEL SET '{option}'")

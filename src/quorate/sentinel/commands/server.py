@@ -36,9 +36,7 @@ def hello(client: Client, arguments: list[bytes]) -> CommandResult:
     while at < len(arguments):
         option = arguments[at].lower()
         if option == b"auth" and at + 2 < len(arguments):
-            error = log_in(client, arguments[at + 1], arguments[at + 2])
-            if error is not None:
-                return error
+            log_in(client, arguments[at + 1], arguments[at + 2])
             at += 3
         elif option == b"setname" and at + 1 < len(arguments):
             name = arguments[at + 1]

@@ -4,7 +4,7 @@ Clients with a client-side cache enable tracking on every connection, even to a 
 are therefore only validated as in Redis, and stored for CLIENT TRACKINGINFO, CACHING and GETREDIR.
 """
 
-from quorate.sentinel.protocol.resp import ReplyError, RespSet, Value, parse_integer
+from quorate.sentinel.protocol.resp import CommandError, ReplyError, RespSet, Value, parse_integer
 from quorate.sentinel.server.connection import Client, Tracking
 from quorate.sentinel.server.responses import NOT_AN_INTEGER, SYNTAX_ERROR, CommandResult
 
@@ -42,32 +42,30 @@ def track(client: Client, arguments: list[bytes]) -> CommandResult:
         return "OK"
     if switch != b"on":
         return SYNTAX_ERROR
-    error = _conflict(requested, client.tracking)
-    if error:
-        return ReplyError("ERR " + error)
+    _check_conflicts(requested, client.tracking)
     if client.tracking is not None:
         requested.prefixes = client.tracking.prefixes + requested.prefixes
     client.tracking = requested
     return "OK"
 
 
-def _conflict(requested: Tracking, before: Tracking | None) -> str:
-    """Return the error if the options conflict, or an empty string."""
+def _check_conflicts(requested: Tracking, before: Tracking | None) -> None:
+    """Raise CommandError if the options conflict."""
     modes = requested.modes
     if requested.prefixes and "bcast" not in modes:
-        return "PREFIX option requires BCAST mode to be enabled"
+        raise CommandError("ERR PREFIX option requires BCAST mode to be enabled")
     if before is not None and ("bcast" in modes) != ("bcast" in before.modes):
-        return (
-            "You can't switch BCAST mode on/off before disabling tracking for this client, and then re-enabling it "
+        raise CommandError(
+            "ERR You can't switch BCAST mode on/off before disabling tracking for this client, and then re-enabling it "
             "with a different mode."
         )
     if "bcast" in modes and modes & {"optin", "optout"}:
-        return "OPTIN and OPTOUT are not compatible with BCAST"
+        raise CommandError("ERR OPTIN and OPTOUT are not compatible with BCAST")
     if {"optin", "optout"} <= modes:
-        return "You can't specify both OPTIN mode and OPTOUT mode"
+        raise CommandError("ERR You can't specify both OPTIN mode and OPTOUT mode")
     if before is not None and {"optin", "optout"} <= modes | before.modes:
-        return (
-            "You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, and then re-enabling it "
+        raise CommandError(
+            "ERR You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, and then re-enabling it "
             "with a different mode."
         )
     for number, prefix in enumerate(requested.prefixes):
@@ -77,11 +75,10 @@ def _conflict(requested: Tracking, before: Tracking | None) -> str:
         ):
             for other in others:
                 if prefix.startswith(other) or other.startswith(prefix):
-                    return (
-                        f"Prefix '{_text(prefix)}' overlaps with {kind} prefix '{_text(other)}'. Prefixes for a "
+                    raise CommandError(
+                        f"ERR Prefix '{_text(prefix)}' overlaps with {kind} prefix '{_text(other)}'. Prefixes for a "
                         "single client must not overlap."
                     )
-    return ""
 
 
 def caching(client: Client, arguments: list[bytes]) -> CommandResult:

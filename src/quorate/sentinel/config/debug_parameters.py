@@ -1,6 +1,9 @@
 """The timers of SENTINEL DEBUG in milliseconds, with Redis Sentinel's names, order and defaults."""
 
 from collections.abc import Sequence
+from itertools import zip_longest
+
+from quorate.sentinel.protocol.resp import CommandError
 
 
 class DebugParameters:
@@ -47,19 +50,15 @@ class DebugParameters:
     def as_dict(self) -> dict[str, int]:
         return {name.upper(): getattr(self, _attribute(name)) for name in NAMES}
 
-    def change(self, arguments: Sequence[str]) -> str:
-        """Apply ``name value …`` from left to right. Return the error, or an empty string."""
-        at = 0
-        while at < len(arguments):
-            name = arguments[at]
-            if name.lower() not in NAMES or at + 1 == len(arguments):
-                return f"ERR Unknown option or number of arguments for SENTINEL DEBUG '{name}'"
-            value = parse_positive(arguments[at + 1])
+    def change(self, arguments: Sequence[str]) -> None:
+        """Apply ``name value …`` from left to right. Raise CommandError at the first invalid pair."""
+        for name, text in zip_longest(arguments[::2], arguments[1::2]):
+            if name.lower() not in NAMES or text is None:
+                raise CommandError(f"ERR Unknown option or number of arguments for SENTINEL DEBUG '{name}'")
+            value = parse_positive(text)
             if value is None:
-                return f"ERR Invalid argument '{arguments[at + 1]}' for SENTINEL DEBUG '{name}'"
+                raise CommandError(f"ERR Invalid argument '{text}' for SENTINEL DEBUG '{name}'")
             setattr(self, _attribute(name), value)
-            at += 2
-        return ""
 
 
 NAMES = (

@@ -202,9 +202,11 @@ class ConfigFile:
             if not (repeated and line.name == "monitor" and line.file == _COMMAND_LINE):
                 self._apply(line, repeated)
         for line in reversed(statements):
-            master = self.config.masters[line.words[3]] if line.name == "consistency" else None
-            if master is not None and master.strict and (error := master.strict_error()):
-                raise line.config_error(ValueError(error))
+            if line.name == "consistency" and (master := self.config.masters[line.words[3]]).strict:
+                try:
+                    master.check_strict()
+                except ValueError as error:
+                    raise line.config_error(error) from None
 
     def _apply(self, line: _Line, repeated: bool = False) -> None:
         try:

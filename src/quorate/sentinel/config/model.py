@@ -69,14 +69,13 @@ class MasterConfig:
     agreement: AgreementState | None = None
     """This sentinel's state as a voter of a strict master."""
 
-    def strict_error(self) -> str:
-        """Return why these settings do not allow strict mode, or an empty string."""
-        if self.auth_user == STRICT_USER and self.auth_pass:
-            return ""
-        return (
-            f"strict mode needs 'auth-user {STRICT_USER}' and an auth-pass for {self.name}, and servers that are set "
-            "up for it (see 'Strict mode' in the Sentinel guide)"
-        )
+    def check_strict(self) -> None:
+        """Raise ValueError unless these settings allow strict mode."""
+        if self.auth_user != STRICT_USER or not self.auth_pass:
+            raise ValueError(
+                f"strict mode needs 'auth-user {STRICT_USER}' and an auth-pass for {self.name}, and servers that are "
+                "set up for it (see 'Strict mode' in the Sentinel guide)"
+            )
 
 
 @dataclass(slots=True)

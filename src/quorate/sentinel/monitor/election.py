@@ -25,6 +25,7 @@ from typing import Protocol
 from zlib import crc32
 
 from quorate.common.environment import MILLISECOND, Timer
+from quorate.errors import StorageError
 from quorate.sentinel.monitor.events import WARNING
 from quorate.sentinel.monitor.failover_state import FailoverState
 from quorate.sentinel.monitor.instances import (
@@ -195,10 +196,10 @@ class Election:
         self._vote(self._config.my_id, master.failover_epoch)
         epoch = master.failover_epoch
 
-        def durable(error: str) -> None:
+        def durable(error: StorageError | None) -> None:
             if master.failover_epoch != epoch or master.failover_state != WAIT_START:
                 return
-            if error and not forced:
+            if error is not None and not forced:
                 self._not_elected()
                 return
             master.requesting_votes = True

@@ -43,7 +43,7 @@ from quorate.sentinel.monitor.services import Services
 from quorate.sentinel.monitor.state_machine import MasterStateMachine
 from quorate.sentinel.monitor.topology import Topology
 from quorate.sentinel.protocol.info_parser import ParsedInfo
-from quorate.sentinel.protocol.resp import Value
+from quorate.sentinel.protocol.resp import ReplyError, Value
 
 log = getLogger(__name__)
 
@@ -181,8 +181,8 @@ class InfoHandler:
         """Demote the server. INFO goes in the same write as SLAVEOF, to get the server's final offset."""
         last: list[Value] = []
 
-        def done(error: str) -> None:
-            if error:
+        def done(error: ReplyError | None) -> None:
+            if error is not None:
                 return
             self._events.emit_for(NOTICE, "+convert-to-slave", replica)
             if isinstance(last[0], bytes):

@@ -3,8 +3,8 @@
 It creates the shared services and one ``MasterStateMachine`` per master, and routes link events to them. It reads and
 updates a ``SentinelConfig``, which holds the settings and the saved state (epochs, known replicas and sentinels).
 
-An error is a string that starts with its code (``ERR …``), which the command layer sends as the reply. An empty string
-means success. A method that must save state first calls its ``reply`` callback once, possibly before it returns.
+A method that rejects a command at once raises ``CommandError``. A method that may have to wait, for example for a save,
+calls its ``reply`` callback once, possibly before it returns.
 """
 
 from collections.abc import Callable, Sequence
@@ -32,9 +32,10 @@ from quorate.sentinel.monitor.state_machine import MasterStateMachine
 from quorate.sentinel.monitor.strict.mode import StrictMode
 from quorate.sentinel.monitor.topology import Topology
 from quorate.sentinel.protocol.glob import GlobPattern
+from quorate.sentinel.protocol.resp import CommandError, Completion, ReplyError
 
-NOT_SAVED = "ERR Failed to save config file. Check server logs."
-NOT_STRICT = "ERR The master is not in strict mode"
+NOT_SAVED = ReplyError("ERR Failed to save config file. Check server logs.")
+NOT_STRICT = ReplyError("ERR The master is not in strict mode")
 STAGGER = MILLISECOND // 4
 """The delay between the first connections to consecutive masters at startup."""
 
@@ -107,19 +108,16 @@ class Monitor:
 
     # ---- SENTINEL MONITOR, REMOVE, RESET and FLUSHCONFIG
 
-    def monitor(self, name: str, host: str, port: int, quorum: int, reply: Callable[[str], None]) -> None:
-        """Start monitoring a master."""
-        if quorum < 1:
-            reply("ERR Quorum must be 1 or greater.")
-            return
+    def monitor(self, name: str, host: str, port: int, quorum: int, reply: Completion) -> None:
+        """Start monitoring a master. ``quorum`` must be at least 1."""
 
         def found(address: Endpoint | None) -> None:
             if address is None:
-                reply("ERR Invalid IP address or hostname specified")
+                reply(ReplyError("ERR Invalid IP address or hostname specified"))
             elif not 0 <= port <= 65535:
-                reply("ERR Invalid port number.")
+                reply(ReplyError("ERR Invalid port number."))
             elif name in self.masters:
-                reply("ERR Duplicate master name.")
+                reply(ReplyError("ERR Duplicate master name."))
             else:
                 parameters = self.parameters
                 config = MasterConfig(name, host, port, quorum)
@@ -131,7 +129,7 @@ class Monitor:
 
         self._resolver.find(host, port, found)
 
-    def remove(self, name: str, reply: Callable[[str], None]) -> None:
+    def remove(self, name: str, reply: Completion) -> None:
         """Stop monitoring a master. ``name`` must be known."""
         master = self.masters[name]
         self.events.emit_for(WARNING, "-monitor", master)
@@ -163,9 +161,9 @@ class Monitor:
         else:
             reply(0)
 
-    def flush_config(self, reply: Callable[[str], None]) -> None:
+    def flush_config(self, reply: Completion) -> None:
         """Write the configuration file, even if nothing has changed."""
-        self.persistence.save(lambda error: reply(NOT_SAVED if error else ""))
+        self.persistence.save(lambda error: reply(None if error is None else NOT_SAVED))
 
     # ---- Queries
 
@@ -190,17 +188,18 @@ class Monitor:
 
     # ---- Actions
 
-    def set_debug_parameters(self, arguments: Sequence[str]) -> str:
-        """Apply the ``name value …`` arguments of SENTINEL DEBUG. Return the error, or an empty string."""
-        error = self.parameters.change(arguments)
-        for master in self.masters.values():
-            for instance in (master, *master.replicas.values(), *master.sentinels.values()):
-                self.topology.heartbeat.reschedule(instance.link)
-        return error
+    def set_debug_parameters(self, arguments: Sequence[str]) -> None:
+        """Apply the ``name value …`` arguments of SENTINEL DEBUG. Raises CommandError."""
+        try:
+            self.parameters.change(arguments)
+        finally:  # The values before an invalid one are in effect.
+            for master in self.masters.values():
+                for instance in (master, *master.replicas.values(), *master.sentinels.values()):
+                    self.topology.heartbeat.reschedule(instance.link)
 
-    def failover(self, master: Master, coordinated: bool = False) -> str:
-        """Start the failover for SENTINEL FAILOVER [COORDINATED]. Return the error, or an empty string."""
-        return self._machines[master].force_failover(coordinated)
+    def failover(self, master: Master, coordinated: bool = False) -> None:
+        """Start the failover for SENTINEL FAILOVER [COORDINATED]. Raises CommandError."""
+        self._machines[master].force_failover(coordinated)
 
     def is_master_down(
         self, ip: str, port: int, epoch: int, runid: str, reply: Callable[[int, str, int], None]
@@ -220,24 +219,25 @@ class Monitor:
         machine = self._machines.get(master)
         return None if machine is None else machine.strict
 
-    def set_consistency(self, master: Master, strict: bool) -> str:
-        """Apply SENTINEL SET consistency. Return the error, or an empty string."""
+    def set_consistency(self, master: Master, strict: bool) -> None:
+        """Apply SENTINEL SET consistency. Raises CommandError."""
         if strict and not master.config.strict:
             if master.failover_state != NO_FAILOVER:
-                return "INPROG Failover already in progress"
-            if error := master.config.strict_error():
-                return f"ERR {error}"
+                raise CommandError("INPROG Failover already in progress")
+            try:
+                master.config.check_strict()
+            except ValueError as error:
+                raise CommandError(f"ERR {error}") from None
         master.config.strict = strict
         self._machines[master].apply_consistency()
-        return ""
 
-    def add_replica(self, master: Master, host: str, port: int, reply: Callable[[str], None]) -> None:
+    def add_replica(self, master: Master, host: str, port: int, reply: Completion) -> None:
         """Handle SENTINEL ADD-REPLICA. A strict master does not list a replica that the sentinels have not attached."""
 
         def found(address: Endpoint | None) -> None:
             strict = self.strict(master)
             if address is None:
-                reply("ERR Invalid IP address or hostname specified")
+                reply(ReplyError("ERR Invalid IP address or hostname specified"))
             elif strict is None:
                 reply(NOT_STRICT)
             else:

@@ -10,6 +10,7 @@ from logging import getLogger
 from typing import Protocol
 
 from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.errors import StorageError
 from quorate.sentinel.config import model
 from quorate.sentinel.monitor.instances import RECONF_SLAVES, UPDATE_CONFIG, Master
 
@@ -18,15 +19,15 @@ log = getLogger(__name__)
 SAVE_DELAY = 50 * MILLISECOND
 """The time for which changes are batched if no caller waits for them."""
 
+SaveCallback = Callable[[StorageError | None], None]
+"""Receives None once a file is durable, or else the error. A sentinel keeps running after a failed save."""
+
 
 class WriteConfig(Protocol):
     """The callback that writes the configuration and its state to disk."""
 
-    def __call__(self, done: Callable[[str], None]) -> None:
-        """Call ``done`` with an empty string once the file is durable, or with the error.
-
-        Later changes may be missing.
-        """
+    def __call__(self, done: SaveCallback) -> None:
+        """Start the write, and call ``done`` when it has ended. Later changes may be missing."""
 
 
 class Persistence:
@@ -40,7 +41,7 @@ class Persistence:
         self._changes = 0
         self._saved = 0
         self._saving = False
-        self._waiting: deque[tuple[int, Callable[[str], None]]] = deque()
+        self._waiting: deque[tuple[int, SaveCallback]] = deque()
         self._timer: Timer | None = None
         self.save_time = 0
         """The duration of the last save, in nanoseconds."""
@@ -57,19 +58,16 @@ class Persistence:
             env = self._env
             self._timer = env.call_at(env.now() + SAVE_DELAY, self._save)
 
-    def when_durable(self, done: Callable[[str], None]) -> None:
-        """Call ``done("")`` once all changes so far are on disk, possibly at once.
-
-        If the save fails, pass the error.
-        """
+    def when_durable(self, done: SaveCallback) -> None:
+        """Call ``done`` once all changes so far are on disk, possibly at once, or once the save has failed."""
         if self._saved == self._changes:
-            done("")
+            done(None)
             return
         self._waiting.append((self._changes, done))
         if not self._saving:
             self._save()
 
-    def save(self, done: Callable[[str], None]) -> None:
+    def save(self, done: SaveCallback) -> None:
         """Write the file, even if nothing has changed."""
         self._changes += 1
         self.when_durable(done)
@@ -88,15 +86,15 @@ class Persistence:
         covered = self._changes
         started_at = self._env.now()
 
-        def saved(error: str) -> None:
+        def saved(error: StorageError | None) -> None:
             self.save_time = self._env.now() - started_at
             self._done(covered, error)
 
         self._write(saved)
 
-    def _done(self, covered: int, error: str) -> None:
+    def _done(self, covered: int, error: StorageError | None) -> None:
         self._saving = False
-        if error:
+        if error is not None:
             log.warning("the configuration could not be saved: %s", error)
         else:
             self._saved = covered

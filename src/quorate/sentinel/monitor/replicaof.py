@@ -8,7 +8,6 @@ A server rejects SLAVEOF while its own FAILOVER command is unfinished, so that i
 only then, and outside the transaction, because the user may lack the permission and old servers lack the command.
 """
 
-from collections.abc import Callable
 from logging import getLogger
 
 from quorate.sentinel.config.model import SentinelConfig
@@ -16,7 +15,7 @@ from quorate.sentinel.monitor.instances import Instance, RedisReplica
 from quorate.sentinel.monitor.links import LOST
 from quorate.sentinel.monitor.resolver import Endpoint
 from quorate.sentinel.protocol.info_parser import ParsedInfo
-from quorate.sentinel.protocol.resp import ReplyError, Value
+from quorate.sentinel.protocol.resp import Completion, ReplyError, Value
 
 log = getLogger(__name__)
 
@@ -31,7 +30,7 @@ def follow(
     config: SentinelConfig,
     instance: Instance,
     master: Endpoint | None,
-    done: Callable[[str], None] | None = None,
+    done: Completion | None = None,
 ) -> bool:
     """Make ``instance`` a replica of ``master``, or a master if ``master`` is None.
 
@@ -39,7 +38,7 @@ def follow(
         config: The sentinel's settings, which select host names or IP addresses.
         instance: The server to reconfigure.
         master: The address to replicate from.
-        done: Receives the error of SLAVEOF, or an empty string.
+        done: Receives the error of SLAVEOF, or None.
 
     Returns:
         False if there is no connection.
@@ -67,7 +66,7 @@ def follow(
         if isinstance(reply, ReplyError):
             log.warning("%s rejected %s: %s", instance.address, " ".join(role), reply)
         if done is not None:
-            done(reply if isinstance(reply, ReplyError) else "")
+            done(reply if isinstance(reply, ReplyError) else None)
 
     def on_exec(reply: Value) -> None:
         if isinstance(reply, ReplyError) and reply is not LOST:

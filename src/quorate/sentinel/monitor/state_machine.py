@@ -32,6 +32,7 @@ from quorate.sentinel.monitor.resolver import Endpoint
 from quorate.sentinel.monitor.services import Services
 from quorate.sentinel.monitor.strict.mode import StrictMode
 from quorate.sentinel.monitor.topology import Topology
+from quorate.sentinel.protocol.resp import CommandError
 
 _NOT_ELECTED = "-failover-abort-not-elected"
 
@@ -95,20 +96,19 @@ class MasterStateMachine:
 
     # ---- Input from commands
 
-    def force_failover(self, coordinated: bool) -> str:
-        """Start a failover for SENTINEL FAILOVER. Return the error reply, or an empty string."""
+    def force_failover(self, coordinated: bool) -> None:
+        """Start a failover for SENTINEL FAILOVER. Raises CommandError."""
         master = self._master
         found = candidates(master, self._services.parameters, self._services.env.now())
         busy = master.failover_state != NO_FAILOVER or master.flags & FAILOVER_IN_PROGRESS
         if busy or self._failover.would_undo(found):
-            return "INPROG Failover already in progress"
+            raise CommandError("INPROG Failover already in progress")
         if not found:
-            return "NOGOODSLAVE No suitable replica to promote"
+            raise CommandError("NOGOODSLAVE No suitable replica to promote")
         if coordinated and master.flags & S_DOWN:
-            return "NOGOODPRIMARY The master is down and cannot take part in a coordinated failover"
+            raise CommandError("NOGOODPRIMARY The master is down and cannot take part in a coordinated failover")
         master.coordinated = coordinated
         self._election.force()
-        return ""
 
     def is_master_down(self, epoch: int, runid: str, reply: Callable[[int, str, int], None]) -> None:
         """Reply to SENTINEL IS-MASTER-DOWN-BY-ADDR. It is a vote request unless ``runid`` is ``*``."""

@@ -336,7 +336,7 @@ class Switchover:
             if master.link is link and not link.ended and master.failover_state == NO_FAILOVER:
                 self._restore(link, tries - 1)
 
-        def done(error: str) -> None:
+        def done(error: ReplyError | None) -> None:
             if error is LOST and tries:
                 env.call_at(env.now() + HELLO_PROPAGATION, retry)
             else:

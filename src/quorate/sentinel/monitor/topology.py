@@ -25,6 +25,7 @@ from quorate.sentinel.monitor.instances import (
 )
 from quorate.sentinel.monitor.resolver import Endpoint
 from quorate.sentinel.monitor.services import Services
+from quorate.sentinel.protocol.resp import CommandError
 
 REPLICAS_MAX = 10_000
 SENTINELS_MAX = 1000
@@ -51,11 +52,11 @@ class Topology:
         self._masters_by_address: dict[tuple[str, int], Master] = {}
         """The cache of ``master_at``."""
 
-    def drop_host_names(self) -> str:
+    def drop_host_names(self) -> None:
         """Replace every host name with its address, because a file with names needs ``resolve-hostnames yes``.
 
-        Returns:
-            An empty string, or a name that has no address yet. In that case nothing changes.
+        Raises:
+            CommandError: A name has no address yet. Nothing has changed.
         """
         named = [
             instance
@@ -65,11 +66,13 @@ class Topology:
         ]
         for instance in named:
             if not is_address(instance.address.ip):
-                return instance.address.host
+                host = instance.address.host
+                raise CommandError(
+                    f"ERR resolve-hostnames must stay enabled, because the known host '{host}' has no address yet"
+                )
         for instance in named:
             instance.address.host = instance.address.ip
             self._persistence.changed(master_of(instance))
-        return ""
 
     # ---- Masters
 

@@ -23,9 +23,10 @@ allocates memory. A ProtocolError ends the connection.
 Sources: the RESP specification on redis.io, and the replies of redis-server 7.0.15 to malformed input.
 """
 
+from collections.abc import Callable
 from typing import Final
 
-from quorate.errors import RemoteProtocolError
+from quorate.errors import QuorateError, RemoteProtocolError
 
 INLINE_MAX = 64 * 1024
 """The size limit of a line in bytes: an inline command, or the header of an array or bulk string."""
@@ -58,6 +59,18 @@ class ReplyError(str):
     @property
     def code(self) -> str:
         return self.partition(" ")[0]
+
+
+class CommandError(QuorateError):
+    """A client's command is rejected. The dispatcher sends ``reply``, whose text must start with an error code."""
+
+    def __init__(self, text: str) -> None:
+        super().__init__(text)
+        self.reply = ReplyError(text)
+
+
+Completion = Callable[[ReplyError | None], None]
+"""The callback of a command that may finish later. It receives None on success, or else the error reply."""
 
 
 class Verbatim(bytes):

@@ -144,9 +144,9 @@ class Client:
         self.address = connection.peer
         self.local = connection.local
         rejection = self.server.admit(self)
-        if rejection:
+        if rejection is not None:
             log.warning("rejected a client from %s:%d: %s", *self.address, rejection)
-            connection.write(encode(ReplyError(rejection)))
+            connection.write(encode(rejection))
             self.close()
         elif self.server.config.timeout_s:
             self._check_timeouts()
@@ -410,16 +410,16 @@ class SentinelServer:
 
     # ---- Registration
 
-    def admit(self, client: Client) -> str:
-        """Register a new connection. Return the error if it is rejected, or an empty string."""
+    def admit(self, client: Client) -> ReplyError | None:
+        """Register a new connection. Return the error if it is rejected, or else None."""
         config = self.config
         self.stats.connections += 1
         if len(self.connected) >= config.max_clients:
             self.stats.rejected += 1
-            return "ERR max number of clients reached"
+            return ReplyError("ERR max number of clients reached")
         if config.protected_mode and self.users.open and client.address[0] not in ("127.0.0.1", "::1"):
             self.stats.rejected += 1
-            return (
+            return ReplyError(
                 "DENIED This sentinel runs in protected mode and has no password, so it accepts only local "
                 "connections. "
                 "Set a password (requirepass or an ACL rule for the default user) or protected-mode no in its "
@@ -428,7 +428,7 @@ class SentinelServer:
         self._last_id += 1
         client.id = self._last_id
         self.connected[client.id] = client
-        return ""
+        return None
 
     def remove(self, client: Client) -> None:
         self.connected.pop(client.id, None)

@@ -1,8 +1,8 @@
 """The interface from commands to the surrounding process, and the counters for INFO."""
 
-from collections.abc import Callable
-
 from quorate.common.environment import MILLISECOND
+from quorate.errors import StorageError
+from quorate.sentinel.monitor.persistence import SaveCallback
 from quorate.sentinel.server.scripts import ScriptQueue
 
 SECOND = 1000 * MILLISECOND
@@ -38,9 +38,9 @@ class ServerProcess:
         """Return the text of the ACL file. Raise OSError if it cannot be read."""
         raise OSError("there is no ACL file")
 
-    def write_acl_file(self, text: str, done: Callable[[str], None]) -> None:
-        """Write the ACL file. Call ``done`` with an empty string once it is durable, or with the error."""
-        done("there is no ACL file")
+    def write_acl_file(self, text: str, done: SaveCallback) -> None:
+        """Write the ACL file. Call ``done`` once it is durable or the write has failed."""
+        done(StorageError("there is no ACL file"))
 
 
 class ServerStats:

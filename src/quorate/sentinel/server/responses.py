@@ -22,9 +22,9 @@ class DeferredReply:
         if self._then is not None:
             self._then(value)
 
-    def outcome(self, error: str) -> None:
-        """Reply with OK, or with ``error`` if that is not empty."""
-        self(error_reply(error) if error else "OK")
+    def outcome(self, error: ReplyError | None) -> None:
+        """Reply with OK, or with ``error`` if there is one. This is a ``Completion``."""
+        self("OK" if error is None else error)
 
     def then(self, callback: Callable[[Value], None]) -> None:
         self._then = callback
@@ -35,12 +35,6 @@ class MultipleReplies(list[Value]):
 
 
 CommandResult = Value | DeferredReply | MultipleReplies
-
-
-def error_reply(text: str) -> ReplyError:
-    """Return an error reply. ``ERR`` is prepended unless the text starts with an upper-case error code."""
-    code = text.partition(" ")[0]
-    return ReplyError(text if code.isalpha() and code.isupper() and len(code) > 1 else "ERR " + text)
 
 
 def subcommand_error(request: list[bytes]) -> ReplyError:

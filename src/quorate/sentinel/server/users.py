@@ -119,28 +119,28 @@ class Users:
     def text(self) -> str:
         return "".join(f"{user}\n" for user in self.sorted())
 
-    def load(self, text: str) -> str:
-        """Replace all users with those of an ACL file. If a line is invalid, change nothing and return the errors."""
+    def load(self, text: str) -> None:
+        """Replace all users with those of an ACL file. If lines are invalid, change nothing and raise RuleError."""
         users: dict[str, User] = {}
-        errors = ""
+        errors = []
         for number, line in enumerate(text.split("\n"), 1):
             words = split_rules(line)
             where = f"{self._config.aclfile}:{number}"
             if not words or words[0].startswith("#"):  # Redis 8.8 allows comments.
                 continue
             if words[0] != "user" or len(words) < 2:
-                errors += f"{where} should start with user keyword followed by the username. "
+                errors.append(f"{where} should start with user keyword followed by the username")
             elif words[1] in users:
-                errors += f"WARNING: Duplicate user '{words[1]}' found on line {number}. "
+                errors.append(f"WARNING: Duplicate user '{words[1]}' found on line {number}")
             else:
                 try:
                     users[words[1]] = self._build(words[1], words[2:])
                 except RuleError as error:
-                    errors += f"{where}: {error}. "
+                    errors.append(f"{where}: {error}")
         if errors:
-            return errors + "WARNING: ACL errors detected, no change to the previously active ACL rules was performed"
+            errors.append("WARNING: ACL errors detected, no change to the previously active ACL rules was performed")
+            raise RuleError(". ".join(errors))
         self.by_name = {DEFAULT: self.by_name[DEFAULT], **users}
-        return ""
 
     # ---- ACL log
 

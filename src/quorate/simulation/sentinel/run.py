@@ -48,9 +48,9 @@ class Run(run.Run[World]):
         unpinned = [writer for writer in world.writers if not writer.pinned_server]
         healed, before = world.scheduler.now, [len(writer.acknowledged) for writer in unpinned]
 
-        def stalled() -> str:
+        def stalled() -> str | None:
             now = [len(writer.acknowledged) for writer in unpinned]
-            return "" if all(map(int.__gt__, now, before)) else "some writer does not succeed"
+            return None if all(map(int.__gt__, now, before)) else "some writer does not succeed"
 
         self._until(lambda: world.disagreement() or self._outside_set() or stalled(), "the sentinels do not recover")
         self._operator.stop()
@@ -82,19 +82,19 @@ class Run(run.Run[World]):
                 self._until(world.disagreement, "the replicas are not attached")
             self._operator.start()
 
-    def _outside_set(self) -> str:
-        """Describe how the in-sync set differs from the running servers, or return an empty string."""
+    def _outside_set(self) -> str | None:
+        """Describe how the in-sync set differs from the running servers, or return None."""
         members = {member.runid for member in self.world.strict.agreed.members}
         running = {server.run_id for server in self.world.running_servers().values()}
         if not self.options["strict"] or members == running:
-            return ""
+            return None
         return f"the in-sync set lacks {len(running - members)} servers, and has {len(members - running)} dead ones"
 
     def _phase(self, text: str) -> None:
         self.world.trace.note(self.world.scheduler.now, kinds.PHASE, "", text=text)
 
-    def _until(self, wrong: Callable[[], str], what: str) -> None:
-        """Wait until ``wrong``, which describes what is still wrong, returns an empty string."""
+    def _until(self, wrong: Callable[[], str | None], what: str) -> None:
+        """Wait until ``wrong``, which describes what is still wrong, returns None."""
         scheduler = self.world.scheduler
         noticed_at = scheduler.now + _OPERATOR_DELAY
 

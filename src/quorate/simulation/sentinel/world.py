@@ -4,12 +4,14 @@ from collections.abc import Callable, Sequence
 from random import Random
 from typing import Any, Final
 
+from quorate.errors import StorageError
 from quorate.node.sentinel_state import StateFile
 from quorate.sentinel.commands import dispatch
 from quorate.sentinel.config.file import ConfigFile
 from quorate.sentinel.monitor.agreement.group import Agreement
 from quorate.sentinel.monitor.instances import Master
 from quorate.sentinel.monitor.monitor import Monitor
+from quorate.sentinel.monitor.persistence import SaveCallback
 from quorate.sentinel.monitor.services import ProcessCallbacks
 from quorate.sentinel.protocol.resp import command
 from quorate.sentinel.server.connection import Client, SentinelServer
@@ -105,16 +107,16 @@ class SentinelIncarnation:
             self.world.strict.recovery_requested(request[3].decode())
         return dispatch.run(client, request)
 
-    def _save(self, done: Callable[[str], None]) -> None:
+    def _save(self, done: SaveCallback) -> None:
         invariants = self.world.invariants
         replicas = set(invariants.discovered[self.sid])
 
-        def saved(error: str) -> None:
-            if not error:
+        def saved(error: StorageError | None) -> None:
+            if error is None:
                 invariants.saved_replicas[self.sid] = replicas
             else:
                 invariants.announced[self.sid].unsaved = True
-                self.world.stopped(self, error)
+                self.world.stopped(self, str(error))
             done(error)
 
         self._state.save(saved)
@@ -273,8 +275,8 @@ class World(Cluster[SentinelIncarnation | ServerIncarnation, Volumes]):
         addresses = self.invariants.addresses
         return int(addresses[max(addresses)][0].rpartition(".")[2]) if addresses else FIRST_SERVER
 
-    def disagreement(self, *dead: int) -> str:
-        """Describe how the sentinels and servers disagree, ignoring the servers ``dead``. Return "" if they agree."""
+    def disagreement(self, *dead: int) -> str | None:
+        """Describe how the sentinels and servers disagree, ignoring the servers ``dead``. Return None if they agree."""
         leader = self.leader()
         # Without a failover, the master eventually reports all its replicas.
         known = (
@@ -304,11 +306,13 @@ class World(Cluster[SentinelIncarnation | ServerIncarnation, Volumes]):
                 return f"server {sid} follows {server.master}, and not {leader}"
             if sid != leader and (server.link is None or not server.link.up):
                 return f"server {sid} has no link to {leader}"
-        return ""
+        return None
 
-    def data_mismatch(self) -> str:
+    def data_mismatch(self) -> str | None:
         data = self.redis_disks[self.leader()].data
-        return next((f"server {sid} has other data" for sid in self.servers if self.redis_disks[sid].data != data), "")
+        return next(
+            (f"server {sid} has other data" for sid in self.servers if self.redis_disks[sid].data != data), None
+        )
 
     def recovery_timeout(self) -> int:
         """Return the time allowed for recovery.

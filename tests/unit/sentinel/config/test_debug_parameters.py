@@ -1,14 +1,18 @@
 """The parameters of SENTINEL DEBUG."""
 
+import pytest
+
 from quorate.sentinel.config.debug_parameters import DebugParameters
+from quorate.sentinel.protocol.resp import CommandError
 
 
 def test_parameters_are_set_from_left_to_right() -> None:
     parameters = DebugParameters()
-    assert parameters.change(["INFO-period", "100", "ping-period", "0", "ask-period", "5"]) == (
-        "ERR Invalid argument '0' for SENTINEL DEBUG 'ping-period'"
-    )
+    with pytest.raises(CommandError, match=r"^ERR Invalid argument '0' for SENTINEL DEBUG 'ping-period'$"):
+        parameters.change(["INFO-period", "100", "ping-period", "0", "ask-period", "5"])
     assert (parameters.info_period, parameters.ping_period, parameters.ask_period) == (100, 1000, 1000)
-    assert parameters.change(["nonsense", "1"]).startswith("ERR Unknown option")
+    for arguments in (["nonsense", "1"], ["info-period"]):
+        with pytest.raises(CommandError, match=r"^ERR Unknown option"):
+            parameters.change(arguments)
     assert list(parameters.as_dict())[:2] == ["INFO-PERIOD", "PING-PERIOD"]
     assert len(parameters.as_dict()) == 13

@@ -112,17 +112,18 @@ def test_users_from_the_configuration() -> None:
 
 def test_acl_file_is_loaded_atomically() -> None:
     users = Users(SentinelConfig(aclfile="users.acl"))
-    assert users.load("user default on nopass ~* &* +@all\n\nuser u on +ping\n") == ""
+    users.load("user default on nopass ~* &* +@all\n\nuser u on +ping\n")
     before = users.text()
     assert before == "user default on nopass ~* &* +@all\nuser u on resetchannels -@all +ping\n"
-    problems = users.load("user u on +nonsense\nuser\nuser v\nuser v\nuser w (+ping\n")
+    with pytest.raises(RuleError) as raised:
+        users.load("user u on +nonsense\nuser\nuser v\nuser v\nuser w (+ping\n")
     for part in (
         "users.acl:1: Unknown command",
         "users.acl:2 should start",
         "Duplicate user 'v'",
         "users.acl:5: Unmatched",
     ):
-        assert part in problems
+        assert part in str(raised.value)
     assert users.text() == before
 
 
@@ -172,7 +173,7 @@ def test_invalid_database_rule(rule: str) -> None:
 
 def test_acl_file_with_comments_and_unicode_spaces() -> None:
     users = Users(SentinelConfig(aclfile="users.acl"))
-    assert users.load("# note\n  # note\nuser u on >a\u00a0b &c\u2028d\n") == ""
-    assert users.load(users.text()) == ""
+    users.load("# note\n  # note\nuser u on >a\u00a0b &c\u2028d\n")
+    users.load(users.text())
     assert users.authenticate("u", "a\u00a0b".encode()) is not None
     assert "&c\u2028d" in users.by_name["u"].rules()

@@ -42,8 +42,8 @@ class Channel:
         self.peer_id = peer_id
         self.sid = 0
         """The number under which the core is connected to the peer, or 0."""
-        self.error = ""
-        """The reason why the peer refused the last packet, or an empty string."""
+        self.error: str | None = None
+        """The reason why the peer refused the last packet, or None."""
         self._peer_nonce = 0
         self.reset()
 
@@ -81,5 +81,5 @@ class Channel:
             return None
         if not self.open or flags != status.flags:
             self.status = Status(group, token, flags)
-        self.open, self.error = True, ""
+        self.open, self.error = True, None
         return body

@@ -5,7 +5,7 @@ from logging import getLogger
 from typing import Protocol
 
 from quorate.common.environment import MILLISECOND
-from quorate.errors import RemoteProtocolError, UsageError
+from quorate.errors import RemoteProtocolError, StorageError, UsageError
 from quorate.sentinel.config.agreement_state import COMMAND, VALUE_MAX, AgreementState, Snapshot
 from quorate.sentinel.monitor.agreement.channel import ESTABLISHED, LEADS, Channel, Status, random_id
 from quorate.sentinel.monitor.agreement.replica import Replica, voter_of
@@ -72,7 +72,7 @@ class Agreement:
         self._status = Status()
         self._proposals: dict[int, Callable[[bool], None]] = {}
         self._leader_seen_at = env.now()
-        self._reported = ""
+        self._reported: str | None = None
         self._deadline: int | None = None
         self._drain_scheduled = self._review_due = self._save_failed = self._closed = False
         state = master.config.agreement
@@ -130,10 +130,10 @@ class Agreement:
             replica.peer.hand_over(min(sids, key=lambda sid: (sid < replica.voter.sid, sid)))
         return True
 
-    def problem(self) -> str:
-        """Return the reason why there is no leader, or an empty string."""
+    def problem(self) -> str | None:
+        """Return the reason why there is no leader, or None if there is one."""
         if self.leader:
-            return ""
+            return None
         reason = "this sentinel cannot save its state" if self._save_failed else self._rules.obstacle(self.replica)
         return "; ".join([reason, *self.peer_errors()])
 
@@ -208,11 +208,11 @@ class Agreement:
 
     def _report(self) -> None:
         """Log a lasting lack of a leader, or the sentinels that do not take part, whenever the reasons change."""
+        report = None
         if not self.leader and self._env.now() - self._leader_seen_at >= REPORT_AFTER:
             report = f"has no leader and cannot fail over: {self.problem()}"
-        else:
-            errors = self.peer_errors()
-            report = f"lacks voters: {'; '.join(errors)}" if errors else ""
+        elif errors := self.peer_errors():
+            report = f"lacks voters: {'; '.join(errors)}"
         if report and report != self._reported:
             log.warning("strict master %s %s", self.master.name, report)
         self._reported = report
@@ -231,7 +231,7 @@ class Agreement:
         if not channel.open and self.master.sentinels[sentinel_id].link.usable:
             self._send(self, sentinel_id, channel.pack(self._status))
 
-    def disconnect(self, sentinel_id: str, error: str = "") -> None:
+    def disconnect(self, sentinel_id: str, error: str | None = None) -> None:
         """End the session with a sentinel, because packets were lost, or were refused for the given reason."""
         channel = self.channels.get(sentinel_id)
         if channel is None or self._closed:
@@ -335,10 +335,10 @@ class Agreement:
         peer = replica.peer
         token = peer.outbox.issued - len(peer.acceptor.writes)
 
-        def saved(error: str) -> None:
+        def saved(error: StorageError | None) -> None:
             if replica is self.replica and not self._closed:
-                self._save_failed = bool(error)
-                if not error and token > peer.outbox.durable:
+                self._save_failed = error is not None
+                if error is None and token > peer.outbox.durable:
                     peer.tick(self._env.now())
                     peer.persisted(token)
                     self._touch()

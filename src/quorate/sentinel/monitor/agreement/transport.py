@@ -16,7 +16,7 @@ from quorate.sentinel.monitor.instances import S_DOWN, InstanceLink, Master, Sen
 from quorate.sentinel.monitor.links import LOST, PENDING_MAX
 from quorate.sentinel.monitor.services import Services
 from quorate.sentinel.monitor.topology import Topology
-from quorate.sentinel.protocol.resp import ReplyError, Value
+from quorate.sentinel.protocol.resp import CommandError, ReplyError, Value
 
 log = getLogger(__name__)
 
@@ -71,16 +71,17 @@ class Agreements:
         if self._timer is not None:
             self._timer.cancel()
 
-    def reset_voters(self, master: Master) -> str:
-        """Found a new group for SENTINEL RESET-VOTERS. Return the error reply, or an empty string."""
+    def reset_voters(self, master: Master) -> None:
+        """Found a new group for SENTINEL RESET-VOTERS. Raises CommandError."""
         agreement = self.by_master[master]
         if agreement.leader:
-            return f"ERR The voters of {master.name} have a leader. To remove a lost voter, use SENTINEL RESET"
+            raise CommandError(
+                f"ERR The voters of {master.name} have a leader. To remove a lost voter, use SENTINEL RESET"
+            )
         for sentinel in [one for one in master.sentinels.values() if one.flags & S_DOWN]:
             self._topology.remove_sentinel(sentinel)
         log.warning("SENTINEL RESET-VOTERS discards the agreed state of %s", master.name)
         agreement.found()
-        return ""
 
     def _schedule_poll(self) -> None:
         self._timer = self._env.call_at(self._env.next_period(POLL_PERIOD), self._poll)
@@ -165,12 +166,12 @@ class Agreements:
         if reply is LOST:
             return  # ``link_changed`` ends the sessions.
         if isinstance(reply, bytes) and len(reply) == len(senders):
-            errors = [_ERRORS.get(code, "") for code in reply]
+            errors = [_ERRORS.get(code) for code in reply]
         elif isinstance(reply, ReplyError) and "unknown" in reply.lower():
             errors = [NOT_QUORATE] * len(senders)
         else:
             code = reply.code[:20] if isinstance(reply, ReplyError) else "an invalid reply"
             errors = [f"answers SENTINEL PAXOS with {code}"] * len(senders)
         for agreement, error in zip(senders, errors, strict=True):
-            if error:
+            if error is not None:
                 agreement.disconnect(sentinel_id, error)

@@ -221,21 +221,21 @@ class DataGuard:
 
         self._probe(server.master, left[0], on_info)
 
-    def _evidence(self, replica: RedisReplica, info: ParsedInfo) -> str:
-        """Return why a server with unrelated data cannot be the restarted ``replica``, or an empty string."""
+    def _evidence(self, replica: RedisReplica, info: ParsedInfo) -> str | None:
+        """Return why a server with unrelated data cannot be the restarted ``replica``, or None."""
         master, before = replica.master, replica.member_report
         if info.role == SLAVE:
             foreign = info.link_up and not self._known(master, info.master_host, info.master_port)
-            return f"it replicates {info.master_host}:{info.master_port}" if foreign else ""
+            return f"it replicates {info.master_host}:{info.master_port}" if foreign else None
         if before is NO_REPORT:
-            return ""
+            return None
         if info.config_file != before.config_file:
             return "it has another configuration file"
         if info.from_snapshot and len(info.histories) > 1 and info.replid2 not in master.other_histories:
             return "it started from another master's snapshot"
         # A server whose file names no master restarts as a master, and stale clients or proxies write to it.
         established = info.started_empty and not replica.was_master and info.uptime_s > STRAY_WRITES_S
-        return "clients write to it" if established else ""
+        return "clients write to it" if established else None
 
     def _known(self, master: Master, host: str, port: int) -> bool:
         members = (master, *[replica for replica in master.replicas.values() if not replica.stranger])

@@ -6,6 +6,7 @@ chooses a new password, and finishes or undoes any task by the same comparison.
 """
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from logging import getLogger
 from typing import Protocol
 
@@ -19,6 +20,7 @@ from quorate.sentinel.monitor.strict.session import Session
 from quorate.sentinel.monitor.switchover import PAUSE_MAX_MS
 from quorate.sentinel.protocol.info_parser import NO_OFFSET, ParsedInfo
 from quorate.sentinel.protocol.rdb_versions import can_load_rdb
+from quorate.sentinel.protocol.resp import CommandError, Completion, ReplyError
 
 log = getLogger(__name__)
 
@@ -36,7 +38,14 @@ RECOVERY_TIMEOUT = 10_000 * MILLISECOND
 RESIGN_AFTER_MS = 5000
 """A leader that has had no master for this long beyond down-after-milliseconds lets another sentinel try."""
 NO_GOOD_SLAVE, SLAVE_TIMEOUT = "-failover-abort-no-good-slave", "-failover-abort-slave-timeout"
-NOT_AVAILABLE = "ERR The server is not available; the log has the reason"
+NOT_AVAILABLE = ReplyError("ERR The server is not available; the log has the reason")
+
+
+@dataclass(frozen=True, slots=True)
+class NoSuccessor:
+    """The finding that no replica may replace the master now."""
+
+    reason: str
 
 
 class LeaderListener(Protocol):
@@ -83,7 +92,7 @@ class Leader:
         """The master's offset when it closed the link of the replica that leaves."""
         self._paused: dict[Session, int] = {}
         """The servers whose writes this leader has paused, and the earliest time to release their clients."""
-        self._recovery_reply: Callable[[str], None] | None = None
+        self._recovery_reply: Completion | None = None
         """Receives the outcome of the SENTINEL RECOVER in progress."""
         self._elected = self._committing = self._stopped = False
         self._timer: Timer | None = None
@@ -92,7 +101,9 @@ class Leader:
     def stop(self) -> None:
         self._stopped = True
         self._servers.close()
-        self._end_recovery("NOQUORUM The sentinel lost its leadership, so the outcome is unknown; repeat the command")
+        self._end_recovery(
+            ReplyError("NOQUORUM The sentinel lost its leadership, so the outcome is unknown; repeat the command")
+        )
         if self._timer is not None:
             self._timer.cancel()
 
@@ -325,7 +336,7 @@ class Leader:
     def _begin_failover(self, master: SetMember) -> bool:
         if not self._is_down(master):
             return False
-        if self._env.now() < self._master.retry_at and isinstance(self._successor(), str):
+        if self._env.now() < self._master.retry_at and isinstance(self._successor(), NoSuccessor):
             return False
         self._start_failover()
         return True
@@ -334,7 +345,7 @@ class Leader:
         self._listener.failover_started(self._view.epoch + 1, planned)
         self._begin(self._fail_over, FAILOVER_TIMEOUT)
 
-    def _successor(self) -> tuple[SetMember, Session] | str:
+    def _successor(self) -> tuple[SetMember, Session] | NoSuccessor:
         """Return the replica that has every acknowledged write by the last INFOs, or the reason why there is none."""
         found = []
         for member in self._view.replicas:
@@ -345,11 +356,11 @@ class Leader:
                 or (session.info.replid != member.foreign and not session.info.intact)
             ):
                 state = "has lost its data" if self._servers.lost(member) else "is not available"
-                return f"{member} may have acknowledged writes, and {state}"
+                return NoSuccessor(f"{member} may have acknowledged writes, and {state}")
             if member.has_reached(session.info, self._view.floor):
                 found.append((member, session))
         if not found:
-            return "no replica has all acknowledged writes"
+            return NoSuccessor("no replica has all acknowledged writes")
         return min(found, key=lambda one: (-one[1].info.offset, one[1].info.priority or 1 << 30, one[0].runid))
 
     def _fail_over(self) -> None:
@@ -360,7 +371,7 @@ class Leader:
             member, session = successor
             self._succeed(member, self._view.without(member), session.info.offset)
         elif self._env.now() >= self._deadline:
-            reason = successor if isinstance(successor, str) else "a replica did not reply in time"
+            reason = successor.reason if isinstance(successor, NoSuccessor) else "a replica did not reply in time"
             self._listener.report(f"the master is not replaced: {reason}; SENTINEL RECOVER accepts the loss")
             self._abort(NO_GOOD_SLAVE)
         elif isinstance(successor, tuple):
@@ -380,26 +391,26 @@ class Leader:
 
     # ---- Planned failover
 
-    def request_failover(self, coordinated: bool) -> str:
-        """Start a failover for SENTINEL FAILOVER. Return the error reply, or an empty string."""
+    def request_failover(self, coordinated: bool) -> None:
+        """Start a failover for SENTINEL FAILOVER. Raises CommandError."""
         master = self._view.master
         if self._task is not None or self._committing or master is None:
-            return "INPROG The in-sync set is being changed"
+            raise CommandError("INPROG The in-sync set is being changed")
         record = self._servers.record(master)
         if record is not None and record.flags & S_DOWN:
             if coordinated:
-                return "NOGOODPRIMARY The master is down, so it cannot hand over"
-            if isinstance(successor := self._successor(), str):
-                return f"NOGOODSLAVE No suitable replica to promote: {successor}"
+                raise CommandError("NOGOODPRIMARY The master is down, so it cannot hand over")
+            if isinstance(successor := self._successor(), NoSuccessor):
+                raise CommandError(f"NOGOODSLAVE No suitable replica to promote: {successor.reason}")
             self._start_failover(planned=True)
-            return ""
+            return
         found = [
             (member, session)
             for member in self._view.replicas
             if (session := self._servers.replica(member)) and session.info.priority and not self._servers.silent(member)
         ]
         if not found:
-            return "NOGOODSLAVE No suitable replica to promote"
+            raise CommandError("NOGOODSLAVE No suitable replica to promote")
         target = min(found, key=lambda one: self._preference(one[1]))[0]
         limit_ms = min(PAUSE_MAX_MS, self._master.down_after_ms // 2, self._master.config.failover_timeout_ms)
 
@@ -409,7 +420,6 @@ class Leader:
 
         # A leader that has lost its majority must not stop a healthy master.
         self._commit(self._view._replace(epoch=self._next_epoch()), begin)
-        return ""
 
     def _preference(self, session: Session) -> tuple[bool, int, int, int]:
         """Rank by link, by priority, by the number of servers that could not load its snapshots, and by offset."""
@@ -464,26 +474,26 @@ class Leader:
             else:
                 self._listener.report(f"{ahead.instance.address} has data that the master may lack; {advice}")
 
-    def recover(self, host: str, port: int, reply: Callable[[str], None]) -> None:
+    def recover(self, host: str, port: int, reply: Completion) -> None:
         """Make a server the master whatever it lacks (SENTINEL RECOVER).
 
-        ``reply`` receives an empty string once that is committed, or else the error reply.
+        ``reply`` receives None once that is committed, or else the error reply.
         """
         session = self._servers.at(host, port)
         if self._committing or not self._elected:
-            reply("INPROG The in-sync set is being changed")
+            reply(ReplyError("INPROG The in-sync set is being changed"))
         elif session is None:
-            reply("ERR No such server; add it with SENTINEL ADD-REPLICA")
+            reply(ReplyError("ERR No such server; add it with SENTINEL ADD-REPLICA"))
         elif not session.info.runid or session.instance.flags & S_DOWN:
             reply(NOT_AVAILABLE)
         else:
             log.warning("SENTINEL RECOVER makes %s the master of %s", session.instance.address, self._master.name)
-            self._end_recovery("ERR A later SENTINEL RECOVER has replaced this one")
+            self._end_recovery(ReplyError("ERR A later SENTINEL RECOVER has replaced this one"))
             self._recovery_reply = reply
             self._servers.adopt(session)
             self._begin(lambda: self._recover(session), RECOVERY_TIMEOUT)
 
-    def _end_recovery(self, error: str = "") -> None:
+    def _end_recovery(self, error: ReplyError | None = None) -> None:
         reply, self._recovery_reply = self._recovery_reply, None
         if reply is not None:
             self._env.call_soon(lambda: reply(error))  # The reply runs the client's next command.

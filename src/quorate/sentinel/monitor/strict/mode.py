@@ -19,7 +19,7 @@ from quorate.sentinel.monitor.strict.leader import RECOVERY_TIMEOUT, Leader
 from quorate.sentinel.monitor.strict.session import TIMEOUT_MAX_MS, Pipeline
 from quorate.sentinel.monitor.topology import Topology
 from quorate.sentinel.protocol.info_parser import ParsedInfo
-from quorate.sentinel.protocol.resp import ReplyError, Value, command
+from quorate.sentinel.protocol.resp import Completion, ReplyError, Value, command
 
 log = getLogger(__name__)
 
@@ -161,31 +161,32 @@ class StrictMode:
 
     # ---- Commands
 
-    def failover(self, coordinated: bool, forward: bool, reply: Callable[[str], None]) -> None:
-        """Handle SENTINEL FAILOVER. ``forward`` is False if another sentinel has forwarded the command."""
+    def failover(self, coordinated: bool, forward: bool, reply: Completion) -> None:
+        """Handle SENTINEL FAILOVER. ``forward`` is False if another sentinel sent it. Raises CommandError."""
         if self._leader is not None:
-            reply(self._leader.request_failover(coordinated))
+            self._leader.request_failover(coordinated)
+            reply(None)
         else:
             self._forward(forward, reply, "FAILOVER", self._master.name, *["COORDINATED"] * coordinated)
 
-    def recover(self, host: str, port: int, forward: bool, reply: Callable[[str], None]) -> None:
+    def recover(self, host: str, port: int, forward: bool, reply: Completion) -> None:
         """Handle SENTINEL RECOVER."""
         if self._leader is not None:
             self._leader.recover(host, port, reply)
         else:
             self._forward(forward, reply, "RECOVER", self._master.name, host, port)
 
-    def _forward(self, allowed: bool, reply: Callable[[str], None], *arguments: str | int) -> None:
+    def _forward(self, allowed: bool, reply: Completion, *arguments: str | int) -> None:
         """Send a command to the leader on a new connection. On the link, it would block the votes that it waits for."""
         leader = self._master.sentinels.get(self._agreement.leader)
         if not allowed or leader is None or not leader.link.usable:
-            reply(f"NOQUORUM {self._agreement.problem() or 'The leading sentinel is not reachable'}")
+            reply(ReplyError(f"NOQUORUM {self._agreement.problem() or 'The leading sentinel is not reachable'}"))
             return
 
         def finish(value: Value = NO_REPLY) -> None:
             timer.cancel()
             pipeline.end()
-            reply(value if isinstance(value, ReplyError) else "")
+            reply(value if isinstance(value, ReplyError) else None)
 
         name = ("CLIENT", "SETNAME", leader.link.client_name("cmd"))
         requests = [command(*words) for words in (leader.link.login(), name, ("SENTINEL", *arguments)) if words]
