@@ -7,7 +7,6 @@ import argparse
 import contextlib
 import json
 import signal
-import subprocess
 import sys
 import tempfile
 import threading
@@ -86,24 +85,7 @@ def measure_memory(agents: Agents, arguments: argparse.Namespace) -> Figures:
 
     (percent,) = cpu_percent([client], query)
     largest = max(servers, key=lambda server: psutil.Process(server.pid).memory_info().rss)
-    figures = {**memory("client", client), "client: CPU, % of a core": percent, **memory("largest server", largest)}
-    secure = {"Name": "secure", "HTTP": f"https://{servers[0].http}/", "Interval": "10s"}
-    client.put("/v1/agent/check/register", secure)
-    wait_until(lambda: client.get("/v1/agent/checks")["secure"]["Output"], TIMEOUT_S, "the HTTPS check has run")
-    figures |= memory("client after an HTTPS check", client)
-    return figures | ({"Python and uvloop alone: RSS MiB": empty_loop_mib()} if agents.kind == QUORATE else {})
-
-
-def empty_loop_mib() -> float:
-    """Return the resident memory of a process that has an event loop without OpenSSL, and none of the agent's code."""
-    code = "from quorate.runtime import lean_loop; lean_loop.import_without_tls(); "
-    code += "import json, logging, uvloop; loop = uvloop.new_event_loop(); print(flush=True); input()"
-    with subprocess.Popen([sys.executable, "-c", code], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
-        assert process.stdout is not None
-        process.stdout.readline()
-        rss: int = psutil.Process(process.pid).memory_info().rss
-        process.communicate(b"\n")
-    return rss / _MIB
+    return {**memory("client", client), "client: CPU, % of a core": percent, **memory("largest server", largest)}
 
 
 def registrations(server: Server, name: str, request: tuple[str, ...], *options: object) -> Figures:

@@ -303,15 +303,11 @@ def test_a_client_imports_no_server_code() -> None:
     modules = subprocess.check_output([sys.executable, "-c", program], text=True, timeout=TIMEOUT_S).split()
     servers = ["zookeeper", "kv", "kafka", "eureka", "console", "consensus.zab", "consensus.paxos.host"]
     servers += ["registry.registry", "consul.server", "consul.kv", "consul.catalog.backend"]
-    unwanted = tuple(f"{name}." for name in ("dns", "pydantic", *(f"quorate.{name}" for name in servers)))
+    unwanted = tuple(f"{name}." for name in ("dns", *(f"quorate.{name}" for name in servers)))
     assert [name for name in modules if f"{name}.".startswith(unwanted)] == []
 
 
-def has_openssl(agent: Agent) -> bool:
-    return "libcrypto" in Path(f"/proc/{agent.pid}/maps").read_text()
-
-
-def test_a_client_loads_openssl_only_for_tls(ours: Agents, tmp_path: Path) -> None:
+def test_a_client_without_tls_settings_runs_https_checks(ours: Agents, tmp_path: Path) -> None:
     (port,) = free_ports(1)
     cert, key = issue(trustme.CA(), tmp_path, "server")
     server = ours.server("s", settings={"cert_file": cert, "key_file": key, "ports": {"https": port}})
@@ -325,7 +321,6 @@ def test_a_client_loads_openssl_only_for_tls(ours: Agents, tmp_path: Path) -> No
     check("plain", f"http://{server.http}")
     wait_until(lambda: statuses(client)["plain"] == "passing", TIMEOUT_S, "the HTTP check passes")
     wait_until(lambda: b"web" in client.request("GET", "/v1/catalog/services").body, TIMEOUT_S, "web is synced")
-    assert not has_openssl(client)
 
     check("unverified", f"https://{server.host}:{port}", TLSSkipVerify=True)
     check("verified", f"https://{server.host}:{port}")
@@ -335,16 +330,3 @@ def test_a_client_loads_openssl_only_for_tls(ours: Agents, tmp_path: Path) -> No
         TIMEOUT_S,
         "the unknown CA is rejected",
     )
-    assert has_openssl(client)
-
-
-def test_an_event_loop_without_tls_support_refuses_a_context() -> None:
-    program = """
-from quorate.runtime import lean_loop
-lean_loop.import_without_tls()
-import asyncio, socket, ssl, uvloop
-ours, peer = socket.socketpair()
-uvloop.run(asyncio.open_connection(sock=ours, ssl=ssl.create_default_context(), server_hostname="a"))
-"""
-    result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=TIMEOUT_S)
-    assert "RuntimeError: the event loop was imported without TLS support" in result.stderr

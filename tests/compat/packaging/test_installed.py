@@ -107,7 +107,6 @@ def test_a_demo_needs_no_other_package(installed: Installation, name: str) -> No
 
 
 def test_a_consul_client_agent_joins_a_server(installed: Installation) -> None:
-    """A client imports the event loop without OpenSSL, which depends on the versions of Python and uvloop."""
     http, dns, lan, server, *others = free_ports(7)
 
     def agent(name: str, *ports: int) -> list[str]:

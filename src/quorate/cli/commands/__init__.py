@@ -1,7 +1,6 @@
 """The table of subcommands and their dispatch. A subcommand is imported only when it runs, to keep start-up fast."""
 
 import argparse
-import os
 from collections.abc import Sequence
 from importlib import import_module
 from typing import NoReturn, Protocol
@@ -50,12 +49,6 @@ class Command(Protocol):
 class _OneSentenceParser(argparse.ArgumentParser):
     def error(self, message: str) -> NoReturn:
         raise UsageError(f"{message} (see {self.prog} --help)")
-
-    def _get_formatter(self) -> argparse.HelpFormatter:
-        """Give the formatter the terminal's width. It would import shutil for that, which costs a server 0.5 MiB."""
-        columns = os.environ.get("COLUMNS", "")
-        width = int(columns) if columns.isdecimal() else os.get_terminal_size(1).columns if os.isatty(1) else 0
-        return self.formatter_class(prog=self.prog, width=(width or 80) - 2)  # type: ignore[call-arg]
 
     def _match_arguments_partial(self, actions: Sequence[argparse.Action], arg_strings_pattern: str) -> list[int]:
         """Let an optional positional argument follow an option, as in ``topic produce orders --key k VALUE``.

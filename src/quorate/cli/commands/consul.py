@@ -9,6 +9,7 @@ from quorate import __version__
 from quorate.cli import logs, output
 from quorate.consul.config import flags, load
 from quorate.errors import ConfigError, QuorateError, UsageError
+from quorate.runtime.disk.secret_files import hide_arguments, restrict_umask
 
 CONSUL_VERSION = "1.8.7"
 """The version of Consul that Quorate is compared with."""
@@ -51,16 +52,11 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def _agent(argv: Sequence[str]) -> int:
-    from quorate.runtime import lean_loop
-    from quorate.runtime.disk.secret_files import hide_arguments, restrict_umask
-
     config = load(argv)
     if secrets := _secret_arguments(argv):
         hide_arguments(secrets)
     logs.configure(config.log_level, None)
     restrict_umask()
-    if not config.server:
-        lean_loop.import_without_tls()
     # Imported late, so that configuration errors are reported without loading the agent.
     from quorate.node.consul_agent import log_output, process
 

@@ -19,6 +19,7 @@ A cluster without a key uses the empty key, so any client that knows the cluster
 During key rotation a member has several keys: it signs with the first and accepts all of them.
 """
 
+import hmac
 from collections.abc import Callable, Sequence
 from struct import Struct
 
@@ -177,13 +178,9 @@ class Handshake:
     # ---- proofs
 
     def _proof(self, key: bytes, role: bytes, dialling: bytes, dialled: bytes) -> bytes:
-        import hmac  # It loads OpenSSL, which a Consul agent without a gossip key does not need.
-
         return hmac.digest(key, role + dialling + dialled, "sha256")
 
     def _check(self, role: bytes, dialling: bytes, dialled: bytes) -> None:
-        import hmac
-
         found = self._take(_PROOF_SIZE)
         # Compare against every key, so that the timing reveals nothing.
         matches = [hmac.compare_digest(found, self._proof(key, role, dialling, dialled)) for key in self._keys]

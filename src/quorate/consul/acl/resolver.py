@@ -19,17 +19,15 @@ the ``[acl]`` table of node.toml, which must be the same on all nodes::
 import binascii
 from base64 import b64decode
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Final
+from hashlib import blake2b
+from typing import Final
+from uuid import UUID
 
-from quorate.common.blake2 import blake2b
-from quorate.common.uuid_text import format_uuid
+from quorate.common.toml import Table
 from quorate.consul.acl.rules import WRITE, Rules, parse
 from quorate.consul.errors import HttpError
 from quorate.errors import ConfigError
 from quorate.net.http.message import Pending, Request, Response, Router
-
-if TYPE_CHECKING:
-    from quorate.common.toml import Table
 
 HEADER: Final = "X-Consul-Token"
 MANAGEMENT: Final = "initial_management"
@@ -72,7 +70,7 @@ class Authorizer:
     @property
     def id(self) -> str:
         """The accessor ID, which is not secret."""
-        return format_uuid(blake2b(self.name.encode(), digest_size=16).digest())
+        return str(UUID(bytes=blake2b(self.name.encode(), digest_size=16).digest()))
 
     def allows(self, kind: str, name: str = "", *, write: bool = False) -> bool:
         """Return whether the resource may be read, or written if ``write`` is set."""
@@ -193,7 +191,7 @@ def token_of(request: Request) -> str:
     return request.argument("token") or request.headers.get(HEADER.lower()) or value.strip()
 
 
-def load(table: "Table") -> AclResolver:
+def load(table: Table) -> AclResolver:
     """Parse the ``[acl]`` table. Raises ConfigError, which names the file and the key."""
     allowed = table.one_of("default_policy", _POLICIES, "deny") == "allow"
     tokens = table.table("tokens")
@@ -222,7 +220,7 @@ def load(table: "Table") -> AclResolver:
     return AclResolver(found, anonymous, allowed)
 
 
-def _secret(table: "Table", key: str) -> str:
+def _secret(table: Table, key: str) -> str:
     """Return the secret at ``key``. Raises ConfigError."""
     found = table.text(key)
     if not (found.isascii() and found.isprintable() and found.strip() == found):

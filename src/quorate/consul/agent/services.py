@@ -3,9 +3,9 @@
 import json
 from collections.abc import Callable
 from functools import partial
+from hashlib import blake2b
 from typing import Any
 
-from quorate.common.blake2 import blake2b
 from quorate.common.environment import Environment
 from quorate.consul.acl.resolver import Authorizer, denied, token_of
 from quorate.consul.agent.state import AgentState, StateOf, require_check_ids, respond_when_done

@@ -21,15 +21,13 @@ In ``[registry]`` of node.toml, and at the top level of an agent's configuration
 import re
 from collections.abc import Mapping, Sequence
 from ipaddress import ip_address
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from quorate.common.address import is_host_port, split_host_port
 from quorate.common.environment import MILLISECOND
 from quorate.common.go_duration import parse_duration
+from quorate.common.toml import Table
 from quorate.errors import ConfigError
-
-if TYPE_CHECKING:
-    from quorate.common.toml import Table
 
 SECOND: Final = 1000 * MILLISECOND
 TTL_MAX: Final = (1 << 31) - 1
@@ -79,7 +77,7 @@ class DnsSettings(NamedTuple):
         return self.service_ttl[max(prefixes, key=len)] if prefixes else 0
 
 
-def load(table: "Table") -> DnsSettings:
+def load(table: Table) -> DnsSettings:
     """Read ``domain``, ``alt_domain``, ``recursors`` and ``dns_config`` from ``table``, which may have other keys.
 
     Raises:
@@ -124,11 +122,11 @@ def dump(settings: DnsSettings) -> dict[str, Any]:
     }
 
 
-def _optional(table: "Table", key: str) -> "Table":
+def _optional(table: Table, key: str) -> Table:
     return table.table(key) if table.has(key) else type(table)({}, table.key(key), table.file)
 
 
-def _domain(table: "Table", key: str, default: str) -> str:
+def _domain(table: Table, key: str, default: str) -> str:
     text = table.text(key, default)
     domain = text.lower().removesuffix(".")
     if not DOMAIN.fullmatch(domain):
@@ -136,7 +134,7 @@ def _domain(table: "Table", key: str, default: str) -> str:
     return domain
 
 
-def _duration(table: "Table", key: str, default: str) -> int:
+def _duration(table: Table, key: str, default: str) -> int:
     text = table.text(key, default)
     try:
         duration = parse_duration(text)
@@ -147,7 +145,7 @@ def _duration(table: "Table", key: str, default: str) -> int:
     return duration
 
 
-def _recursor(table: "Table", text: str) -> tuple[str, int]:
+def _recursor(table: Table, text: str) -> tuple[str, int]:
     try:
         return str(ip_address(text.strip("[]"))), 53
     except ValueError:

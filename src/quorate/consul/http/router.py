@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Callable, Mapping
+from html import escape
 from typing import NamedTuple
 from urllib.parse import quote, urlencode
 
@@ -45,9 +46,7 @@ def _cleaned(path: str) -> str:
 def _redirect(request: Request, path: str) -> Response:
     query = urlencode(request.query)
     target = quote(path) + (f"?{query}" if query else "")
-    # Quoting leaves no other special character of HTML. The module html would cost an agent 0.5 MiB.
-    link = target.replace("&", "&amp;")
-    body = f'<a href="{link}">Moved Permanently</a>.\n\n' if request.method == "GET" else ""
+    body = f'<a href="{escape(target)}">Moved Permanently</a>.\n\n' if request.method == "GET" else ""
     return Response(301, body.encode(), "text/html; charset=utf-8", (("Location", target),))
 
 

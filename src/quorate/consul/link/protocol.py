@@ -21,9 +21,9 @@ An *item* is the unit of anti-entropy: a service with its checks, a node check, 
 
 import json
 from collections.abc import Iterator
+from hashlib import blake2b
 from typing import Any, Final
 
-from quorate.common.blake2 import blake2b
 from quorate.common.environment import MILLISECOND
 from quorate.consul.catalog.definitions import SOURCE
 from quorate.net.http.message import Request

@@ -6,6 +6,7 @@ first time, so an agent without an ``acl`` block is no way around the servers' r
 Source: Consul's documentation (``acl.down_policy``, ``acl.token_ttl``, ``acl.tokens.agent_recovery``).
 """
 
+import hmac
 import json
 from collections.abc import Callable
 from functools import partial
@@ -96,8 +97,6 @@ class TokenCache(AclResolver):
         known = self.config.acl.agent_recovery_token
         if not known:
             return False
-        import hmac  # It loads OpenSSL.
-
         return hmac.compare_digest(secret.encode(errors="replace"), known.encode())
 
     def _is_ready(self, secret: str) -> bool:

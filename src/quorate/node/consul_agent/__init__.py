@@ -1,8 +1,7 @@
 """The process of ``quorate consul agent``. A client agent imports no server code.
 
 ``process`` connects ``quorate.consul.local`` to ports, files and signals. ``data_dir`` opens the data directory,
-``tls`` and ``tls_contexts`` provide TLS, and ``telemetry`` serves the metrics and the log.
-``server`` is what ``-server`` adds.
+``tls`` builds the TLS contexts, and ``telemetry`` serves the metrics and the log. ``server`` is what ``-server`` adds.
 """
 
 from quorate.node.consul_agent.process import run

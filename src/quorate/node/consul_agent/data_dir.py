@@ -1,8 +1,8 @@
 """An agent's data directory: its lock, the node's ID, the gossip key and the journal."""
 
 import os
+from uuid import UUID
 
-from quorate.common.uuid_text import format_uuid
 from quorate.consul.config.model import AgentConfig
 from quorate.consul.local.journal import FOLDER, Journal
 from quorate.consul.local.takeover import read_consul_data
@@ -30,7 +30,7 @@ class DataDir:
         self._reopened: FileDisk | None = None
         """The journal's disk after a failed write. The first disk keeps the lock."""
         self._disk = disk = FileDisk(config.data_dir, env.loop) if config.data_dir and not config.dev else None
-        self.node_id = config.node_id or format_uuid(env.secret(16))
+        self.node_id = config.node_id or str(UUID(bytes=env.secret(16)))
         try:
             if disk is not None:
                 disk.lock()
@@ -73,6 +73,6 @@ def _keep_node_id(disk: FileDisk, new: str) -> str:
     if not disk.exists(_NODE_ID):
         atomic_write.replace(f"{disk.root}/{_NODE_ID}", new.encode())
     try:
-        return format_uuid(bytes.fromhex(disk.read(_NODE_ID).decode().replace("-", "")))
+        return str(UUID(disk.read(_NODE_ID).decode().strip()))
     except ValueError:
         raise CorruptionError(_NODE_ID, 0, "expected the node's ID, a UUID") from None

@@ -5,6 +5,7 @@ import json
 import logging
 import os
 import re
+import syslog
 import time
 from datetime import UTC, datetime
 from typing import Final
@@ -89,14 +90,10 @@ class RotatingFile(logging.Handler):
 
 class _Syslog(logging.Handler):
     def __init__(self, facility: str) -> None:
-        import syslog
-
         super().__init__()
-        self._send = syslog.syslog
         self._priorities = {"DEBUG": syslog.LOG_INFO, "INFO": syslog.LOG_NOTICE, "WARN": syslog.LOG_WARNING}
-        self._error = syslog.LOG_ERR
         syslog.openlog("consul", syslog.LOG_PID, getattr(syslog, f"LOG_{facility}"))
 
     def emit(self, record: logging.LogRecord) -> None:
         text = self.format(record).replace("\0", " ").encode(errors="replace").decode()
-        self._send(self._priorities.get(_LEVEL_NAMES.get(record.levelno, ""), self._error), text)
+        syslog.syslog(self._priorities.get(_LEVEL_NAMES.get(record.levelno, ""), syslog.LOG_ERR), text)

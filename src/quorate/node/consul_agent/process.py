@@ -29,6 +29,7 @@ from quorate.node.consul_agent.data_dir import DataDir
 from quorate.node.consul_agent.pid_file import pid_file
 from quorate.node.consul_agent.telemetry import Gauge, LogMonitor, Telemetry
 from quorate.node.consul_agent.tls import AgentTls
+from quorate.node.consul_agent.watch_handlers import WatchHandlers
 from quorate.node.dns_listener import DnsListener
 from quorate.node.http_server import create_http_server
 from quorate.runtime import loop
@@ -37,7 +38,6 @@ from quorate.runtime.process.scripts import Script
 
 if TYPE_CHECKING:
     from quorate.node.consul_agent.server import ServerPart
-    from quorate.node.consul_agent.watch_handlers import WatchHandlers
 
 log = logging.getLogger(__name__)
 
@@ -145,8 +145,6 @@ class AgentProcess:
 
     def _configure_watches(self, config: AgentConfig) -> None:
         if config.watches and self._watches is None:
-            from quorate.node.consul_agent.watch_handlers import WatchHandlers
-
             self._watches = WatchHandlers(self._env, self.agent.route)
         if self._watches is not None:
             self._watches.configure(config.watches)

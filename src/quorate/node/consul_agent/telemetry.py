@@ -17,6 +17,7 @@ from quorate.net.http.message import Request, Response, StreamingResponse
 from quorate.node.consul_agent.log_output import format_line
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process import syscalls
+from quorate.runtime.process.usage import host_memory, usage
 
 _LEVELS: Final = {
     **dict.fromkeys(("TRACE", "DEBUG"), logging.DEBUG),
@@ -107,8 +108,6 @@ class Telemetry:
         return self._monitor.stream(_LEVELS[level.upper()], has(request, "logjson"))
 
     def _metrics(self, request: Request, rest: str) -> Response:
-        from quorate.runtime.process.usage import usage
-
         request.authorizer.require("agent", self._node)
         used = usage()
         gauges = [
@@ -134,8 +133,6 @@ class Telemetry:
         )
 
     def _host(self, request: Request, rest: str) -> Response:
-        from quorate.runtime.process.usage import host_memory
-
         request.authorizer.require("operator")
         system, path = os.uname(), self._data_dir or "/"
         disk = os.statvfs(path)

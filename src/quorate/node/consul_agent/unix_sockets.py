@@ -1,6 +1,7 @@
 """Binds the unix sockets of an agent's HTTP API."""
 
 import os
+import shutil
 import socket
 from typing import Any
 
@@ -16,8 +17,6 @@ def bind(path: str, config: UnixSockets) -> socket.socket:
     owner: dict[str, Any] = {kind: int(name) if name.isdigit() else name for kind, name in given.items() if name}
     try:
         if owner:
-            import shutil
-
             shutil.chown(path, **owner)
         os.chmod(path, config.mode)
     except (OSError, LookupError) as error:

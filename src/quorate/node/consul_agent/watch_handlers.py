@@ -12,6 +12,7 @@ from quorate.registry.catalog.records import PASSING
 from quorate.registry.health.http import HttpCheck
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process.scripts import Script
+from quorate.runtime.tls.health_checks import health_check_context
 
 log = logging.getLogger(__name__)
 
@@ -62,8 +63,6 @@ class WatchHandlers:
 
     def _request(self, handler: HttpHandler, index: str, data: bytes, done: Callable[[str, str], None]) -> HttpCheck:
         def secured() -> AsyncioEnvironment:
-            from quorate.runtime.tls.health_checks import health_check_context  # It loads OpenSSL.
-
             return self._env.secured(None, health_check_context({"skip_verify": handler.tls_skip_verify}, ""))
 
         # Services often ignore requests with the user agent of a health check.

@@ -6,11 +6,12 @@ it has an instance or a check, and it has a znode only for its checks.
 
 import re
 from functools import lru_cache
+from hashlib import blake2b
 from ipaddress import IPv6Address, ip_address
 from typing import Final
+from uuid import UUID
 
 from quorate.common.address import names_this_machine
-from quorate.common.blake2 import blake2b
 from quorate.registry.catalog.records import Node
 
 LOCALHOST: Final = "127.0.0.1"
@@ -69,9 +70,6 @@ def derived_node(name: str, host: str) -> Node:
         kinds: tuple[str, ...] = ("lan", f"lan_{family}", "wan", f"wan_{family}")
     except ValueError:
         kinds = ("lan", "wan")
-    # Imported on demand, because agents use this module and uuid takes 0.3 MiB.
-    from uuid import UUID
-
     id_ = str(UUID(bytes=blake2b(name.encode(errors="replace"), digest_size=16).digest(), version=4))
     return Node(name, id_, host, dict.fromkeys(kinds, host), {"consul-network-segment": ""})
 

@@ -27,6 +27,7 @@ import asyncio
 import fcntl
 import logging
 import os
+import shutil
 import time
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
@@ -471,9 +472,6 @@ class FileDisk:
         def remove() -> StorageError | None:
             try:
                 if folder:
-                    # Imported on demand: with its compression libraries, it takes 0.5 MiB.
-                    import shutil
-
                     shutil.rmtree(full)
                 else:
                     os.unlink(full)

@@ -3,6 +3,7 @@
 import errno
 import logging
 import os
+import pwd
 import re
 import stat
 from collections.abc import Iterable, Sequence
@@ -56,9 +57,6 @@ def describe_access_error(path: str, error: OSError) -> str:
 
 
 def _user(number: int) -> str:
-    # Rarely needed, so it is imported here to keep start-up fast.
-    import pwd
-
     try:
         return pwd.getpwuid(number).pw_name
     except KeyError:

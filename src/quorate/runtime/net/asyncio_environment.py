@@ -10,22 +10,19 @@ import gc
 import logging
 import os
 import socket
+import ssl
 import time
 from collections.abc import Callable
 from random import Random
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from quorate.common.environment import MILLISECOND, Handler, next_multiple
 from quorate.errors import UnavailableError, UsageError
 from quorate.runtime.net import admission, resolver, unix_socket
 from quorate.runtime.net.stream import Stream, address_of, describe_error
+from quorate.runtime.net.tls_stream import ClientCheck, TlsStream
 from quorate.runtime.process import syscalls
 from quorate.runtime.process.sd_notify import ServiceManager
-
-if TYPE_CHECKING:
-    import ssl
-
-    from quorate.runtime.net.tls_stream import ClientCheck, TlsStream
 
 _log = logging.getLogger(__name__)
 
@@ -133,8 +130,6 @@ class AsyncioEnvironment:
         self._connecting: ssl.SSLContext | None = None
         self._plain_too = False
         self._check_client: ClientCheck | None = None
-        self._tls_stream: type[TlsStream]
-        """Set together with a context, so that a process without TLS does not load OpenSSL."""
         self.socket_options = SocketOptions()
         """The options of the sockets that are opened from now on. ``secured`` copies them."""
 
@@ -156,10 +151,6 @@ class AsyncioEnvironment:
         other = copy.copy(self)
         other._accepting, other._connecting, other._plain_too = accepting, connecting, allow_plaintext
         other._check_client = check_client
-        if accepting is not None or connecting is not None:
-            from quorate.runtime.net.tls_stream import TlsStream
-
-            other._tls_stream = TlsStream
         return other
 
     now = staticmethod(time.monotonic_ns)
@@ -219,7 +210,7 @@ class AsyncioEnvironment:
         def make() -> Stream:
             if self._accepting is None:
                 return Stream(accept, admission)
-            return self._tls_stream(
+            return TlsStream(
                 accept,
                 self._accepting,
                 admission=admission,
@@ -241,7 +232,7 @@ class AsyncioEnvironment:
 
     async def _connect(self, host: str, port: int, handler: Handler, timeout_ms: int) -> None:
         tls = self._connecting
-        stream = Stream(lambda: handler) if tls is None else self._tls_stream(lambda: handler, tls, server=host)
+        stream = Stream(lambda: handler) if tls is None else TlsStream(lambda: handler, tls, server=host)
         try:
             async with asyncio.timeout(timeout_ms / 1000):
                 transport, _ = await resolver.connect(

@@ -9,8 +9,9 @@ import asyncio
 import logging
 import os
 import socket
+import ssl
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Protocol, cast
+from typing import Protocol, cast
 
 from quorate.common.disk import File
 from quorate.common.environment import Handler
@@ -18,9 +19,7 @@ from quorate.errors import RemoteProtocolError
 from quorate.runtime.net.admission import Admission
 from quorate.runtime.net.sendfile import FileSender
 from quorate.runtime.process import syscalls
-
-if TYPE_CHECKING:
-    import ssl
+from quorate.runtime.tls.context import describe_ssl_error
 
 _log = logging.getLogger(__name__)
 
@@ -344,10 +343,8 @@ def describe_error(error: Exception) -> str:
     """Return a short phrase for the log: the operating system's own message, without asyncio's additions."""
     if isinstance(error, socket.gaierror):
         return str(error.strerror or error).lower()
-    if type(error).__module__ == "ssl":  # Unlike isinstance, this does not load OpenSSL.
-        from quorate.runtime.tls.context import describe_ssl_error
-
-        return describe_ssl_error(cast("ssl.SSLError", error))
+    if isinstance(error, ssl.SSLError):
+        return describe_ssl_error(error)
     if isinstance(error, OSError) and error.errno is not None:
         return os.strerror(error.errno).lower()
     return str(error).lower() or type(error).__name__
