@@ -116,6 +116,7 @@ class Environment(Protocol):
     """The clock, timers, randomness and network of one process."""
 
     random: Random
+    """A predictable generator, for jitter, choices and public IDs. Nonces, salts and tokens come from ``secret``."""
 
     def now(self) -> int: ...
 

@@ -10,13 +10,13 @@ Every failure raises PermissionError. Its message is for the local log and is no
 import hmac
 import re
 from base64 import b64encode
-from collections.abc import Mapping
-from hashlib import md5, sha256
-from random import Random
+from collections.abc import Callable, Mapping
+from hashlib import md5
 from typing import Final, NamedTuple
 
 MAX_TOKEN: Final = 4096
 """The maximum size of a challenge or response in bytes (RFC 2831, 2.1.1 and 2.1.2: below 2048 and 4096)."""
+_NONCE_BYTES: Final = 32
 _FIRST_NONCE_COUNT: Final = "00000001"
 """The nonce count. Each nonce is used only once."""
 _DIRECTIVE = re.compile(r'[\s,]*+([a-zA-Z-]++)\s*+=\s*+(?:"((?>(?:[^"\\]|\\.)*))"|([^\s",]*+))\s*+(?=,|\Z)', re.DOTALL)
@@ -41,12 +41,17 @@ class DigestServer:
 
     __slots__ = ("_nonce", "_service", "_step", "_users", "user")
 
-    def __init__(self, service: Service, users: Mapping[str, str], random: Random) -> None:
-        """Start an authentication. ``users`` maps user names to passwords."""
+    def __init__(self, service: Service, users: Mapping[str, str], secret: Callable[[int], bytes]) -> None:
+        """Start an authentication.
+
+        Args:
+            service: The service that the client must name.
+            users: The passwords by user name.
+            secret: Returns secure random bytes for the nonce, like ``Environment.secret``.
+        """
         self._service = service
         self._users = users
-        # Hashed, so that a nonce reveals nothing about the generator's later output.
-        self._nonce = b64encode(sha256(random.randbytes(32)).digest()).decode()
+        self._nonce = b64encode(secret(_NONCE_BYTES)).decode()
         self._step = 0
         self.user: str | None = None
 
@@ -91,15 +96,22 @@ class DigestServer:
 
 
 class DigestClient:
-    """The client side of one authentication."""
+    """The client side of one authentication.
+
+    Args:
+        service: The service to log in to.
+        user: The user's name.
+        password: The user's password.
+        secret: Returns secure random bytes for the nonce, like ``Environment.secret``.
+    """
 
     __slots__ = ("_cnonce", "_expected", "_password", "_service", "_user", "done")
 
-    def __init__(self, service: Service, user: str, password: str, random: Random) -> None:
+    def __init__(self, service: Service, user: str, password: str, secret: Callable[[int], bytes]) -> None:
         self._service = service
         self._user = user
         self._password = password
-        self._cnonce = b64encode(sha256(random.randbytes(32)).digest()).decode()
+        self._cnonce = b64encode(secret(_NONCE_BYTES)).decode()
         self._expected = b""
         self.done = False
         """True once the server has proved that it knows the password."""

@@ -158,7 +158,7 @@ def test_sessions_of_the_previous_version_keep_working(servers: VirtualServers) 
     servers.put("agent/service/register", {"Name": "db", "Check": {"TTL": "1h", "Status": "passing"}})
     env = servers.registries[1].env
     for name, checks in (("free", None), ("bound", [{"ID": "service:db"}])):
-        id_, lease = new_session_id(env.random)
+        id_, lease = new_session_id(env)
         meta = {"ID": id_, "Name": name, "Node": "quorate", "NodeChecks": ["serfHealth"], "ServiceChecks": checks}
         body = commands.grant_lease_body(lease, 0, commands.RELEASE_LOCKS, 0, json.dumps(meta).encode())
         servers.world.enter(

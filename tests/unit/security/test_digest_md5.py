@@ -1,5 +1,6 @@
 """DIGEST-MD5: the example of RFC 2831 (section 4), and Quorate's client against its server."""
 
+from base64 import b64encode
 from random import Random
 
 import pytest
@@ -17,7 +18,7 @@ LAST = b"rspauth=ea40f60335c427b5527b84dbabcdfffd"
 
 def acceptor(**users: str) -> DigestServer:
     """Return a server in the state of the RFC example, after its challenge."""
-    found = DigestServer(IMAP, users, Random(1))
+    found = DigestServer(IMAP, users, Random(1).randbytes)
     found._nonce = "OA6MG9tEQGm2hh"
     found.evaluate(b"")
     return found
@@ -30,7 +31,7 @@ def test_server_matches_rfc_example() -> None:
 
 
 def test_client_matches_rfc_example() -> None:
-    client = DigestClient(IMAP, "chris", "secret", Random(1))
+    client = DigestClient(IMAP, "chris", "secret", Random(1).randbytes)
     client._cnonce = "OA6MHXh6VqTrRk"
     output = client.evaluate(CHALLENGE)
     assert sorted(output.split(b",")) == sorted(RESPONSE.split(b","))
@@ -40,7 +41,7 @@ def test_client_matches_rfc_example() -> None:
 
 
 def test_client_rejects_wrong_rspauth() -> None:
-    client = DigestClient(IMAP, "chris", "secret", Random(1))
+    client = DigestClient(IMAP, "chris", "secret", Random(1).randbytes)
     client.evaluate(CHALLENGE)
     with pytest.raises(PermissionError, match="the server does not know the user's password"):
         client.evaluate(LAST)
@@ -51,7 +52,10 @@ def test_client_rejects_wrong_rspauth() -> None:
 )
 def test_special_characters_in_credentials(user: str, password: str) -> None:
     random = Random(1)
-    server, client = DigestServer(IMAP, {user: password}, random), DigestClient(IMAP, user, password, random)
+    server, client = (
+        DigestServer(IMAP, {user: password}, random.randbytes),
+        DigestClient(IMAP, user, password, random.randbytes),
+    )
     assert client.evaluate(server.evaluate(client.evaluate(server.evaluate(b"")))) == b""
     assert (client.done, server.user) == (True, user)
 
@@ -103,4 +107,12 @@ def test_parsing_takes_linear_time() -> None:
 
 def test_nonces_are_unique() -> None:
     random = Random(1)
-    assert len({DigestServer(IMAP, {}, random).evaluate(b"") for _ in range(100)}) == 100
+    assert len({DigestServer(IMAP, {}, random.randbytes).evaluate(b"") for _ in range(100)}) == 100
+
+
+def test_nonces_come_from_the_secure_source() -> None:
+    nonce = b64encode(b"s" * 32)
+    challenge = DigestServer(IMAP, {}, lambda size: b"s" * size).evaluate(b"")
+    response = DigestClient(IMAP, "chris", "secret", lambda size: b"s" * size).evaluate(CHALLENGE)
+    assert b'nonce="%s"' % nonce in challenge
+    assert b'cnonce="%s"' % nonce in response

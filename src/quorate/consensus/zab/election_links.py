@@ -251,7 +251,7 @@ class _ElectionLink(BaseHandler):
         if links.sasl is None or links.sasl.login is None:
             self._admit()
             return
-        self._login = OutgoingLogin(links.sasl.login, links.env.random, connection)
+        self._login = OutgoingLogin(links.sasl.login, links.env.secret, connection)
         self._timer = links.env.call_at(self.since + HANDSHAKE_TIMEOUT, connection.abort)
 
     def send(self, data: bytes) -> None:
@@ -315,7 +315,7 @@ class _ElectionLink(BaseHandler):
             raise RemoteProtocolError(f"initial election message with sid {sid}")
         self._sid = sid
         if links.sasl is not None:
-            self._login = IncomingLogin(links.sasl, links.env.random)
+            self._login = IncomingLogin(links.sasl, links.env.secret)
             if not links.sasl.required:
                 assert self._timer is not None
                 self._timer.cancel()

@@ -7,9 +7,8 @@ which allows a rolling switch to SASL.
 Sources: QuorumAuth.java, SaslQuorumAuthServer.java, SaslQuorumAuthLearner.java.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from logging import getLogger
-from random import Random
 from struct import Struct
 from typing import Final, NamedTuple
 
@@ -44,9 +43,9 @@ class IncomingLogin:
 
     __slots__ = ("_acceptor", "_begun", "_buffer", "_sasl")
 
-    def __init__(self, sasl: QuorumSasl, random: Random) -> None:
+    def __init__(self, sasl: QuorumSasl, secret: Callable[[int], bytes]) -> None:
         self._sasl = sasl
-        self._acceptor = DigestServer(_SERVICE, sasl.users, random)
+        self._acceptor = DigestServer(_SERVICE, sasl.users, secret)
         self._buffer = b""
         self._begun = False
 
@@ -94,8 +93,8 @@ class OutgoingLogin:
 
     __slots__ = ("_buffer", "_caller")
 
-    def __init__(self, login: tuple[str, str], random: Random, connection: Connection) -> None:
-        self._caller = DigestClient(_SERVICE, *login, random)
+    def __init__(self, login: tuple[str, str], secret: Callable[[int], bytes], connection: Connection) -> None:
+        self._caller = DigestClient(_SERVICE, *login, secret)
         self._buffer = b""
         connection.write(_HEAD.pack(_MAGIC, _IN_PROGRESS, 0))
 

@@ -217,9 +217,9 @@ class QuorumLink:
             self._enter(links.unidentified)
         sasl = links.sasl
         if sasl is not None and not self._dial:
-            self._login = IncomingLogin(sasl, links.env.random)
+            self._login = IncomingLogin(sasl, links.env.secret)
         elif sasl is not None and sasl.login is not None:
-            self._login = OutgoingLogin(sasl.login, links.env.random, connection)
+            self._login = OutgoingLogin(sasl.login, links.env.secret, connection)
         if self._login is None:
             self._admit()
         else:

@@ -3,10 +3,10 @@
 import json
 from base64 import b64encode
 from collections.abc import Iterable
-from random import Random
 from typing import Any
 from uuid import UUID
 
+from quorate.common.environment import Environment
 from quorate.consul.errors import HttpError
 from quorate.consul.http.responses import JSON, headers
 from quorate.kv.protocol import commands
@@ -70,9 +70,9 @@ def items_response(
 # ---- sessions
 
 
-def new_session_id(random: Random) -> tuple[str, int]:
+def new_session_id(env: Environment) -> tuple[str, int]:
     """Return a random session ID and its lease number: the last 64 bits, of which a UUID always sets the first."""
-    fresh = UUID(int=random.getrandbits(128), version=4)
+    fresh = UUID(int=int.from_bytes(env.secret(16), "little"), version=4)
     return str(fresh), lease_of(str(fresh))
 
 

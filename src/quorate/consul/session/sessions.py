@@ -115,7 +115,7 @@ class SessionEndpoints:
         return after_sync(catalog, grant)
 
     def _grant(self, meta: Mapping[str, Any], ttl: int, binding: Binding) -> Pending:
-        id_, lease = new_session_id(self._backend.env.random)
+        id_, lease = new_session_id(self._backend.env)
         body = commands.grant_lease_body(
             lease,
             TTL_MULTIPLIER * ttl // 1_000_000,

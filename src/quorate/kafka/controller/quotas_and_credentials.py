@@ -71,10 +71,9 @@ def _alter_quotas(builder: ResultBuilder, entry: Message) -> None:
         raise KafkaError(ErrorCode.INVALID_REQUEST, reason)
 
 
-def add_scram_user(builder: ResultBuilder, user: ScramUser) -> None:
+def add_scram_user(builder: ResultBuilder, user: ScramUser, salt: bytes) -> None:
     """Add the credential for a password, with the iteration count that ``kafka-storage format --add-scram`` uses."""
     number, hash_name = next((key, hashed) for key, (name, hashed) in MECHANISMS.items() if name == user.mechanism)
-    salt = builder.random.randbytes(32)
     salted = hashlib.pbkdf2_hmac(hash_name, user.password.encode(), salt, ITERATIONS_MIN)
     row = {"name": user.name, "mechanism": number, "iterations": ITERATIONS_MIN}
     _alter_credential(builder, {**row, "salt": salt, "salted_password": salted})

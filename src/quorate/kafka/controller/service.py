@@ -467,7 +467,7 @@ class QuorumController:
             builder = self._new_builder()
             first_records(builder, found)
             for user in self._scram_users:
-                add_scram_user(builder, user)
+                add_scram_user(builder, user, salt=self.env.secret(32))
             self._submit(builder, _ignore)
         self._role_changed()
 

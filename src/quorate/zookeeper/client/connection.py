@@ -37,7 +37,7 @@ class Client(BaseHandler):
         credentials: Sequence[tuple[str, bytes]] = (),
         max_buffer: int = MAX_BUFFER,
     ) -> None:
-        self.session = ClientSession(timeout_ms, self._handle_event, environment.random, credentials, max_buffer)
+        self.session = ClientSession(timeout_ms, self._handle_event, environment.secret, credentials, max_buffer)
         self.servers = environment.random.sample(servers, len(servers))
         """The servers, in the order in which they are tried."""
         self.next_server = 0

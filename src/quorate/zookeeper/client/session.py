@@ -11,7 +11,6 @@ connection must then be closed.
 import struct
 from collections import deque
 from collections.abc import Callable, Sequence
-from random import Random
 from struct import Struct
 from typing import Final
 
@@ -68,7 +67,7 @@ class ClientSession:
         self,
         timeout_ms: int,
         watcher: Callable[[WatchedEvent], None],
-        random: Random,
+        secret: Callable[[int], bytes],
         credentials: Sequence[tuple[str, bytes]] = (),
         max_buffer: int = MAX_BUFFER,
     ) -> None:
@@ -82,7 +81,7 @@ class ClientSession:
         self._watcher = watcher
         self._credentials = [(scheme, secret) for scheme, secret in credentials if scheme != _SASL]
         self._users = [secret.decode().partition(":")[::2] for scheme, secret in credentials if scheme == _SASL]
-        self._random = random
+        self._secret = secret
         self._logins: list[DigestClient] = []
         """The SASL logins that are incomplete on this connection. Nothing else is sent until they finish."""
         self._max_buffer = max_buffer
@@ -228,7 +227,7 @@ class ClientSession:
             raise RemoteProtocolError(f"session {session:#x} in the reply to a client that has session {self.id:#x}")
         self.id, self.timeout_ms = session, timeout_ms
         self.password = Reader(frame, _CONNECT_RESPONSE.size).buffer() or b""
-        self._logins = [DigestClient(SASL_SERVICE, *user, self._random) for user in self._users]
+        self._logins = [DigestClient(SASL_SERVICE, *user, self._secret) for user in self._users]
         self._begin(now)
 
     def _handle_sasl_challenge(self, frame: bytes, now: int) -> None:

@@ -100,7 +100,7 @@ def _by_sasl(client: LoginClient, xid: int, body: bytes) -> None:
         client.respond(xid, 0, 0, _NULL_TOKEN)
         return
     if client.acceptor is None:
-        client.acceptor = DigestServer(SASL_SERVICE, logins.clients.users, client.server.env.random)
+        client.acceptor = DigestServer(SASL_SERVICE, logins.clients.users, client.server.env.secret)
     try:
         response = client.acceptor.evaluate(token)
     except PermissionError as error:

@@ -53,8 +53,8 @@ class FakeConnection:
 def exchange(sasl: QuorumSasl, password: str, step: int) -> tuple[bytes | None, bytes | None]:
     """Run a login that delivers ``step`` bytes at a time. Return the data that each side passes on afterwards."""
     calling, called = FakeConnection(), FakeConnection()
-    outgoing = OutgoingLogin(("member", password), Random(1), calling)
-    incoming = IncomingLogin(sasl, Random(2))
+    outgoing = OutgoingLogin(("member", password), Random(1).randbytes, calling)
+    incoming = IncomingLogin(sasl, Random(2).randbytes)
     caller = callee = None
     while calling.written or called.written:
         data = calling.take()
@@ -80,9 +80,9 @@ def test_wrong_password_is_rejected() -> None:
 
 def test_unauthenticated_peer_is_rejected_only_if_sasl_is_required() -> None:
     packet = b"\0\0\0\x0bFOLLOWERINFO"
-    assert IncomingLogin(ACCEPTING, Random(1)).feed(packet, FakeConnection()) == packet
+    assert IncomingLogin(ACCEPTING, Random(1).randbytes).feed(packet, FakeConnection()) == packet
     with pytest.raises(RemoteProtocolError, match="without a login"):
-        IncomingLogin(REQUIRED, Random(1)).feed(packet, FakeConnection())
+        IncomingLogin(REQUIRED, Random(1).randbytes).feed(packet, FakeConnection())
 
 
 @pytest.mark.parametrize(
@@ -95,14 +95,14 @@ def test_unauthenticated_peer_is_rejected_only_if_sasl_is_required() -> None:
 )
 def test_malformed_logins(data: bytes, why: str) -> None:
     with pytest.raises(RemoteProtocolError, match=why):
-        IncomingLogin(ACCEPTING, Random(1)).feed(data, FakeConnection())
+        IncomingLogin(ACCEPTING, Random(1).randbytes).feed(data, FakeConnection())
 
 
 def test_server_with_wrong_rspauth_is_rejected() -> None:
     connection = FakeConnection()
-    incoming = IncomingLogin(ACCEPTING, Random(1))
+    incoming = IncomingLogin(ACCEPTING, Random(1).randbytes)
     incoming.feed(FIRST, connection)
-    outgoing = OutgoingLogin(("member", "secret"), Random(2), FakeConnection())
+    outgoing = OutgoingLogin(("member", "secret"), Random(2).randbytes, FakeConnection())
     outgoing.feed(connection.take(), FakeConnection())
     token = b"rspauth=" + b"0" * 32
     with pytest.raises(RemoteProtocolError, match="the server does not know the user's password"):

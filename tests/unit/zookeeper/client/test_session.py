@@ -25,7 +25,7 @@ class Core(ClientSession):
     def __init__(self) -> None:
         self.events: list[WatchedEvent] = []
         self.replies: list[Reply] = []
-        super().__init__(1000, self.events.append, Random(1), max_buffer=1000)
+        super().__init__(1000, self.events.append, Random(1).randbytes, max_buffer=1000)
 
     def connect(self, session: int = 7) -> None:
         self.opened(0)
