@@ -86,7 +86,7 @@ class RegistryPart:
         queries = self.queries = QueryEndpoints(backend, access)
         self.endpoints: dict[str, Endpoint] = endpoints(backend, queries)
         self.tokens: TokenStore | None = None
-        if access.enabled and (config.credentials or private_ensemble is not None):
+        if access.enabled and self.registry.protected:
             self.tokens = TokenStore(backend, access)
             self.endpoints.update(managed_endpoints.endpoints(backend, self.tokens))
         self.agents = AgentEndpoints(backend, access)

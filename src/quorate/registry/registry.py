@@ -110,7 +110,7 @@ class Registry:
         spring: Publishes metadata for Spring Cloud's Curator clients.
         token: The ACL token for requests to other members.
         script: Runs script checks; None if they are disabled.
-        ensemble_env: The environment for the connection to the ensemble.
+        ensemble_env: The environment for the connection to a private ensemble, which serves no other clients.
     """
 
     def __init__(
@@ -131,6 +131,8 @@ class Registry:
     ) -> None:
         self.env = env
         self.member = member
+        self.protected = bool(credentials) or ensemble_env is not None
+        """True if other clients of the ensemble can neither read nor write the registry's records."""
         self.catalog = Catalog()
         self.read_listeners: list[Callable[[], None]] = []
         """Called when a connection has loaded the catalog, and when the list of members has changed after that."""

@@ -12,6 +12,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from kazoo.client import KazooClient
+from kazoo.exceptions import NoAuthError
 from tests.support import consul
 from tests.support.ensembles import THEIRS_IN_SOAK
 from tests.support.processes import wait_until
@@ -21,6 +23,7 @@ TIMEOUT = 60
 ROOT = "30a5b1f0-0000-4000-8000-000000000001"
 SETTINGS = {"acl": {"enabled": True, "default_policy": "deny", "tokens": {"master": ROOT, "agent": ROOT}}}
 NODE_SETTINGS = f'credentials = "registry:secret"\n[acl.tokens]\ninitial_management = "{ROOT}"\n'
+ACL_ZNODE = "/quorate/registry/nodes/_consul_acl"
 UNKNOWN_ID = "11111111-1111-1111-1111-111111111111"
 OTHER = "22222222-1111-1111-1111-111111111111"
 GLOBAL_MANAGEMENT = "00000000-0000-0000-0000-000000000001"
@@ -262,9 +265,16 @@ def test_only_clients_that_may_change_tokens_read_secrets(nodes: RegistryNodes) 
     path = f"acl/token/{token['AccessorID']}"
     assert json.loads(two.send("GET", path)[1]) == token
     assert json.loads(two.send("GET", path, token=token["SecretID"])[1])["SecretID"] == "<hidden>"
-    stored = b"".join(file.read_bytes() for file in nodes.ensemble.folder.rglob("log.*"))
-    assert token["AccessorID"].encode() in stored
-    assert token["SecretID"].encode() not in stored
+    client = KazooClient(nodes.ensemble.addresses)
+    client.start()
+    try:
+        with pytest.raises(NoAuthError):
+            client.get(ACL_ZNODE)
+        client.add_auth("digest", "registry:secret")
+        assert token["SecretID"].encode() in client.get(ACL_ZNODE)[0]
+    finally:
+        client.stop()
+        client.close()
     assert one.send("DELETE", f"acl/policy/{policy['ID']}")[0] == 200
 
 

@@ -228,6 +228,14 @@ def test_a_snapshot_needs_acl_write(single: str, tmp_path: Path) -> None:
             assert ("403" in ended.stderr, ended.returncode == 0) == (policy == "read", policy == "write"), ended.stderr
 
 
+def test_secrets_are_not_restored_to_open_znodes(single: str, tmp_path: Path) -> None:
+    call(single, "PUT", "acl/token", {})
+    file = call(single, "GET", "snapshot").body
+    with node_with_store(tmp_path) as unprotected:
+        reply = send(unprotected, "PUT", "snapshot", file)
+    assert (reply.status, b"set the registry's credentials" in reply.body) == (400, True)
+
+
 def test_save_and_restore_through_a_client_agent(single: str, tmp_path: Path) -> None:
     values = {f"kv/{number}": random.Random(number).randbytes(400_000) for number in range(4)}
     for path, value in values.items():

@@ -6,8 +6,8 @@ from pathlib import Path
 from tests.support.ensembles import OURS, Ensemble
 from tests.support.registry import call, run
 
-from quorate.consul.acl.resolver import AclResolver, Authorizer
-from quorate.consul.acl_api.token_store import ObjectsById, TokenStore, digest
+from quorate.consul.acl.resolver import HIDDEN, AclResolver, Authorizer
+from quorate.consul.acl_api.token_store import ObjectsById, TokenStore
 from quorate.consul.catalog import acl_filter
 from quorate.consul.catalog.backend import CatalogBackend
 from quorate.net.backlog import Backlog
@@ -26,7 +26,7 @@ def test_request_permissions_follow_every_change_of_the_token(tmp_path: Path) ->
             def edit(policies: ObjectsById, roles: ObjectsById, tokens: ObjectsById, index: int) -> None:
                 rules = f'service "{service}" {{ policy = "read" }}'
                 policies["p"] = {"Rules": rules, "Datacenters": None, "ModifyIndex": index}
-                tokens["t"] = {"Digest": digest(secret), "Policies": ["p"], "ModifyIndex": index}
+                tokens["t"] = {"SecretID": secret, "Policies": ["p"], "ModifyIndex": index}
 
             assert await call(store.change, edit) == ""
 
@@ -46,6 +46,12 @@ def test_request_permissions_follow_every_change_of_the_token(tmp_path: Path) ->
         await allow("second", "db")
         assert await call(store.change, lambda policies, roles, tokens, index: tokens.clear()) == ""
         assert (seen(first), seen(second)) == ([], [])
+
+        def store_without_secret(policies: ObjectsById, roles: ObjectsById, tokens: ObjectsById, index: int) -> None:
+            tokens["t"] = {"Policies": ["p"], "ModifyIndex": index}
+
+        assert await call(store.change, store_without_secret) == ""
+        assert access.find_managed(HIDDEN) is None
 
     with Ensemble([OURS], tmp_path) as ensemble:
         run(ensemble, main)

@@ -25,7 +25,7 @@ from quorate.consul.acl_api.token_store import (
     Edit,
     ObjectsById,
     TokenStore,
-    digest,
+    secret_of,
 )
 from quorate.consul.catalog.backend import CatalogBackend, encode_json
 from quorate.consul.catalog.blocking_queries import read_record
@@ -340,7 +340,7 @@ class _TokenEndpoints(_Endpoints):
         def edit(policies: ObjectsById, roles: ObjectsById, tokens: ObjectsById, index: int) -> None:
             if id_ in {**self._tokens.static_tokens, **tokens}:
                 raise EditRejectedError("Invalid Token: AccessorID is already in use")
-            if any(token["Digest"] == digest(secret) for token in tokens.values()):
+            if any(secret_of(token) == secret for token in tokens.values()):
                 raise EditRejectedError("Invalid Token: SecretID is already in use")
             tokens[id_] = {
                 "AccessorID": id_,
@@ -350,7 +350,7 @@ class _TokenEndpoints(_Endpoints):
                 "CreateTime": now,
                 "CreateIndex": index,
                 "ModifyIndex": index,
-                **self._tokens.seal(secret),
+                "SecretID": secret,
             }
 
         return self._write(edit, lambda: self._token_json(id_, secret), bootstrap)
@@ -397,7 +397,7 @@ class _TokenEndpoints(_Endpoints):
             before = tokens.get(id_)
             if before is None:
                 raise EditRejectedError(f'Cannot find token "{id_}"')
-            if secret not in ("", HIDDEN) and digest(secret) != before["Digest"]:
+            if secret not in ("", HIDDEN, secret_of(before)):
                 raise EditRejectedError("Changing a tokens SecretID is not permitted")
             if given.flag("Local") != before["Local"]:
                 raise EditRejectedError(f"cannot toggle local mode of {id_}")
@@ -437,7 +437,7 @@ class _TokenEndpoints(_Endpoints):
     def _secret_for(self, request: Request, id_: str) -> str:
         """Return a token's secret if the client may change tokens, and otherwise HIDDEN."""
         token = self._tokens.tokens.get(id_)
-        return self._tokens.secret_of(token) if token and request.authorizer.allows("acl", write=True) else HIDDEN
+        return secret_of(token) if token and request.authorizer.allows("acl", write=True) else HIDDEN
 
     def _token_json(self, id_: str, secret: str = HIDDEN) -> JsonObject:
         """Return a token's JSON. Raises HttpError if it does not exist."""
@@ -483,10 +483,10 @@ class _LegacyEndpoints(_Endpoints):
             parse_legacy(rules)
         except ValueError as error:
             raise HttpError(500, f"ACL rule compilation failed: {error}") from None
-        new = {"AccessorID": self._new_id(), "Local": False, "CreateTime": self._now(), **self._tokens.seal(secret)}
+        new = {"AccessorID": self._new_id(), "Local": False, "CreateTime": self._now(), "SecretID": secret}
 
         def edit(policies: ObjectsById, roles: ObjectsById, tokens: ObjectsById, index: int) -> None:
-            token = next((one for one in tokens.values() if one["Digest"] == new["Digest"]), None)
+            token = next((one for one in tokens.values() if secret_of(one) == secret), None)
             if token is not None and not _legacy_type(token):
                 raise EditRejectedError("Cannot use legacy endpoint to modify a non-legacy token")
             token = token or {**new, "CreateIndex": index}
@@ -513,7 +513,7 @@ class _LegacyEndpoints(_Endpoints):
             raise denied(_STATIC)
 
         def edit(policies: ObjectsById, roles: ObjectsById, tokens: ObjectsById, index: int) -> None:
-            id_ = next((id_ for id_, one in tokens.items() if one["Digest"] == digest(rest)), "")
+            id_ = next((id_ for id_, one in tokens.items() if one.get("SecretID") == rest), "")
             if id_ == ANONYMOUS_ID:
                 raise EditRejectedError("Permission denied: Cannot delete anonymous token")
             tokens.pop(id_, None)
@@ -532,7 +532,7 @@ class _LegacyEndpoints(_Endpoints):
         def find() -> list[JsonObject]:
             request.authorizer.require("acl", write=True)
             tokens = [one for _, one in sorted(self._tokens.tokens.items()) if _legacy_type(one)]
-            return [_legacy_json(one, self._tokens.secret_of(one)) for one in tokens]
+            return [_legacy_json(one, secret_of(one)) for one in tokens]
 
         request.authorizer.require("acl", write=True)
         return self._read(request, find)

@@ -1,15 +1,14 @@
 """Stores the tokens, roles and policies that are created over HTTP.
 
-They are all in one record on the ZooKeeper ensemble, which holds no secret in plain text (decision 29). A client that
-can write this record can grant itself any permission, so the store is used only if ``registry.credentials`` protects
-the record.
+They are all in one record on the ZooKeeper ensemble. As in Consul, it holds the secrets in plain text (decision 29). A
+client that can read or write this record can get any permission, so the store is used only if other clients have no
+access to it (``Registry.protected``).
 
 The static tokens of node.toml are listed too, each with a policy of the same name, but cannot be changed.
 """
 
 import logging
 from collections.abc import Callable, Mapping
-from hashlib import blake2b
 from typing import Final
 
 from quorate.consul.acl.resolver import HIDDEN, MANAGEMENT, MANAGEMENT_POLICY, ZERO_TIME, AclResolver, Authorizer
@@ -53,7 +52,6 @@ class TokenStore:
         self._default_allow = access.default_allow
         self._anonymous = None if access.anonymous.secret else access.anonymous
         """None if the configuration gives clients without a token another token's permissions."""
-        self._key = blake2b(access.management_token.encode()).digest() if access.management_token else b""
         self._resolve = access.resolve
         self.is_static = access.is_static
         self.static_policies: ObjectsById = {
@@ -73,8 +71,8 @@ class TokenStore:
         self.tokens: ObjectsById = {}
         """All tokens, including the static ones."""
         self._authorizers: dict[tuple[str, str], Authorizer] = {}
-        """By accessor ID and digest. A token keeps the same object, because blocking queries hold it."""
-        self._by_digest: dict[str, Authorizer] = {}
+        """By accessor ID and secret. A token keeps the same object, because blocking queries hold it."""
+        self._by_secret: dict[str, Authorizer] = {}
         self._closing = False
         access.find_managed = self._find
         backend.catalog.node_listeners.append(self._changed)
@@ -111,38 +109,18 @@ class TokenStore:
     def _closed(self, error: str) -> None:
         self._closing = False
 
-    def seal(self, secret: str) -> JsonObject:
-        """Return the fields that store a secret: its digest, and its encrypted form if there is a management token."""
-        hashed, data = digest(secret), secret.encode()
-        sealable = self._key and len(data) <= blake2b.MAX_DIGEST_SIZE
-        return {"Digest": hashed, **({"Sealed": self._xor(data, hashed).hex()} if sealable else {})}
-
     def with_secret(self, secret: str) -> JsonObject | None:
         """Return the static or stored token that has this secret, or None."""
         if self.is_static(secret):
             return self.tokens[self._resolve(secret).id]
-        found = self._by_digest.get(digest(secret))
+        found = self._by_secret.get(secret)
         return None if found is None else self.tokens[found.name]
-
-    def secret_of(self, token: JsonObject) -> str:
-        """Return a token's secret, or HIDDEN if it is static or was sealed with another management token."""
-        if token["AccessorID"] == ANONYMOUS_ID:
-            return _ANONYMOUS_SECRET
-        if "Sealed" not in token:
-            return HIDDEN
-        secret = self._xor(bytes.fromhex(token["Sealed"]), token["Digest"]).decode(errors="replace")
-        return secret if digest(secret) == token["Digest"] else HIDDEN
-
-    def _xor(self, data: bytes, nonce: str) -> bytes:
-        """Encrypt or decrypt at most 64 bytes. Keyed BLAKE2b of the secret's digest is the key stream."""
-        stream = blake2b(nonce.encode(), key=self._key, person=b"acl secret").digest()
-        return bytes(one ^ other for one, other in zip(data, stream[: len(data)], strict=True))
 
     def _find(self, secret: str) -> Authorizer | None:
         """Return a secret's authorizer, or None. Raises HttpError until this member has loaded the tokens."""
         if not self._backend.registry.loaded:
             raise HttpError(500, NO_LEADER)
-        return self._by_digest.get(digest(secret))
+        return self._by_secret.get(secret)
 
     def _changed(self, name: str, before: Node | None, after: Node | None) -> None:
         if name == ACL_RECORD:
@@ -155,14 +133,16 @@ class TokenStore:
         self.tokens = {**self.static_tokens, **tokens}
         before, self._authorizers = self._authorizers, {}
         for id_, token in tokens.items():
-            key, now = (id_, token["Digest"]), Authorizer(id_, rules=self._rules(token, policies))
+            key, now = (id_, secret_of(token)), Authorizer(id_, rules=self._rules(token, policies))
             self._authorizers[key] = before.pop(key, now)
             self._authorizers[key].replace_rules(now)
             if id_ == ANONYMOUS_ID and self._anonymous is not None:
                 self._anonymous.replace_rules(now)
         for deleted in before.values():
             deleted.replace_rules(Authorizer(rules=Rules([], False)))
-        self._by_digest = {hashed: authorizer for (_, hashed), authorizer in self._authorizers.items()}
+        self._by_secret = {secret: found for (_, secret), found in self._authorizers.items() if secret != HIDDEN}
+        if unusable := [id_ for id_, secret in self._authorizers if secret == HIDDEN]:
+            log.error("the stored tokens %s have no SecretID: delete them, and create them again", ", ".join(unusable))
 
     def _rules(self, token: JsonObject, policies: Mapping[str, JsonObject]) -> Rules | None:
         """Return the combined rules of the token and its roles, or None if they allow everything."""
@@ -184,9 +164,14 @@ class TokenStore:
         return Rules(rules, self._default_allow)
 
 
-def digest(secret: str) -> str:
-    """Return the hash of a secret. A fast hash is enough, because secrets are random."""
-    return blake2b(secret.encode(), digest_size=32).hexdigest()
+def secret_of(token: JsonObject) -> str:
+    """Return a token's secret, or HIDDEN if the token is static."""
+    return str(token.get("SecretID", HIDDEN))
+
+
+def holds_secrets(record: Node) -> bool:
+    """Return whether the record has tokens that were created over HTTP."""
+    return record.name == ACL_RECORD and len(_tokens_in(record)) > 1
 
 
 def _policy(id_: str, name: str, description: str, rules: str) -> JsonObject:
@@ -201,7 +186,7 @@ def _token(id_: str, name: str, policy: str) -> JsonObject:
 
 def _tokens_in(place: Node | None) -> ObjectsById:
     """Return a copy of the stored tokens. The anonymous token always exists."""
-    anonymous = {**_token(ANONYMOUS_ID, "Anonymous Token", ""), "Policies": [], "Digest": digest(_ANONYMOUS_SECRET)}
+    anonymous = {**_token(ANONYMOUS_ID, "Anonymous Token", ""), "Policies": [], "SecretID": _ANONYMOUS_SECRET}
     return {ANONYMOUS_ID: anonymous, **_part(place, "tokens")}
 
 

@@ -12,6 +12,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from quorate.common.environment import MILLISECOND
+from quorate.consul.acl_api.token_store import holds_secrets
 from quorate.consul.catalog.backend import INTERNAL_PREFIX, CatalogBackend
 from quorate.consul.errors import HttpError
 from quorate.consul.kv.backend import KvBackend
@@ -27,6 +28,10 @@ log = logging.getLogger(__name__)
 RESTORE: Final = f"{INTERNAL_PREFIX}restore"
 STAGING, COMMITTED, ENDED = "staging", "committed", "ended"
 IN_PROGRESS: Final = "a restore is in progress, try again when it has finished"
+_UNPROTECTED: Final = (
+    "nothing was restored: the snapshot has ACL tokens, whose secrets every client of the ensemble could read;"
+    " set the registry's credentials"
+)
 _PART_BYTES: Final = 256 << 10
 _PARTS_AT_ONCE: Final = 4
 _POLL_INTERVAL: Final = 1_000 * MILLISECOND
@@ -106,6 +111,8 @@ class Restorer:
 
     def _restore(self, file: bytes) -> Steps[None]:
         snapshot = yield from archive.read(file)
+        if not self._registry.protected and any(map(holds_secrets, snapshot.nodes)):
+            raise HttpError(400, _UNPROTECTED)
         staging = Progress(self._env.secret(8).hex(), self._registry.member, -(-len(file) // _PART_BYTES))
         try:
             yield [self._advance(None, staging)]
