@@ -129,6 +129,20 @@ def test_tokens_in_all_spellings() -> None:
     assert [(service.body, service.token) for service in config.services] == [({"Name": n}, n) for n in "ab"]
 
 
+@pytest.mark.parametrize("key", ["encrypt_verify_incoming", "encrypt_verify_outgoing"])
+@pytest.mark.parametrize("value", ["true", "false"])
+def test_gossip_encryption_settings_point_to_tls(key: str, value: str) -> None:
+    (warning,) = from_hcl(f"{key} = {value}").warnings
+    assert warning.startswith(f"-hcl:1: {key}: no effect: only TLS encrypts")
+
+
+def test_a_gossip_key_without_tls_warns() -> None:
+    key = f'encrypt = "{"A" * 43}="'
+    (warning,) = from_hcl(key).warnings
+    assert warning.startswith("-hcl:1: encrypt: the key only authenticates: only TLS encrypts")
+    assert from_hcl(f'{key} verify_outgoing = true ca_file = "ca.pem"').warnings == ()
+
+
 def test_only_a_value_that_differs_from_our_behavior_warns() -> None:
     assert from_hcl("disable_update_check = true connect { enabled = false } ports { grpc = -1 }").warnings == ()
     assert from_hcl("\nconnect { enabled = true }").warnings == (

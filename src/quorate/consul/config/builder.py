@@ -12,7 +12,7 @@ from quorate.common.address import is_host_port
 from quorate.consul import hcl
 from quorate.consul.config import sockaddr
 from quorate.consul.config.addresses import Addresses
-from quorate.consul.config.keys import DURATION, KEYS, ONE_DATACENTER
+from quorate.consul.config.keys import DURATION, KEYS, ONE_DATACENTER, ONLY_TLS
 from quorate.consul.config.model import (
     AclConfig,
     AgentConfig,
@@ -127,6 +127,8 @@ def load(argv: Sequence[str], interfaces: sockaddr.Interfaces = sockaddr.host_in
         pid_file=get("pid_file"),
         argv=tuple(argv),
     )
+    if config.encrypt and not config.internal_tls.verify_outgoing and (key := settings.find("encrypt")):
+        settings.warn(key, f"the key only authenticates: {ONLY_TLS}")
     return config._replace(warnings=tuple(settings.warnings))
 
 

@@ -50,6 +50,11 @@ _GOSSIP: Final = "gossip_lan gossip_wan"
 NO_MESH: Final = "Quorate has no service mesh"
 ONE_DATACENTER: Final = "Quorate does not federate datacenters"
 ENTERPRISE: Final = "it belongs to Consul Enterprise"
+ONLY_TLS: Final = (
+    "only TLS encrypts the traffic between agents; set verify_incoming, verify_outgoing and verify_server_hostname"
+)
+_NO_VALUE: Final = object()
+"""The ``in_effect`` of a key that causes a warning with any value."""
 
 _CARRIED_OUT: Final = _keys({
     STRING: f"""
@@ -95,7 +100,7 @@ _WARNED: Final = {
             reconnect_timeout_wan advertise_reconnect_timeout
             {_each(_GOSSIP, "gossip_interval probe_interval probe_timeout")}""",
     }, "agents do not gossip"),
-    **_keys({BOOL: "encrypt_verify_incoming encrypt_verify_outgoing"}, "agents do not gossip", in_effect=True),
+    **_keys({BOOL: "encrypt_verify_incoming encrypt_verify_outgoing"}, ONLY_TLS, in_effect=_NO_VALUE),
     **_keys({BOOL: "rejoin_after_leave"}, "an agent joins the servers that its configuration names"),
     **_keys({
         STRING: "autopilot.redundancy_zone_tag autopilot.upgrade_version_tag",
