@@ -16,8 +16,8 @@ COPY requirements/runtime.txt requirements/regex.txt requirements/build.txt requ
 RUN python3 -m venv /opt/quorate \
     && /opt/quorate/bin/pip install -r requirements/build.txt -r requirements/runtime.txt
 RUN /opt/quorate/bin/pip install --only-binary :all: -r requirements/regex.txt \
-    || echo "google-re2 has no wheel for this base image, so regular expressions use the fallback"
-COPY pyproject.toml README.md LICENSE ./
+    || echo "google-re2 has no wheel for this base image, so servers refuse regular expressions"
+COPY pyproject.toml setup.py README.md LICENSE ./
 COPY src src
 # Remove the build tools, so that the final image does not contain them.
 RUN /opt/quorate/bin/pip install --no-deps --no-build-isolation . \

@@ -151,12 +151,12 @@ bench-deps: deps-compat bytecode
 bench: bench-deps
 	$(BIN)/python -m benchmarks.zookeeper $(ARGS)
 
-$(VENV)/runtime.stamp: requirements/runtime.txt requirements/regex.txt requirements/build.txt pyproject.toml scripts/valkey
+$(VENV)/runtime.stamp: requirements/runtime.txt requirements/regex.txt requirements/build.txt pyproject.toml setup.py scripts/valkey
 	@echo "Installing Quorate and its dependencies into $(VENV)"
 	@scripts/venv $(VENV)
 	@$(PIP) -r requirements/build.txt
 	@$(PIP) -r requirements/runtime.txt
-	@$(PIP) --only-binary :all: -r requirements/regex.txt 2>/dev/null || echo "no google-re2 here: regular expressions use the fallback"
+	@$(PIP) --only-binary :all: -r requirements/regex.txt 2>/dev/null || echo "google-re2 has no wheel for this system, so servers refuse regular expressions"
 	@$(PIP) --no-deps --no-build-isolation --editable .
 	@scripts/valkey $(VENV) --unless-there
 	@touch $@

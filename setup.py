@@ -1,13 +1,40 @@
-"""Compiles the hot modules with mypyc if QUORATE_USE_MYPYC=1 is set (``make wheel COMPILED=1``).
+"""Lists the dependencies, and compiles the hot modules with mypyc if QUORATE_USE_MYPYC=1 (``make wheel COMPILED=1``).
 
 All other build settings are in pyproject.toml. Clones, editable installs and all other wheels run pure Python.
 docs/decisions/0026 has the measurements.
 """
 
 import os
+import platform
 import sys
 
 from setuptools import Extension, setup
+
+# docs/dependencies.md gives the reasons, and requirements/runtime.txt the pins.
+DEPENDENCIES = [
+    "cramjam>=2.15",
+    "dnspython>=2.7",
+    "fastcrc>=0.5",
+    "h11>=0.16",
+    "h2>=4.3",
+    "Jinja2>=3.1.6",
+    "kafka-python>=2.2",
+    "kazoo>=2.10",
+    # It is alpha, and a compiled wheel checks its binary interface on import.
+    "librt>=0.17,<0.18",
+    "prometheus-client>=0.21",
+    "redis>=5",
+    "uvloop>=0.21",
+]
+# google-re2 is required only where it has a wheel, because its source needs a C++ compiler, Abseil and RE2.
+RE2 = [
+    "google-re2>=1.1; sys_platform == 'linux' and (platform_machine == 'x86_64' or platform_machine == 'aarch64')",
+    # Later releases have no wheels for macOS 14 (Darwin 23), and earlier ones none for Python 3.15.
+    "google-re2>=1.1,<=1.1.20251105; sys_platform == 'darwin' and python_version < '3.15'",
+    "google-re2>=1.1; sys_platform == 'darwin' and python_version >= '3.15' and 'Version 23.' not in platform_version",
+]
+# It has no wheels for musl either. No marker tells musl from glibc, so a build on musl omits the requirement.
+IS_MUSL = sys.platform == "linux" and platform.libc_ver()[0] != "glibc"
 
 # These modules are on the write path, but are not compiled:
 # - consensus/zab/election, election_links: they are idle while a leader serves, and the simulation subclasses the
@@ -163,6 +190,7 @@ def extensions() -> list[Extension]:
 
 wanted = os.environ.get("QUORATE_USE_MYPYC", "") not in ("", "0")
 setup(
+    install_requires=DEPENDENCIES if IS_MUSL else DEPENDENCIES + RE2,
     # An isolated build installs these first.
     setup_requires=["mypy>=2.4"] if wanted else [],
     # Only the wheel build needs the compiler, which takes minutes.

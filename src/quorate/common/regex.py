@@ -3,15 +3,12 @@
 Python's ``re`` backtracks, so a hostile pattern could block a server for hours. RE2 also has the syntax that Consul
 (Go's ``regexp``) and Kafka (RE2/J) accept. The library is imported on first use, because most nodes never need it.
 
-RE2 is the extra ``regex``, because it has no wheels for musl or macOS 14. Without it, ``regex_fallback`` matches the
-common syntax, also in linear time.
+Platforms without a wheel of google-re2, such as Linux with musl, are installed without it and refuse every pattern.
 """
 
 from collections.abc import Callable
 from functools import cache
 from typing import Any, Final
-
-from quorate.common.extras import install_command
 
 MEMORY_MAX: Final = 256 << 10
 """The limit for one compiled expression, in bytes. The library caches the last 128 expressions."""
@@ -22,7 +19,7 @@ class RegexError(ValueError):
 
 
 class RegexLimitError(RegexError):
-    """A pattern exceeds a limit of the caller. The text lacks a subject: "has 40 groups, expected at most 32"."""
+    """A pattern exceeds a limit of this server. The text lacks a subject: "has 40 groups, expected at most 32"."""
 
 
 class Regex:
@@ -37,7 +34,7 @@ class Regex:
         max_instructions: The maximum size of the compiled program. With 0, only ``MEMORY_MAX`` limits it.
 
     Raises:
-        RegexError: The pattern is invalid or too large.
+        RegexError: The pattern is invalid or too large, or google-re2 is not installed.
     """
 
     __slots__ = ("_fullmatch", "_search", "instructions")
@@ -48,37 +45,22 @@ class Regex:
 
     def __init__(self, pattern: str, *, max_length: int, max_groups: int = 0, max_instructions: int = 0) -> None:
         _check_limit(len(pattern), max_length, "characters")
-        if _re2() is not None:
-            self._compile(_encode(pattern), max_groups)
-        elif max_groups:
-            raise _needs_re2("has to capture groups")
-        else:
-            self._compile_fallback(_encode(pattern).decode())
-        if max_instructions:
-            _check_limit(self.instructions, max_instructions, "instructions when compiled")
-
-    def _compile(self, pattern: bytes, max_groups: int) -> None:
         re2 = _re2()
+        if re2 is None:
+            raise RegexLimitError("needs the package google-re2, which is not installed on the server")
         options = re2.Options()
         options.log_errors = False
         options.never_capture = not max_groups
         options.max_mem = MEMORY_MAX
         try:
-            compiled = re2.compile(pattern, options)
+            compiled = re2.compile(_encode(pattern), options)
         except re2.error as error:
             raise RegexError(error.args[0].decode(errors="replace")) from None
         if max_groups:
             _check_limit(compiled.groups, max_groups, "groups")
         self._search, self._fullmatch, self.instructions = compiled.search, compiled.fullmatch, compiled.programsize
-
-    def _compile_fallback(self, pattern: str) -> None:
-        from quorate.common.regex_fallback import UnsupportedPatternError, searcher, translate
-
-        try:
-            translated, self.instructions = translate(pattern)
-            self._search, self._fullmatch = searcher(translated), searcher(rf"\A(?:{translated})\z")
-        except UnsupportedPatternError as error:
-            raise _needs_re2(str(error)) from None
+        if max_instructions:
+            _check_limit(self.instructions, max_instructions, "instructions when compiled")
 
     def search(self, text: str) -> bool:
         """Return whether any part of ``text`` matches."""
@@ -106,12 +88,6 @@ def _re2() -> Any:
         return None
     # The package pyre2 has the same module name, and falls back to Python's engine.
     return re2 if hasattr(re2, "Options") else None
-
-
-def _needs_re2(reason: str) -> RegexLimitError:
-    # Clients read this message, so it omits the interpreter's path.
-    command = install_command("regex", "python")
-    return RegexLimitError(f"{reason}, and the server lacks the extra 'regex' for all of RE2 ({command})")
 
 
 def _encode(text: str) -> bytes:

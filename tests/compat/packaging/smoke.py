@@ -50,7 +50,7 @@ def use_consul(hosts: list[str]) -> None:
     client.kv.put("smoke/key", "1")
     assert client.kv.get("smoke/key", consistency="consistent")[1]["Value"] == b"1"
     client.agent.service.register("web-1", port=80)
-    for pattern, count in ((r"^web-\d+$", 1), ("^db", 0)):
+    for pattern, count in ((r"^\pL+-\d+$", 1), ("^db", 0)):
         selected = client.http.get(
             lambda response: response.body, "/v1/agent/services", [("filter", f"Service matches `{pattern}`")]
         )

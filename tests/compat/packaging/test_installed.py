@@ -174,7 +174,6 @@ USES = {
     "mysql": "from quorate.transactions import MySQL; MySQL('stock', database='shop').open(False)",
     "oauth": "from quorate.kafka.security.oauthbearer import JwksValidator; JwksValidator(None, None)",
     "postgres": "from quorate.transactions.databases import Postgres; Postgres('orders', 'dbname=shop')",
-    "regex": "from quorate.common.regex import Regex; Regex('(a)', max_length=9, max_groups=1)",
     "sqlalchemy": "import quorate.transactions.sqlalchemy",
     "tls": "from quorate.runtime.tls.keystore import _read_pkcs12; _read_pkcs12(b'', '', 'keys.p12')",
     "valkey": "from quorate.cluster.services.redis import find; find('/nowhere')",

@@ -1,0 +1,55 @@
+"""The requirements of setup.py on each platform, and their pins."""
+
+import platform
+import runpy
+import sys
+from types import SimpleNamespace
+
+import pytest
+from packaging.requirements import Requirement
+from tests.support.processes import ROOT
+
+
+def requirements(monkeypatch: pytest.MonkeyPatch, libc: str = "glibc") -> list[Requirement]:
+    """Return the requirements of a build on Linux with this C library."""
+    found: list[Requirement] = []
+
+    def setup(install_requires: list[str], **options: object) -> None:
+        found.extend(map(Requirement, install_requires))
+
+    with monkeypatch.context() as patch:
+        patch.setitem(sys.modules, "setuptools", SimpleNamespace(setup=setup, Extension=object))
+        patch.setattr(sys, "platform", "linux")
+        patch.setattr(platform, "libc_ver", lambda: (libc, ""))
+        runpy.run_path(str(ROOT / "setup.py"))
+    return found
+
+
+@pytest.mark.parametrize(
+    ("system", "machine", "kernel", "python", "expected"),
+    [
+        ("linux", "x86_64", "#1 SMP", "3.11", [">=1.1"]),
+        ("linux", "aarch64", "#1 SMP", "3.15", [">=1.1"]),
+        ("linux", "riscv64", "#1 SMP", "3.13", []),
+        ("darwin", "arm64", "Darwin Kernel Version 23.6.0", "3.14", ["<=1.1.20251105,>=1.1"]),
+        ("darwin", "arm64", "Darwin Kernel Version 23.6.0", "3.15", []),
+        ("darwin", "arm64", "Darwin Kernel Version 24.1.0", "3.15", [">=1.1"]),
+    ],
+)
+def test_re2_is_required_where_it_has_wheels(
+    system: str, machine: str, kernel: str, python: str, expected: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    target = {"sys_platform": system, "platform_machine": machine, "platform_version": kernel, "python_version": python}
+    selected = [one for one in requirements(monkeypatch) if one.marker and one.marker.evaluate(target)]
+    assert [str(one.specifier) for one in selected if one.name == "google-re2"] == expected
+
+
+def test_re2_is_not_required_on_musl(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert "google-re2" not in [one.name for one in requirements(monkeypatch, "musl")]
+
+
+def test_every_requirement_has_a_runtime_pin(monkeypatch: pytest.MonkeyPatch) -> None:
+    """``make up`` and the Containerfile install only the pins."""
+    pins = dict(line.split("==") for line in (ROOT / "requirements/runtime.txt").read_text().replace("_", "-").split())
+    for requirement in requirements(monkeypatch, "musl"):
+        assert pins[requirement.name] in requirement.specifier
