@@ -10,6 +10,8 @@ import sys
 
 from setuptools import Extension, setup
 
+# librt is alpha, and a compiled wheel checks its binary interface on import. So the build has the same bounds.
+LIBRT = "librt>=0.17,<0.18"
 # docs/dependencies.md gives the reasons, and requirements/runtime.txt the pins.
 DEPENDENCIES = [
     "cramjam>=2.15",
@@ -20,8 +22,7 @@ DEPENDENCIES = [
     "Jinja2>=3.1.6",
     "kafka-python>=2.2",
     "kazoo>=2.10",
-    # It is alpha, and a compiled wheel checks its binary interface on import.
-    "librt>=0.17,<0.18",
+    LIBRT,
     "prometheus-client>=0.21",
     "redis>=5",
     "uvloop>=0.21",
@@ -192,7 +193,7 @@ wanted = os.environ.get("QUORATE_USE_MYPYC", "") not in ("", "0")
 setup(
     install_requires=DEPENDENCIES if IS_MUSL else DEPENDENCIES + RE2,
     # An isolated build installs these first.
-    setup_requires=["mypy>=2.4"] if wanted else [],
+    setup_requires=["mypy>=2.4", LIBRT] if wanted else [],
     # Only the wheel build needs the compiler, which takes minutes.
     ext_modules=extensions() if wanted and "bdist_wheel" in sys.argv else [],
 )
