@@ -45,11 +45,7 @@ RETIRED_WORDS = {
 """Words that no identifier may contain, each with the usual replacement."""
 STANDARD_TERMS = re.compile(r"look_?up|udp_answer_limit|ask_period|ASK_PERIOD", re.IGNORECASE)
 """Terms of the field or of an original that contain a retired word."""
-DOCUMENTED_ALIASES = {(PACKAGE / "zookeeper/client/connection.py", "ask")}
-"""Old names of the public API that stay as aliases, so that users' programs keep working."""
 RETIRED_PROSE = re.compile(r"\b(whoever|nobody|somebody|anybody|patience|dear)\b", re.IGNORECASE)
-FIXED_KEY = '"patience"'
-"""The old name of an attribute that the conformance kit still accepts."""
 POSSESSIVE_GROUP = re.compile(r"\)[*+?]\+")
 """Python before 3.11.5, such as Debian 12's, matches these wrongly (gh-106052). Atomic groups work."""
 VAGUE_OPENING = re.compile(r"(What|Who|Whom|Whose|Which|Where|When|Why|How|Of)\b")
@@ -106,7 +102,7 @@ def identifiers(tree: ast.AST) -> Iterator[tuple[str, int]]:
 def check_names(path: Path, tree: ast.AST) -> Iterator[Problem]:
     for name, line in dict(identifiers(tree)).items():
         for word in re.findall(r"[A-Z]?[a-z]+|[A-Z]+(?![a-z])", STANDARD_TERMS.sub("", name)):
-            if word.lower() in RETIRED_WORDS and (path, name) not in DOCUMENTED_ALIASES:
+            if word.lower() in RETIRED_WORDS:
                 yield path, line, f"{name} has a retired word; expected a term such as {RETIRED_WORDS[word.lower()]!r}"
 
 
@@ -117,7 +113,7 @@ def check_prose(path: Path, source: str, tree: ast.AST) -> Iterator[Problem]:
             if VAGUE_OPENING.match(text) or re.match(r"``\w+``[:,]", text):
                 yield path, node.lineno, "a docstring must begin by saying what the thing is or does"
     for number, line in enumerate(source.split("\n"), 1):
-        if found := RETIRED_PROSE.search(line.replace(FIXED_KEY, "")):
+        if found := RETIRED_PROSE.search(line):
             yield path, number, f"{found[0]!r} is a retired word; name the subject, or use the field's term"
 
 

@@ -18,7 +18,4 @@ Example::
 from quorate.optimistic.conflicts import is_conflict
 from quorate.optimistic.retry import Metrics, RetriesExhaustedError, Retry, retry
 
-# Earlier names of the exceptions, kept for compatibility.
-GaveUp = RetriesExhaustedError
-
-__all__ = ["GaveUp", "Metrics", "RetriesExhaustedError", "Retry", "is_conflict", "retry"]
+__all__ = ["Metrics", "RetriesExhaustedError", "Retry", "is_conflict", "retry"]

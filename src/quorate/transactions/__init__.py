@@ -55,32 +55,18 @@ else:
         return Kafka
 
 
-# Earlier names of the exceptions, kept for compatibility.
-Aborted = AbortedError
-ConnectionBroken = ConnectionBrokenError
-HeuristicOutcome = HeuristicOutcomeError
-InDoubt = InDoubtError
-NotYetApplied = NotYetAppliedError
-UnknownBranch = UnknownBranchError
-VotedNo = VotedNoError
-
 __all__ = [
-    "Aborted",
     "AbortedError",
     "Branch",
     "ConfigurationError",
-    "ConnectionBroken",
     "ConnectionBrokenError",
     "Coordinator",
-    "HeuristicOutcome",
     "HeuristicOutcomeError",
-    "InDoubt",
     "InDoubtError",
     "Kafka",
     "Kv",
     "MariaDB",
     "MySQL",
-    "NotYetApplied",
     "NotYetAppliedError",
     "Outcome",
     "Participant",
@@ -89,9 +75,7 @@ __all__ = [
     "Prepared",
     "Transaction",
     "TransactionError",
-    "UnknownBranch",
     "UnknownBranchError",
     "Vote",
-    "VotedNo",
     "VotedNoError",
 ]

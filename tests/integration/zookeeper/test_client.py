@@ -35,7 +35,7 @@ class Program:
 
     def send(self, request: Request) -> asyncio.Future[Reply]:
         response: asyncio.Future[Reply] = asyncio.get_running_loop().create_future()
-        self.client.ask(request, response.set_result)
+        self.client.send(request, response.set_result)
         return response
 
     async def done(self, request: Request) -> Any:

@@ -28,33 +28,17 @@ from quorate.kv.client.records import (
     version_is,
 )
 
-# Earlier names of the exceptions, kept for compatibility.
-Compacted = CompactedError
-Conflict = ConflictError
-DeadlineExceeded = DeadlineExceededError
-LeaseExpired = LeaseExpiredError
-Locked = LockedError
-OutcomeUnknown = OutcomeUnknownError
-Refused = RequestRejectedError
-
 __all__ = [
     "Committed",
-    "Compacted",
     "CompactedError",
-    "Conflict",
     "ConflictError",
-    "DeadlineExceeded",
     "DeadlineExceededError",
     "Event",
     "Item",
     "KvError",
-    "LeaseExpired",
     "LeaseExpiredError",
-    "Locked",
     "LockedError",
-    "OutcomeUnknown",
     "OutcomeUnknownError",
-    "Refused",
     "RequestRejectedError",
     "absent",
     "delete",

@@ -36,10 +36,7 @@ from quorate.transactions.conformance.checks import BrokenRuleError, Check, Chec
 from quorate.transactions.conformance.harness import Harness
 from quorate.transactions.conformance.rules import RULES, Rule
 
-# Earlier names of the exceptions, kept for compatibility.
-Broken = BrokenRuleError
-
-__all__ = ["RULES", "Broken", "BrokenRuleError", "Conformance", "Harness", "Rule", "broken", "hold"]
+__all__ = ["RULES", "BrokenRuleError", "Conformance", "Harness", "Rule", "broken", "hold"]
 
 
 def hold(rule: Rule, make: Callable[[], Harness], asynchronous: bool = False) -> None:

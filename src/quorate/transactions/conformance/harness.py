@@ -1,14 +1,10 @@
 """The interface through which the conformance kit controls a system: participants, work and faults."""
 
-import inspect
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from typing import Any
 
 from quorate.transactions.protocol.participant import Branch
-
-_RENAMED = {"look": "read", "lose_answer": "lose_response", "patience": "timeout"}
-"""Earlier names of the harness's attributes. A subclass may still define them."""
 
 
 class Harness:
@@ -23,12 +19,6 @@ class Harness:
     """Set by the kit: true if the test runs on an event loop, so that participants may be asynchronous."""
     timeout = 10.0
     """The seconds within which the system notices a broken connection."""
-
-    def __init_subclass__(cls) -> None:
-        super().__init_subclass__()
-        for old, new in _RENAMED.items():
-            if hasattr(cls, old) and (old in vars(cls) or getattr(cls, new) is getattr(Harness, new)):
-                setattr(cls, new, inspect.getattr_static(cls, old))
 
     def open(self) -> Any:
         """Start the system."""

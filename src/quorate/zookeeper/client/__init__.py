@@ -7,7 +7,4 @@ from quorate.zookeeper.client.connection import Client
 from quorate.zookeeper.client.requests import Reply, Request, Stat, WatchedEvent
 from quorate.zookeeper.client.session import UnsentError
 
-__all__ = ["Client", "Reply", "Request", "Stat", "Unsent", "UnsentError", "WatchedEvent"]
-
-Unsent = UnsentError
-"""An alias of :class:`UnsentError`, under the name that was documented first."""
+__all__ = ["Client", "Reply", "Request", "Stat", "UnsentError", "WatchedEvent"]

@@ -82,9 +82,6 @@ class Client(BaseHandler):
             self._flushing = True
             self._environment.call_soon(self._flush)
 
-    ask = send
-    """An alias of :meth:`send`, under the name that was documented first."""
-
     def stop(self) -> None:
         """Close the session and the connection. The watcher then gets KeeperState.CLOSED.
 
