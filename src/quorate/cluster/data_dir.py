@@ -8,9 +8,7 @@ Layout, version 3::
     up.log           the output of a supervisor that was started with ``--detach``
     <service>/<n>/   a member's configuration, its data, and its log in the file ``log``
 
-Versions 1 and 2 named the ports differently, and are migrated. A service that is new to the directory gets free ports.
-
-A non-empty directory without the marker is never modified.
+A non-empty directory without the marker, or with another layout, is never modified.
 """
 
 import errno
@@ -43,15 +41,6 @@ PORTS_SPANNED = max(offset for service in SERVICES.values() for offset in servic
 """The number of ports, from --port-base on, that one cluster may use."""
 
 _IGNORED_ENTRIES = frozenset((LOCK, CONTROL, MARKER + ".new", "lost+found"))
-_LAYOUT_2_NAMES = {
-    "client": ("zookeeper", "client"),
-    "quorum": ("zookeeper", "quorum"),
-    "election": ("zookeeper", "election"),
-    "admin": ("zookeeper", "admin"),
-    "kv": ("kv", "client"),
-    "peer": ("kv", "peer"),
-    "registry": ("kv", "http"),
-}
 _FREE_RANGE = range(10_000, 32_000)
 """This range is below Linux's ephemeral ports (net.ipv4.ip_local_port_range starts at 32768)."""
 USUAL_BASE = 31_101
@@ -87,6 +76,7 @@ class DataFolder:
             raise UsageError(
                 f"the data folder {path} is not empty and was not made by quorate; name another with --data-dir"
             )
+        _recorded(self._marker)  # Refuse another layout before the lock file is written.
         self.lock = self._lock()
         self.ports, _, self._used = _recorded(self._marker)
         self._before = {name: [dict(member) for member in members] for name, members in self.ports.items()}
@@ -331,16 +321,14 @@ def _recorded(marker: str) -> tuple[Ports, list[str], list[str]]:
             found = json.loads(file.read(1 << 20))
         layout = found["layout"]
         if layout == LAYOUT:
-            return _checked(found["ports"]), list(found.get("started", SERVICES)), list(found.get("used", SERVICES))
-        if layout in (1, 2):
-            return _checked(_renamed(found["zookeeper" if layout == 1 else "members"])), list(SERVICES), list(SERVICES)
+            return _checked(found["ports"]), list(found["started"]), list(found["used"])
     except FileNotFoundError:
         return {}, [], []
     except OSError as error:
         raise UsageError(f"{marker} cannot be read: {_reason(error)}") from None
     except (ValueError, KeyError, TypeError, AttributeError):
         raise UsageError(f"{marker} is damaged, so its members' ports are unknown") from None
-    raise UsageError(f"{marker} has layout {layout!r}, but this quorate knows {LAYOUT} only")
+    raise UsageError(f"{marker} has layout {layout!r}, expected {LAYOUT}; name another folder with --data-dir")
 
 
 def _all_ports(ports: Ports) -> Iterable[int]:
@@ -355,21 +343,6 @@ def _checked(found: Any) -> Ports:
     ports: Ports = {name: [{**member} for member in members] for name, members in found.items()}
     if not numbers:
         raise ValueError(found)
-    return ports
-
-
-def _renamed(members: list[dict[str, int]]) -> Ports:
-    """Convert the port names of layouts 1 and 2."""
-    ports: Ports = {}
-    for member in members:
-        added: dict[str, dict[str, int]] = {}
-        for name, port in member.items():
-            service, own = _LAYOUT_2_NAMES[name]
-            added.setdefault(service, {})[own] = port
-        for service, named in added.items():
-            ports.setdefault(service, []).append(named)
-    if any(member.keys() != SERVICES["zookeeper"].ports.keys() for member in ports["zookeeper"]):
-        raise ValueError(members)
     return ports
 
 

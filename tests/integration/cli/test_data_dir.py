@@ -170,28 +170,21 @@ def test_folder_with_only_a_stale_lock_is_accepted(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(
     "text",
-    ["", "{", "[]", '{"layout": 1}', '{"layout": 1, "zookeeper": [{"client": 1}]}', '{"layout": 1, "zookeeper": 5}',
-     '{"layout": 1, "zookeeper": [{"client": "a", "quorum": 1, "election": 2, "admin": 3}]}'],
-)  # fmt: skip
+    [
+        "",
+        "{",
+        "[]",
+        '{"layout": 3}',
+        '{"layout": 3, "ports": {"kv": [{"client": 1}]}}',
+        *[
+            json.dumps({"layout": 3, "started": [], "used": [], "ports": ports})
+            for ports in (5, {}, {"kv": 5}, {"kv": [{"client": "a"}]})
+        ],
+    ],
+)
 def test_a_damaged_marker_is_refused(tmp_path: Path, text: str) -> None:
     (tmp_path / MARKER).write_text(text)
     assert "is damaged" in open_error(tmp_path)
-
-
-def test_earlier_layouts_are_migrated(tmp_path: Path) -> None:
-    base = free_row(7)
-    first = {"client": base, "quorum": base + 1, "election": base + 2, "admin": base + 3}
-    second = {**first, "kv": base + 4, "peer": base + 5, "registry": base + 6}
-    for number, marker in enumerate([{"layout": 1, "zookeeper": [first]}, {"layout": 2, "members": [second]}]):
-        path = tmp_path / str(number)
-        path.mkdir()
-        (path / MARKER).write_text(json.dumps(marker))
-        ports = written(path)
-        assert ports["zookeeper"] == [first]
-        assert ports["kv"][0].keys() == {"client", "peer", "http"}
-        assert len(set(all_of(ports))) == 12
-        assert json.loads((path / MARKER).read_text())["ports"] == ports
-    assert ports["kv"] == [{"client": base + 4, "peer": base + 5, "http": base + 6}]
 
 
 def test_unstarted_services_have_no_recorded_members(tmp_path: Path) -> None:
@@ -252,9 +245,12 @@ def test_sentinel_state_selects_master_after_port_change(tmp_path: Path) -> None
     )
 
 
-def test_a_later_layout_is_refused(tmp_path: Path) -> None:
-    (tmp_path / MARKER).write_text(json.dumps({"layout": 4, "zookeeper": "other"}))
-    assert open_error(tmp_path) == f"{tmp_path / MARKER} has layout 4, but this quorate knows 3 only"
+@pytest.mark.parametrize("layout", [1, 2, 4])
+def test_another_layout_is_refused_and_left_unchanged(tmp_path: Path, layout: int) -> None:
+    marker, text = tmp_path / MARKER, json.dumps({"layout": layout, "zookeeper": [{"client": 2181}]})
+    marker.write_text(text)
+    assert open_error(tmp_path) == f"{marker} has layout {layout}, expected 3; name another folder with --data-dir"
+    assert {file: file.read_text() for file in tmp_path.iterdir()} == {marker: text}
 
 
 def test_concurrent_use_is_rejected(tmp_path: Path) -> None:
