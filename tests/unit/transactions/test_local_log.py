@@ -208,6 +208,17 @@ def test_unrelated_file_is_rejected(path: Path) -> None:
     assert path.read_bytes().startswith(b"#!")
 
 
+def test_file_of_format_1_is_rejected_and_left_unchanged(path: Path) -> None:
+    LocalLog(path).decide(record(1))
+    overwrite(path, 0, b"quorate transactions 1\n")
+    before = path.read_bytes()
+    with pytest.raises(
+        CorruptionError, match="not a decision log of format 2: it begins with b'quorate transactions 1"
+    ):
+        LocalLog(path)
+    assert path.read_bytes() == before
+
+
 # ---- disk errors
 
 
@@ -309,16 +320,11 @@ def test_overwritten_register_keeps_the_file_bounded(path: Path) -> None:
     assert path.stat().st_mode & 0o777 == 0o640
 
 
-def test_only_a_file_with_registers_has_format_2(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Older versions refuse format 2. They would drop the registers when they rewrite the file."""
+def test_registers_survive_a_rewrite_by_another_space(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(local, "_REWRITE_BYTES", 1)
     log = LocalLog(path)
-    fill(log, 20)
-    assert path.read_bytes().startswith(b"quorate transactions 1\n")
     assert log.write_register("events", "a", 0, b"kept")
-    assert path.read_bytes().startswith(b"quorate transactions 2\n")
     fill(LocalLog(path, "other"), 20, first=100)
-    assert path.read_bytes().startswith(b"quorate transactions 2\n")
     assert log.registers("events") == [("a", 1, b"kept")]
 
 

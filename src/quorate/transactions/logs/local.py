@@ -7,8 +7,7 @@ decisions of several threads share one write and one flush (group commit). A fil
 entries is rewritten, and replaces the old one.
 
 Bodies are text, and a register's value is in Base64. So a body has no zeros, and cannot be mistaken for the end of the
-entries or for an entry. The first register rewrites the file as format 2. Versions that know only format 1 then refuse
-the file, instead of dropping its registers in their next rewrite.
+entries or for an entry.
 
 ``flushed`` is the length of the file that the entry's writer knew to be on disk. After a power failure, any subset of
 the unflushed pages may have been written. So everything after the first incomplete entry is overwritten with zeros;
@@ -44,8 +43,7 @@ ENTRY_MAX = 2 << 20
 _REWRITE_BYTES = 4 << 20
 _PREALLOCATE_BYTES = 1 << 20
 _READ_BYTES = 1 << 12
-_MAGIC = b"quorate transactions 1\n"
-_MAGIC_WITH_REGISTERS = b"quorate transactions 2\n"
+_MAGIC = b"quorate transactions 2\n"
 _RECORD_PREFIX = f'{{"v":{VERSION},"gtid":"'.encode()
 """The prefix of an encoded record."""
 
@@ -253,7 +251,7 @@ class LocalLog:
         with self._locked():
             self._catch_up()
             matches = self._registers.get(key, (0, b""))[0] == version
-            if matches and (not self._registers or self._mostly_obsolete()):
+            if matches and self._mostly_obsolete():
                 self._rewrite({key: (version + 1, body)})
                 return True
             if matches:
@@ -319,9 +317,11 @@ class LocalLog:
         """Read the entries that other processes have appended."""
         if not self._at:
             data = os.pread(self._descriptor, len(_MAGIC), 0)
-            if data not in (_MAGIC, _MAGIC_WITH_REGISTERS):
+            if data != _MAGIC:
                 if not _MAGIC.startswith(data.rstrip(b"\0")):
-                    raise CorruptionError(str(self.path), 0, "this is not a decision log of format 1 or 2")
+                    raise CorruptionError(
+                        str(self.path), 0, f"this is not a decision log of format 2: it begins with {data!r}"
+                    )
                 self._initialize_file()
                 return
             self._at = len(_MAGIC)
@@ -492,7 +492,7 @@ class LocalLog:
         self._check_writable()
         new = self.path.with_name(self.path.name + ".new")
         registers = self._registers | (changed_registers or {})
-        data = bytearray(_MAGIC_WITH_REGISTERS if registers else _MAGIC)
+        data = bytearray(_MAGIC)
         for kind, body in [
             (_IDENTITY, self._identity.encode()),
             (_HORIZON, repr(self._horizon).encode()),
