@@ -18,6 +18,7 @@ const (
 	modified, put              = 2, 1
 	keepFlags                  = 2
 	done                       = 0
+	found                      = 1
 	ok, conflict               = 0, 1
 	sessionTTLms        uint64 = 60_000
 )
@@ -65,7 +66,7 @@ func findLeader(address string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	response := (&quorate{channel: channel, responses: make(chan []byte, 1)}).call(hello, []byte("QKV\x01"))
+	response := (&quorate{channel: channel, responses: make(chan []byte, 1)}).call(hello, []byte("QKV\x03"))
 	var cluster struct {
 		Members []struct {
 			ID     int    `json:"id"`
@@ -194,7 +195,7 @@ func (q *quorate) read(key string) (uint64, error) {
 	if response[0] != done {
 		return 0, fmt.Errorf("status %d", response[0])
 	}
-	if response[9] == 0 {
+	if response[9]&found == 0 {
 		return 0, nil
 	}
 	// u16 length of the key, u32 of the value, u64 version, u64 created, u64 modified

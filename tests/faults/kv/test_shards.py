@@ -4,7 +4,6 @@ import asyncio
 import http.client
 import json
 import socket
-import struct
 import threading
 import time
 import urllib.error
@@ -36,8 +35,7 @@ from quorate.kv.client import (
 from quorate.kv.client.aio import Client as AsyncClient
 from quorate.kv.client.credentials import proof_from
 from quorate.kv.client.sync import Client, Transaction
-from quorate.kv.protocol import commands, coordinator_auth, items, wire
-from quorate.kv.protocol.commands import Write
+from quorate.kv.protocol import commands, coordinator_auth, wire
 from quorate.kv.protocol.decisions import GRACE_SECONDS
 from quorate.transactions.protocol.records import Decision
 
@@ -300,7 +298,6 @@ def test_decision_keys_are_hidden_from_clients(kv: Client, cluster: KvCluster) -
         lambda: kv.put(key, b"mine"),
         lambda: kv.delete(key),
         lambda: kv.commit([version_is(key, 1)], [put("quorate/y", b"")]),
-        lambda: kv.commit([], [Write(commands.DELETE_ALL, b"quorate/", b"quorate/z")]),
     ):
         with pytest.raises(RequestRejectedError, match="hold the decisions of transactions"):
             call()
@@ -378,12 +375,12 @@ def test_watch_sees_transaction_at_finish_with_one_revision(kv: Client, cluster:
 
 
 class RawClient:
-    """A raw socket client that can use older protocol versions."""
+    """A client that sends raw requests."""
 
-    def __init__(self, address: str, version: int | None = 1) -> None:
+    def __init__(self, address: str) -> None:
         host, port = address.split(":")
         self._socket = socket.create_connection((host, int(port)), timeout=60)
-        self.hello = self.send(wire.HELLO, wire.MAGIC + bytes((version,))) if version is not None else (0, b"")
+        self.hello = self.send(wire.HELLO, wire.MAGIC + bytes((wire.VERSION,)))
 
     def send(self, op: int, body: bytes) -> tuple[int, bytes]:
         self._socket.sendall(wire.request(7, op, body))
@@ -400,48 +397,6 @@ class RawClient:
 
     def close(self) -> None:
         self._socket.close()
-
-
-@pytest.mark.parametrize("version", [1, None])
-def test_old_protocol_clients_work_on_keys_without_intents(kv: Client, cluster: KvCluster, version: int | None) -> None:
-    steps = Steps(kv, timeout=60.0)
-    steps.prepare("n")
-    leader = next(shard["leader"] for shard in kv.status()["shards"] if shard["group"] == 2)
-    raw = RawClient(cluster.client_address(leader), version)
-    assert raw.hello[0] == wire.DONE
-    try:
-        status, body = raw.send(wire.GET, wire.GET_HEAD.pack(0, 0) + b"na")
-        assert (status, body[8:]) == (wire.DONE, b"\0")
-        kv.put("na", b"x")
-        status, body = raw.send(wire.GET, wire.GET_HEAD.pack(0, 0) + b"na")
-        assert (status, body[8], items.unpack_item(body, 9)[0].value) == (wire.DONE, 1, b"x")
-        listing = wire.LIST_HEAD.pack(0, 0, 0, 0)
-        status, body = raw.send(wire.LIST, listing + wire.pack_range(b"na", b"nb"))
-        assert (status, struct.unpack_from(">I", body, 8)) == (wire.DONE, (1,))
-        write = commands.pack_command(commands.COMMIT, commands.commit_body([], [put("na", b"y")]))
-        assert raw.send(wire.WRITE, wire.TWO_U32.pack(2, 0) + write)[0] == wire.DONE
-        message = (
-            rb"a cross-shard transaction is about to change the requested keys, "
-            rb"which version 1 of the protocol cannot report"
-        )
-        locked = commands.pack_command(commands.COMMIT, commands.commit_body([], [put("n", b"y")]))
-        for op, request in (
-            (wire.GET, wire.GET_HEAD.pack(0, 0) + b"n"),
-            (wire.LIST, listing + wire.pack_range(b"n", b"o")),
-            (wire.WRITE, wire.TWO_U32.pack(2, 0) + locked),
-        ):
-            status, body = raw.send(op, request)
-            assert status == wire.REFUSED
-            assert body.startswith(message)
-    finally:
-        raw.close()
-        kv.finish(2, steps.id, False, steps.gtid.deadline)
-
-
-def test_unsupported_protocol_version_is_rejected(cluster: KvCluster) -> None:
-    raw = RawClient(cluster.client_address(1), 4)
-    assert raw.hello == (wire.REFUSED, b"version 4 is not supported, expected one of 1, 2, 3")
-    raw.close()
 
 
 def test_prepare_with_keys_in_several_shards_is_rejected(kv: Client) -> None:
@@ -470,7 +425,7 @@ def test_unauthenticated_client_can_resolve_but_not_decide(kv: Client, cluster: 
     steps = Steps(kv, timeout=60.0)
     steps.prepare("n")
     leader = next(shard["leader"] for shard in kv.status()["shards"] if shard["group"] == 2)
-    raw, other = (RawClient(cluster.client_address(leader), 3) for _ in range(2))
+    raw, other = (RawClient(cluster.client_address(leader)) for _ in range(2))
     with closing(raw), closing(other):
         challenge, foreign = (bytes.fromhex(json.loads(each.hello[1])["challenge"]) for each in (raw, other))
         assert challenge != foreign

@@ -29,6 +29,17 @@ def test_client_with_incomplete_request_is_disconnected(data: bytes) -> None:
     assert server.connections == 0
 
 
+@pytest.mark.parametrize("version", [1, 2, 4])
+def test_another_protocol_version_is_rejected(version: int) -> None:
+    clock = Clock()
+    handler = KvServer(clock, lambda: {"id": 1}).accept()
+    line = Line(clock, handler)
+    handler.received(wire.request(1, wire.HELLO, wire.MAGIC + bytes((version,))))
+    clock.go()
+    reason = f"the client uses version {version} of the store's protocol, expected 3"
+    assert line.take() == wire.reply(1, wire.REFUSED, reason.encode())
+
+
 def test_expensive_requests_do_not_starve_other_clients() -> None:
     clock = Clock()
     requests: list[int] = []

@@ -172,8 +172,11 @@ class _Channel(BaseHandler):
     def received(self, data: bytes) -> None:
         for id_, status, body in self._frames.feed(data):
             if not self._greeted and self._connection is not None:
-                # An older member rejects this protocol version, but still serves requests.
-                self._begin(self._connection, json.loads(body) if status == wire.DONE else {})
+                if status != wire.DONE:
+                    self.is_closed = True
+                    self.close()
+                    return
+                self._begin(self._connection, json.loads(body))
             elif id_ == 0 and status == wire.REFUSED:
                 # Our proof was rejected. The next request opens a new channel with the current keys.
                 self.is_closed = True

@@ -73,13 +73,10 @@ ABSENT_OR_MODIFIED: Final = 8
 """
 PUT: Final = 1
 DELETE: Final = 2
-DELETE_ALL: Final = 3
 ACQUIRE: Final = 4
 RELEASE: Final = 5
 DELETE_RANGE: Final = 6
-"""DELETE_RANGE skips transaction decisions. DELETE_ALL does not; older logs contain it, and older clients send it."""
-RANGES: Final = frozenset((DELETE_RANGE, DELETE_ALL))
-"""The kinds of writes whose value is the end of a range."""
+"""The kinds of writes. DELETE_RANGE skips transaction decisions."""
 KEEP_LEASE: Final = 1
 KEEP_FLAGS: Final = 2
 KEEP_EQUAL: Final = 4
@@ -297,7 +294,7 @@ def commit_body(conditions: Sequence[Condition], writes: Sequence[Write], reads:
                 write.value,
                 PUT_TAIL.pack(write.lease, write.flags, write.options),
             )
-        elif kind in RANGES:
+        elif kind == DELETE_RANGE:
             pieces += (U16.pack(len(write.value)), write.value)
         elif kind in (ACQUIRE, RELEASE):
             pieces += (U32.pack(len(write.value)), write.value, LOCK_TAIL.pack(write.lease, write.flags))
@@ -387,11 +384,11 @@ def _writes_of(body: bytes, at: int, count: int) -> tuple[list[Write], int]:
             found.append(Write(kind, key, value, lease=lease, flags=flags, options=options))
         elif kind == DELETE:
             found.append(Write(kind, key))
-        elif kind in RANGES:
+        elif kind == DELETE_RANGE:
             end, at = _sized(U16, body, at)
             found.append(Write(kind, key, end))
         else:
-            raise RemoteProtocolError(f"a write of unknown kind {kind}")
+            raise RemoteProtocolError(f"a write of unknown kind {kind}, expected 1, 2, 4, 5 or 6")
     return found, at
 
 

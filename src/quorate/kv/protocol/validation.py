@@ -10,12 +10,12 @@ from quorate.kv.protocol.commands import (
     COMMIT,
     COUNTS,
     DELETE,
+    DELETE_RANGE,
     HEAD,
     ID_MAX,
     KEY_MAX,
     PARTS_MAX,
     PUT,
-    RANGES,
     RESERVED,
     RESERVED_END,
     UNCHANGED,
@@ -62,9 +62,9 @@ def concerns_decisions(command: bytes, kind: int, keys: Sequence[bytes], ranges:
     body = command[HEAD.size :]
     # Any client may use UNCHANGED on such a range, and DELETE_RANGE, which skips the decisions.
     return any(
-        any(write.kind == commands.DELETE_ALL and overlaps_decisions(write.key, write.value) for write in writes)
-        or any(end is not None and overlaps_decisions(start, end) for start, end in reads)
-        for _, writes, reads in map(commands.commit_of, [body] if kind == COMMIT else commands.sequence_of(body))
+        end is not None and overlaps_decisions(start, end)
+        for _, _, reads in map(commands.commit_of, [body] if kind == COMMIT else commands.sequence_of(body))
+        for start, end in reads
     )
 
 
@@ -180,7 +180,7 @@ def _check_commit(body: bytes, keys: list[bytes], ranges: list[Range]) -> Parts:
     written: set[bytes] = set()
     deleted: list[Range] = []
     for write in writes:
-        if write.kind in RANGES:
+        if write.kind == DELETE_RANGE:
             deleted.append(_range(write.key, write.value))
             continue
         key = write.key

@@ -48,8 +48,7 @@ such a key is rejected, and lists, watches and range deletions skip them. If the
 HELLO also has "challenge" (hex), and DECISION and the commands PREPARE, FINISH and TIDY are rejected until the client
 sends PROVE. A client that runs into an intent sends SETTLE.
 
-Version 1 of the protocol has no intents. It is used with clients that request it or send no HELLO. Their requests are
-rejected if an intent affects them, and work normally otherwise. Clients of version 2 send DECISION instead of SETTLE.
+A HELLO with another version than ``VERSION`` is rejected. A client that knows the shards may omit HELLO.
 """
 
 from struct import Struct
@@ -61,8 +60,6 @@ from quorate.kv.protocol.items import StoredItem, pack_item, unpack_item
 
 MAGIC: Final = b"QKV"
 VERSION: Final = 3
-VERSIONS: Final = (1, 2, 3)
-"""The protocol versions that a member supports."""
 ADDRESS_NAMES: Final = ("peer", "client", "http")
 """The names of the addresses that a member advertises."""
 REQUEST_MAX: Final = COMMAND_MAX + (64 << 10)

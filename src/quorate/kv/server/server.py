@@ -13,7 +13,7 @@ from quorate.common.environment import Environment
 from quorate.consensus.paxos.handshake import Keys, no_key
 from quorate.errors import RemoteProtocolError
 from quorate.kv.protocol import commands, coordinator_auth, items, results, validation, wire
-from quorate.kv.protocol.commands import COMMIT, LOCKED, PREPARE, SEQUENCE, Command
+from quorate.kv.protocol.commands import COMMIT, PREPARE, SEQUENCE, Command
 from quorate.kv.protocol.items import StoredItem
 from quorate.kv.protocol.validation import Range
 from quorate.kv.server.connections import IN_FLIGHT_MAX, LARGE, ClientConnection, Connections
@@ -23,10 +23,6 @@ from quorate.kv.store.intents import Intent
 from quorate.net.backlog import Backlog
 
 WATCHES_MAX = 10_000
-_OLD_PROTOCOL = (
-    b"a cross-shard transaction is about to change the requested keys, which version 1 of the protocol cannot report: "
-    b"try again, or use a newer client"
-)
 _DECISIONS = b"keys that begin with quorate/txn/ hold the decisions of transactions: clients cannot read or change them"
 _COORDINATORS = (
     b"this is for coordinators of transactions, and this connection has not proved that it is one: "
@@ -130,12 +126,11 @@ class KvServer(Connections):
 class RequestHandler(ClientConnection):
     """Handles the requests of one client."""
 
-    __slots__ = ("_challenge", "_is_coordinator", "_server", "_turns", "_version", "_watches")
+    __slots__ = ("_challenge", "_is_coordinator", "_server", "_turns", "_watches")
 
     def __init__(self, server: KvServer) -> None:
         super().__init__(server)
         self._server = server
-        self._version = wire.VERSIONS[0]
         self._is_coordinator = not any(server.keys())
         """True if the client may access transaction decisions."""
         self._challenge = b""
@@ -265,8 +260,6 @@ class RequestHandler(ClientConnection):
         try:
             if result is None:
                 self.respond(id_, wire.UNKNOWN)
-            elif result[0] == LOCKED and self._version < 2:
-                self.respond(id_, wire.REFUSED, _OLD_PROTOCOL)
             else:
                 self.respond(id_, wire.DONE, result)
         except Exception:
@@ -333,11 +326,6 @@ class RequestHandler(ClientConnection):
         """Respond to GET in a shard that has intents."""
         marks = wire.PREPARING
         pieces: list[bytes] = []
-        if self._version < 2:
-            if intents:
-                self.respond(id_, wire.REFUSED, _OLD_PROTOCOL)
-                return
-            marks = 0
         if item is not None:
             marks |= wire.FOUND
             pieces += items.pieces_of(item)
@@ -391,11 +379,10 @@ class RequestHandler(ClientConnection):
     def _hello(self, id_: int, body: bytes) -> None:
         if len(body) != 4 or body[:3] != wire.MAGIC:
             raise RemoteProtocolError(f"not a client of this store: its HELLO begins with {body[:8]!r}")
-        if body[3] not in wire.VERSIONS:
-            spoken = ", ".join(str(version) for version in wire.VERSIONS)
-            self.respond(id_, wire.REFUSED, f"version {body[3]} is not supported, expected one of {spoken}".encode())
+        if body[3] != wire.VERSION:
+            reason = f"the client uses version {body[3]} of the store's protocol, expected {wire.VERSION}"
+            self.respond(id_, wire.REFUSED, reason.encode())
             return
-        self._version = body[3]
         shards = [
             {"start": service.start.hex(), "group": service.replica.group, "leader": service.leader}
             for service in self._server.shards.services
@@ -473,12 +460,7 @@ class RequestHandler(ClientConnection):
         locks = service.machine.locks
         if locks.intents:
             intents = () if revision else locks.changing(start, stop)
-            if self._version < 2:
-                if intents:
-                    self.respond(id_, wire.REFUSED, _OLD_PROTOCOL)
-                    return
-            else:
-                marks |= wire.LIST_PREPARING
+            marks |= wire.LIST_PREPARING
             if intents:
                 marks |= wire.LIST_HAS_INTENTS
                 tail += [wire.U32.pack(len(intents)), *[results.pack_locker(intent) for intent in intents]]

@@ -16,6 +16,7 @@ from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.consensus.batching import Batching
 from quorate.consensus.state_machine import LogReplica
 from quorate.consensus.state_machine import Restorer as AnyRestorer
+from quorate.errors import RemoteProtocolError, StorageError
 from quorate.kv.protocol import commands, validation
 from quorate.kv.protocol.commands import Command
 from quorate.kv.server.expiry import ExpiryTracker
@@ -259,7 +260,11 @@ class KvService:
     def apply(self, index: int, payload: bytes) -> None:
         store = self.machine.store
         before, leases_before = store.revision, self.machine.lease_revision
-        results = self.machine.apply_batch(self._commands_of(payload))
+        try:
+            results = self.machine.apply_batch(self._commands_of(payload))
+        except RemoteProtocolError as error:
+            # Entries are validated when they arrive, so this one is from a journal in another format.
+            raise StorageError(f"entry {index} in the log of group {self.replica.group} has {error}") from None
         batches = self._batches
         if batches and batches[0].payload is payload:
             batch = batches.popleft()

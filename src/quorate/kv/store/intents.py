@@ -17,7 +17,7 @@ is rejected (fencing).
 from collections.abc import Iterable
 
 from quorate.kv.protocol import commands
-from quorate.kv.protocol.commands import ABORTED, COMMITTED, RANGES, UNCHANGED, UNDECIDED, Parts
+from quorate.kv.protocol.commands import ABORTED, COMMITTED, DELETE_RANGE, UNCHANGED, UNDECIDED, Parts
 from quorate.kv.protocol.results import Locker
 from quorate.kv.store.mvcc import KeyIndex
 
@@ -139,7 +139,7 @@ class Locks:
                 end = condition.value if condition.kind == UNCHANGED else None
                 found.update(dict.fromkeys(self.changing(condition.key, end)))
             for write in writes:
-                end = write.value if write.kind in RANGES else None
+                end = write.value if write.kind == DELETE_RANGE else None
                 found.update(dict.fromkeys(self.changing(write.key, end)))
                 found.update(dict.fromkeys(self.depending(write.key, end)))
             for start, end in reads:

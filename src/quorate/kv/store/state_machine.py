@@ -36,7 +36,6 @@ from quorate.kv.protocol.commands import (
     OPEN_SESSION,
     PREPARE,
     PUT,
-    RANGES,
     RELEASE,
     RESERVED,
     RESERVED_END,
@@ -485,13 +484,13 @@ class KvStateMachine:
         revision = self.store.revision + 1
         numbers: list[int] = []
         for write in writes:
-            if write.kind == DELETE or write.kind in RANGES:
+            if write.kind == DELETE or write.kind == DELETE_RANGE:
                 if write.kind == DELETE:
                     keys = [write.key] if view.get(write.key) is not None else []
                 else:
                     start, end = write.key, write.value
                     keys = view.keys(start, end)
-                    if write.kind == DELETE_RANGE and start < RESERVED_END and (not end or end > RESERVED):
+                    if start < RESERVED_END and (not end or end > RESERVED):
                         keys = [key for key in keys if not key.startswith(RESERVED)]
                 for key in keys:
                     view.changed[key] = StoredItem(key, b"", 0, 0, revision)
