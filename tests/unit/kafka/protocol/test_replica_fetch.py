@@ -1,4 +1,4 @@
-"""The followers' codec agrees with the schema of Fetch version 17, which earlier releases replicate with."""
+"""The followers' codec agrees with the schema of Fetch version 17."""
 
 import pytest
 
