@@ -300,7 +300,7 @@ class Applications:
 
     def _node_changed(self, name: str, before: Node | None, after: Node | None) -> None:
         """Encode the node's instances again, because they inherit its address and health."""
-        for instance in self._catalog.affected(name, before, after):
+        for instance in self._catalog.on_node(name):
             old, node = self._encoded.get(instance.key), self._catalog.node_of(instance)
             if old is not None and (old.node.health, old.node.address) != (node.health, node.address):
                 # The change must be in the deltas too, or clients see it only after a wrong hash code.

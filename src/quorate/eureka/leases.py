@@ -11,7 +11,7 @@ from quorate.eureka.edits import delete_status_override, heard_from, metadata_up
 from quorate.eureka.instance_info import dirty_timestamp
 from quorate.eureka.registrations import parse_instance
 from quorate.eureka.statuses import PEER, SOURCE, UNKNOWN, lease_id, status
-from quorate.registry.catalog.records import LEGACY_NODE, PASSING, Instance, Key
+from quorate.registry.catalog.records import PASSING, Instance, Key
 from quorate.registry.curator import is_imported
 from quorate.registry.registry import UNAVAILABLE as UNREACHABLE
 from quorate.registry.registry import UNKNOWN as ABSENT
@@ -57,7 +57,7 @@ class Leases:
             callback(LeaseResult(NO_CONTENT))
             return
         if old is not None and old.id == new.id:
-            new = new._replace(service=old.service, node=old.node if old.node == LEGACY_NODE else new.node)
+            new = new._replace(service=old.service)
         else:
             # Another API may have registered it from the same host, under a name that differs in case.
             names = self._applications.services(app)

@@ -35,7 +35,6 @@ from quorate.node.open_ports import OpenPort
 from quorate.node.registry import RegistryPart, open_http
 from quorate.node.session_queries import SessionQueries
 from quorate.node.tls import NodeTls
-from quorate.registry.catalog.records import LEGACY_NODE
 from quorate.runtime import loop
 from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.disk.memory_disk import MemoryDisk, OpenDisk
@@ -126,8 +125,7 @@ class StorePart:
         administration = self.administration = AdminApi(self.host)
         metrics = Metrics(self.host, self.front, self._disks[0].syncs, usage)
         registry = self._registry
-        agent = LEGACY_NODE if registry is not None else ""
-        backend = KvBackend(env, self.front, self.forwarder, f"node-{config.sid}", agent, config.datacenter)
+        backend = KvBackend(env, self.front, self.forwarder, f"node-{config.sid}", config.datacenter)
         if registry is not None:
             self._session_invalidator = SessionInvalidator(env, backend, registry.registry)
             self._session_queries = SessionQueries(env, backend, registry.registry, registry.queries)

@@ -316,7 +316,7 @@ class CuratorBridge:
 
     def _node_changed(self, name: str, before: Node | None, after: Node | None) -> None:
         """Publish the node's instances again, because they inherit its address and health."""
-        for instance in self._catalog.affected(name, before, after):
+        for instance in self._catalog.on_node(name):
             if not is_imported(instance):
                 self._publish(instance, True)
 

@@ -28,7 +28,6 @@ from quorate.registry.catalog.index_offset import IndexOffset
 from quorate.registry.catalog.members import Members
 from quorate.registry.catalog.records import (
     CRITICAL,
-    LEGACY_NODE,
     OUT_OF_SERVICE,
     Check,
     Instance,
@@ -434,7 +433,7 @@ class Registry:
                 name
                 for name in names
                 if ((node := self.catalog.nodes().get(name)) is None or node.version < 0)
-                and not (name in self.members.alive or name == LEGACY_NODE or host_of_node(name))
+                and not (name in self.members.alive or host_of_node(name))
             ]
             keys = [one.key for name in gone for one in self.catalog.on_node(name) if not is_imported(one)]
             return Changes(dict.fromkeys(gone), dict.fromkeys(keys))
@@ -448,7 +447,7 @@ class Registry:
         """Return the znodes of the services that the removal of a node's record changes. Their instances may stay."""
         parent, _, last = path.rpartition("/")
         node = self.catalog.nodes().get(decode_name(last)) if parent == _NODES else None
-        instances = () if node is None else self.catalog.affected(node.name, node, None)
+        instances = () if node is None else self.catalog.on_node(node.name)
         return [_service_path(one.service) for one in instances if not is_imported(one)]
 
     def _check(self, heartbeat: CheckMessage) -> Check | None:

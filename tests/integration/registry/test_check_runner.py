@@ -20,7 +20,7 @@ from quorate.runtime.process.scripts import Script
 from quorate.runtime.tls.health_checks import health_check_context
 
 TIMEOUT = 30
-KEY = Key("web", "w1")
+KEY = Key("web", "w1", "n1")
 
 
 def results(check: Check, count: int, serve: Callable[[AsyncioEnvironment], Any]) -> list[tuple[str, str]]:

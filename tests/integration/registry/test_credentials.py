@@ -14,7 +14,7 @@ from quorate.registry.catalog.records import Instance
 from quorate.registry.registry import ROOT
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 
-WEB = Instance("web", "w1", address="10.0.0.5", port=80)
+WEB = Instance("web", "w1", "n1", address="10.0.0.5", port=80)
 SECRET = "registry:secret"
 
 
@@ -25,7 +25,7 @@ def ensemble(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFa
 
 
 def test_registry_znodes_are_closed_to_other_clients(ensemble: Ensemble, caplog: pytest.LogCaptureFixture) -> None:
-    path = f"{ROOT}/services/web/w1"
+    path = f"{ROOT}/services/web/w1@n1"
 
     async def main() -> None:
         environment = AsyncioEnvironment(asyncio.get_running_loop())
@@ -55,9 +55,9 @@ def test_registry_znodes_are_closed_to_other_clients(ensemble: Ensemble, caplog:
                 client.create(f"{ROOT}/services/web/w2", b"")
             # Curator clients have no credentials.
             wait_until(
-                lambda: client.exists("/services/web/w1") is not None, TIMEOUT, "the instance is shown to Curator"
+                lambda: client.exists("/services/web/n1:w1") is not None, TIMEOUT, "the instance is shown to Curator"
             )
-            assert b"10.0.0.5" in client.get("/services/web/w1")[0]
+            assert b"10.0.0.5" in client.get("/services/web/n1:w1")[0]
             client.create("/quorate/other", b"")
             client.add_auth("digest", SECRET)
             assert b"10.0.0.5" in client.get(path)[0]

@@ -19,7 +19,7 @@ from quorate.registry.registry import Registry
 from quorate.zookeeper.client import Client, requests
 from quorate.zookeeper.protocol.constants import Code
 
-WEB = Instance("web", "w1", address="10.0.0.5", port=80, checks=(Check("c", status=PASSING),), source="consul")
+WEB = Instance("web", "w1", "n1", address="10.0.0.5", port=80, checks=(Check("c", status=PASSING),), source="consul")
 CURATOR_KEY = Key("db", "d1", "addr-10-0-0-7")
 CURATOR_NODE = {"name": "db", "id": "d1", "address": "10.0.0.7", "port": 5432, "serviceType": "DYNAMIC"}
 
@@ -59,21 +59,21 @@ def test_healthy_instances_are_exported(ensemble: Ensemble) -> None:
     async def main(one: Registry, two: Registry) -> None:
         client = await connect(one, ensemble)
         assert await call(one.register, WEB) == ""
-        exported = await until(client, "/services/web/w1", bool)
+        exported = await until(client, "/services/web/n1:w1", bool)
         assert (exported["name"], exported["id"], exported["address"], exported["port"]) == (
             "web",
-            "w1",
+            "n1:w1",
             "10.0.0.5",
             80,
         )
         assert await call(two.heartbeat, WEB.key, "c", CRITICAL, "") == ""
-        await until(client, "/services/web/w1", lambda found: found is None)
+        await until(client, "/services/web/n1:w1", lambda found: found is None)
         assert await call(one.heartbeat, WEB.key, "c", PASSING, "") == ""
-        await until(client, "/services/web/w1", bool)
+        await until(client, "/services/web/n1:w1", bool)
         assert await call(one.register, WEB._replace(port=81)) == ""
-        await until(client, "/services/web/w1", lambda found: found["port"] == 81)
+        await until(client, "/services/web/n1:w1", lambda found: found["port"] == 81)
         assert await call(one.deregister, WEB.key) == ""
-        await until(client, "/services/web/w1", lambda found: found is None)
+        await until(client, "/services/web/n1:w1", lambda found: found is None)
         # No exported instance was imported again as a Curator instance.
         await fresh(two)
         assert two.catalog.instances("web") == ()
@@ -134,8 +134,8 @@ def test_lagging_member_cannot_overwrite_a_curator_znode(ensemble: Ensemble) -> 
     async def main(one: Registry, two: Registry) -> None:
         client = await connect(one, ensemble)
         assert await call(one.register, WEB) == ""
-        await until(client, "/services/web/w1", bool)
-        assert (await call(client.send, requests.exists("/services/web/w1"))).value.version > 0
+        await until(client, "/services/web/n1:w1", bool)
+        assert (await call(client.send, requests.exists("/services/web/n1:w1"))).value.version > 0
         client.stop()
 
     run(ensemble, main, "/services")
@@ -144,14 +144,14 @@ def test_lagging_member_cannot_overwrite_a_curator_znode(ensemble: Ensemble) -> 
 def test_id_registered_by_both_is_one_instance(ensemble: Ensemble) -> None:
     async def main(one: Registry, two: Registry) -> None:
         client = await connect(one, ensemble)
-        assert await call(one.register, WEB) == ""
+        assert await call(one.register, WEB._replace(source="eureka")) == ""
         await until(client, "/services/web/w1", bool)
         theirs = json.dumps({**CURATOR_NODE, "name": "web", "id": "w1"}).encode()
         await call(client.send, requests.delete("/services/web/w1"))
         while (await call(client.send, requests.create("/services/web/w1", theirs, ephemeral=True))).code:
             await call(client.send, requests.delete("/services/web/w1"))
         await fresh(two)
-        assert [instance.source for instance in two.catalog.instances("web")] == ["consul"]
+        assert [instance.source for instance in two.catalog.instances("web")] == ["eureka"]
         assert await call(one.deregister, WEB.key) == ""
         if [instance.source for instance in two.catalog.instances("web")] != ["curator"]:
             await wait_for_change(two, "web")
@@ -199,10 +199,10 @@ def test_subtrees_of_other_programs_are_left_alone(
             # Our znode comes first, and is withdrawn. The parent is no container, which could vanish meanwhile.
             await write(client, f"/services/{name}", b"")
             assert await call(one.register, WEB._replace(service=name)) == ""
-            await published(client, f"/services/{name}/w1")
+            await published(client, f"/services/{name}/n1:w1")
             for path, data in znodes.items():
                 await write(client, f"/services/{name}{path}", data)
-            await published(client, f"/services/{name}/w1", False)
+            await published(client, f"/services/{name}/n1:w1", False)
             # The other program's znodes come first, and ours is never created.
             await fresh(one)
             await fresh(two)
@@ -222,10 +222,10 @@ def test_subtrees_of_other_programs_are_left_alone(
         await call(client.send, requests.delete("/services/dubbo/d1"))
         for registry in (one, two, one, two):
             await fresh(registry)
-        assert not await exists(client, "/services/dubbo/w1")
+        assert not await exists(client, "/services/dubbo/n1:w1")
         monkeypatch.setattr(curator, "_FOREIGN_HOLD", 1)
         await call(client.send, requests.delete("/services/text/member_0"))
-        await published(client, "/services/text/w1")
+        await published(client, "/services/text/n1:w1")
         client.stop()
 
     with Ensemble([OURS], tmp_path) as own:
@@ -238,12 +238,12 @@ def test_instances_are_published_in_the_format_of_spring_clients(ensemble: Ensem
     async def main(one: Registry, two: Registry) -> None:
         client = await connect(one, ensemble)
         assert await call(one.register, WEB._replace(service="shop", meta={"zone": "a"})) == ""
-        assert (await until(client, "/services/shop/w1", bool))["payload"] is None
+        assert (await until(client, "/services/shop/n1:w1", bool))["payload"] is None
         await call(client.send, requests.create("/services/shop/d1", with_payload(spring), ephemeral=True))
-        payload = (await until(client, "/services/shop/w1", lambda found: found["payload"]))["payload"]
+        payload = (await until(client, "/services/shop/n1:w1", lambda found: found["payload"]))["payload"]
         assert (payload["@class"], payload["metadata"]["zone"]) == (spring, "a")
         await call(client.send, requests.delete("/services/shop/d1"))
-        await until(client, "/services/shop/w1", lambda found: found["payload"] is None)
+        await until(client, "/services/shop/n1:w1", lambda found: found["payload"] is None)
         client.stop()
 
     run(ensemble, main, "/services")
@@ -253,7 +253,7 @@ def test_ssl_port_maps_to_a_secure_instance(ensemble: Ensemble) -> None:
     async def main(one: Registry, two: Registry) -> None:
         client = await connect(one, ensemble)
         assert await call(one.register, WEB._replace(service="tls", port=443, meta={"secure": "true"})) == ""
-        exported = await until(client, "/services/tls/w1", bool)
+        exported = await until(client, "/services/tls/n1:w1", bool)
         assert (exported["port"], exported["sslPort"]) == (443, 443)
         data = json.dumps({**CURATOR_NODE, "sslPort": 8443}).encode()
         await call(client.send, requests.create("/services/tls/d1", data, ephemeral=True))

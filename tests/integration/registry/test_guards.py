@@ -14,8 +14,8 @@ from quorate.registry.catalog.writer import UNKNOWN
 from quorate.registry.registry import ROOT, Registry
 from quorate.zookeeper.client import requests
 
-JOB = Instance("job", "j1", port=80)
-PATH = f"{ROOT}/services/job/j1"
+JOB = Instance("job", "j1", "n1", port=80)
+PATH = f"{ROOT}/services/job/j1@n1"
 WRITES = pytest.mark.parametrize("written", [None, JOB._replace(port=1)], ids=["removal", "change"])
 
 
@@ -31,7 +31,7 @@ async def guards(registry: Registry) -> list[str]:
 
 
 async def delete_guards(registry: Registry) -> None:
-    """Delete all guard znodes, which leaves the ensemble as an older version of the registry does."""
+    """Delete all guard znodes, as on an ensemble in which no record was changed or removed yet."""
     for path in [*await guards(registry), f"{ROOT}/guards"]:
         await call(registry._ensemble.submit, requests.delete(path))
     await fresh(registry)

@@ -11,7 +11,7 @@ from quorate.registry.catalog.records import CRITICAL, PASSING, TTL, Check, Inst
 from quorate.registry.registry import Registry
 
 LEASE = Check("lease", status=PASSING, kind=TTL, ttl_ms=4000)
-WEB = Instance("web", "w1", checks=(LEASE,))
+WEB = Instance("web", "w1", "n1", checks=(LEASE,))
 
 
 @pytest.fixture(scope="module", params=THEIRS_IN_COMPAT)

@@ -11,8 +11,8 @@ from quorate.registry.catalog.records import CRITICAL, PASSING, Check, Instance,
 from quorate.registry.registry import ROOT, UNKNOWN, Registry
 from quorate.zookeeper.client import requests
 
-WEB = Instance("web", "w1", address="10.0.0.5", port=80, tags=("a",), checks=(Check("c"),), source="consul")
-JOB = Instance("job", "j1", port=80)
+WEB = Instance("web", "w1", "n1", address="10.0.0.5", port=80, tags=("a",), checks=(Check("c"),), source="consul")
+JOB = Instance("job", "j1", "n1", port=80)
 
 
 @pytest.fixture(scope="module", params=THEIRS_IN_COMPAT)
@@ -136,7 +136,7 @@ def test_late_member_has_the_same_index(ensemble: Ensemble) -> None:
 def test_invalid_record_is_ignored_and_can_be_replaced(ensemble: Ensemble) -> None:
     async def main(one: Registry, two: Registry) -> None:
         assert await call(one.register, WEB) == ""
-        path = f"{ROOT}/services/web/w1"
+        path = f"{ROOT}/services/web/w1@n1"
         reply = await call(one._ensemble.submit, requests.set_data(path, b"nonsense"))
         assert reply.code == 0
         await fresh(two)

@@ -16,7 +16,7 @@ from quorate.registry.registry import Registry
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 
 CHECK = Check("c", status=PASSING, kind=TTL, ttl_ms=600_000)
-WEB = Instance("web", "w1", checks=(CHECK,))
+WEB = Instance("web", "w1", "n1", checks=(CHECK,))
 MANY = WEB._replace(checks=tuple(CHECK._replace(id=f"c{number}") for number in range(8)))
 LONG = 2 * CHECK.ttl_ms * MILLISECOND
 

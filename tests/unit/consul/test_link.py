@@ -456,12 +456,12 @@ def test_a_renamed_agent_loses_its_old_node() -> None:
     assert [one["Node"] for one in agent.get("/v1/catalog/service/web")] == ["b"]
 
 
-def test_no_agent_gets_the_node_that_all_hosts_once_shared() -> None:
+def test_no_agent_gets_the_node_of_an_address() -> None:
     cluster, _ = settled()
     server = cluster.servers[0]
-    agent = cluster.agent("quorate", joins=False)
+    agent = cluster.agent("addr-10-1-0-5", joins=False)
     cluster.world.advance(3)
-    assert (agent.request("GET", "/v1/catalog/nodes").status, serf(server, "quorate")) == (500, "")
+    assert (agent.request("GET", "/v1/catalog/nodes").status, serf(server, "addr-10-1-0-5")) == (500, "")
 
 
 def test_leave_force_leave_and_reaping() -> None:

@@ -17,7 +17,6 @@ from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.http.router import Router
 from quorate.consul.query.prepared_queries import QueryEndpoints
 from quorate.consul.registry_endpoints import endpoints
-from quorate.consul.session.bindings import LegacyBinding, bind
 from quorate.eureka.endpoints import EurekaEndpoints
 from quorate.eureka.instance_info import DATA_CENTER_CLASS
 from quorate.eureka.settings import EurekaSettings
@@ -26,9 +25,9 @@ from quorate.net.http.message import Pending, Request, Response
 from quorate.net.http.server import HttpServer
 from quorate.registry import curator
 from quorate.registry.catalog.hosts import host_of_node, node_name
-from quorate.registry.catalog.records import LEGACY_NODE, PASSING, SERF_HEALTH, TCP, TTL, Check, Instance, Node
+from quorate.registry.catalog.records import PASSING, SERF_HEALTH, TCP, TTL, Check, Instance, Node
 from quorate.registry.health.checks import needs_host
-from quorate.registry.registry import Registry
+from quorate.registry.registry import ROOT, Registry
 from quorate.simulation.engine.scheduler import SECOND
 from quorate.simulation.registry.nodes import PORT, RegistryNode
 from quorate.simulation.registry.options import complete
@@ -284,44 +283,26 @@ def test_members_leave_the_checks_of_a_node_with_an_agent_alone(cluster: Cluster
     assert [check["CheckID"] for check in cluster.get("health/state/critical")] == [SERF_HEALTH]
 
 
-def test_records_of_the_shared_node_keep_working(cluster: Cluster) -> None:
-    registry = cluster.registries[0]
-    check = Check("service:web", status=PASSING, kind=TTL, ttl_ms=30_000)
-    for host, id_ in ((A, "web"), (B, f"web@{B}")):
-        extra = {"consul": {"host": host, "Address": "", "ID": "web"}}
-        cluster.write(
-            registry.register, Instance("web", id_, address=host, checks=(check,), source="consul", extra=extra)
-        )
-    disk = check._replace(id=f"disk@{B}", definition={"id": "disk", "host": B})
-    cluster.write(registry.change_node, LEGACY_NODE, lambda before: Node(LEGACY_NODE, checks=(disk,)))
-    assert cluster.healthy() == [A, B]
-    cluster.put(B, "agent/check/fail/disk")
-    assert cluster.healthy() == [A]
-    cluster.put(B, "agent/check/deregister/disk")
-    cluster.put(A, "agent/check/fail/service:web", member=1)
-    assert cluster.healthy() == [B]
-    cluster.put(B, "agent/service/deregister/web")
-    # A registration moves the record, with its status.
+def test_instance_without_a_node_is_reported_and_left_unchanged(
+    cluster: Cluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    ensemble, member = cluster.registries[0]._ensemble, cluster.world.member(1)
+    assert member is not None
     cluster.put(A, "agent/service/register", WEB)
-    assert [(one["Node"], one["Status"]) for one in cluster.get("health/checks/web")] == [(NODE_A, "critical")]
-    assert cluster.node_names() == [NODE_A, "node-1", "node-2"]
+    path, data = f"{ROOT}/services/web/web", b'{"v":1,"service":"web","id":"web","address":"10.1.0.6"}'
+    cluster.run(0, ensemble.submit, ensemble.create(path, data), lambda reply: None)
+    cluster.advance(1)
+    assert cluster.healthy() == [A]
+    cluster.put(A, "agent/service/deregister/web")
+    cluster.advance(1)
+    warning = "ignoring services/web/web: the znode's name has no node, expected <id>@<node>"
+    assert caplog.messages.count(warning) == len(cluster.registries)
+    assert member.server.tree.nodes[path].data == data
 
 
-def write_legacy_host(cluster: Cluster) -> None:
-    """Write the service "web" and the node check "disk" of the host A, as earlier versions did."""
-    registry = cluster.registries[0]
-    check = Check("service:web", status=PASSING, kind=TTL, ttl_ms=300_000)
-    extra = {"consul": {"host": A}}
-    cluster.write(registry.register, Instance("web", "web", port=80, checks=(check,), source="consul", extra=extra))
-    disk = check._replace(id=f"disk@{A}", definition={"id": "disk", "host": A})
-    cluster.write(registry.change_node, LEGACY_NODE, lambda before: Node(LEGACY_NODE, checks=(disk,)))
-
-
-@pytest.mark.parametrize("moved", [False, True])
-def test_node_checks_apply_to_a_hosts_services_on_both_of_its_nodes(cluster: Cluster, moved: bool) -> None:
-    write_legacy_host(cluster)
-    if moved:
-        cluster.put(A, "agent/service/register", WEB)
+def test_node_checks_apply_to_a_hosts_services(cluster: Cluster) -> None:
+    cluster.put(A, "agent/service/register", WEB)
+    cluster.put(A, "agent/check/register", {"Name": "disk", "TTL": "5m", "Status": PASSING})
     changes = ["maintenance?enable=true", "maintenance?enable=false", "check/fail/disk", "check/pass/disk"]
     for change, up in zip(changes, (False, True, False, True), strict=True):
         index = dict(cluster.send(A, "GET", "/v1/health/service/web", member=1).headers)["X-Consul-Index"]
@@ -330,28 +311,6 @@ def test_node_checks_apply_to_a_hosts_services_on_both_of_its_nodes(cluster: Clu
         assert len(cluster.in_curator()) == up, change
         assert [len(json.loads(one.body)) for one in woken] == [up], change
         assert list(cluster.in_eureka("/eureka/apps").values()) == ["UP" if up else "DOWN"], change
-
-
-def test_sessions_outlive_the_upgrade_and_the_move_of_their_checks(cluster: Cluster) -> None:
-    write_legacy_host(cluster)
-    cluster.advance(1)
-    backend = cluster.backends[1]
-    ids = ["disk", "service:web"]
-    bindings = [one for id_ in ids for one in (LegacyBinding(LEGACY_NODE, [id_]), bind(backend, NODE_A, [id_], True))]
-
-    def ended() -> list[bool]:
-        cluster.advance(1)
-        return [bool(binding.failure(backend.catalog)) for binding in bindings]
-
-    assert ended() == [False] * 4
-    cluster.put(A, "agent/service/register", WEB)
-    assert ended() == [False] * 4
-    cluster.put(A, "agent/check/register", {"Name": "disk", "TTL": "5m"})
-    assert ended() == [False] * 4
-    cluster.put(A, "agent/check/fail/disk")
-    assert ended() == [True, True, False, False]
-    cluster.put(A, "agent/service/deregister/web")
-    assert ended() == [True] * 4
 
 
 def test_eureka_instance_follows_its_address_to_another_node(cluster: Cluster) -> None:
@@ -394,8 +353,8 @@ def test_new_curator_znodes_are_batched(cluster: Cluster, meanwhile: str, monkey
 
     def register(service: str) -> list[str]:
         for number in range(10):
-            cluster.write(registry.register, Instance(service, f"i{number}", address=A, port=80))
-        return [f"/services/{service}/i{number}" for number in range(10)]
+            cluster.write(registry.register, Instance(service, f"i{number}", NODE_A, A, 80))
+        return [f"/services/{service}/{NODE_A}:i{number}" for number in range(10)]
 
     def create(path: str, *arguments: Any) -> None:
         cluster.run(0, registry._ensemble.submit, requests.create(path, *arguments), lambda reply: None)
@@ -430,15 +389,15 @@ def test_new_curator_znode_is_not_held_back_when_another_goes(
     assert member is not None
     # This starts the interval on both members.
     for number in range(10):
-        cluster.write(registry.register, Instance("web", f"i{number}", address=A, port=80))
+        cluster.write(registry.register, Instance("web", f"i{number}", NODE_A, A, 80))
     znodes = member.server.tree.nodes
-    cluster.until(lambda: all(f"/services/web/i{number}" in znodes for number in range(10)))
+    cluster.until(lambda: all(f"/services/web/{NODE_A}:i{number}" in znodes for number in range(10)))
     # ZooKeeper refuses the second name, so the batch fails.
     for id_ in ("new", "\ufffd"):
-        cluster.write(registry.register, Instance("web", id_, address=A, port=80))
+        cluster.write(registry.register, Instance("web", id_, NODE_A, A, 80))
     cluster.write(registry.deregister, registry.catalog.instances("web")[0].key)
     cluster.advance(1)
-    assert ("/services/web/new" in znodes, "/services/web/i0" in znodes) == (True, False)
+    assert (f"/services/web/{NODE_A}:new" in znodes, f"/services/web/{NODE_A}:i0" in znodes) == (True, False)
 
 
 def test_curator_and_consul_clients_on_different_hosts_may_use_one_id(cluster: Cluster) -> None:

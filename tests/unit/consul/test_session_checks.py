@@ -154,18 +154,16 @@ def test_agentless_session_ends_when_its_node_is_deregistered(servers: VirtualSe
     assert locked(servers) == {"a/a", "z/a"}
 
 
-def test_sessions_of_the_previous_version_keep_working(servers: VirtualServers) -> None:
-    servers.put("agent/service/register", {"Name": "db", "Check": {"TTL": "1h", "Status": "passing"}})
-    env = servers.registries[1].env
-    for name, checks in (("free", None), ("bound", [{"ID": "service:db"}])):
-        id_, lease = new_session_id(env)
-        meta = {"ID": id_, "Name": name, "Node": "quorate", "NodeChecks": ["serfHealth"], "ServiceChecks": checks}
-        body = commands.grant_lease_body(lease, 0, commands.RELEASE_LOCKS, 0, json.dumps(meta).encode())
-        servers.world.enter(
-            1, partial(servers.stores[1].command_all_shards, commands.GRANT_LEASE, body, lambda _: None)
-        )
+def test_session_without_a_binding_is_reported_and_kept(
+    servers: VirtualServers, caplog: pytest.LogCaptureFixture
+) -> None:
+    id_, lease = new_session_id(servers.registries[1].env)
+    meta = {"ID": id_, "Name": "unbound", "Node": "a", "NodeChecks": ["serfHealth"]}
+    body = commands.grant_lease_body(lease, 0, commands.RELEASE_LOCKS, 0, json.dumps(meta).encode())
+    servers.world.enter(1, partial(servers.stores[1].command_all_shards, commands.GRANT_LEASE, body, lambda _: None))
     servers.advance(2.5)
-    assert len(servers.get("session/node/quorate")) == 2
-    servers.put("agent/check/fail/service:db")
+    report(servers, "a", serf="critical")
     servers.advance(2.5)
-    assert [session["Name"] for session in servers.get("session/list")] == ["free"]
+    assert [session["Name"] for session in servers.get("session/list")] == ["unbound"]
+    warning = f"the session of lease {lease} ignores its node and checks: expected 'Binding' in its metadata"
+    assert caplog.messages.count(warning) == 2 * len(MEMBERS), "each member warns once for each shard"

@@ -9,7 +9,9 @@ from tests.support.virtual_servers import HTTP, VirtualServers
 
 from quorate.consul.agent.member import AgentMember
 from quorate.consul.link.membership import Membership
+from quorate.consul.snapshot import archive
 from quorate.consul.snapshot.restorer import COMMITTED, RESTORE
+from quorate.registry.catalog.records import Instance
 
 NODE = {"Node": "n", "Address": "10.9.9.9", "Check": {"CheckID": "serfHealth", "Status": "passing"}}
 
@@ -61,6 +63,19 @@ def test_finishing_a_restore_overwrites_no_acknowledged_write(servers: VirtualSe
     assert value(servers, "a") == b"acknowledged"
     assert value(servers, "z") == large
     assert servers.get("catalog/node/n", 2)
+
+
+def test_a_file_with_an_instance_without_a_node_changes_nothing(servers: VirtualServers) -> None:
+    def steps() -> Iterator[bytes | None]:
+        yield (yield from archive.write(archive.Snapshot(1, 1, instances=[Instance("web", "w1")]), 0))
+
+    *_, file = steps()
+    servers.put("kv/a", "newer")
+    response = servers.request(1, "PUT", "/v1/snapshot", file).response
+    assert response is not None
+    assert response.status == 400
+    assert b"the instance 'w1' in state.bin has no node, expected the field 'node'" in response.body
+    assert value(servers, "a") == b"newer"
 
 
 def test_a_restore_whose_member_dies_before_the_commit_changes_nothing(servers: VirtualServers) -> None:

@@ -63,7 +63,7 @@ def test_invalid_record_is_rejected(data: bytes) -> None:
 
 
 @pytest.mark.parametrize("id", ["w1", "host:web:80", "a/b", ".", "..", "ä@n", "%2F"])
-@pytest.mark.parametrize("node", ["quorate", "n1", "a@b"])
+@pytest.mark.parametrize("node", ["n1", "a@b"])
 def test_znode_name_round_trip(id: str, node: str) -> None:
     name = instance_name(id, node)
     assert "/" not in name

@@ -11,8 +11,7 @@ from quorate.consul.catalog.definitions import SOURCE, check_scripts_allowed
 from quorate.consul.errors import HttpError
 from quorate.net.http.message import Request
 from quorate.registry.catalog.hosts import implied_node, node_name, unless_implied
-from quorate.registry.catalog.legacy import legacy_host, legacy_id, legacy_node
-from quorate.registry.catalog.records import ALIAS, LEGACY_NODE, SCRIPT, Check, Instance, Node, without_check
+from quorate.registry.catalog.records import ALIAS, SCRIPT, Check, Instance, Node, without_check
 from quorate.registry.health.checks import needs_host
 from quorate.registry.registry import UNKNOWN
 
@@ -20,7 +19,7 @@ _Write = Callable[[Done], None]
 
 
 class CatalogState:
-    """The services and checks of the host that sent ``request``, including its records on ``LEGACY_NODE``."""
+    """The services and checks of the host that sent ``request``."""
 
     __slots__ = ("_backend", "_catalog", "_host", "_name", "_registry", "_request")
 
@@ -35,16 +34,14 @@ class CatalogState:
     # ---- reads
 
     def node(self) -> Node:
-        node = self._own_node()
-        legacy = [check for check in self._legacy_checks() if node.check(check.id) is None]
-        return node._replace(checks=(*node.checks, *legacy)) if legacy else node
+        return self._catalog.nodes().get(self._name) or implied_node(self._name)
 
     def services(self) -> Iterable[Instance]:
-        return (*self._catalog.on_node(self._name), *filter(self._is_own, self._catalog.on_node(LEGACY_NODE)))
+        return self._catalog.on_node(self._name)
 
     def service(self, id_: str) -> Instance | None:
         # Eureka's IDs are unique only within a service.
-        return min(self._with_id(id_), key=lambda one: (one.source != SOURCE, one.node == LEGACY_NODE), default=None)
+        return min(self._with_id(id_), key=lambda one: one.source != SOURCE, default=None)
 
     def locate_check(self, id_: str) -> CheckLocation | None:
         found = list(self._locations(id_))
@@ -52,44 +49,26 @@ class CatalogState:
         return next((one for one in found if self._may_write(one.instance)), found[0]) if found else None
 
     def watch(self, changed: Callable[[], None]) -> Callable[[], None]:
-        nodes = [topics.node(self._name), topics.node(LEGACY_NODE)]
+        nodes = [topics.node(self._name)]
         self._backend.watches.add(nodes, changed)
         return lambda: self._backend.watches.remove(nodes, changed)
 
-    def _own_node(self) -> Node:
-        return self._catalog.nodes().get(self._name) or implied_node(self._name)
-
-    def _legacy_checks(self) -> tuple[Check, ...]:
-        node = self._catalog.nodes().get(LEGACY_NODE)
-        return legacy_node(node, self._host).checks if node is not None and node.checks else ()
-
-    def _is_own(self, instance: Instance) -> bool:
-        return instance.node == self._name or (instance.node == LEGACY_NODE and legacy_host(instance) == self._host)
-
     def _with_id(self, id_: str) -> list[Instance]:
-        renamed = [one for one in self._catalog.with_id(legacy_id(id_, self._host)) if one.node == LEGACY_NODE]
-        return [one for one in (*self._catalog.with_id(id_), *renamed) if self._is_own(one)]
+        return [instance for instance in self._catalog.with_id(id_) if instance.node == self._name]
 
     def _locations(self, id_: str) -> Iterator[CheckLocation]:
         """Yield the checks with this ID. A node check is first, so that a service cannot take over its heartbeats."""
         if (check := self.node().check(id_)) is not None:
             yield CheckLocation(None, check)
-        for node in (self._name, LEGACY_NODE):
-            for instance in self._backend.with_check(node, id_):
-                if self._is_own(instance) and (check := instance.check(id_)) is not None:
-                    yield CheckLocation(instance, check)
-
-    def _stored_node_check(self, id_: str) -> tuple[str, str]:
-        """Return the node whose record has the node check, and the check's ID there."""
-        if self._own_node().check(id_) is None and any(check.id == id_ for check in self._legacy_checks()):
-            return LEGACY_NODE, legacy_id(id_, self._host)
-        return self._name, id_
+        for instance in self._backend.with_check(self._name, id_):
+            if (check := instance.check(id_)) is not None:
+                yield CheckLocation(instance, check)
 
     # ---- writes
 
     def validate_checks(self, checks: Sequence[Check]) -> None:
         check_scripts_allowed(checks, self._registry.runs_scripts)
-        if self._own_node().agent:
+        if self.node().agent:
             raise HttpError(400, f"node {self._name} has an agent, expected the request at that agent")
         for check in checks:
             if check.kind == ALIAS:
@@ -112,15 +91,12 @@ class CatalogState:
         new = instance._replace(node=self._name)
 
         def replaced() -> Iterator[_Write]:
-            """Yield the removals of the host's other services with this ID: they have another name, or are legacy."""
+            """Yield the removals of the host's other services with this ID, which have another name."""
             for old in self._with_id(new.id):
                 if old.key != new.key and old.source == SOURCE and self._may_write(old):
                     yield partial(self._registry.deregister, old.key)
             yield from self._replaced_checks(new, new.checks)
 
-        old = self.service(new.id)
-        if old is not None and old.node == LEGACY_NODE and old.service == new.service:
-            new = _moved(old, new, keep_checks)
         self._registry.register(new, partial(_then, replaced(), done), keep_checks=keep_checks)
 
     def remove_service(self, instance: Instance, done: Done) -> None:
@@ -136,36 +112,29 @@ class CatalogState:
 
         def edit_node(before: Node | None) -> Node:
             node = before or implied_node(self._name)._replace(owner=self._registry.member)
-            return node.with_check(keeping_status(node if node.check(check.id) else self.node()))
+            return node.with_check(keeping_status(node))
 
         def edit(before: Instance | None) -> Instance | None:
             return None if before is None else before.with_check(keeping_status(before))
 
         if instance is None:
-            node, stored = self._stored_node_check(check.id)
-            legacy = [partial(self._remove_node_check, node, stored)] if node == LEGACY_NODE else []
-            self._registry.change_node(self._name, edit_node, partial(_then, iter(legacy), done))
+            self._registry.change_node(self._name, edit_node, partial(_written, done))
         else:
             self._registry.change(instance.key, edit, partial(_then, self._replaced_checks(instance, [check]), done))
 
     def remove_check(self, instance: Instance | None, id_: str, done: Done) -> None:
         if instance is None:
-            self._remove_node_check(*self._stored_node_check(id_), done)
+            self._registry.change_node(
+                self._name, lambda before: unless_implied(without_check(before, id_)), partial(_removed, done)
+            )
         else:
             self._registry.change(instance.key, lambda before: without_check(before, id_), partial(_removed, done))
 
     def heartbeat(self, instance: Instance | None, id_: str, status: str, output: str, done: Done) -> None:
         if instance is None:
-            self._registry.heartbeat_node(*self._stored_node_check(id_), status, output, partial(_written, done))
+            self._registry.heartbeat_node(self._name, id_, status, output, partial(_written, done))
         else:
             self._registry.heartbeat(instance.key, id_, status, output, partial(_written, done))
-
-    def _remove_node_check(self, node: str, id_: str, done: Done) -> None:
-        def edit(before: Node | None) -> Node | None:
-            after = unless_implied(without_check(before, id_))
-            return None if after is not None and node == LEGACY_NODE and not after.checks else after
-
-        self._registry.change_node(node, edit, partial(_removed, done))
 
     def _replaced_checks(self, holder: Instance, checks: Sequence[Check]) -> Iterator[_Write]:
         """Yield the removals of the checks that have one of these IDs but do not belong to ``holder``."""
@@ -178,17 +147,6 @@ class CatalogState:
         """Return whether the client may change the service, or the node if ``instance`` is None."""
         kind, name = ("node", self._name) if instance is None else ("service", instance.service)
         return bool(self._request.authorizer.allows(kind, name, write=True))
-
-
-def _moved(old: Instance, new: Instance, keep_checks: bool) -> Instance:
-    """Return ``new`` with the state that a registration keeps, taken from its record on ``LEGACY_NODE``."""
-    for check in old.checks:
-        given = new.check(check.id)
-        if given is not None:
-            new = new.with_check(given._replace(status=given.status or check.status, output=check.output))
-        elif keep_checks:
-            new = new.with_check(check)
-    return new._replace(override=old.override, reason=old.reason)
 
 
 def _then(writes: Iterator[_Write], done: Done, error: str) -> None:

@@ -92,18 +92,18 @@ class EventEndpoints:
     def list(self, request: Request, rest: str) -> Pending:
         """Handle ``GET /v1/event/list``. The index identifies the last event that is listed."""
         name, caller = request.argument("name"), self._backend.node_of_request(request)
+        if not all(_RECIPIENTS in event for event in _events(self._backend.catalog.nodes().get(EVENTS))):
+            raise HttpError(500, f"the znode nodes/{EVENTS} has an event without {_RECIPIENTS!r}; delete that znode")
 
         def is_recipient(event: dict[str, Any]) -> bool:
-            recipients, node = event.get(_RECIPIENTS), self._backend.catalog.nodes().get(caller)
-            if recipients is None:
-                return True  # An earlier version stored the event.
+            recipients, node = event[_RECIPIENTS], self._backend.catalog.nodes().get(caller)
             if NODE_HEADER in request.headers and (node is None or node.created > recipients["newest"]):
                 return False  # The agent joined later.
             return "nodes" not in recipients or caller in recipients["nodes"]
 
         def reader() -> QueryResult:
             place = self._backend.catalog.nodes().get(EVENTS)
-            found = [] if place is None else [_shown(one) for one in _events(place) if is_recipient(one)]
+            found = [_shown(one) for one in _events(place) if is_recipient(one)]
             found = acl_filter.events(request.authorizer, [one for one in found if not name or one["Name"] == name])
             index = _index_of(found[-1]) if found else 1
             return index, lambda: self._backend.response(index, encode_json(found), ())
@@ -136,6 +136,6 @@ def _index_of(event: dict[str, Any]) -> int:
     return high ^ low or 1
 
 
-def _events(place: Node) -> list[dict[str, Any]]:
-    found = place.extra.get("events")
+def _events(place: Node | None) -> list[dict[str, Any]]:
+    found = None if place is None else place.extra.get("events")
     return [event for event in found if isinstance(event, dict)] if isinstance(found, list) else []

@@ -34,7 +34,7 @@ class StoreStatus:
 
         ``Member.Addr`` is the address at which clients reach this member. Vault uses it as its own host's address.
         """
-        request.authorizer.require("agent", self._backend.agent)
+        request.authorizer.require("agent", self._backend.node)
         node, settings = self._backend.node, self._settings
         http = self._backend.members().get(node, {}).get("http", "")
         return {

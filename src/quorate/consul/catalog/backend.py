@@ -17,8 +17,7 @@ from quorate.consul.http.responses import DEFAULT_DATACENTER, JSON, VERSION, hea
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.catalog.hosts import canonical_host, derived_node, host_of_node, node_name
-from quorate.registry.catalog.legacy import legacy_host
-from quorate.registry.catalog.records import CRITICAL, LEGACY_NODE, PASSING, SERF_HEALTH, UP, Check, Instance, Key, Node
+from quorate.registry.catalog.records import CRITICAL, PASSING, SERF_HEALTH, UP, Check, Instance, Key, Node
 from quorate.registry.registry import UNAVAILABLE, Done, Registry
 
 CACHE_BYTES_MAX = 32 << 20
@@ -205,11 +204,9 @@ class CatalogBackend:
         record = self._member_node(node) if node in self.registry.members.alive else self.catalog.nodes().get(node)
         if record is not None and (check := record.check(id_)) is not None:
             return check.status
-        host = host_of_node(node)
-        if id_ == SERF_HEALTH and (host or node == LEGACY_NODE):
+        if id_ == SERF_HEALTH and host_of_node(node):
             return PASSING
-        legacy = [one for one in self.with_check(LEGACY_NODE, id_) if host and legacy_host(one) == host]
-        for instance in (*self.with_check(node, id_), *legacy):
+        for instance in self.with_check(node, id_):
             if (check := instance.check(id_)) is not None:
                 return CRITICAL if instance.override not in ("", UP) else check.status
         return ""

@@ -58,7 +58,6 @@ class EntryCache:
 
     def _known(self, instance: Instance) -> _Entry | None:
         found = self._entries.get(instance.key)
-        # Nodes are compared by value, because a legacy instance's node is a new object each time.
         good = found is not None and found.instance is instance and found.node == self._catalog.node_of(instance)
         return found if good else None
 

@@ -107,7 +107,7 @@ class TopicWatches:
         if name.startswith(self._internal_prefix):
             self._notify([record(name)])
         elif self._callbacks:
-            services = dict.fromkeys(instance.service for instance in self._catalog.affected(name, before, after))
+            services = dict.fromkeys(instance.service for instance in self._catalog.on_node(name))
             if self._is_member(name):
                 services[self._member_service] = None
             self._notify(_node_topics(name, services, before, after))

@@ -30,7 +30,7 @@ from quorate.consul.dns.protocol import MESSAGE_SIZE_MAX, TARGETS_MAX, Lookup, L
 from quorate.consul.dns.settings import TTL_MAX, DnsSettings
 from quorate.consul.errors import HttpError
 from quorate.consul.query.prepared_queries import QueryEndpoints
-from quorate.registry.catalog.records import CRITICAL, LEGACY_NODE, PASSING, WARNING, Instance, Node
+from quorate.registry.catalog.records import CRITICAL, PASSING, WARNING, Instance, Node
 
 UDP_SIZE_MAX: Final = 512
 """The size limit of a response, in bytes, unless the client announces a larger one."""
@@ -243,7 +243,7 @@ class _Resolution:
         address, node_name = _ip(text), self._node_name(node)
         if address is None:
             target = _name(text)
-        elif node_name is None or instance.node == LEGACY_NODE or text == instance.address:
+        elif node_name is None or text == instance.address:
             target = _name(address_name(address, self._backend.datacenter, self._settings.domain))
         else:
             target = node_name

@@ -28,11 +28,7 @@ _RESTARTS_MAX = 50
 
 
 class KvBackend:
-    """The store as Consul's endpoints use it.
-
-    ``node`` is this member's name. If a registry runs beside the store, ``agent`` is the name of the node whose agent
-    all members act as.
-    """
+    """The store as Consul's endpoints use it. ``node`` is this member's name."""
 
     def __init__(
         self,
@@ -40,14 +36,12 @@ class KvBackend:
         front: KvServer,
         forwarder: Forwarder,
         node: str,
-        agent: str = "",
         datacenter: str = DEFAULT_DATACENTER,
     ) -> None:
         self.datacenter = datacenter
         self.env = env
         self.front = front
         self.node = node
-        self.agent = agent or node
         self._forwarder = forwarder
         self.resolver = IntentResolver(env, front, forwarder, node)
         front.settle = self.resolver.settle

@@ -25,7 +25,6 @@ from quorate.consul.link.protocol import AGENT, CONFLICT, NODE_ITEM, Item, Recor
 from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.catalog.hosts import host_of_node
 from quorate.registry.catalog.records import (
-    LEGACY_NODE,
     SERF_HEALTH,
     Instance,
     InvalidRecordError,
@@ -343,7 +342,7 @@ def _member(value: object) -> AgentMember:
     # Every client decodes the member list, and Consul's rejects all of it for one invalid port.
     if isinstance(member.port, bool) or not 0 <= member.port <= _PORT_MAX or not is_address(member.address):
         raise _malformed()
-    if member.name in ("", LEGACY_NODE) or member.name.startswith(INTERNAL_PREFIX) or host_of_node(member.name):
+    if not member.name or member.name.startswith(INTERNAL_PREFIX) or host_of_node(member.name):
         raise HttpError(CONFLICT, f"the node name {member.name!r} is reserved, expected another node_name")
     return member
 

@@ -190,10 +190,7 @@ class QueryEndpoints:
             for one in known.values()
             if (folded.startswith(one["Name"].lower()) if _is_template(one) else one["Name"].lower() == folded)
         ]
-        # Earlier versions stored names that differ only in case.
-        found = known.get(name) or max(
-            matching, key=lambda one: (len(one["Name"]), name.startswith(one["Name"])), default=None
-        )
+        found = known.get(name) or max(matching, key=lambda one: len(one["Name"]), default=None)
         if found is None:
             raise HttpError(*_NOT_FOUND)
         if not _is_template(found):

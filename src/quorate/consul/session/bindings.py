@@ -6,19 +6,16 @@ in the catalog after the check has recovered (``Node.recoveries``), so any membe
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.errors import HttpError
 from quorate.registry.catalog.catalog import Catalog
-from quorate.registry.catalog.hosts import host_of_node
-from quorate.registry.catalog.legacy import legacy_host, legacy_hosts, legacy_node
-from quorate.registry.catalog.records import CRITICAL, LEGACY_NODE, PASSING, SERF_HEALTH, Instance, Node
+from quorate.registry.catalog.records import CRITICAL, PASSING, SERF_HEALTH, Instance, Node
 
 FIELD: Final = "Binding"
 """The name of the binding in a session's metadata."""
 MISSING_NODE: Final = "Missing node registration"
-_Record = TypeVar("_Record", bound=Node | Instance)
 
 
 class Binding(NamedTuple):
@@ -28,10 +25,7 @@ class Binding(NamedTuple):
     created: int = 0
     """The creation index of the node's record, or 0 if the session does not depend on the record."""
     checks: Mapping[str, Sequence[int]] = {}
-    """By check ID: the creation index of the check's record, and the check's entry in its ``recoveries``.
-
-    The index is 0 for a record on ``LEGACY_NODE``, because its check may move to another record.
-    """
+    """By check ID: the creation index of the check's record, and the check's entry in its ``recoveries``."""
 
     def failure(self, catalog: Catalog) -> str:
         """Return why the session must end, or an empty string. The catalog must be newer than the session."""
@@ -39,29 +33,11 @@ class Binding(NamedTuple):
         if self.created and (node is None or node.created != self.created):
             return f"node {self.node} was deregistered"
         for id_, (created, recovered) in self.checks.items():
-            holder = next((one for one in _holders(catalog, self.node, id_) if created in (0, one.created)), None)
+            holder = next((one for one in _holders(catalog, self.node, id_) if one.created == created), None)
             if holder is None:
                 return f"check {id_} was deregistered"
             if _is_critical(holder, id_) or holder.recoveries.get(id_, 0) > recovered:
                 return f"check {id_} turned critical"
-        return ""
-
-
-class LegacyBinding(NamedTuple):
-    """The checks of a session from a version in which all hosts shared one node."""
-
-    node: str
-    checks: Sequence[str]
-
-    def failure(self, catalog: Catalog) -> str:
-        """Like ``Binding.failure``. A service may have moved from the shared node to its host's since."""
-        for id_ in self.checks:
-            holders = list(_holders(catalog, self.node, id_)) or [
-                *_with_check(id_, catalog.nodes().values()),
-                *_with_check(id_, catalog.all().values()),
-            ]
-            if all(_is_critical(holder, id_) for holder in holders):
-                return f"check {id_} is critical or deregistered"
         return ""
 
 
@@ -99,8 +75,7 @@ def bind(backend: CatalogBackend, name: str, checks: Iterable[str], implicit: bo
             raise missing_check(id_)
         if _is_critical(holder, id_):
             raise HttpError(500, f"Check '{id_}' is in critical state")
-        legacy = (holder.name if isinstance(holder, Node) else holder.node) == LEGACY_NODE
-        bound[id_] = (0 if legacy else holder.created, holder.recoveries.get(id_, 0))
+        bound[id_] = (holder.created, holder.recoveries.get(id_, 0))
     return Binding(name, 0 if node is None or agentless else node.created, bound)
 
 
@@ -118,12 +93,9 @@ def checks_of(session: Mapping[str, Any]) -> list[str]:
     return list(dict.fromkeys([*(session.get("NodeChecks") or ()), *service, *(session.get("Checks") or ())]))
 
 
-def binding_of(session: Mapping[str, Any]) -> Binding | LegacyBinding | None:
+def binding_of(session: Mapping[str, Any]) -> Binding | None:
     """Return the binding in a session's metadata, or None if the session depends on nothing in the catalog."""
     try:
-        if FIELD not in session:
-            checks = [str(check) for check in checks_of(session) if check != SERF_HEALTH]
-            return LegacyBinding(str(session["Node"]), checks) if checks else None
         node, created, bound = session[FIELD]
         binding = Binding(str(node), int(created), {id_: (int(one), int(two)) for id_, (one, two) in bound.items()})
     except (AttributeError, KeyError, OverflowError, TypeError, ValueError):
@@ -136,17 +108,7 @@ def _holders(catalog: Catalog, node: str, id_: str) -> Iterator[Node | Instance]
     record = catalog.nodes().get(node)
     if record is not None and record.check(id_) is not None:
         yield record
-    yield from _with_check(id_, catalog.on_node(node))
-    host, shared = host_of_node(node), catalog.nodes().get(LEGACY_NODE)
-    if shared is not None:
-        hosts = legacy_hosts(shared) if node == LEGACY_NODE else [host]
-        yield from _with_check(id_, (legacy_node(shared, one) for one in hosts if one))
-    if host:
-        yield from (one for one in _with_check(id_, catalog.on_node(LEGACY_NODE)) if legacy_host(one) == host)
-
-
-def _with_check(id_: str, records: Iterable[_Record]) -> Iterator[_Record]:
-    return (record for record in records if record.check(id_) is not None)
+    yield from (instance for instance in catalog.on_node(node) if instance.check(id_) is not None)
 
 
 def _is_critical(holder: Node | Instance, id_: str) -> bool:

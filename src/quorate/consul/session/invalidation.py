@@ -13,9 +13,10 @@ from typing import Final
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.consul.kv.backend import KvBackend, gather
 from quorate.consul.kv.json import session_meta
-from quorate.consul.session.bindings import Binding, LegacyBinding, binding_of
+from quorate.consul.session.bindings import FIELD, Binding, binding_of
 from quorate.kv.protocol import commands
 from quorate.kv.server.service import KvService
+from quorate.kv.store.state_machine import StoredLease
 from quorate.registry.registry import Registry
 
 log = logging.getLogger(__name__)
@@ -24,7 +25,7 @@ _POLL_INTERVAL: Final = 2_000 * MILLISECOND
 _BATCH_DELAY: Final = 20 * MILLISECOND
 """Changes of the catalog are collected for this time."""
 
-_Bindings = Mapping[int, Binding | LegacyBinding]
+_Bindings = Mapping[int, Binding]
 """By lease number."""
 
 
@@ -35,7 +36,7 @@ class SessionInvalidator:
         self._env = env
         self._store = store
         self._registry = registry
-        self._bindings: dict[int, Binding | LegacyBinding | None] = {}
+        self._bindings: dict[int, Binding | None] = {}
         """The bindings of the leases in any shard. A session may have ended in only some shards."""
         self._revisions: list[int] = []
         """The lease revisions of the shards when ``_bindings`` was read."""
@@ -73,7 +74,7 @@ class SessionInvalidator:
             # A restored snapshot creates a session again, with a new binding.
             known, seen, self._revisions = self._bindings, self._revisions or revisions, revisions
             self._bindings = {
-                id_: known[id_] if id_ in known and lease.created <= revision else binding_of(session_meta(lease) or {})
+                id_: known[id_] if id_ in known and lease.created <= revision else _binding_of_new(lease)
                 for machine, revision in zip(machines, seen, strict=True)
                 for id_, lease in machine.leases.items()
             }
@@ -124,3 +125,11 @@ class SessionInvalidator:
     def close(self) -> None:
         """Stop the periodic check."""
         self._timer.cancel()
+
+
+def _binding_of_new(lease: StoredLease) -> Binding | None:
+    """Return the binding of a lease that this member has not seen before, and warn of a session without one."""
+    session = session_meta(lease) or {}
+    if session and FIELD not in session:
+        log.warning("the session of lease %d ignores its node and checks: expected %r in its metadata", lease.id, FIELD)
+    return binding_of(session)

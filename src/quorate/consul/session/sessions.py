@@ -47,7 +47,7 @@ from quorate.kv.protocol import commands
 from quorate.kv.server.service import KvService
 from quorate.kv.store.state_machine import StoredLease
 from quorate.net.http.message import Pending, Request, Response
-from quorate.registry.catalog.records import LEGACY_NODE, SERF_HEALTH
+from quorate.registry.catalog.records import SERF_HEALTH
 
 log = logging.getLogger(__name__)
 
@@ -101,7 +101,7 @@ class SessionEndpoints:
                 raise missing_check(other_checks[0])
             return self._grant(meta, ttl, Binding(node))
         forwarded = NODE_HEADER in request.headers
-        implicit = not forwarded and (node in (caller, LEGACY_NODE) or is_member)
+        implicit = not forwarded and (node == caller or is_member)
         if implicit and not other_checks and is_agentless(catalog, node):
             # The session depends on nothing in the catalog, so it needs no ensemble.
             return self._grant(meta, ttl, Binding(node))
@@ -170,7 +170,7 @@ class SessionEndpoints:
         def is_wanted(meta: Mapping[str, Any]) -> bool:
             # A server's agent may have registered its node again, and created a session that is bound to the record.
             binding = binding_of(meta)
-            is_bound = isinstance(binding, Binding) and binding.created
+            is_bound = binding is not None and binding.created
             return str(meta.get("Node")).lower() == node.lower() and not is_bound
 
         def revoke(service: KvService, one: Callable[[object], None], fresh: bool) -> None:

@@ -208,6 +208,8 @@ def _add(snapshot: Snapshot, kind: int, data: bytes) -> None:
     elif kind == _NODE and len(data) <= RECORD_MAX and is_saved(node := unpack_node(data)):
         snapshot.nodes.append(node)
     elif kind == _INSTANCE and len(data) <= RECORD_MAX and is_saved(instance := unpack_instance(data)):
+        if not instance.node:
+            raise ValueError(f"the instance {instance.id!r} in {_STATE} has no node, expected the field 'node'")
         snapshot.instances.append(instance)
     else:
         raise ValueError(f"unexpected record of kind {kind} and {len(data)} bytes")

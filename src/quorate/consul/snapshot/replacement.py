@@ -13,7 +13,7 @@ from quorate.consul.kv.json import session_meta, sessions_of
 from quorate.consul.link.membership import is_alive, member_of
 from quorate.consul.link.protocol import AGENT
 from quorate.consul.query.prepared_queries import QUERIES
-from quorate.consul.session.bindings import FIELD, Binding, bind, binding_of
+from quorate.consul.session.bindings import FIELD, bind, binding_of
 from quorate.consul.snapshot.archive import Snapshot, grant_body, is_saved
 from quorate.consul.snapshot.steps import Call, Steps, in_batches
 from quorate.kv.protocol import commands
@@ -111,7 +111,7 @@ class Replacement:
         """Return the session, bound to the restored records, or None if its node or a check has failed."""
         meta = session_meta(lease) or {}
         binding = binding_of(meta)
-        if not isinstance(binding, Binding):
+        if binding is None:
             return lease
         try:
             meta[FIELD] = bind(self._catalog, binding.node, binding.checks, implicit=not binding.created)

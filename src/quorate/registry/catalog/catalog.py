@@ -11,9 +11,8 @@ so that no blocking query misses it.
 from collections.abc import Callable, Mapping
 from types import MappingProxyType
 
-from quorate.registry.catalog.hosts import host_of_node, implied_node, node_name
-from quorate.registry.catalog.legacy import legacy_host, legacy_hosts, legacy_node
-from quorate.registry.catalog.records import LEGACY_NODE, Instance, Key, Node
+from quorate.registry.catalog.hosts import implied_node
+from quorate.registry.catalog.records import Instance, Key, Node
 
 Listener = Callable[[Key, Instance | None, Instance | None], None]
 """Receives the key and the instance before and after a change. None means that the instance does not exist."""
@@ -134,27 +133,7 @@ class Catalog:
 
     def node_of(self, instance: Instance) -> Node:
         """Return the node whose address and checks apply to the instance."""
-        node = self._nodes.get(instance.node) or implied_node(instance.node)
-        if node.name == LEGACY_NODE:
-            host = legacy_host(instance)
-            node, other = legacy_node(node, host), self._nodes.get(node_name(host)) if host else None
-        elif LEGACY_NODE in self._nodes and (host := host_of_node(node.name)):
-            other = legacy_node(self._nodes[LEGACY_NODE], host)
-        else:
-            return node
-        # After an upgrade, a host's services and checks may be on either of its two nodes.
-        added = [check for check in other.checks if node.check(check.id) is None] if other is not None else []
-        return node._replace(checks=(*node.checks, *added)) if added else node
-
-    def affected(self, name: str, before: Node | None, after: Node | None) -> tuple[Instance, ...]:
-        """Return the instances for which a change of a node's record may change ``node_of``."""
-        found = self.on_node(name)
-        if name == LEGACY_NODE:
-            hosts = dict.fromkeys([*legacy_hosts(before), *legacy_hosts(after)])
-            return (*found, *(instance for host in hosts for instance in self.on_node(node_name(host))))
-        if any(node is not None and node.checks for node in (before, after)) and (host := host_of_node(name)):
-            return (*found, *(instance for instance in self.on_node(LEGACY_NODE) if legacy_host(instance) == host))
-        return found
+        return self._nodes.get(instance.node) or implied_node(instance.node)
 
     def __len__(self) -> int:
         """Return the number of instances."""
@@ -270,7 +249,7 @@ class Catalog:
             self.remove_node(key.node, index)
 
     def _node_changed(self, name: str, before: Node | None, after: Node | None, index: int) -> None:
-        touched = {instance.service: None for instance in self.affected(name, before, after)}
+        touched = {instance.service: None for instance in self.on_node(name)}
         self._node_indexes[name] = self._changed([self._services[service] for service in touched], index)
         if after is None:
             del self._node_indexes[name]

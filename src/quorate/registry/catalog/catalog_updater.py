@@ -110,6 +110,8 @@ class CatalogUpdater:
         if _is_unchanged(self._catalog.instance(key), stat):
             return None
         try:
+            if not key.node:
+                raise InvalidRecordError("the znode's name has no node, expected <id>@<node>")
             record = unpack_instance(node.data, **_stat_fields(stat))
             if record.key != key:
                 raise InvalidRecordError(f"the record belongs to {record.key}")

@@ -12,9 +12,6 @@ from urllib.parse import quote, unquote
 
 from quorate.errors import QuorateError
 
-LEGACY_NODE: Final = "quorate"
-"""The node that all hosts shared in earlier versions (see ``legacy``). Records and znode names omit it."""
-
 PASSING: Final = "passing"
 WARNING: Final = "warning"
 CRITICAL: Final = "critical"
@@ -51,7 +48,7 @@ class Key(NamedTuple):
 
     service: str
     id: str
-    node: str = LEGACY_NODE
+    node: str
 
 
 class Check(NamedTuple):
@@ -93,7 +90,8 @@ class Instance(NamedTuple):
 
     service: str
     id: str
-    node: str = LEGACY_NODE
+    node: str = ""
+    """Empty only in a definition that has not been registered on a node yet."""
     address: str = ""
     """Empty if the instance uses its node's address."""
     port: int = 0
@@ -131,8 +129,7 @@ class Instance(NamedTuple):
     @property
     def unique_id(self) -> str:
         """An ID that is unique within the service, for Eureka and Curator. Consul's are unique only within a node."""
-        plain = self.source in ("eureka", "curator") or self.node == LEGACY_NODE
-        return self.id if plain else f"{self.node}:{self.id}"
+        return self.id if self.source in ("eureka", "curator") else f"{self.node}:{self.id}"
 
     @property
     def health(self) -> str:
@@ -245,14 +242,14 @@ def decode_name(part: str) -> str:
 
 
 def instance_name(id: str, node: str) -> str:
-    """Return an instance's znode name: its ID, followed by "@node" unless the node is ``LEGACY_NODE``."""
-    return encode_name(id) if node == LEGACY_NODE else f"{encode_name(id)}@{encode_name(node)}"
+    """Return an instance's znode name, ``<id>@<node>``."""
+    return f"{encode_name(id)}@{encode_name(node)}"
 
 
 def split_instance_name(part: str) -> tuple[str, str]:
-    """Return the ID and the node in an instance's znode name."""
-    id, separator, node = part.partition("@")
-    return decode_name(id), decode_name(node) if separator else LEGACY_NODE
+    """Return the ID and the node in an instance's znode name. The node is empty if the name has none."""
+    id, _, node = part.partition("@")
+    return decode_name(id), decode_name(node)
 
 
 # ---- JSON

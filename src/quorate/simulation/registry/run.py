@@ -12,6 +12,7 @@ The invariants are:
 import json
 from typing import Any, Final
 
+from quorate.registry.catalog.hosts import node_name
 from quorate.registry.catalog.records import CRITICAL, PASSING, TTL, Check, Instance, Key
 from quorate.registry.registry import UNKNOWN, Registry
 from quorate.simulation.engine import run
@@ -63,7 +64,7 @@ class Run(run.Run[World]):
         """The instances with an outstanding change, and its start time."""
         self._operations = 0
         checks = {"ttl": self._ttl_check(), "lease": self._ttl_check()._replace(remove_after_ms=0)}
-        expiring = [Instance("job", id, address="10.1.0.4", port=80, checks=(check,)) for id, check in checks.items()]
+        expiring = [_instance("job", id, "10.1.0.4", checks=(check,)) for id, check in checks.items()]
         self.expiring = {instance.key: ExpiringInstance(self.world, self.nodes, instance) for instance in expiring}
         self.network_at_fault = 0
         """The last time that the network was slow or lost packets."""
@@ -75,7 +76,7 @@ class Run(run.Run[World]):
         for node in self.nodes:
             node.start()
         for number in range(self.options["instances"]):
-            self._register(Instance("web", f"w{number}", address="10.1.0.1", port=80, checks=(self._ttl_check(),)))
+            self._register(_instance("web", f"w{number}", "10.1.0.1", checks=(self._ttl_check(),)))
         scheduler.after(self.options["duration"] // self.options["changes"], self._change)
         for expiring_instance in self.expiring.values():
             expiring_instance.live()
@@ -169,7 +170,7 @@ class Run(run.Run[World]):
         if not self.busy:
             return
         stream, scheduler = self._stream, self.world.scheduler
-        key = Key("db", f"d{stream.between(0, 5)}")
+        key = Key("db", f"d{stream.between(0, 5)}", node_name("10.1.0.2"))
         if key not in self._open:
             self._open[key] = scheduler.now
             self._operations += 1
@@ -254,7 +255,7 @@ class Run(run.Run[World]):
     def _check_final_expiry(self) -> None:
         """Check that an instance without heartbeats is critical everywhere one second after its TTL."""
         scheduler = self.world.scheduler
-        key, began = Key("web", "dead"), [0]
+        key, began = Key("web", "dead", node_name("10.1.0.3")), [0]
         instance = Instance(*key, address="10.1.0.3", port=80, checks=(self._ttl_check(),))
 
         def registered(problem: str) -> None:
@@ -303,7 +304,7 @@ class Run(run.Run[World]):
                 for path, node in tree.items()
                 if path.startswith("/services/") and path.count("/") == 3
             }
-            wanted = {f"/services/{key.service}/{key.id}": instance.port for key, instance in healthy.items()}
+            wanted = {f"/services/{one.service}/{one.unique_id}": one.port for one in healthy.values()}
             if {path: fields["port"] for path, fields in shown.items()} != wanted:
                 return f"Curator's clients see {sorted(shown)}, expected {sorted(wanted)}"
         return ""
@@ -313,3 +314,8 @@ class Run(run.Run[World]):
 
 
 SIMULATION = run.ProtocolSimulation(Run, swarm)
+
+
+def _instance(service: str, id: str, address: str, checks: tuple[Check, ...]) -> Instance:
+    """Return an instance on the node of its address."""
+    return Instance(service, id, node_name(address), address, 80, checks=checks)
