@@ -1,10 +1,10 @@
-"""Compare the start time and the idle cost of ``quorate up`` with another commit's, in about 90 seconds.
+"""Measure the start time and the idle cost of ``quorate up``, in about a minute.
 
-    git worktree add --detach ../before cd2b0d7
-    python -m benchmarks.up ../before [--write]
+    python -m benchmarks.up [--write]
+    python -m benchmarks.up --baseline DIR    # compare with another checkout, which runs with this Python
 
-Both run with this Python and its packages, with all services and a new data directory. CPU time, wakeups and memory are
-summed over the whole process tree, including the Redis servers. This requires Linux.
+Each run has all services and a new data directory. CPU time, wakeups and memory are summed over the whole process tree,
+including the Redis servers. This requires Linux.
 """
 
 import argparse
@@ -80,38 +80,32 @@ def _cell(values: list[float]) -> str:
     return f"{statistics.median(values):.3g} ({min(values):.3g} to {max(values):.3g})"
 
 
-def _commit(checkout: Path) -> str:
-    return subprocess.check_output(["git", "-C", checkout, "rev-parse", "--short=7", "HEAD"], text=True).strip()
-
-
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.up", description=(__doc__ or "").split("\n")[0])
-    parser.add_argument("other", type=Path, help="a checkout of the other commit")
     parser.add_argument("--rounds", type=int, default=4, help="runs of each checkout")
     parser.add_argument("--seconds", type=float, default=6.0, help="duration of each idle measurement")
-    parser.add_argument("--write", action="store_true", help="write the results to docs/benchmarks/up.md")
+    output = parser.add_mutually_exclusive_group()
+    output.add_argument("--baseline", type=Path, metavar="DIR", help="another checkout of Quorate to compare with")
+    output.add_argument("--write", action="store_true", help="write the results to docs/benchmarks/up.md")
     arguments = parser.parse_args()
-    checkouts = [ROOT, arguments.other.resolve()]
-    for checkout in checkouts:
+    checkouts = {"Quorate": ROOT}
+    if arguments.baseline:
+        checkouts["baseline"] = arguments.baseline.resolve()
+    for checkout in checkouts.values():
         package = checkout / "src" / "quorate"
         if not package.is_dir():
             parser.error(f"{package} is missing: expected a checkout of Quorate")
         compileall.compile_dir(package, quiet=1)
     machine = report.machine()
-    ours: list[dict[str, float]] = []
-    theirs: list[dict[str, float]] = []
-    pairs = list(zip(checkouts, (ours, theirs), strict=True))
-    for _ in range(arguments.rounds):
-        for checkout, runs in pairs:
-            runs.append(_measure(checkout, arguments.seconds))
-        # Alternate the order, so that a drift in the machine's load affects both equally.
-        pairs.reverse()
-    lines = [f"| | this version | commit {_commit(checkouts[1])} | ratio |", "| --- | ---: | ---: | ---: |"]
-    for name in ours[0]:
-        new, old = ([run[name] for run in runs] for runs in (ours, theirs))
-        lines.append(
-            f"| {name} | {_cell(new)} | {_cell(old)} | {statistics.median(new) / statistics.median(old):.2f} |"
-        )
+    runs: dict[str, list[dict[str, float]]] = {name: [] for name in checkouts}
+    for number in range(arguments.rounds):
+        # Alternate the order, so that a drift in the machine's load affects both checkouts equally.
+        for name in reversed(checkouts) if number % 2 else checkouts:
+            runs[name].append(_measure(checkouts[name], arguments.seconds))
+    lines = [f"| | {' | '.join(runs)} |", "| --- |" + " ---: |" * len(runs)]
+    for figure in runs["Quorate"][0]:
+        cells = [_cell([run[figure] for run in rounds]) for rounds in runs.values()]
+        lines.append(f"| {figure} | {' | '.join(cells)} |")
     text = "\n".join([*lines, "", f"{machine}; medians and ranges of {arguments.rounds} rounds."])
     print(text)
     if arguments.write:

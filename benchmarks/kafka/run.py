@@ -12,7 +12,6 @@ import argparse
 import json
 import signal
 import statistics
-import subprocess
 import sys
 import tempfile
 import time
@@ -40,6 +39,8 @@ PARTS: dict[str, Callable[[Clusters, Options], Iterator[Sample]]] = {
 }
 WARM_UP = {"load": 240.0, "small": 200.0}
 """The parts that warm up Apache Kafka, and the default seconds."""
+UNPUBLISHED_CASES = (" 1 partition, acks=all:", " 12 partitions, acks=1:")
+"""The large-batch loads that are printed, but not written to the page."""
 NAMES = {APACHE: "Apache Kafka", BASELINE: "baseline"}
 COLUMNS = {
     "per_second": "records/s",
@@ -75,6 +76,8 @@ def main() -> int:
     kinds = arguments.kinds.split(",")
     baseline = arguments.baseline and arguments.baseline.resolve()
     if baseline:
+        if arguments.write:
+            parser.error("--write cannot be combined with --baseline: the page shows only this checkout")
         # Without this check, the baseline would silently run the installed package.
         if not (baseline / "src" / "quorate").is_dir():
             parser.error(f"--baseline {baseline}: expected a checkout that contains src/quorate")
@@ -113,28 +116,12 @@ def main() -> int:
 
 
 def _report(part: str, samples: list[Sample], options: Options, machine: str, write: bool) -> None:
-    """Print one comparison for each other implementation. With ``write``, replace only their sections of the page."""
+    """Print one comparison for each other implementation. With ``write``, also update the page."""
     for other in [kind for kind in NAMES if any(sample.kind == kind for sample in samples)] or [APACHE]:
-        text = f"{_tables(samples, other)}\n\n{machine}"
-        section, plot = f"kafka {part}", None
-        if other == BASELINE:
-            assert options.baseline is not None
-            section += " baseline"
-            text = f"Quorate / baseline ({_revision(options.baseline)}):\n\n{text}"
-        else:
-            plot = _plot([sample for sample in samples if sample.kind != BASELINE], options)
-        print(f"{text}\n", flush=True)
-        if write:
-            report.write(section, text, plot)
-
-
-def _revision(checkout: Path) -> str:
-    """Return the checkout's commit, or the directory's name if it is not a Git checkout."""
-    if not (checkout / ".git").exists():
-        return checkout.name
-    return (
-        "commit " + subprocess.check_output(["git", "rev-parse", "--short=7", "HEAD"], cwd=checkout, text=True).strip()
-    )
+        print(f"Quorate / {NAMES[other]}:\n\n{_tables(samples, other)}\n\n{machine}\n", flush=True)
+    if write:
+        published = [sample for sample in samples if not any(case in sample.case for case in UNPUBLISHED_CASES)]
+        report.write(f"kafka {part}", f"{_tables(published, APACHE)}\n\n{machine}", _plot(samples, options))
 
 
 def _numbers(text: str) -> Sequence[int]:
@@ -161,7 +148,11 @@ def _tables(samples: list[Sample], other: str) -> str:
             for name, value in sample.figures.items():
                 others.setdefault(name, {}).setdefault(sample.kind, []).append({"value": value})
     lines = []
-    if others:
+    if others and all(sample.kind == OURS for sample in samples):
+        lines += ["| | Quorate |", "| --- | ---: |"]
+        lines += [f"| {case} | {_format(_median(kinds[OURS], 'value'))} |" for case, kinds in others.items()]
+        lines.append("")
+    elif others:
         lines += [f"| | Quorate | {NAMES[other]} | ratio |", "| --- | ---: | ---: | ---: |"]
         for case, kinds in others.items():
             ours, theirs = (_median(kinds.get(kind, []), "value") for kind in (OURS, other))

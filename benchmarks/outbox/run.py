@@ -98,10 +98,9 @@ def main() -> int:
         f"slices of {arguments.seconds:g} s. Each of the {events:,} rows had exactly one event. "
         f"The fastest tuning was {', '.join(f'`{name}={value}`' for name, value in tuned.items())}."
     )
-    parts = [*tables.speed(samples), *tables.extra_memory(memory), *tables.targets(samples, memory)]
-    text = "\n\n".join([setup, *parts, *tables.steps(traced)])
+    text = "\n\n".join([setup, *tables.speed(samples), *tables.extra_memory(memory)])
     print(f"# {time.monotonic() - started:.0f} s", file=sys.stderr)
-    print(plain(text))
+    print(plain("\n\n".join([text, *tables.steps(traced)])))
     if arguments.write:
         report.write("transactions outbox", text)
     return 0

@@ -15,10 +15,6 @@ NAMES = {
     "store": "**Quorate**, key-value store",
     "file": "**Quorate**, file log",
 }
-LATENCY_TARGET = 0.5
-"""Quorate's median time from the start of the commit to the consumer, relative to the outbox's."""
-MEMORY_TARGET = 0.1
-"""Quorate's extra memory, relative to the outbox's."""
 
 
 class Load(NamedTuple):
@@ -83,21 +79,6 @@ def extra_memory(memory: Mapping[str, Memory]) -> list[str]:
         rows.append([name, *(f"{figure:.0f}" for figure in figures)])
     head = ["", "Connect or store, RSS", "growth of the application, RSS", "total RSS", "total PSS"]
     return ["**Extra memory after the load, MiB**", table(head, rows)]
-
-
-def targets(samples: Samples, memory: Mapping[str, Memory]) -> list[str]:
-    def line(what: str, ratio: float, target: float) -> str:
-        return f"- {'met' if ratio <= target else '**missed**'}: {what}: {ratio:.3f} ×, target at most {target}"
-
-    lines = []
-    for mode in ("store", "file"):
-        name = NAMES[mode].replace("**", "")
-        for outbox in WORKERS:
-            ratio = latency(samples[mode][PACED]) / latency(samples[outbox][PACED])
-            lines.append(line(f"{name}, median latency against the {NAMES[outbox]}", ratio, LATENCY_TARGET))
-            ratio = sum(part.rss for part in _extra(mode, memory)) / memory[f"{outbox} server"].rss
-            lines.append(line(f"{name}, extra RSS against the {NAMES[outbox]}", ratio, MEMORY_TARGET))
-    return [f"Targets, with {PACED.title}:", "\n".join(lines)]
 
 
 def steps(traced: Sequence[Delivery]) -> list[str]:

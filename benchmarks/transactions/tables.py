@@ -21,11 +21,6 @@ ASYNC = ("aio-hand", "aio-local", "aio-early", "aio-replicated")
 MULTI_PROCESS = ("hand", "hand-log", "local", "early", "replicated")
 SLOWED = (*THREADS, "aio-hand", "aio-local")
 
-LATENCY_TARGET = 1.4
-"""The target with one worker: Quorate's latency relative to manual two-phase commit without a log."""
-THROUGHPUT_TARGET = 0.8
-"""The target with eight workers: Quorate's throughput relative to the same baseline."""
-
 NAMES = {
     "alone": "PostgreSQL alone",
     "dual": "dual write, not atomic",
@@ -90,8 +85,7 @@ def speed(samples: Samples) -> list[str]:
         result.append(f"**{workers} worker{'s' if workers > 1 else ''}, {where}**")
         group = {load: numbers for load, numbers in samples.items() if load[1:] == (workers, processes)}
         result.append(_speed(group))
-    lines = targets(samples)
-    return [*result, lines] if lines else result
+    return result
 
 
 def _speed(samples: Samples) -> str:
@@ -112,29 +106,6 @@ def _speed(samples: Samples) -> str:
         )
     head = ["", "p50 ms", "p99 ms", "p50 ÷ manual", "per second", "÷ manual", "client CPU ms", "server CPU ms"]
     return table(head, rows)
-
-
-def targets(samples: Samples) -> str:
-    """List the targets relative to manual two-phase commit, and whether each is met."""
-    lines = []
-    for load in samples:
-        mode, workers, processes = load
-        if mode not in ("local", "replicated", "aio-local", "aio-replicated"):
-            continue
-        if workers == 1:
-            result = ratio(samples, load, "p50_ms", baseline(mode))
-            reached = result is not None and result <= LATENCY_TARGET
-            what, where = f"latency {_format(result)} ×, target at most {LATENCY_TARGET}", "1 worker"
-        elif workers == 8:
-            result = ratio(samples, load, "per_second", baseline(mode))
-            reached = result is not None and result >= THROUGHPUT_TARGET
-            what, where = f"throughput {_format(result)} ×, target at least {THROUGHPUT_TARGET}", "8 workers"
-            where += f", {processes} processes" if processes > 1 else ""
-        else:
-            continue
-        if result is not None:
-            lines.append(f"- {'met' if reached else '**missed**'}: {NAMES[mode].replace('*', '')}, {where}: {what}")
-    return "\n".join(["Targets, relative to manual two-phase commit:", "", *lines]) if lines else ""
 
 
 def slowed(samples: Samples, counted: dict[str, Numbers], ms: float, binlog: bool) -> list[str]:

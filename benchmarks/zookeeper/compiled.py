@@ -1,7 +1,7 @@
 """Compare the server CPU time per operation of the compiled build, another Quorate build, and Apache ZooKeeper.
 
 The servers alternate in short rounds. ``make build/compiled COMPILED=1`` builds and installs the compiled build.
-``--beside`` names the directory of the other build, such as ``src`` of an older revision. ``--write`` updates
+The other build is this checkout in pure Python, unless ``--beside`` names another directory. ``--write`` updates
 docs/benchmarks/zookeeper.md.
 """
 
@@ -44,6 +44,8 @@ def main() -> int:
     parser.add_argument("--rounds", type=int, default=5, help="rounds per load (default: %(default)s)")
     parser.add_argument("--seconds", type=float, default=0.6, help="duration of a measurement (default: %(default)s)")
     arguments = report.parse(parser)
+    if arguments.write and arguments.beside != parser.get_default("beside"):
+        parser.error("--write cannot be combined with --beside: the page shows only this checkout")
     packages = {"compiled": arguments.folder.resolve(), arguments.name: arguments.beside.resolve()}
     if len(packages) != 2:
         parser.error("--name is 'compiled', expected a name that differs from the compiled build's")

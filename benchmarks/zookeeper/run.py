@@ -67,7 +67,7 @@ def main() -> int:
     text = f"{machine}\n\n{tables.tables(samples)}"
     print(text)
     if arguments.write and status == 0:
-        report.write("zookeeper", text, tables.plot(samples))
+        report.write("zookeeper", f"{machine}\n\n{tables.tables(tables.for_page(samples))}", tables.plot(samples))
     return status
 
 

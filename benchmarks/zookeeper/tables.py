@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from tests.support.ensembles import OURS, THEIRS
 
 from benchmarks import report
-from benchmarks.zookeeper.parts import APACHE, MANY, PLOTTED_DEPTH, Sample
+from benchmarks.zookeeper.parts import APACHE, MANY, PLOTTED_DEPTH, WORKLOADS, Sample
 
 TITLES = {
     "start": "Start",
@@ -19,6 +19,10 @@ TITLES = {
     "recovery": "kill -9 of the leader (three members)",
     "reconfig": "Growing from three to five members and back",
 }
+_PAGE_LOADS = tuple(
+    f"{name} 100 B, {load}" for name in WORKLOADS for load in ("1 × 1", "16 × 10", "64 × 1", "64 × 100")
+)
+"""The loads that docs/benchmarks/zookeeper.md shows. They include those in which Quorate is furthest behind."""
 
 Medians = dict[str, dict[str, float]]
 """The medians over the rounds, by figure and implementation."""
@@ -33,6 +37,11 @@ def medians(samples: Iterable[Sample]) -> Medians:
         figure: {kind: statistics.median(values) for kind, values in kinds.items()}
         for figure, kinds in collected.items()
     }
+
+
+def for_page(samples: Sequence[Sample]) -> list[Sample]:
+    """Return the samples without the loads that are only printed."""
+    return [sample for sample in samples if sample.part != "load" or sample.case.endswith(_PAGE_LOADS)]
 
 
 def tables(samples: Sequence[Sample]) -> str:
@@ -55,11 +64,10 @@ def _plain_lines(samples: list[Sample]) -> list[str]:
 
 def _load_lines(samples: list[Sample]) -> list[str]:
     lines = [
-        "A load is connections × requests in flight per connection. Each cell shows Quorate / Apache. Latencies are in",
-        "milliseconds. `other` is the share of the machine's CPU time that other processes and the kernel itself used.",
+        "Each cell shows Quorate / Apache. Latencies are in milliseconds.",
         "",
-        "| load | op per server-CPU-s | ratio | op/s | ratio | p50 | p99 | p99.9 | other |",
-        "| --- | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: |",
+        "| load | op per server-CPU-s | ratio | op/s | ratio | p50 | p99 |",
+        "| --- | ---: | ---: | ---: | ---: | ---: | ---: |",
     ]
     for case in dict.fromkeys(sample.case for sample in samples):
         figures = medians(sample for sample in samples if sample.case == case)
@@ -72,12 +80,9 @@ def _load_lines(samples: list[Sample]) -> list[str]:
         def ratio(figure: str, figures: Medians = figures) -> str:
             return _ratio(figures[figure][OURS], figures[figure][THEIRS])
 
-        latencies = " | ".join(cell(name, 1000) for name in ("p50", "p99", "p999"))
-        other = " / ".join(f"{figures['other_share'][kind]:.0%}" for kind in (OURS, THEIRS))
-        lines.append(
-            f"| {case} | {cell('per_cpu')} | {ratio('per_cpu')} | {cell('rate')} | {ratio('rate')}"
-            f" | {latencies} | {other} |"
-        )
+        latencies = " | ".join(cell(name, 1000) for name in ("p50", "p99"))
+        rates = f"{cell('per_cpu')} | {ratio('per_cpu')} | {cell('rate')} | {ratio('rate')}"
+        lines.append(f"| {case} | {rates} | {latencies} |")
     return lines
 
 
