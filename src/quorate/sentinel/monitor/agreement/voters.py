@@ -28,7 +28,7 @@ FOUNDING_TURN = 1000 * MILLISECOND
 
 NOT_STRICT = "is not in strict mode"
 NOT_MONITORING = "does not monitor this master"
-NOT_QUORATE = "is a redis-sentinel or an older Quorate"
+NOT_QUORATE = "is a redis-sentinel"
 _DEPARTED = (NOT_STRICT, NOT_MONITORING, NOT_QUORATE)
 """The errors which show that a sentinel is no voter any more."""
 
