@@ -140,7 +140,14 @@ COMPILED = {
         kafka/coordinator/transaction_verification
         kafka/coordinator/write_batcher
         kafka/coordinator/writer
-        kafka/log/files
+        kafka/log/files/evidence
+        kafka/log/files/flusher
+        kafka/log/files/health
+        kafka/log/files/log_files
+        kafka/log/files/recovery_point
+        kafka/log/files/segments
+        kafka/log/files/tasks
+        kafka/log/files/writer
         kafka/log/partition
         kafka/log/producer_state
         kafka/log/segment

@@ -190,7 +190,7 @@ def test_quorate_opens_kafka_log_directory(written_by_kafka: Written, end: str, 
                 log = folder.logs.logs[codec, 0]
                 assert log.topic_id != bytes(16)
                 assert log.end_offset == len(sent[codec])
-                assert len(log.segments) > 2
+                assert len(log.segments.all) > 2
                 assert [(record.key, record.value) for record in folder.records(log)] == sent[codec]
                 (last,) = [
                     state for state in log.producers.states.values() if state.batches[-1][3] == log.end_offset - 1

@@ -11,7 +11,8 @@ from quorate.kafka.controller import partition_change
 from quorate.kafka.controller.result_builder import ResultBuilder
 from quorate.kafka.coordinator.transaction.producer_ids import ProducerIdManager
 from quorate.kafka.log import loader, partition
-from quorate.kafka.log.files import LogFiles
+from quorate.kafka.log.files.flusher import LogFlusher
+from quorate.kafka.log.files.log_files import LogFiles
 from quorate.kafka.log.partition import PartitionLog
 from quorate.kafka.log.producer_state import ProducerStateManager
 from quorate.kafka.log.scanner import SegmentScanner
@@ -37,7 +38,7 @@ _respond = FollowerSession._respond
 _shrink = LeaderState.maybe_shrink_isr
 _state_changed = Partition.state_changed
 _append = PartitionReplica.append
-_configure = LogFiles.configure
+_configure = LogFlusher.configure
 _append_as_follower = PartitionLog.append_as_follower
 _check = ProducerStateManager.check
 
@@ -92,8 +93,8 @@ def _ahead(self: Partition) -> int:
     return self._log.end_offset
 
 
-def _never_synced(self: LogFiles, settings: LogConfig) -> None:
-    _configure(self, settings)
+def _never_synced(self: LogFlusher, settings: LogConfig, end_offset: int, recovery_point: int) -> None:
+    _configure(self, settings, end_offset, recovery_point)
     self.syncs_each_append = False
     self._next_flush = FOREVER
 
@@ -236,7 +237,7 @@ BUGS: Final = Catalog(
     _bug(
         "never-synced",
         "flush.messages is ignored.",
-        Patch(LogFiles, "configure", _never_synced),
+        Patch(LogFlusher, "configure", _never_synced),
         faults=("blackout", "power"),
         options=_SYNCED,
     ),

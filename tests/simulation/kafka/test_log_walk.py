@@ -8,6 +8,7 @@ import pytest
 from tests.support.kafka_logs import START_MS, LogBench, batch
 
 from quorate.kafka.log import LogConfig
+from quorate.kafka.log.integrity.checkpointer import checkpoint
 from quorate.kafka.log.retention import delete_old_segments
 from quorate.kafka.log.volume import Task
 from quorate.kafka.protocol.batches import BatchHeader, batches, set_log_fields
@@ -111,7 +112,7 @@ class Walk:
         """Start to move the recovery point into the active segment. The next actions may overlap with that."""
         if self._checkpoint is None or self._checkpoint.done:
             self.log.high_watermark = self.random.choice((self.log.high_watermark, self.log.written_offset))
-            self._checkpoint = self.log.run(self.log.checkpoint())
+            self._checkpoint = self.log.tasks.run(checkpoint(self.log))
         if self.random.random() < 0.6:
             while not self._checkpoint.done:
                 self.bench.scheduler.step()
@@ -159,7 +160,7 @@ class Walk:
         self._trim_model()
 
     def _trim_model(self) -> None:
-        assert self.log.start_offset >= self.log.segments[0].base_offset
+        assert self.log.start_offset >= self.log.segments.all[0].base_offset
         self.model = [each for each in self.model if each[1] >= self.log.start_offset]
 
     def delete_topic(self) -> None:
@@ -234,7 +235,7 @@ REGRESSION_SEEDS = (1128, 1725, 3862, 900409)
 def test_log_matches_the_model(seeds: Iterable[int], monkeypatch: pytest.MonkeyPatch) -> None:
     for module in ("partition", "scanner"):
         monkeypatch.setattr(f"quorate.kafka.log.{module}.RECENT", 6)
-    monkeypatch.setattr("quorate.kafka.log.files.UNSAVED", 3)
+    monkeypatch.setattr("quorate.kafka.log.files.log_files.UNSAVED", 3)
     for seed in seeds:
         walk = Walk(seed)
         try:

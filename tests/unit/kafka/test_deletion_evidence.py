@@ -54,16 +54,16 @@ def test_isolated_broker_does_not_apply_stale_settings(change: str, node: int) -
     if not configs:
         alter_config(nodes, BROKER, "", "log.retention.ms", "20000")
     create_filled_topic(nodes, [node, 1], configs=configs)
-    size = log_of(nodes, node).size
+    size = log_of(nodes, node).segments.size
     isolate(nodes, node)
     nodes.advance(5)
     alter_config(nodes, *alteration)
     nodes.advance(40)
-    assert log_of(nodes, node).size == size
+    assert log_of(nodes, node).segments.size == size
     nodes.network.heal()
     nodes.until(lambda: len(partition_state(nodes).isr) == 2)
     nodes.advance(3)
-    assert log_of(nodes, node).size == size
+    assert log_of(nodes, node).segments.size == size
     assert read_records(nodes) == RECORDS
 
 
@@ -72,11 +72,11 @@ def test_isolated_broker_does_not_apply_stale_settings(change: str, node: int) -
 def test_unchanged_settings_are_applied_when_the_quorum_is_back(change: str, node: int) -> None:
     nodes = start_cluster(brokers=1)
     create_filled_topic(nodes, [node, 1], configs=CHANGES[change][0])
-    size = log_of(nodes, node).size
+    size = log_of(nodes, node).segments.size
     isolate(nodes, node)
     nodes.advance(40)
     nodes.network.heal()
-    nodes.until(lambda: log_of(nodes, node).size < size)
+    nodes.until(lambda: log_of(nodes, node).segments.size < size)
 
 
 def test_restarted_broker_does_not_apply_the_settings_of_its_snapshot() -> None:

@@ -104,7 +104,7 @@ def test_the_cleaner_ranks_the_logs_once_per_round(spy: Spy) -> None:
     logs = fill(bench, lambda: build([Record(b"key", b"value", START_MS)]))
     ranked = spy(cleaner, "_cleanable_ratio")
     bench.settle(40_000)
-    assert all(log.cleaned_offset == 2 for log in logs)
+    assert all(log.evidence.cleaned_offset == 2 for log in logs)
     assert len(ranked) <= 3 * LOGS
 
 

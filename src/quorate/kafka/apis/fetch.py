@@ -370,17 +370,17 @@ class DelayedFetch:
             if found.preferred_read_replica >= 0:
                 self._must_respond = True
                 return False
-        max_offset = min(log.high_watermark, log.written_offset)
+        max_offset = min(log.high_watermark, log.flusher.written_offset)
         if isolation_level == _READ_COMMITTED:
             found.aborted = []
             max_offset = min(max_offset, found.last_stable_offset)
-        if offset == max_offset and log.unresolved is None:
+        if offset == max_offset and log.health.unresolved is None:
             return False
         left = min(max_bytes, self._max_bytes - self._size)
         if left <= 0 and self._size:
             self._omitted.append(cached)
             return False
-        if found.aborted is None or (log.unresolved is None and not has_aborted(log, offset)):
+        if found.aborted is None or (log.health.unresolved is None and not has_aborted(log, offset)):
             limit = min(left, _COPY_MAX_BYTES, _TAILS_MAX_BYTES - self._size)
             tail = log.read_tail(offset, max_offset, limit) if limit > 0 else None
             if tail is not None and tail[1] == max_offset:
@@ -518,7 +518,12 @@ class DelayedFetch:
                 behind = True
                 if not found.size:
                     served.append(cached)
-            elif last_fetched_epoch < 0 and not self._rack and replica is not None and replica.log.unresolved is None:
+            elif (
+                last_fetched_epoch < 0
+                and not self._rack
+                and replica is not None
+                and replica.log.health.unresolved is None
+            ):
                 cached.caught_up = (index, leader_epoch, offset, last_fetched_epoch, max_bytes)
         return rows, behind
 

@@ -5,14 +5,14 @@ module                  purpose
 ======================  ===========================================================================================
 ``directory``           one entry of ``log.dirs``: opens, creates and deletes logs, and runs the background jobs
 ``partition``           one partition's log: appends by the leader and by followers, and reads
-``files``               the files of an open log: segment rolls, syncs, the recovery point
+``files``               the state of an open log's files: segments, writes, syncs, the recovery point, damage
 ``segment``             one segment, with its offset and time indexes
 ``validation``          the checks of a producer's batch
 ``producer_state``      duplicate and out-of-order batches, and open transactions
 ``leader_epoch_cache``  the start offset of each leader epoch
 ``reader``              the lookup of older batches by offset; ``read_committed`` adds the aborted transactions
 ``timestamp_search``    the lookup of records by timestamp
-``truncation``          removal of the end, the start or all of a log; ``retention`` deletes by age and size
+``truncation``          removal of the end or all of a log; ``retention`` deletes by age and size
 ``cleaner``             log compaction
 ``loader``              opens a log after a clean shutdown or a crash; ``recovery`` rereads unsynced segments
 ``manifest``            a checksummed summary of what a log's files must contain

@@ -26,11 +26,14 @@ from quorate.kafka.log.file_names import (
     parse_folder,
     retired_folder,
 )
+from quorate.kafka.log.files.evidence import LogEvidence
+from quorate.kafka.log.files.log_files import LoadedLog
 from quorate.kafka.log.integrity.checkpointer import run_checkpointer
 from quorate.kafka.log.integrity.salvage import salvage
 from quorate.kafka.log.integrity.scrubber import Scrubber
 from quorate.kafka.log.leader_epoch_cache import LeaderEpochCache
 from quorate.kafka.log.loader import CheckpointedState, load, pack_topic_id
+from quorate.kafka.log.manifest import Manifest
 from quorate.kafka.log.meta_properties import (
     PROPERTIES,
     MetaProperties,
@@ -44,7 +47,6 @@ from quorate.kafka.log.retention import delete_old_segments
 from quorate.kafka.log.schedule import DEFAULT_SCHEDULE, Schedule
 from quorate.kafka.log.segment import LogSegment
 from quorate.kafka.log.settings import LogConfig
-from quorate.kafka.log.truncation import discard_later
 from quorate.kafka.log.volume import Step, Steps, Task, Volume
 
 log = getLogger(__name__)
@@ -66,7 +68,7 @@ _RECENT_MS: Final = 5_000
 
 def _stored_high_watermark(partition: PartitionLog) -> int:
     """Return the high watermark for the checkpoint. It is 0 while the files of an emptied log may still end earlier."""
-    emptying = partition.active_segment.pending_rewrites and partition.written_offset == partition.start_offset
+    emptying = partition.segments.active.pending_rewrites and partition.written_offset == partition.start_offset
     return 0 if emptying else partition.high_watermark
 
 
@@ -219,7 +221,7 @@ class LogDirectory:
         for name in names:
             key = parse_folder(name)
             if is_deleted(name):
-                volume.run(discard_later(volume, [name], 0))
+                volume.run(volume.discard_later([name], 0))
             elif name.endswith(STRAY):
                 log.info("%s was set aside earlier; remove the folder when its records are not needed", name)
             elif key is not None and key[0] != _METADATA_TOPIC:
@@ -233,7 +235,7 @@ class LogDirectory:
                 loaded = self.logs[key] = yield from load(volume, *key, self._settings(key[0]), known)
                 if name in self._salvage:
                     yield from salvage(loaded)
-                lowered = lowered or loaded.recovery_point < known.recovery_point
+                lowered = lowered or loaded.recovery_point.offset < known.recovery_point
         if lowered:
             yield volume.submit(*self._checkpoint_barrier())
 
@@ -288,21 +290,8 @@ class LogDirectory:
         self._delete()
         settings = self._settings(topic)
         segment = LogSegment(folder_of(topic, partition), 0, settings.index_interval_bytes)
-        created = PartitionLog(
-            volume,
-            topic,
-            partition,
-            topic_id,
-            settings,
-            [segment],
-            0,
-            0,
-            0,
-            0,
-            LeaderEpochCache(),
-            ProducerStateManager(),
-            [],
-        )
+        empty = LoadedLog([segment], [], LeaderEpochCache(), ProducerStateManager(), LogEvidence(Manifest()))
+        created = PartitionLog(volume, topic, partition, topic_id, settings, empty)
         created.create(pack_topic_id(topic_id))
         self.logs[topic, partition] = created
         self.confirm_topic_id(created)
@@ -366,7 +355,7 @@ class LogDirectory:
         for partition, name in deleted:
             operations.append(Rename(partition.folder, name))
             if name.endswith(DELETE):
-                volume.run(discard_later(volume, [name], partition.settings.file_delete_delay_ms))
+                volume.run(volume.discard_later([name], partition.settings.file_delete_delay_ms))
         volume.enqueue(operations, volume.check)
 
     # ---- checkpoints
@@ -414,13 +403,14 @@ class LogDirectory:
                 self._env.call_soon(run)
 
     def _pack_recovery_points(self) -> bytes:
-        return pack_offsets({key: each.recovery_point for key, each in self.logs.items()})
+        return pack_offsets({key: each.recovery_point.offset for key, each in self.logs.items()})
 
     def _pack_start_offsets(self) -> bytes:
         return pack_offsets({key: each.start_offset for key, each in self.logs.items()})
 
     def _pack_cleaned(self) -> bytes:
-        return pack_offsets({key: each.cleaned_offset for key, each in self.logs.items() if each.cleaned_offset >= 0})
+        logs = self.logs.items()
+        return pack_offsets({key: offset for key, each in logs if (offset := each.evidence.cleaned_offset) >= 0})
 
     def _save_high_watermarks(self) -> None:
         self._topic_ids_file.save(self._pack_topic_ids())

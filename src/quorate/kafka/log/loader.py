@@ -39,6 +39,8 @@ from quorate.kafka.log.file_names import (
     folder_of,
     path_of,
 )
+from quorate.kafka.log.files.evidence import LogEvidence
+from quorate.kafka.log.files.log_files import LoadedLog
 from quorate.kafka.log.leader_epoch_cache import LeaderEpochCache
 from quorate.kafka.log.manifest import Manifest, SegmentSummary, unpack_evidence, unpack_manifest
 from quorate.kafka.log.meta_properties import id_from, id_text
@@ -135,31 +137,26 @@ def load(
     epochs.truncate_from_end(end)
     epochs.truncate_from_start(start)
     epochs.saved = epochs.entries() == (file_epochs or [])
-    loaded = PartitionLog(
-        volume,
-        topic,
-        partition,
-        _read_topic_id(volume, folder),
-        settings,
+    bounded = manifest._replace(
+        written_from=min(manifest.written_from, end),
+        epochs_from=min(manifest.epochs_from, end),
+        cleaned_offset=min(manifest.cleaned_offset, segments[-1].base_offset),
+    )
+    state = LoadedLog(
         segments,
-        start,
-        end,
-        recovery_point,
-        max(start, min(known.high_watermark, end)),
+        snapshots,
         epochs,
         recovery.producers,
-        snapshots,
+        LogEvidence(bounded, written_epoch, epoch_start, end if gaps_end == _UNBOUNDED else gaps_end),
+        start_offset=start,
+        recovery_point=recovery_point,
+        high_watermark=max(start, min(known.high_watermark, end)),
+        modified=trusted < len(segments) or bool(operations) or stored is None or not epochs.saved,
     )
-    loaded.written_epoch, loaded.written_epoch_start = written_epoch, epoch_start
-    loaded.gaps_end = end if gaps_end == _UNBOUNDED else gaps_end
-    loaded.written_from = min(manifest.written_from, end)
-    loaded.rewriting = manifest.rewriting
-    loaded.epochs_from = min(manifest.epochs_from, end)
-    loaded.cleaned_offset = min(manifest.cleaned_offset, segments[-1].base_offset)
-    loaded.modified = trusted < len(segments) or bool(operations) or stored is None or not epochs.saved
+    loaded = PartitionLog(volume, topic, partition, _read_topic_id(volume, folder), settings, state)
     _report(loaded, manifest, known, recovery)
     if prefix is not None and resumable and prefix.base == recovery_point and not loaded.damaged:
-        loaded.resume_after(prefix, prefix_batches)
+        loaded.recovery_point.resume_after(prefix, prefix_batches)
     yield from _finish_load(loaded, manifest, stored is None, names)
     return loaded
 
@@ -362,13 +359,13 @@ def _report(loaded: PartitionLog, manifest: Manifest, known: CheckpointedState, 
     """Report to the log any damage, and whether it is shorter than it was."""
     for damage in recovery.damages:
         loaded.report(damage)
-    for segment, following in pairwise(loaded.segments):
-        if loaded.written_from <= segment.end < following.base_offset:
+    for segment, following in pairwise(loaded.segments.all):
+        if loaded.evidence.written_from <= segment.end < following.base_offset:
             loaded.report(missing(segment, segment.end, following.base_offset))
     # Valid batches prove nothing here: a copy from before a compaction has records whose tombstones are gone.
     synced = _UNBOUNDED if known.clean else 0 if manifest.rewriting else manifest.recovery_point
     summaries = {summary.base: summary for summary in manifest.segments if summary.base < synced}
-    for segment in loaded.segments:
+    for segment in loaded.segments.all:
         summary = summaries.get(segment.base_offset)
         if summary is not None and segment.end == summary.end and segment.size != summary.size:
             reason = f"the file was replaced: it has {segment.size} bytes, expected {summary.size}"
@@ -381,23 +378,23 @@ def _report(loaded: PartitionLog, manifest: Manifest, known: CheckpointedState, 
         durable = manifest.segments[-1].end if known.clean else manifest.recovery_point
     # A power loss drops records that were never synced, and their offsets are reused, as in Kafka.
     expected = max(durable, manifest.expected_end, known.high_watermark if recovery.tail_damaged else 0)
-    reached = loaded.previous_end = max(expected, known.high_watermark)
-    loaded.loss_unbounded = recovery.lost or manifest.expected_end >= 0
+    reached = max(expected, known.high_watermark)
+    loaded.health.record_previous_end(reached, loss_unbounded=recovery.lost or manifest.expected_end >= 0)
     if loaded.end_offset < reached:
         loaded.report_incomplete(f"its end offset was previously {reached}", expected)
-    elif loaded.loss_unbounded:
+    elif loaded.health.loss_unbounded:
         loaded.report_incomplete("records may be missing from its end", expected)
 
 
 def _finish_load(loaded: PartitionLog, manifest: Manifest, adopted: bool, names: list[str]) -> Steps:
     """Save the findings of this start in the manifest. Only then remove the files of deleted segments."""
     volume = loaded.volume
-    if loaded.recovery_point < loaded.active_segment.base_offset:
-        yield partial(loaded.wait_flushed, loaded.active_segment.base_offset)
+    if loaded.recovery_point.offset < loaded.segments.active.base_offset:
+        yield partial(loaded.recovery_point.wait_flushed, loaded.segments.active.base_offset)
     elif (
         loaded.damaged
         or (adopted and loaded.end_offset)
-        or (loaded.recovery_point < manifest.recovery_point and loaded.synced_prefix is None)
+        or (loaded.recovery_point.offset < manifest.recovery_point and loaded.recovery_point.synced_prefix is None)
         or loaded.start_offset != manifest.start_offset
     ):
         loaded.save_manifest()

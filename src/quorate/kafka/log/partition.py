@@ -13,12 +13,11 @@ from quorate.errors import StorageError, TooManyOpenFilesError
 from quorate.kafka.log import truncation
 from quorate.kafka.log.damage import Damage
 from quorate.kafka.log.file_names import folder_of
-from quorate.kafka.log.files import LogFiles
-from quorate.kafka.log.leader_epoch_cache import LeaderEpochCache
-from quorate.kafka.log.producer_state import EndTxnMarker, ProducerStateManager, read_marker
+from quorate.kafka.log.files.log_files import LoadedLog, LogFiles
+from quorate.kafka.log.producer_state import EndTxnMarker, read_marker
 from quorate.kafka.log.reader import EMPTY_SLICE, FileSlice, find, missing
 from quorate.kafka.log.scanner import read_set_aside
-from quorate.kafka.log.segment import RECENT, RELATIVE_OFFSET_MAX, LogSegment
+from quorate.kafka.log.segment import RECENT, RELATIVE_OFFSET_MAX
 from quorate.kafka.log.settings import LogConfig
 from quorate.kafka.log.timestamp_search import TimestampAndOffset, first_since, highest, search
 from quorate.kafka.log.transaction_index import pack_aborted
@@ -85,20 +84,7 @@ class PartitionLog(LogFiles):
     __slots__ = ("_refilled_at", "moving", "partition", "topic", "topic_id", "uncleanable")
 
     def __init__(
-        self,
-        volume: Volume,
-        topic: str,
-        partition: int,
-        topic_id: bytes,
-        settings: LogConfig,
-        segments: list[LogSegment],
-        start_offset: int,
-        end_offset: int,
-        recovery_point: int,
-        high_watermark: int,
-        epochs: LeaderEpochCache,
-        producers: ProducerStateManager,
-        snapshots: list[int],
+        self, volume: Volume, topic: str, partition: int, topic_id: bytes, settings: LogConfig, loaded: LoadedLog
     ) -> None:
         self.topic = topic
         self.partition = partition
@@ -112,19 +98,33 @@ class PartitionLog(LogFiles):
 
         Compaction waits meanwhile, or the copy could miss tombstones and markers.
         """
-        super().__init__(
-            volume,
-            folder_of(topic, partition),
-            settings,
-            segments,
-            start_offset,
-            end_offset,
-            recovery_point,
-            high_watermark,
-            epochs,
-            producers,
-            snapshots,
-        )
+        super().__init__(volume, folder_of(topic, partition), settings, loaded)
+
+    @property
+    def written_offset(self) -> int:
+        """See ``LogFlusher.written_offset``. Hot paths read that field, which saves this call."""
+        return self.flusher.written_offset
+
+    @property
+    def durable_offset(self) -> int:
+        """See ``LogFlusher.durable_offset``."""
+        return self.flusher.durable_offset
+
+    @property
+    def incomplete(self) -> bool:
+        """Whether records were lost from the end of the log."""
+        return self.health.expected_end >= 0
+
+    @property
+    def last_epoch(self) -> int:
+        """The newest leader epoch that is not corrupt, or -1 if there is none."""
+        health = self.health
+        return self.epochs.latest if health.credible_epoch is None or health.damage is None else health.credible_epoch
+
+    @property
+    def truncating(self) -> bool:
+        """Whether a truncation or repair is reading the files. Nothing may be appended meanwhile."""
+        return self.tasks.truncation is not None
 
     @property
     def last_stable_offset(self) -> int:
@@ -163,7 +163,8 @@ class PartitionLog(LogFiles):
             if state is None or state.next_sequence != sequence or state.epoch != producer_epoch:
                 last_sequence = (sequence + delta) & 0x7FFFFFFF
                 outdated = state is not None and state.may_be_outdated(
-                    max(self.gaps_end, self.cleaned_offset), now_ms - self.volume.producer_expiration_ms
+                    max(self.evidence.gaps_end, self.evidence.cleaned_offset),
+                    now_ms - self.volume.producer_expiration_ms,
                 )
                 known = self.producers.check(
                     producer, producer_epoch, sequence, last_sequence, self.start_offset, outdated=outdated
@@ -174,7 +175,7 @@ class PartitionLog(LogFiles):
                 raise KafkaError(ErrorCode.INVALID_TXN_STATE)
         first = self.end_offset
         last = first + delta
-        segment = self.active_segment
+        segment = self.segments.active
         if (
             time > segment.roll_time
             or segment.size + size > self.segment_bytes
@@ -184,8 +185,8 @@ class PartitionLog(LogFiles):
         if leader_epoch != self.epochs.latest:
             self.epochs.assign(leader_epoch, first)
         segment.add(last, size, time)
-        self.end_offset = last + 1
-        self.write(size, _pack_log_fields(first, length, leader_epoch), view[_LOG_FIELDS_SIZE:])
+        self.end_offset = end = last + 1
+        self.writer.write(segment, size, end, (_pack_log_fields(first, length, leader_epoch), view[_LOG_FIELDS_SIZE:]))
         if producer >= 0:
             self.producers.add(producer, producer_epoch, sequence, first, last, time, transactional)
         if len(segment.last_offsets) > RECENT:
@@ -261,7 +262,7 @@ class PartitionLog(LogFiles):
 
     def _store(self, view: memoryview, found: list[_Batch]) -> None:
         """Append the batches at the start of ``view``, which already have offsets."""
-        segment, epochs, producers = self.active_segment, self.epochs, self.producers
+        segment, epochs, producers = self.segments.active, self.epochs, self.producers
         begin = end = 0
         for first, last, size, epoch, time, attributes, producer, producer_epoch, sequence, marker in found:
             if (
@@ -271,14 +272,14 @@ class PartitionLog(LogFiles):
             ):
                 if begin < end:
                     # A roll syncs the segment, so all of its writes must be submitted first.
-                    self.write(end - begin, view[begin:end])
+                    self.writer.write(segment, end - begin, self.end_offset, (view[begin:end],))
                     begin = end
                 segment = self.maybe_roll(first, last, size, time)
             if first > self.end_offset:
                 producers.forgotten = True  # the gap may have held the last batch of an expired producer
-                if first > self.gaps_end:
-                    self.gaps_end = found[-1][0]  # once for all of these batches
-                    self.record_evidence()
+                if first > self.evidence.gaps_end:
+                    self.evidence.allow_batch_gaps(found[-1][0])  # once for all of these batches
+                    self.writer.write_evidence(self.end_offset)
             if epoch != epochs.latest and epoch >= 0:
                 # The leader's log, and with it its first epoch, may start in a gap.
                 epochs.assign(epoch, first if epochs.latest >= 0 else self.end_offset)
@@ -291,7 +292,7 @@ class PartitionLog(LogFiles):
             segment.add(last, size, time)
             self.end_offset = last + 1
             end += size
-        self.write(end - begin, view[begin:end])
+        self.writer.write(segment, end - begin, self.end_offset, (view[begin:end],))
         if len(segment.last_offsets) > RECENT:
             self.index_recent()
 
@@ -325,11 +326,11 @@ class PartitionLog(LogFiles):
         if not self.start_offset <= offset <= self.end_offset:
             done(KafkaError(ErrorCode.OFFSET_OUT_OF_RANGE))
             return
-        below = min(below, self.written_offset)
+        below = min(below, self.flusher.written_offset)
         if offset >= below:
             done(EMPTY_SLICE)
             return
-        segment = self.active_segment
+        segment = self.segments.active
         if offset < segment.recent_from:
             self.volume.run(find(self, offset, max_bytes, below, done, at_least_one))
             return
@@ -353,13 +354,13 @@ class PartitionLog(LogFiles):
         The result has at least one batch and at most ``max_bytes``. In every other case, including all errors, it is
         None, and the caller uses ``read``. Readers of exactly one write all get the same bytes object.
         """
-        segment = self.active_segment
-        if below > self.written_offset:
-            below = self.written_offset
+        segment = self.segments.active
+        if below > self.flusher.written_offset:
+            below = self.flusher.written_offset
         if not segment.recent_from <= offset < below or offset < self.start_offset or self.volume.error is not None:
             return None
         position, stop, end = segment.find_range(offset, below, max_bytes, False)
-        data = self._tail.read(position, stop) if position < stop else None
+        data = self.writer.tail.read(position, stop) if position < stop else None
         return None if data is None else (data, end)
 
     def offset_for_time(self, timestamp: int, done: Callable[[TimestampAndOffset | KafkaError], None]) -> None:
@@ -375,14 +376,14 @@ class PartitionLog(LogFiles):
     def truncate(self, offset: int) -> None:
         """Remove all records from ``offset`` on, including the whole batch that contains it. Raises KafkaError.
 
-        If ``truncating`` is true afterwards, the log is still unchanged, and ``on_change`` is called on completion.
+        If ``truncating`` is true afterwards, the log is still unchanged, and ``tasks.on_change`` is called at the end.
         """
         if self.volume.error is not None:
             raise self.volume.failure()
-        self.cancel_truncation()
+        self.tasks.cancel_truncation()
         if offset >= self.end_offset:
             self.epochs.truncate_from_end(self.end_offset)  # drop an epoch that this replica led without any record
-        elif offset < self.segments[0].base_offset:
+        elif offset < self.segments.all[0].base_offset:
             self.truncate_fully(offset)
         else:
             truncation.truncate(self, offset)
@@ -400,24 +401,25 @@ class PartitionLog(LogFiles):
         Recovery takes epochs from the batches, where a flipped bit can hide that a log has diverged. A log without
         other replicas is served as it is, because the cluster may be running on older metadata.
         """
-        highest = current if self.written_epoch < 0 else min(current, self.written_epoch)
-        first = max(self.written_epoch_start, self.start_offset)
+        written_epoch = self.evidence.written_epoch
+        highest = current if written_epoch < 0 else min(current, written_epoch)
+        first = max(self.evidence.written_epoch_start, self.start_offset)
         epoch, offset = next((entry for entry in self.epochs.entries() if entry[0] > highest), (-1, self.end_offset))
         credible = self.epochs.epoch_of(offset - 1)
         # In earlier segments, compaction may have removed the batch that started the epoch.
         if (
-            self.active_segment.base_offset <= first < offset
-            and self.epochs.epoch_of(first) < self.written_epoch <= current
+            self.segments.active.base_offset <= first < offset
+            and self.epochs.epoch_of(first) < written_epoch <= current
         ):
-            epoch, offset, credible = self.epochs.epoch_of(first), first, self.written_epoch
+            epoch, offset, credible = self.epochs.epoch_of(first), first, written_epoch
         if offset >= self.end_offset:
             return
         if replicated:
-            self._credible_epoch = credible
+            self.health.distrust_epochs_after(credible)
             reason = f"a batch has leader epoch {epoch}, which contradicts the last epoch written, {highest}"
-            self.report(Damage(self.segments[self.segment_of(offset)].path, 0, offset, self.end_offset, reason))
+            self.report(Damage(self.segments.containing(offset).path, 0, offset, self.end_offset, reason))
         else:
-            self.epochs_from = self.end_offset
+            self.evidence.allow_any_epochs(self.end_offset)
             self.save_manifest()
 
     def refill(self, leader_epoch: int) -> None:
@@ -425,31 +427,31 @@ class PartitionLog(LogFiles):
 
         ``truncating`` is true meanwhile. The epoch of the next fetch shows whether the leader has the same history.
         """
-        if self.set_aside and self.truncation is None and self._refilled_at != self.end_offset:
-            self.truncation = self.run(self._refill(leader_epoch))
+        if self.health.set_aside and not self.truncating and self._refilled_at != self.end_offset:
+            self.tasks.begin_truncation(self._refill(leader_epoch))
 
     def _refill(self, leader_epoch: int) -> Steps:
         yield self.volume.submit()  # wait for the renames that set the files aside
         offset, data = self.end_offset, b""
         try:
-            for each in self.set_aside:
+            for each in self.health.set_aside:
                 data = data or (yield from read_set_aside(self.volume, each, offset))
             if data and read_batch(data).leader_epoch >= self.epochs.latest and not self.damaged:
                 self.append_as_follower(data, leader_epoch)
         except (KafkaError, StorageError) as error:
             logger.warning("%s: offset %d cannot be restored from the files set aside: %s", self.folder, offset, error)
-        self.truncation, self._refilled_at = None, offset
-        self.on_change()
+        self.tasks.end_truncation()
+        self._refilled_at = offset
+        self.tasks.on_change()
 
     def discard_set_aside(self) -> None:
         """Delete the files that ``repair`` set aside if the log has their records. Call it once back in the ISR."""
-        repairs, self.set_aside = self.set_aside, []
-        for each in repairs:
+        for each in self.health.take_set_aside():
             paths, last = [segment.path for segment in each.segments], each.end - 1
             epoch = each.epochs.epoch_of(last)
             if last < self.start_offset or (last < self.end_offset and self.epochs.epoch_of(last) == epoch):
                 logger.info("%s is repaired; %d files that were set aside are deleted", self.folder, len(paths))
-                self.run(truncation.discard_later(self.volume, paths, self.settings.file_delete_delay_ms))
+                self.tasks.run(self.volume.discard_later(paths, self.settings.file_delete_delay_ms))
             else:
                 logger.warning(
                     "%s is repaired; %s may have records that the leader lacks", self.folder, ", ".join(paths)
@@ -460,12 +462,12 @@ class PartitionLog(LogFiles):
 
         If their offsets are known, they stay unused, so that consumers get an error there instead of other records.
         """
-        end, expected = self.end_offset, self.expected_end
-        self.expected_end = -1
+        end, expected = self.end_offset, self.health.accept_loss()
         logger.error("%s: no replica has the lost records; the log continues at offset %d", self.folder, expected)
         if expected > end:
-            short = self.active_segment
-            self.end_offset = self.written_offset = self.durable_offset = expected
+            short = self.segments.active
+            self.end_offset = expected
+            self.flusher.skip_to(expected)
             self.roll(expected)
             self.report(missing(short, end, expected))
             if (first := self.producers.first_open(end)) < end:

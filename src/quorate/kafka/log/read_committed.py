@@ -20,7 +20,7 @@ AbortedTransactions = list[tuple[int, int]]
 
 def has_aborted(log: PartitionLog, offset: int) -> bool:
     """Return whether batches from ``offset`` on may be aborted, because an abort marker is among them."""
-    for segment in reversed(log.segments):
+    for segment in reversed(log.segments.all):
         if segment.aborted_end > offset:
             return True
         if segment.base_offset <= offset:
@@ -49,7 +49,7 @@ def read_committed(
         else:
             log.volume.run(_add_aborted(log, aborted, offset, part, done))
 
-    unresolved = log.unresolved
+    unresolved = log.health.unresolved
     if unresolved is not None and offset < unresolved.end:
         if offset >= unresolved.offset:
             done(DamageError(unresolved))
@@ -87,7 +87,7 @@ def _collect_aborted(log: PartitionLog, offset: int, end: int) -> Generator[Step
             # Any transaction that was aborted later started after the range that is read.
             complete = entry.last_stable_offset >= end
 
-    for segment in log.segments[log.segment_of(offset) :]:
+    for segment in log.segments.starting_with(offset):
         if segment.aborted and not complete:
             yield from read_aborted(log, segment, take)
     return found

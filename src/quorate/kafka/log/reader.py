@@ -15,7 +15,7 @@ from quorate.common.disk import File, ReadDone, Remove
 from quorate.errors import StorageError
 from quorate.kafka.log.damage import Damage, DamageError
 from quorate.kafka.log.file_names import ABORTED, INDEX, TIME_INDEX, path_of
-from quorate.kafka.log.files import LogFiles
+from quorate.kafka.log.files.log_files import LogFiles
 from quorate.kafka.log.scanner import CHUNK, SegmentScanner, index_batch
 from quorate.kafka.log.segment import INDEX_ENTRY, LogSegment, unpack_index
 from quorate.kafka.log.transaction_index import ENTRY_SIZE
@@ -80,14 +80,14 @@ def retry_until_stable(
         KafkaError: The attempt failed. A DamageError has already been reported to the log.
     """
     while not log.deleted:
-        generation = log.generation
+        generation = log.segments.generation
         try:
-            if log.swapping:
+            if log.segments.swapping:
                 yield log.volume.submit()  # wait for all submitted operations
                 continue
             found = yield from attempt()
         except (StorageError, KafkaError) as error:
-            if generation != log.generation or log.deleted:
+            if generation != log.segments.generation or log.deleted:
                 continue
             if isinstance(error, DamageError):
                 log.report(error.damage)
@@ -95,7 +95,7 @@ def retry_until_stable(
                 raise
             log.volume.fail(error)
             raise log.volume.failure() from None
-        if generation == log.generation:
+        if generation == log.segments.generation:
             return found
     raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
 
@@ -125,11 +125,11 @@ def read_verified(
     Raises:
         DamageError: ``offset`` is in a damaged or missing part of the log.
     """
-    if offset < log.segments[0].base_offset:
+    if offset < log.segments.all[0].base_offset:
         raise KafkaError(ErrorCode.OFFSET_OUT_OF_RANGE)
-    below = min(below, log.written_offset)
-    for number in range(log.segment_of(offset), len(log.segments)):
-        segment = log.segments[number]
+    below = min(below, log.flusher.written_offset)
+    for number in range(log.segments.index_of(offset), len(log.segments.all)):
+        segment = log.segments.all[number]
         if segment.base_offset >= below:
             break
         scan = yield from seek(log, segment, offset, max_bytes)
@@ -153,14 +153,17 @@ def read_verified(
 def scan_of(log: LogFiles, segment: LogSegment) -> SegmentScanner:
     """Return a scanner at the start of a segment that checks batches against the log's epochs and known gaps."""
     scan = SegmentScanner(log.volume, segment, limit=log.next_base_offset(segment))
-    scan.epochs, scan.written_from = log.epochs, max(log.written_from, log.epochs_from)
-    scan.dense_from = max(log.gaps_end, log.written_from, log.cleaned_offset)
+    scan.epochs, scan.written_from = log.epochs, max(log.evidence.written_from, log.evidence.epochs_from)
+    scan.dense_from = max(log.evidence.gaps_end, log.evidence.written_from, log.evidence.cleaned_offset)
     return scan
 
 
 def check_end(log: LogFiles, segment: LogSegment, scan: SegmentScanner) -> None:
     """Raise DamageError if records are missing after a scanner that has reached the end of its segment."""
-    if log.written_from <= scan.next_offset < scan.limit > log.start_offset and segment is not log.active_segment:
+    if (
+        log.evidence.written_from <= scan.next_offset < scan.limit > log.start_offset
+        and segment is not log.segments.active
+    ):
         raise DamageError(missing(segment, scan.next_offset, scan.limit))
 
 
@@ -177,7 +180,7 @@ def seek(log: LogFiles, segment: LogSegment, offset: int, wanted: int = 0) -> Ge
     Raises:
         DamageError: The offset is in a damaged part. Damage before it is reported and skipped.
     """
-    generation = log.generation
+    generation = log.segments.generation
     try:
         offsets, positions = yield from _index(log, segment, offset - segment.base_offset)
     except StorageError:
@@ -195,14 +198,14 @@ def seek(log: LogFiles, segment: LogSegment, offset: int, wanted: int = 0) -> Ge
     for position, last_offset in reversed(entries):
         if (yield from scan.begin_at(position, last_offset)):
             break
-        if generation == log.generation:
+        if generation == log.segments.generation:
             index_mismatch(log, segment, INDEX, last_offset)
     while True:
         try:
             yield from scan.next()
             yield from scan.advance(offset, scan.end)
         except DamageError as error:
-            if error.damage.end > offset or generation != log.generation:
+            if error.damage.end > offset or generation != log.segments.generation:
                 raise
             log.report(error.damage)
         if scan.batch is not None or scan.position >= scan.end:
@@ -238,18 +241,18 @@ def index_mismatch(log: LogFiles, segment: LogSegment, suffix: str, offset: int)
         segment.reindexed = True
         path = path_of(segment.folder, segment.base_offset, suffix)
         logger.warning("%s: the entry for offset %d disagrees with the log; the indexes are rebuilt", path, offset)
-        log.run(_reindex(log, segment))
+        log.tasks.run(_reindex(log, segment))
 
 
 def _reindex(log: LogFiles, segment: LogSegment) -> Steps:
     volume = log.volume
     yield volume.pause
-    if segment is log.active_segment and segment.size and not log.closing:
+    if segment is log.segments.active and segment.size and not log.closing:
         log.roll(log.end_offset)
     yield volume.submit()
 
     def rebuild() -> Generator[Step, Any, LogSegment | None]:
-        if segment not in log.segments[:-1]:
+        if segment not in log.segments.all[:-1]:
             return None
         rebuilt = LogSegment(segment.folder, segment.base_offset, segment.index_interval)
         scan = scan_of(log, segment)

@@ -6,7 +6,6 @@ from logging import getLogger
 from quorate.kafka.log.file_names import DELETED
 from quorate.kafka.log.partition import PartitionLog
 from quorate.kafka.log.segment import LogSegment
-from quorate.kafka.log.truncation import remove
 
 log = getLogger(__name__)
 
@@ -18,12 +17,12 @@ def delete_old_segments(partition: PartitionLog, now_ms: int) -> None:
     """
     _delete(
         partition,
-        lambda segment, following: following <= partition.start_offset and segment is not partition.active_segment,
+        lambda segment, following: following <= partition.start_offset and segment is not partition.segments.active,
     )
     settings = partition.settings
     if not (settings.delete and settings.known):
         return
-    excess = partition.size - settings.retention_bytes
+    excess = partition.segments.size - settings.retention_bytes
     if settings.retention_bytes >= 0 and excess > 0:
 
         def exceeds_size(segment: LogSegment, following: int) -> bool:
@@ -44,17 +43,17 @@ def _newest(partition: PartitionLog, segment: LogSegment, following: int) -> int
     """
     newest = partition.largest_time(segment)
     if segment.end < following:
-        return max(newest, partition.largest_time(partition.segments[partition.segment_of(following)]))
+        return max(newest, partition.largest_time(partition.segments.containing(following)))
     return newest
 
 
 def _delete(partition: PartitionLog, predicate: Callable[[LogSegment, int], bool]) -> None:
     """Delete the oldest segments for as long as ``wanted(segment, next base offset)`` returns True."""
-    segments = partition.segments
+    segments = partition.segments.all
     deletable: list[LogSegment] = []
     for number, segment in enumerate(segments):
         following = segments[number + 1].base_offset if number + 1 < len(segments) else partition.end_offset
-        if following > partition.high_watermark or (segment is partition.active_segment and segment.size == 0):
+        if following > partition.high_watermark or (segment is partition.segments.active and segment.size == 0):
             break
         if not predicate(segment, following):
             break
@@ -66,6 +65,6 @@ def _delete(partition: PartitionLog, predicate: Callable[[LogSegment, int], bool
     log.info(
         "%s: deleting %d segments, starting at offset %d", partition.folder, len(deletable), deletable[0].base_offset
     )
-    start = partition.segments[len(deletable)].base_offset
-    partition.volume.enqueue(remove(partition, deletable, DELETED), partition.volume.check)
+    start = partition.segments.all[len(deletable)].base_offset
+    partition.volume.enqueue(partition.segments.remove(deletable, DELETED), partition.volume.check)
     partition.increment_start_offset(start)

@@ -21,7 +21,7 @@ class Schedule(NamedTuple):
     scrub_rate: int = 4 << 20
     """The scrubber's read rate in bytes per second. 0 disables the scrubber."""
     recovery_bytes: int = 2 << 30
-    """The directory's share of the limit on the work after a crash, in the unit of ``LogFiles.recovery_cost``."""
+    """The directory's share of the limit on the work after a crash, in the unit of ``recovery_cost``."""
 
 
 def schedule_of(get: Callable[[str], Any], directories: int) -> Schedule:

@@ -6,7 +6,7 @@ from typing import Any
 
 from quorate.kafka.log.damage import DamageError
 from quorate.kafka.log.file_names import TIME_INDEX, path_of
-from quorate.kafka.log.files import LogFiles
+from quorate.kafka.log.files.log_files import LogFiles
 from quorate.kafka.log.reader import index_mismatch, retry_until_stable, seek
 from quorate.kafka.log.segment import TIME_ENTRY, LogSegment
 from quorate.kafka.log.validation import DECOMPRESSED_MAX
@@ -44,14 +44,14 @@ def search(
 def first_since(log: LogFiles, timestamp: int, start: int) -> TimestampSearch:
     """Find the first record from the offset ``start`` on whose timestamp is at least ``timestamp``."""
     found = None
-    for segment in log.segments[log.segment_of(start) :]:
+    for segment in log.segments.starting_with(start):
         if segment.highest_time()[0] >= timestamp:
             offset = yield from _search_start(log, segment, timestamp)
             found = yield from _find_record(log, segment, offset, timestamp, start)
             if found is not None:
                 break
     # The timestamps of lost records are unknown, so the requested record may be among them.
-    damage = log.damage
+    damage = log.health.damage
     if damage is not None and damage.end > start and found is not None and found.offset == damage.end:
         raise DamageError(damage)
     return found
@@ -59,7 +59,7 @@ def first_since(log: LogFiles, timestamp: int, start: int) -> TimestampSearch:
 
 def highest(log: LogFiles) -> TimestampSearch:
     """Find the first record with the log's maximum timestamp."""
-    segment = max(log.segments, key=lambda segment: segment.highest_time()[0])
+    segment = max(log.segments.all, key=lambda segment: segment.highest_time()[0])
     timestamp, offset = segment.highest_time()
     return None if timestamp < 0 else (yield from _find_record(log, segment, offset, timestamp, 0))
 
@@ -68,7 +68,7 @@ def _search_start(log: LogFiles, segment: LogSegment, timestamp: int) -> Generat
     """Return an offset in the segment before which all records are older than ``timestamp``."""
     while segment.pending_rewrites:
         yield log.volume.submit()
-    generation, entries = log.generation, b"".join(segment.unsaved_times)
+    generation, entries = log.segments.generation, b"".join(segment.unsaved_times)
     path = path_of(segment.folder, segment.base_offset, TIME_INDEX)
     if segment.saved_times and log.volume.disk.exists(path):
         saved = yield log.volume.read(path, 0, segment.saved_times * TIME_ENTRY.size)
@@ -81,18 +81,18 @@ def _search_start(log: LogFiles, segment: LogSegment, timestamp: int) -> Generat
         return segment.base_offset
     time, relative = TIME_ENTRY.unpack_from(entries, (count - 1) * size)
     offset: int = segment.base_offset + relative
-    if segment.base_offset <= offset < min(segment.end, log.written_offset):
+    if segment.base_offset <= offset < min(segment.end, log.flusher.written_offset):
         batch = (yield from seek(log, segment, offset)).batch
         if batch is not None and batch.max_timestamp == time:
             return offset
-    if generation == log.generation and not log.written_offset <= offset < segment.end:
+    if generation == log.segments.generation and not log.flusher.written_offset <= offset < segment.end:
         index_mismatch(log, segment, TIME_INDEX, offset)
     return segment.base_offset
 
 
 def _find_record(log: LogFiles, segment: LogSegment, offset: int, timestamp: int, start: int) -> TimestampSearch:
     """Find the first record from ``start`` on with at least this timestamp, skipping batches before ``offset``."""
-    written = log.written_offset
+    written = log.flusher.written_offset
     if max(offset, start) >= written:
         return None
     scan = yield from seek(log, segment, max(offset, start))

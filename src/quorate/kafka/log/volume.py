@@ -257,6 +257,13 @@ class Volume:
 
         return sleep
 
+    def discard_later(self, paths: Iterable[str], delay_ms: int) -> Steps:
+        """Delete files or directories after a delay."""
+        yield self.sleep(delay_ms)
+        yield self.submit()  # wait for their renames, however short the delay was
+        for path in paths:
+            yield self.discard(path)
+
     # ---- index cache
 
     def cache_index(self, key: object, offsets: Any, positions: Any) -> None:

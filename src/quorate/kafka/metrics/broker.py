@@ -167,10 +167,10 @@ def _replicas(broker: "Broker") -> Iterator[Family | None]:
 
 def _logs(rows: Iterable[_Row]) -> Iterator[Family]:
     reads: tuple[tuple[str, str, Callable[[PartitionLog], int]], ...] = (
-        ("size", "Size of the log in bytes", lambda log: log.size),
+        ("size", "Size of the log in bytes", lambda log: log.segments.size),
         ("logstartoffset", "Log start offset", lambda log: log.start_offset),
         ("logendoffset", "Log end offset", lambda log: log.end_offset),
-        ("numlogsegments", "Segments of the log", lambda log: len(log.segments)),
+        ("numlogsegments", "Segments of the log", lambda log: len(log.segments.all)),
     )
     for name, text, read in reads:
         yield Family(f"kafka_log_log_{name}", "gauge", text, ((row.labels, read(row.log)) for row in rows))

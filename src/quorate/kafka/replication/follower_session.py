@@ -297,7 +297,7 @@ class FollowerSession:
         assert followed.replica is not None
         log = followed.replica.log
         number, _, offset, _, _, max_bytes = followed.position
-        end = log.written_offset
+        end = log.flusher.written_offset
         if offset < end:
             left = min(max_bytes, self._fetch.max_bytes - self._size)
             if self._size and (left <= 0 or len(rows) >= _ROWS_MAX):

@@ -69,9 +69,9 @@ def _covers(kept: PartitionLog, other: PartitionLog, assigned: bool) -> bool:
     ``assigned`` says whether the metadata names the directory of ``kept``. A shorter log is then the unfinished copy of
     a move: a finished one was synced up to the end of its source.
     """
-    if kept.end_offset < other.previous_end or kept.last_epoch < other.written_epoch:
+    if kept.end_offset < other.health.previous_end or kept.last_epoch < other.evidence.written_epoch:
         return False
-    return not other.loss_unbounded or (assigned and other.end_offset < kept.end_offset)
+    return not other.health.loss_unbounded or (assigned and other.end_offset < kept.end_offset)
 
 
 class LogDirManager:
@@ -132,7 +132,7 @@ class LogDirManager:
             if other.incomplete and _covers(kept.logs[key], other, assigned):
                 reason += "; that copy has the records that this one lacks, so none are lost"
             elif other.incomplete:
-                expected.append(other.expected_end)
+                expected.append(other.health.expected_end)
             shorter.set_aside(other, reason)
         lost = [each.missing[key] for each in self.all if each.is_missing(key, topic_id)]
         reached = max(lost, default=0)
@@ -358,7 +358,7 @@ class ReplicaMove:
                 raise
             self._continue()
 
-        self.copy.run(work())
+        self.copy.tasks.run(work())
 
     def _detach(self) -> None:
         """Stop serving the replica, so that nothing more is appended to the source."""

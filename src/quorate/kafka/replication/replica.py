@@ -153,8 +153,7 @@ class PartitionReplica:
         """The appends with acks=-1, until all in-sync replicas have them."""
         self._polling = False
         self._suspended: _Suspended | None = None
-        log.on_change = self.stored
-        log.on_damage = self.tick
+        log.tasks.subscribe(self.stored, self.tick)
 
     def current(self) -> "PartitionReplica":
         """Return this replica, or its latest successor. Code that has waited for a response must continue there."""
@@ -223,7 +222,7 @@ class PartitionReplica:
         log = self.log
         self.partition.stored(self._manager.env.now())
         storing = self._storing
-        while storing and storing[0].appended.last_offset < log.durable_offset:
+        while storing and storing[0].appended.last_offset < log.flusher.durable_offset:
             write = storing.popleft()
             write.end(write.appended)
         self.drain()
@@ -311,7 +310,7 @@ class PartitionReplica:
         """Apply the partition's new state. A new leader epoch fails all waiting requests."""
         partition, own = self.partition, self.log
         if state.leader_epoch > partition.leader_epoch:
-            own.cancel_truncation()  # The leader that requested it is gone.
+            own.tasks.cancel_truncation()  # The leader that requested it is gone.
         if partition.state is None:
             own.check_epochs(state.leader_epoch, replicated=len(state.replicas) > 1)
         if partition.state_changed(self._manager.env.now(), state, self._manager.image.broker_epoch):
@@ -319,7 +318,7 @@ class PartitionReplica:
             own.producers.rejected.clear()  # Other leaders may reject earlier batches from now on.
             if partition.recovering:
                 log.warning("%s: this leader may have lost records; it compares logs with its followers", own.folder)
-        if own.set_aside and partition.broker in state.isr and not own.damaged:
+        if own.health.set_aside and partition.broker in state.isr and not own.damaged:
             own.discard_set_aside()
         for follower in self.followers:
             follower.changed()

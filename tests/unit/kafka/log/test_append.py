@@ -316,12 +316,12 @@ def test_segments_roll_by_time_and_size() -> None:
     log = bench.log()
     for time in (0, 1000, 1001, 1500, 2002):
         append(log, batch(time=START_MS + time))
-    assert [segment.base_offset for segment in log.segments] == [0, 2, 4]
+    assert [segment.base_offset for segment in log.segments.all] == [0, 2, 4]
     log.settings = LogConfig({"segment.ms": 1 << 60, "segment.bytes": 200})
     append(log, batch(time=START_MS + 9999))
     append(log, batch(time=START_MS + 9999))
     append(log, batch(time=START_MS + 9999))
-    assert [segment.base_offset for segment in log.segments] == [0, 2, 4, 6]
+    assert [segment.base_offset for segment in log.segments.all] == [0, 2, 4, 6]
 
 
 def test_index_size_limit_applies_to_a_log_with_few_appends() -> None:
@@ -331,7 +331,7 @@ def test_index_size_limit_applies_to_a_log_with_few_appends() -> None:
         append(log, batch())
         bench.settle()
         log.age()
-    assert len(log.segments) > 1
+    assert len(log.segments.all) > 1
 
 
 def test_flush_setting_applies_to_an_open_log() -> None:
@@ -348,7 +348,7 @@ def test_flush_setting_applies_to_an_open_log() -> None:
         log.settings = LogConfig({"flush.messages": 1})
         assert log.durable_offset < 15
         notified: list[int] = []
-        log.on_change = lambda log=log, notified=notified: notified.append(log.durable_offset)  # type: ignore[misc]
+        log.tasks.subscribe(lambda log=log, notified=notified: notified.append(log.durable_offset))  # type: ignore[misc]
         while log.durable_offset < 15:
             assert bench.scheduler.step()
         assert notified == [15]
@@ -364,7 +364,7 @@ def test_log_is_flushed_periodically(values: dict[str, int]) -> None:
     for _ in range(10):
         append(bench.log(), GOOD)
         bench.settle(2000)
-    file = bench.files.files[bench.log().active_segment.path]
+    file = bench.files.files[bench.log().segments.active.path]
     assert 0 < len(file.unsynced) < 5
 
 
@@ -373,7 +373,7 @@ def test_short_flush_interval_applies_to_records_that_already_wait() -> None:
     log = bench.log()
     append(log, GOOD)
     bench.settle()
-    file = bench.files.files[log.active_segment.path]
+    file = bench.files.files[log.segments.active.path]
     assert file.unsynced
     log.settings = LogConfig({"flush.ms": 10})
     for _ in range(3):

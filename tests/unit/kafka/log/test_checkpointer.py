@@ -12,6 +12,7 @@ from quorate.errors import StorageError
 from quorate.kafka.log import PartitionLog
 from quorate.kafka.log.damage import DamageError
 from quorate.kafka.log.file_names import ABORTED, INDEX, LOG, MANIFEST, SNAPSHOT, TIME_INDEX, path_of
+from quorate.kafka.log.integrity import checkpointer
 from quorate.kafka.log.scanner import SegmentScanner
 from quorate.kafka.log.schedule import Schedule
 from quorate.kafka.protocol.batches import CONTROL, TRANSACTIONAL, Record, build
@@ -76,7 +77,7 @@ def scanned(monkeypatch: pytest.MonkeyPatch) -> list[int]:
 def state_of(bench: Bench, log: PartitionLog) -> object:
     """Return everything that recovery must rebuild."""
     bench.settle(20)
-    segment = log.active_segment
+    segment = log.segments.active
     producers = {
         producer: (state.next_sequence, state.txn_first_offset) for producer, state in log.producers.states.items()
     }
@@ -100,10 +101,10 @@ def test_recovery_resumes_inside_the_active_segment(scanned: list[int], power_lo
             log = bench.start().logs["t", 0]
         else:
             bench.settle(TICK_MS)
-        synced = log.active_segment.size
+        synced = log.segments.active.size
         bench.fill(log, 20, epoch)
         bench.fill(log, 20, epoch + 1)
-        bench.wait(bench.directory._volume.flush(log.active_segment.path))
+        bench.wait(bench.directory._volume.flush(log.segments.active.path))
         expected = state_of(bench, log)
         for _ in range(2):
             scanned.clear()
@@ -114,7 +115,7 @@ def test_recovery_resumes_inside_the_active_segment(scanned: list[int], power_lo
     bench.stop()
     scanned.clear()
     log = bench.start().logs["t", 0]
-    assert min(scanned) > log.active_segment.size - 1000, "the indexes match the manifest"
+    assert min(scanned) > log.segments.active.size - 1000, "the indexes match the manifest"
     assert state_of(bench, log) == expected
 
 
@@ -125,7 +126,7 @@ def test_limit_applies_to_the_sum_and_syncs_are_spread(monkeypatch: pytest.Monke
     for log in logs:
         bench.fill(log, 5)
     bench.settle(TICK_MS)
-    assert not any(log.synced_prefix for log in logs), "nothing is synced below the limit"
+    assert not any(log.recovery_point.synced_prefix for log in logs), "nothing is synced below the limit"
 
     for log in logs[:20]:
         bench.fill(log, 10)
@@ -143,8 +144,8 @@ def test_limit_applies_to_the_sum_and_syncs_are_spread(monkeypatch: pytest.Monke
 
     monkeypatch.setattr(type(bench.disk), "flush", count)
     bench.settle(TICK_MS)
-    assert 360_000 < sum([log.recovery_cost for log in logs]) <= 400_000
-    assert not any(log.synced_prefix for log in logs[20:]), "the smallest logs are left"
+    assert 360_000 < sum([log.recovery_point.recovery_cost for log in logs]) <= 400_000
+    assert not any(log.recovery_point.synced_prefix for log in logs[20:]), "the smallest logs are left"
     assert max(peaks) <= 4
     peaks.clear()
     bench.settle(3 * TICK_MS)
@@ -157,8 +158,8 @@ def test_snapshots_do_not_pile_up() -> None:
     for _ in range(12):
         bench.fill(log, 20)
         bench.settle(TICK_MS)
-        assert bench.snapshots() == [*(segment.base_offset for segment in log.segments[1:]), log.end_offset]
-    assert len(log.segments) > 2
+        assert bench.snapshots() == [*(segment.base_offset for segment in log.segments.all[1:]), log.end_offset]
+    assert len(log.segments.all) > 2
 
 
 @pytest.mark.parametrize("power_lost", [False, True])
@@ -170,7 +171,7 @@ def test_truncation_below_the_recovery_point_lowers_it(power_lost: bool, events:
     for _ in range(30):
         log.append_as_leader(batch(), 0, START_MS)
     bench.settle(20)
-    task = log.run(log.checkpoint())
+    task = log.tasks.run(checkpointer.checkpoint(log))
     for _ in range(events):
         if not task.done:
             bench.scheduler.step()
@@ -178,7 +179,7 @@ def test_truncation_below_the_recovery_point_lowers_it(power_lost: bool, events:
     for sequence in range(20):
         log.append_as_leader(batch(producer_id=1, producer_epoch=0, base_sequence=sequence), 1, START_MS)
     bench.settle(100)
-    bench.wait(bench.directory._volume.flush(log.active_segment.path))
+    bench.wait(bench.directory._volume.flush(log.segments.active.path))
     log = bench.restart(power_lost)
     assert log.epochs.entries() == [(0, 0), (1, 10)]
     assert log.producers.states[1].next_sequence == 20
@@ -220,9 +221,9 @@ def test_loss_of_synced_records_is_not_a_torn_tail(damage: str) -> None:
     bench.fill(log, 60)
     log.high_watermark, end = 0, log.end_offset
     bench.settle(TICK_MS)
-    path = log.active_segment.path
+    path = log.segments.active.path
     bench.execute(DAMAGES[damage](path, bench.disk.read(path)))
-    assert bench.restart().expected_end == end
+    assert bench.restart().health.expected_end == end
 
 
 @pytest.mark.parametrize("position", [7, 11, 15, 16, 19, 70], ids=str)

@@ -39,9 +39,9 @@ def test_only_the_newest_record_of_a_key_is_kept(codec: str) -> None:
         ]
         write(bench, *records, attributes=CODECS[codec])
     before = read_all(bench)
-    active = bench.log().active_segment.base_offset
+    active = bench.log().segments.active.base_offset
     assert run_cleaner(bench)
-    assert bench.log().cleaned_offset == active
+    assert bench.log().evidence.cleaned_offset == active
     newest = {key: offset for offset, (key, _) in before.items() if offset < active}
     assert read_all(bench) == {
         offset: pair for offset, pair in before.items() if offset >= active or newest[pair[0]] == offset
@@ -94,14 +94,14 @@ def test_gap_after_the_compacted_range_is_damage(known: bool, lost: int) -> None
         write(bench, Record(b"%d" % (number % 2), b"x" * 100, START_MS))
     assert run_cleaner(bench)
     log = bench.log()
-    first = len(log.segments)
-    while len(log.segments) < first + 4:
+    first = len(log.segments.all)
+    while len(log.segments.all) < first + 4:
         write(bench, Record(b"new", b"x" * 100, START_MS))
-    damaged = log.segments[-lost]
-    assert log.segments[-lost + 1].base_offset == damaged.base_offset + 2, "it has two batches of the same size"
+    damaged = log.segments.all[-lost]
+    assert log.segments.all[-lost + 1].base_offset == damaged.base_offset + 2, "it has two batches of the same size"
     bench.wait(lambda done: bench.disk.submit([Truncate(damaged.path, damaged.size // 2)], done))
     bench.wait(log.manifest.saved)  # Recovery knows only the recovery point that was saved.
-    synced = log.recovery_point > damaged.base_offset
+    synced = log.recovery_point.offset > damaged.base_offset
     assert synced == (lost == 3)
     bench.crash()
     bench.known = known
@@ -109,7 +109,7 @@ def test_gap_after_the_compacted_range_is_damage(known: bool, lost: int) -> None
     found = bench.log()
     assert found.damaged
     assert found.end_offset == (log.end_offset if synced else damaged.base_offset + 1)
-    assert not synced or (found.damage is not None and found.damage.offset == damaged.base_offset + 1)
+    assert not synced or (found.health.damage is not None and found.health.damage.offset == damaged.base_offset + 1)
 
 
 @pytest.mark.parametrize("known", [True, False])
@@ -333,7 +333,7 @@ def test_compaction_keeps_exactly_the_committed_values() -> None:
         except BaseException as error:
             error.add_note(f"seed {seed}")
             raise
-    assert any(segment.aborted for segment in keys.bench.log().segments)
+    assert any(segment.aborted for segment in keys.bench.log().segments.all)
 
 
 def test_tombstones_can_be_kept_forever() -> None:
@@ -355,7 +355,7 @@ def test_uncleanable_log_does_not_block_the_others(monkeypatch: pytest.MonkeyPat
         log.high_watermark = log.written_offset
     monkeypatch.setattr("quorate.kafka.log.cleaner.filter.DECOMPRESSED_MAX", 10)
     assert [run_cleaner(bench) for _ in range(2)] == [False, True]
-    assert bench.log("u").cleaned_offset == 2
+    assert bench.log("u").evidence.cleaned_offset == 2
 
 
 @pytest.mark.parametrize("deep", [False, True])
@@ -378,9 +378,9 @@ def test_truncation_during_segment_swap_is_safe(deep: bool) -> None:
 
     log.volume.run(steps())
     for _ in range(10_000):
-        if not log.swapping:
+        if not log.segments.swapping:
             bench.scheduler.step()
-    assert log.swapping
+    assert log.segments.swapping
     log.truncate(2 if deep else 5)
     bench.settle(1000)
     assert deep or read_all(bench).keys() == {1, 2, 3, 4}

@@ -30,7 +30,7 @@ def filled(**values: Any) -> LogBench:
         log.append_as_leader(batch(2, size=40, keys=keys, time=START_MS + 2 * number), number // 5, START_MS)
     log.high_watermark = log.end_offset
     bench.settle(6000)
-    assert len(log.segments) == 4
+    assert len(log.segments.all) == 4
     return bench
 
 
@@ -79,7 +79,7 @@ def test_flipped_bit_loses_only_one_batch(end: str, segment: int, number: int) -
     random = Random(f"{end} {segment} {number}")
     for byte in (*range(27), 35, 50, 58, HEADER_SIZE + 9):
         bench = filled()
-        path = bench.log().segments[segment].path
+        path = bench.log().segments.all[segment].path
         END[end](bench)
         at, damaged = list(batches(bytes(content(bench, path))))[number]
         content(bench, path)[at + byte] ^= 1 << random.randrange(8)
@@ -91,7 +91,7 @@ def test_flipped_bit_loses_only_one_batch(end: str, segment: int, number: int) -
             continue  # The epochs of the last segment are read from its batches, so a wrong epoch may look valid.
         assert lost == {damaged.base_offset, damaged.last_offset}, byte
         assert bench.log().damaged
-        assert bench.log().repair_offset == bench.log().segments[segment].base_offset
+        assert bench.log().repair_offset == bench.log().segments.all[segment].base_offset
 
 
 @pytest.mark.parametrize("suffix", [file_names.INDEX, file_names.TIME_INDEX])
@@ -100,7 +100,7 @@ def test_flipped_bit_in_an_index_loses_nothing(suffix: str, segment: int) -> Non
     for byte in range(16):
         bench = filled()
         log = bench.log()
-        path = file_names.path_of(log.folder, log.segments[segment].base_offset, suffix)
+        path = file_names.path_of(log.folder, log.segments.all[segment].base_offset, suffix)
         bench.stop()
         content(bench, path)[-1 - byte] ^= 1 << byte % 8
         bench.start()
@@ -126,7 +126,7 @@ def test_wrong_index_is_rebuilt(caplog: pytest.LogCaptureFixture) -> None:
 @pytest.mark.parametrize("segment", [0, 1])
 def test_missing_segment_is_an_error_and_not_a_gap(end: str, segment: int) -> None:
     bench = filled()
-    gone = bench.log().segments[segment]
+    gone = bench.log().segments.all[segment]
     END[end](bench)
     for name in bench.files.list("t-0"):
         if file_names.base_of(name) == gone.base_offset:
@@ -141,7 +141,7 @@ def test_missing_segment_is_an_error_and_not_a_gap(end: str, segment: int) -> No
 
 def test_lost_log_end_is_remembered_and_its_offsets_are_not_reused() -> None:
     bench = filled()
-    last = bench.log().active_segment
+    last = bench.log().segments.active
     bench.stop()
     bench.files.file(last.path).resize(last.size // 2)
     for _ in range(2):
@@ -169,9 +169,9 @@ def test_raised_start_offset_in_the_checkpoint_deletes_nothing() -> None:
 def test_repair_keeps_the_old_files_until_the_replica_has_their_records(refetched: bool) -> None:
     bench = filled(file_delete_delay_ms=10)
     log = bench.log()
-    base = log.segments[1].base_offset
-    healthy = b"".join(content(bench, segment.path) for segment in log.segments[1:])
-    content(bench, log.segments[1].path)[500] ^= 1
+    base = log.segments.all[1].base_offset
+    healthy = b"".join(content(bench, segment.path) for segment in log.segments.all[1:])
+    content(bench, log.segments.all[1].path)[500] ^= 1
     readable(bench)
     log.repair()
     bench.settle()
@@ -187,7 +187,7 @@ def test_repair_keeps_the_old_files_until_the_replica_has_their_records(refetche
 
 def test_segment_that_disappears_is_damage_and_no_failure_of_the_directory() -> None:
     bench = filled()
-    gone = bench.log().segments[1]
+    gone = bench.log().segments.all[1]
     bench.files.remove(gone.path)
     bench.settle(30_000)
     assert bench.log().damaged
@@ -198,7 +198,7 @@ def test_segment_that_disappears_is_damage_and_no_failure_of_the_directory() -> 
 def test_salvage_lets_readers_pass_the_damage() -> None:
     bench = filled()
     log = bench.log()
-    first, second, third, _ = log.segments
+    first, second, third, _ = log.segments.all
     bench.stop()
     content(bench, first.path)[200] ^= 1
     content(bench, second.path)[-1] ^= 1
@@ -215,19 +215,19 @@ def test_salvage_lets_readers_pass_the_damage() -> None:
 def test_scrubber_finds_damage_at_its_rate(caplog: pytest.LogCaptureFixture) -> None:
     bench = filled()
     log = bench.log()
-    content(bench, log.segments[2].path)[300] ^= 1
+    content(bench, log.segments.all[2].path)[300] ^= 1
     with caplog.at_level(logging.ERROR):
         bench.settle(30_000)
     assert bench.directory.scrubber.passes == 1
-    assert log.damage is not None
-    assert caplog.text.count(f"{log.segments[2].path} is damaged at byte {log.damage.position}, offset") == 1
-    assert bench.directory.scrubber.bytes_read > log.size - 200
+    assert log.health.damage is not None
+    assert caplog.text.count(f"{log.segments.all[2].path} is damaged at byte {log.health.damage.position}, offset") == 1
+    assert bench.directory.scrubber.bytes_read > log.segments.size - 200
 
 
 def test_cleaner_skips_a_damaged_log() -> None:
     bench = filled(cleanup_policy="compact", min_cleanable_dirty_ratio=0.01)
     bench.directory.scrubber._logs = {}
-    content(bench, bench.log().segments[0].path)[300] ^= 1
+    content(bench, bench.log().segments.all[0].path)[300] ^= 1
     bench.settle(60_000)
     assert bench.log().damaged
     assert len(readable(bench)) == 2 * BATCHES - 2
@@ -238,7 +238,7 @@ def test_cleaner_pass_resumes_inside_a_segment(monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr("quorate.kafka.log.cleaner.cleaner._KEYS_MAX", 4)
     bench = filled(cleanup_policy="compact", min_cleanable_dirty_ratio=0.01)
     bench.settle(30_000)
-    assert bench.log().cleaned_offset == bench.log().active_segment.base_offset
+    assert bench.log().evidence.cleaned_offset == bench.log().segments.active.base_offset
     assert readable(bench) == [*range(2 * BATCHES)]
 
 
@@ -249,7 +249,7 @@ def test_records_after_a_truncation_are_compacted_again() -> None:
     bench.settle(100)
     bench.crash()
     bench.start()
-    assert bench.log().cleaned_offset <= 14
+    assert bench.log().evidence.cleaned_offset <= 14
 
 
 def test_compacted_partition_directory_loads_without_checkpoints() -> None:
@@ -297,8 +297,8 @@ def test_truncation_reads_a_long_log_in_steps(monkeypatch: pytest.MonkeyPatch) -
     while log.truncating:
         assert log.end_offset == 3004, "the log must not change before the scan ends"
         steps += bench.scheduler.step()
-    assert steps > log.size >> 20
-    assert (log.end_offset, log.active_segment.aborted) == (3003, 1)
+    assert steps > log.segments.size >> 20
+    assert (log.end_offset, log.segments.active.aborted) == (3003, 1)
     assert log.producers.states[7].txn_first_offset == 3002
 
 
@@ -315,7 +315,7 @@ def test_cancelled_truncation_changes_nothing() -> None:
     bench, log = transactional(10)
     log.truncate(13)
     bench.scheduler.step()
-    log.cancel_truncation()
+    log.tasks.cancel_truncation()
     bench.settle()
     assert len(bench.all_batches(log)) == log.end_offset == 14
 
@@ -334,7 +334,7 @@ def test_recovery_does_not_reopen_a_transaction_whose_marker_was_compacted(lost:
         log.append_as_leader(batch(size=500, keys=[b"%d" % number]), 0, START_MS)
     log.append_as_leader(batch(keys=[b"k"], attributes=TRANSACTIONAL, base_sequence=0, **producer), 0, START_MS)
     log.roll(log.end_offset)
-    spanned = log.active_segment
+    spanned = log.segments.active
     commit = build([Record(b"\0\0\0\1", bytes(6), START_MS)], attributes=TRANSACTIONAL | CONTROL, **producer)
     log.append_as_leader(commit, 0, START_MS, client=False)
     log.append_as_leader(batch(size=700, keys=[b"stays"]), 0, START_MS)
@@ -347,7 +347,7 @@ def test_recovery_does_not_reopen_a_transaction_whose_marker_was_compacted(lost:
     if lost == "index":
         bench.files.remove(file_names.path_of("t-0", spanned.base_offset, file_names.INDEX))
     else:
-        for offset in [offset for offset in log.snapshots if offset > spanned.base_offset]:
+        for offset in [offset for offset in log.segments.snapshots if offset > spanned.base_offset]:
             bench.files.remove(file_names.path_of("t-0", offset, file_names.SNAPSHOT))
     bench.start()
     assert bench.log().last_stable_offset == log.end_offset
@@ -356,10 +356,10 @@ def test_recovery_does_not_reopen_a_transaction_whose_marker_was_compacted(lost:
 def test_damage_before_the_start_offset_does_not_stop_the_cleaner() -> None:
     bench = filled(cleanup_policy="compact,delete", min_cleanable_dirty_ratio=0.01)
     log = bench.log()
-    content(bench, log.segments[0].path)[200] ^= 1
+    content(bench, log.segments.all[0].path)[200] ^= 1
     log.delete_before(6)
     bench.settle(30_000)
-    assert log.cleaned_offset == log.active_segment.base_offset
+    assert log.evidence.cleaned_offset == log.segments.active.base_offset
     assert readable(bench) == [*range(6, 2 * BATCHES)]
 
 
@@ -378,8 +378,8 @@ def transactions(*aborts: bool) -> LogBench:
         log.append_as_leader(build([marker], attributes=TRANSACTIONAL | CONTROL, **producer), 0, START_MS, client=False)
     log.high_watermark = log.end_offset
     bench.settle(6000)
-    data = bytes(content(bench, log.active_segment.path))
-    content(bench, log.active_segment.path)[[at for at, _ in batches(data)][1] + HEADER_SIZE + 3] ^= 1
+    data = bytes(content(bench, log.segments.active.path))
+    content(bench, log.segments.active.path)[[at for at, _ in batches(data)][1] + HEADER_SIZE + 3] ^= 1
     return bench
 
 
@@ -394,7 +394,7 @@ def test_lost_abort_marker_does_not_affect_later_transactions(remedy: str) -> No
     else:
         log.delete_before(2)
     bench.settle(30_000)
-    assert log.cleaned_offset == 6
+    assert log.evidence.cleaned_offset == 6
     assert [each.base_offset for each in bench.all_batches(log) if each.count and not each.control] == [2, 4]
 
 
@@ -415,10 +415,10 @@ def test_transaction_whose_marker_is_lost_ends_with_its_records() -> None:
 def test_retention_passes_a_segment_that_has_disappeared() -> None:
     bench = filled()
     log = bench.log()
-    bench.files.remove(log.segments[0].path)
-    log.delete_before(log.segments[1].base_offset)
+    bench.files.remove(log.segments.all[0].path)
+    log.delete_before(log.segments.all[1].base_offset)
     bench.settle(100_000)
-    assert (len(log.segments), bench.failures) == (3, [])
+    assert (len(log.segments.all), bench.failures) == (3, [])
 
 
 @pytest.mark.parametrize("policy", ["delete", "compact"])
@@ -426,7 +426,7 @@ def test_retention_passes_a_segment_that_has_disappeared() -> None:
 def test_only_verified_records_are_restored_from_files_set_aside(policy: str, byte: int) -> None:
     bench = filled(cleanup_policy=policy)
     log = bench.log()
-    first = log.segments[0]
+    first = log.segments.all[0]
     at, last = list(batches(bytes(content(bench, first.path))))[-1]
     content(bench, first.path)[at + byte] ^= 16
     readable(bench)
@@ -444,7 +444,7 @@ def test_records_are_restored_right_after_each_repair(repairs: int) -> None:
     bench = filled()
     log = bench.log()
     for _ in range(repairs):
-        path = log.segments[0].path
+        path = log.segments.all[0].path
         at, last = list(batches(bytes(content(bench, path))))[-1]
         log.report(Damage(path, at, last.base_offset, last.next_offset, "the batch fails its checksum"))
         content(bench, path)[-1] ^= 1
@@ -461,7 +461,7 @@ def test_last_batch_with_a_lowered_epoch_is_damage() -> None:
     bench = filled()
     bench.log().append_as_leader(batch(), 5, START_MS)
     bench.settle()
-    path = bench.log().active_segment.path
+    path = bench.log().segments.active.path
     bench.crash()
     content(bench, path)[list(batches(bytes(content(bench, path))))[-1][0] + 15] ^= 1
     bench.start()
@@ -481,7 +481,7 @@ def test_flipped_bit_in_the_written_epoch_file_marks_no_batch_as_damaged() -> No
 @pytest.mark.parametrize("flipped", [True, False])
 def test_epoch_that_was_never_written_is_damage(flipped: bool) -> None:
     bench = filled()
-    path = bench.log().active_segment.path
+    path = bench.log().segments.active.path
     bench.crash()
     content(bench, path)[list(batches(bytes(content(bench, path))))[-1][0] + 15] ^= flipped
     bench.start()
@@ -494,7 +494,7 @@ def test_epoch_that_was_never_written_is_damage(flipped: bool) -> None:
 def test_last_batch_with_a_raised_offset_does_not_lengthen_the_log(end: str, policy: str) -> None:
     bench = filled(cleanup_policy=policy)
     bench.settle(30_000)
-    path = bench.log().active_segment.path
+    path = bench.log().segments.active.path
     END[end](bench)
     content(bench, path)[list(batches(bytes(content(bench, path))))[-1][0] + 6] ^= 1
     bench.start()
@@ -565,8 +565,8 @@ def test_wrong_epoch_in_the_last_segment_loses_no_other_batch(wrong: int) -> Non
         log.append_as_leader(batch(size=100, keys=[b"%d" % number]), min(1 + number // 5, 3), START_MS)
     bench.settle()
     bench.crash()
-    at, damaged = list(batches(bytes(content(bench, log.active_segment.path))))[1]
-    content(bench, log.active_segment.path)[at + 12 : at + 16] = wrong.to_bytes(4)
+    at, damaged = list(batches(bytes(content(bench, log.segments.active.path))))[1]
+    content(bench, log.segments.active.path)[at + 12 : at + 16] = wrong.to_bytes(4)
     bench.start()
     assert set(range(BATCHES)) - set(readable(bench)) == {damaged.base_offset}
     assert bench.log().epochs.entries() == log.epochs.entries()
@@ -581,7 +581,7 @@ def test_only_replica_with_contradicting_epochs_is_served_and_still_detects_gaps
     END[end](bench)
     bench.start()
     assert (len(readable(bench)), bench.log().damaged) == (2 * BATCHES + 1, False)
-    lost = bench.log().segments[1]
+    lost = bench.log().segments.all[1]
     END[end](bench)
     bench.files.remove(lost.path)
     bench.start()
@@ -605,13 +605,13 @@ def test_files_awaiting_deletion_do_not_hide_a_missing_first_segment(policy: str
     bench = filled(cleanup_policy=policy)
     log = bench.log()
     if policy == "delete":
-        log.delete_before(log.segments[1].base_offset)
+        log.delete_before(log.segments.all[1].base_offset)
     bench.settle(30_000)
     assert [
         name for name in bench.files.list("t-0") if file_names.base_of(name) == 0 and name.endswith(file_names.DELETED)
     ]
     bench.stop() if policy == "compact" else bench.crash()
-    bench.files.remove(log.segments[0].path)
+    bench.files.remove(log.segments.all[0].path)
     bench.start()
     assert (bench.log().start_offset, bench.log().damaged) == (log.start_offset, True)
 
@@ -620,7 +620,7 @@ def test_files_awaiting_deletion_do_not_hide_a_missing_first_segment(policy: str
 def test_retention_does_not_pass_lost_records_that_may_be_too_new(loss: str) -> None:
     """If the loss raised the log start offset, it would spread to the healthy replicas."""
     bench = filled(retention_ms=1_000_000)
-    first, second = bench.log().segments[:2]
+    first, second = bench.log().segments.all[:2]
     bench.stop()
     if loss == "next segment":
         bench.files.remove(second.path)
@@ -628,9 +628,9 @@ def test_retention_does_not_pass_lost_records_that_may_be_too_new(loss: str) -> 
         bench.files.execute(Truncate(first.path, first.size // 2))
     bench.start()
     log = bench.log()
-    delete_old_segments(log, log.largest_time(log.segments[0]) + 1_000_001)
+    delete_old_segments(log, log.largest_time(log.segments.all[0]) + 1_000_001)
     assert (log.start_offset, log.damaged) == (0, True)
-    delete_old_segments(log, log.largest_time(log.segments[1]) + 1_000_001)
+    delete_old_segments(log, log.largest_time(log.segments.all[1]) + 1_000_001)
     assert log.start_offset > second.base_offset
     assert not log.damaged
 
@@ -640,7 +640,7 @@ def test_retention_does_not_pass_lost_records_that_may_be_too_new(loss: str) -> 
 def test_missing_segment_is_detected_after_the_manifest_is_rewritten(end: str, segment: int) -> None:
     """After the loss of its manifest, a log counts as written by Apache Kafka, whose cleaner leaves gaps."""
     bench = filled()
-    lost = bench.log().segments[segment]
+    lost = bench.log().segments.all[segment]
     bench.stop()
     bench.files.remove(f"t-0/{file_names.MANIFEST}")
     bench.start()
@@ -657,7 +657,7 @@ def test_missing_segment_is_detected_after_the_manifest_is_rewritten(end: str, s
 def test_segment_that_is_shortened_after_a_takeover_is_damaged(end: str) -> None:
     """The segment ends at a batch boundary, like a segment that Apache Kafka's cleaner wrote."""
     bench = filled()
-    short = bench.log().segments[1]
+    short = bench.log().segments.all[1]
     bench.stop()
     bench.files.remove(f"t-0/{file_names.MANIFEST}")
     bench.start()
@@ -679,7 +679,7 @@ def test_segment_from_before_its_compaction_is_damage(end: str) -> None:
     for key, size in ((b"k", 40), (b"a", 700), (b"k", 800), (b"b", 800)):
         log.append_as_leader(batch(size=size, keys=[key]), 0, START_MS)
     bench.settle(100)
-    path = log.segments[0].path
+    path = log.segments.all[0].path
     old = bytes(content(bench, path))
     log.high_watermark = log.end_offset
     bench.settle(40_000)
@@ -698,7 +698,7 @@ def test_segment_from_before_its_compaction_is_damage(end: str) -> None:
 def test_batch_that_is_cut_out_of_a_segment_is_damage(number: int, end: str) -> None:
     """All other batches are valid, and the segment ends at the right offset."""
     bench = filled()
-    path = bench.log().segments[1].path
+    path = bench.log().segments.all[1].path
     END[end](bench)
     data = bytes(content(bench, path))
     at, lost = list(batches(data))[number]
@@ -718,10 +718,10 @@ def test_gap_before_a_former_truncation_is_damage() -> None:
     """Every repair performs such a truncation."""
     bench = filled()
     log = bench.log()
-    log.truncate(log.segments[2].base_offset)
+    log.truncate(log.segments.all[2].base_offset)
     bench.settle(6000)
     assert log.end_offset == BATCHES
-    path = log.segments[1].path
+    path = log.segments.all[1].path
     END["killed"](bench)
     data = bytes(content(bench, path))
     at, lost = list(batches(data))[1]
@@ -754,7 +754,7 @@ def test_second_truncation_after_a_gap_leaves_no_damage() -> None:
 def test_segment_whose_name_has_a_lower_offset_leaves_no_silent_gap() -> None:
     bench = filled()
     log = bench.log()
-    segment = log.segments[2]
+    segment = log.segments.all[2]
     bench.stop()
     bench.files.execute(Rename(segment.path, file_names.path_of(log.folder, segment.base_offset - 2, file_names.LOG)))
     bench.start()

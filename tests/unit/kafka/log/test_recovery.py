@@ -18,10 +18,10 @@ def test_log_ends_where_a_segment_is_missing(known: bool) -> None:
     """
     bench = LogBench(segment_bytes=1000)
     log = bench.log()
-    while len(log.segments) < 4:
+    while len(log.segments.all) < 4:
         log.append_as_leader(batch(1, size=300), 0, bench.env.wall_ms())
     bench.settle(5)
-    missing = log.segments[2]
+    missing = log.segments.all[2]
     bench.wait(lambda done: bench.disk.submit([Remove(missing.path)], done))
     bench.crash()
     bench.known = known
@@ -36,7 +36,7 @@ def test_gaps_in_a_replica_of_a_compacted_log_are_not_damage() -> None:
         data = bytearray(batch(1, size=300))
         set_log_fields(data, 0, offset, 0)
         log.append_as_follower(data, 0)
-    assert len(log.segments) > 3
+    assert len(log.segments.all) > 3
     bench.settle(5)
     bench.crash()
     bench.known = False

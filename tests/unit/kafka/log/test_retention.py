@@ -17,7 +17,7 @@ def fill(bench: LogBench, count: int, time: int = START_MS) -> PartitionLog:
 
 
 def bases(log: PartitionLog) -> list[int]:
-    return [segment.base_offset for segment in log.segments]
+    return [segment.base_offset for segment in log.segments.all]
 
 
 def test_segments_expire_by_time() -> None:
@@ -32,7 +32,7 @@ def test_segments_expire_by_time() -> None:
     bench.settle(HOUR + 600_000)
     assert (bases(log), log.start_offset) == ([3, 4], 3)
     bench.settle(HOUR)
-    assert (bases(log), log.start_offset, log.end_offset, log.size) == ([5], 5, 5, 0)
+    assert (bases(log), log.start_offset, log.end_offset, log.segments.size) == ([5], 5, 5, 0)
     fill(bench, 1)
     bench.stop()
     bench.start()
@@ -55,7 +55,7 @@ def test_segments_without_timestamps_expire_by_their_modification_time() -> None
     bench.settle(HOUR // 2)
     assert bases(log) == [2]
     bench.settle(HOUR)
-    assert (bases(log), log.size) == ([3], 0)
+    assert (bases(log), log.segments.size) == ([3], 0)
 
 
 def test_very_old_records_are_deleted_at_the_next_check() -> None:
@@ -86,13 +86,13 @@ def test_segments_are_deleted_by_size() -> None:
     """The log keeps at least ``retention.bytes``."""
     bench = LogBench(segment_bytes=200, retention_bytes=500)
     log = fill(bench, 10)
-    size = log.segments[0].size
+    size = log.segments.all[0].size
     log.high_watermark = 4
     bench.settle(40_000)
     assert bases(log) == [4, 5, 6, 7, 8, 9]
     log.high_watermark = log.end_offset
     bench.settle(400_000)
-    assert log.size - size < 500 <= log.size
+    assert log.segments.size - size < 500 <= log.segments.size
 
 
 def test_compacted_topic_ignores_retention() -> None:
@@ -125,7 +125,7 @@ def test_segment_files_are_removed_after_a_delay() -> None:
     log.high_watermark = log.end_offset
     log.delete_before(2)
     bench.settle(30_000)
-    assert log.segments[0].base_offset == 2
+    assert log.segments.all[0].base_offset == 2
     names = bench.disk.list("t-0")
     assert "00000000000000000000.log.deleted" in names
     assert "00000000000000000000.index" not in names

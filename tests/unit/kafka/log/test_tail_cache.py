@@ -36,7 +36,7 @@ def test_appends_of_one_iteration_are_one_submission_with_one_write_per_log(monk
         append(log)
     bench.settle(100)
     (writes,) = submitted
-    assert [each.path for each in writes if isinstance(each, Write)] == [log.active_segment.path for log in logs]
+    assert [each.path for each in writes if isinstance(each, Write)] == [log.segments.active.path for log in logs]
     assert [log.written_offset for log in logs] == [5, 5, 5]
 
 
@@ -50,7 +50,7 @@ def test_failing_callback_does_not_stall_the_other_logs() -> None:
     def fail() -> None:
         raise RuntimeError
 
-    first.on_change = fail
+    first.tasks.subscribe(fail)
     for log in (first, second):
         append(log)
     with pytest.raises(RuntimeError):

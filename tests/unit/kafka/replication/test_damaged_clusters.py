@@ -59,7 +59,7 @@ def test_repeatedly_diverging_follower_backs_off(caplog: pytest.LogCaptureFixtur
     nodes.files(2).file(segment(1)).data[15] ^= 1
     reassign(nodes, 2, 1)
     nodes.advance(0.2)
-    assert log_of(nodes, 1).generation <= 3
+    assert log_of(nodes, 1).segments.generation <= 3
     assert "t-0: broker 2 reports the same divergence again" in caplog.text
 
 

@@ -54,7 +54,7 @@ class LogDirApis:
                     goal = move.source.end_offset if move is not None and moves else log.high_watermark
                     row = {
                         "partition_index": log.partition,
-                        "partition_size": log.size,
+                        "partition_size": log.segments.size,
                         "offset_lag": max(goal - log.end_offset, 0),
                         "is_future_key": moves,
                     }

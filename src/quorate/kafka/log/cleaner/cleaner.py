@@ -38,12 +38,12 @@ def clean_if_dirty(partition: PartitionLog, now_ms: int) -> Generator[Step, Any,
     """Compact the log, and return whether that was needed and has completed. A damaged log is skipped."""
     if not dirty_ratio(partition, now_ms):
         return False
-    return bool((yield partition.run_as_step(_clean(partition, *_dirty_range(partition, now_ms), now_ms))))
+    return bool((yield partition.tasks.run_as_step(_clean(partition, *_dirty_range(partition, now_ms), now_ms))))
 
 
 def dirty_ratio(partition: PartitionLog, now_ms: int) -> float:
     """Return the dirty fraction of the log's cleanable bytes, or 0 if it must not or need not be compacted now."""
-    if not partition.settings.compact or len(partition.segments) < 2 or partition.moving or partition.deleted:
+    if not partition.settings.compact or len(partition.segments.all) < 2 or partition.moving or partition.deleted:
         return 0
     if partition.uncleanable or partition.damaged or partition.truncating or partition.compacting:
         return 0
@@ -51,20 +51,19 @@ def dirty_ratio(partition: PartitionLog, now_ms: int) -> float:
 
 
 def _dirty_range(partition: PartitionLog, now_ms: int) -> tuple[int, int]:
-    return max(partition.cleaned_offset, partition.start_offset), _cleanable_end(partition, now_ms)
+    return max(partition.evidence.cleaned_offset, partition.start_offset), _cleanable_end(partition, now_ms)
 
 
 def _inactive_segments(partition: PartitionLog) -> list[tuple[LogSegment, int]]:
     """Return all segments except the active one, each with the base offset of the next."""
-    segments = partition.segments
-    return [(segment, following.base_offset) for segment, following in pairwise(segments)]
+    return [(segment, following.base_offset) for segment, following in pairwise(partition.segments.all)]
 
 
 def _cleanable_end(partition: PartitionLog, now_ms: int) -> int:
     """Return the offset at which the cleanable segments end."""
     lag = partition.settings.min_compaction_lag_ms
     limit = min(partition.last_stable_offset, partition.written_offset)
-    end = partition.segments[0].base_offset
+    end = partition.segments.all[0].base_offset
     for segment, following in _inactive_segments(partition):
         if following > limit or (lag and partition.largest_time(segment) > now_ms - lag):
             break
@@ -107,15 +106,15 @@ class _TimeSlice:
 
 def _clean(partition: PartitionLog, dirty: int, end: int, now_ms: int) -> Generator[Step, Any, bool]:
     """Run one pass, and return whether it completed. It fails if the log is truncated meanwhile, or is unreadable."""
-    partition.compacting = True
+    partition.begin_compaction()
     cleaning = _CleaningPass(partition)
     try:
-        yield partial(partition.wait_flushed, end)
+        yield partial(partition.recovery_point.wait_flushed, end)
         yield from cleaning.run(dirty, end, now_ms)
     except _InterruptedError:
         return False
     except (StorageError, KafkaError) as error:
-        if cleaning.generation != partition.generation:
+        if cleaning.generation != partition.segments.generation:
             return False  # the files that were being read no longer exist
         if isinstance(error, StorageError):
             raise
@@ -127,7 +126,7 @@ def _clean(partition: PartitionLog, dirty: int, end: int, now_ms: int) -> Genera
             log.error("%s is not compacted until the next start: %s", partition.folder, error)
         return False
     finally:
-        partition.compacting = False
+        partition.end_compaction()
     return True
 
 
@@ -147,31 +146,35 @@ class _CleaningPass:
         self._partition = partition
         self._time_slice = _TimeSlice(partition)
         self._rules = _rules(partition.settings)
-        self.generation = partition.generation
+        self.generation = partition.segments.generation
 
     def _check(self) -> None:
         partition = self._partition
-        if self.generation != partition.generation or partition.closing or self._rules != _rules(partition.settings):
+        if (
+            self.generation != partition.segments.generation
+            or partition.closing
+            or self._rules != _rules(partition.settings)
+        ):
             raise _InterruptedError
 
     def run(self, dirty: int, end: int, now_ms: int) -> Steps:
         partition = self._partition
         self._check()
         transactions, dirty_transactions = CleanedTransactionMetadata(), CleanedTransactionMetadata()
-        first_dirty = partition.segments[partition.segment_of(dirty)].base_offset
+        first_dirty = partition.segments.containing(dirty).base_offset
 
         def take(entries: bytes) -> None:
             transactions.add(unpack_aborted(entries))
             dirty_transactions.add(unpack_aborted(entries, first_dirty))
 
-        for segment in [segment for segment in partition.segments if segment.aborted]:
+        for segment in [segment for segment in partition.segments.all if segment.aborted]:
             yield from read_aborted(partition, segment, take)
         self._check()
         keys = yield from _build_offset_map(partition, dirty, end, dirty_transactions, self._time_slice)
         starts = {start for _, start in partition.epochs.entries()}
         retention_ms = partition.settings.delete_retention_ms
         record_filter = RecordFilter(keys, transactions, partition.producers.states, now_ms, retention_ms, starts)
-        before = partition.size
+        before = partition.segments.size
         for group in _group_segments(partition, keys.end):
             copy = CleanedSegmentWriter(partition, group[0])
             try:
@@ -185,10 +188,14 @@ class _CleaningPass:
         # durably gone.
         yield partition.volume.flush(partition.folder)
         self._check()
-        partition.cleaned_offset, partition.rewriting = keys.end, False
+        partition.evidence.end_rewrite(keys.end)
         partition.save_manifest()
         log.info(
-            "%s: compacted up to offset %d, from %d to %d bytes", partition.folder, keys.end, before, partition.size
+            "%s: compacted up to offset %d, from %d to %d bytes",
+            partition.folder,
+            keys.end,
+            before,
+            partition.segments.size,
         )
 
     def _copy(self, group: list[LogSegment], record_filter: RecordFilter, copy: CleanedSegmentWriter) -> Steps:

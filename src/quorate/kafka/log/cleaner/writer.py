@@ -10,7 +10,6 @@ from quorate.kafka.log.producer_state import AbortedTxn
 from quorate.kafka.log.scanner import index_batch
 from quorate.kafka.log.segment import LogSegment
 from quorate.kafka.log.transaction_index import pack_aborted
-from quorate.kafka.log.truncation import remove
 from quorate.kafka.log.volume import Step, Steps
 from quorate.kafka.protocol.batches import read_batch
 
@@ -79,17 +78,9 @@ class CleanedSegmentWriter:
         if set_aside:
             aside = damaged_path(segment.path, partition.volume.env.wall_ms())
             operations += Rename(segment.path, aside), Allocate(segment.path, 0)
-        number = partition.segments.index(group[0])
-        # This also removes the first producer snapshot, which may have an open transaction whose marker the copy lacks.
-        operations += remove(partition, group)
+        operations += partition.begin_swap(group, segment)
         operations += [Rename(path + SWAP, path) for path in paths]
-        partition.swapping = segment
-        partition.modified = True  # a shutdown may come before the caller saves the manifest
-        if number < len(partition.segments):
-            segment.recent_from = partition.segments[number].base_offset
-        partition.segments.insert(number, segment)
-        generation = partition.generation
+        generation = partition.segments.generation
         yield partition.volume.submit(*operations)
-        partition.swapping = None
-        partition.generation += 1
+        partition.segments.end_swap()
         return generation + 1

@@ -6,8 +6,11 @@ segment or the topic requires a flush, and it always reads the active segments i
 """
 
 from collections.abc import Mapping
+from functools import partial
 from typing import Final
 
+from quorate.kafka.log.file_names import SNAPSHOT, path_of
+from quorate.kafka.log.manifest import summarize
 from quorate.kafka.log.partition import PartitionLog
 from quorate.kafka.log.volume import Steps, Volume
 
@@ -28,14 +31,14 @@ def run_checkpointer(
 
 def _select(logs: list[PartitionLog], limit: int) -> list[PartitionLog]:
     """Return the fewest logs that must be synced to meet the limit, with the most expensive one last."""
-    excess = sum([log.recovery_cost for log in logs]) - limit
+    excess = sum([log.recovery_point.recovery_cost for log in logs]) - limit
     if excess <= 0:
         return []
-    logs.sort(key=lambda log: log.recovery_cost)
+    logs.sort(key=lambda log: log.recovery_point.recovery_cost)
     first = len(logs)
     while excess > 0:
         first -= 1
-        excess -= logs[first].recovery_cost
+        excess -= logs[first].recovery_point.recovery_cost
     return logs[first:]
 
 
@@ -44,4 +47,35 @@ def _checkpoint_each(due: list[PartitionLog]) -> Steps:
     while due:
         log = due.pop()
         if not log.deleted:
-            yield log.run_as_step(log.checkpoint())
+            yield log.tasks.run_as_step(checkpoint(log))
+
+
+def checkpoint(log: PartitionLog) -> Steps:
+    """Sync the active segment with its indexes and a producer snapshot, and move the recovery point to its end.
+
+    Appends may continue meanwhile. A damaged log is left as it is, so that recovery finds the damage again.
+    """
+    volume, segments, point = log.volume, log.segments, log.recovery_point
+    if point.offset < segments.active.base_offset:
+        yield partial(point.wait_flushed, segments.active.base_offset)
+    segment, generation = segments.active, segments.generation
+
+    def is_current() -> bool:
+        unchanged = generation == segments.generation and point.offset == segment.base_offset
+        return unchanged and not (log.closing or log.damaged or log.truncating or volume.error)
+
+    if not (segment.size and is_current()):
+        return
+    log.index_before(log.high_watermark)  # recovery verifies the batches after the last index entry
+    operations = segment.save_all() + segments.add_snapshot(segment.end, log.producers)
+    prefix, batches = summarize(segment), segment.batch_count
+    yield volume.submit(*operations)
+    yield from log.flusher.sync_segment(prefix.base)
+    yield volume.flush(path_of(log.folder, prefix.end, SNAPSHOT))
+    yield from log.flusher.sync_paths(prefix.end)
+    yield volume.flush(log.folder)
+    if is_current():
+        point.resume_after(prefix, batches)
+        log.save_manifest()
+        yield log.manifest.saved
+    log.remove_inner_snapshots(keep=-1 if point.synced_prefix is None else point.synced_prefix.end)

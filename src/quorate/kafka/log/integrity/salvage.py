@@ -25,10 +25,10 @@ def salvage(log: PartitionLog) -> Steps:
     """Verify the whole log, and rewrite each damaged segment. Nothing else may use the log meanwhile."""
     if log.incomplete:
         log.accept_loss()
-    if log.active_segment.size:
+    if log.segments.active.size:
         log.roll(log.end_offset)
-    yield partial(log.wait_flushed, log.active_segment.base_offset)
-    for segment in log.segments[:-1]:
+    yield partial(log.recovery_point.wait_flushed, log.segments.active.base_offset)
+    for segment in log.segments.all[:-1]:
         yield from _rewrite(log, segment)
     log.repaired()
     yield log.manifest.saved

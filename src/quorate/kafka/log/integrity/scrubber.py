@@ -32,7 +32,7 @@ class Scrubber:
         volume = self._volume
         yield volume.sleep(delay_ms)
         while volume.error is None:
-            logs = [log for log in self._logs.values() if log.size]
+            logs = [log for log in self._logs.values() if log.segments.size]
             # A broker that restarts before a pass completes must not always read the same logs.
             volume.env.random.shuffle(logs)
             for log in logs:
@@ -55,7 +55,7 @@ class Scrubber:
             offset = found.end if found.length else end
             self.bytes_read += found.length
             yield volume.sleep(found.length * 1000 // self._rate + 1)
-        for segment in [segment for segment in log.segments if segment.aborted]:
+        for segment in [segment for segment in log.segments.all if segment.aborted]:
             try:
                 yield from retry_until_stable(log, partial(_verify_aborted, log, segment))
             except KafkaError:
@@ -63,5 +63,5 @@ class Scrubber:
 
 
 def _verify_aborted(log: PartitionLog, segment: LogSegment) -> Steps:
-    if segment in log.segments and log.volume.error is None:
+    if segment in log.segments.all and log.volume.error is None:
         yield from read_aborted(log, segment, lambda entries: None)
