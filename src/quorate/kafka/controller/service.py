@@ -70,6 +70,20 @@ class _Request(NamedTuple):
     position: int = 0
 
 
+class ControllerSettings(NamedTuple):
+    """The configuration of a ``QuorumController``."""
+
+    cluster_id: str
+    get: Callable[[str], Any]
+    """``ServerConfig.get``."""
+    scram_users: Sequence[ScramUser] = ()
+    """The users that a new cluster begins with."""
+    ignores_case: bool = False
+    """``ServerConfig.ignores_case``."""
+    sweep_max: int = SWEEP_MAX
+    """The maximum number of partitions that one step of a sweep changes, at least 1."""
+
+
 class QuorumController:
     """The replicated state machine of the metadata. On the leader, it also handles requests and fences brokers."""
 
@@ -77,46 +91,35 @@ class QuorumController:
         self,
         env: Environment,
         replica: LogReplica,
-        cluster_id: str,
-        get: Callable[[str], Any],
+        settings: ControllerSettings,
         missing: Callable[[int], int | None],
         voters: Callable[[], Mapping[int, tuple[str, int]]],
         initial_state: Callable[[Callable[[bytes], None]], None],
         role_changed: Callable[[], None],
-        scram_users: Sequence[ScramUser] = (),
-        ignores_case: bool = False,
-        sweep_max: int = SWEEP_MAX,
     ) -> None:
         """Create the controller with an empty image.
 
         Args:
             env: The environment.
             replica: This member's replica of the Paxos log.
-            cluster_id: The cluster's id.
-            get: ``ServerConfig.get``.
+            settings: The configuration.
             missing: Returns the minimum grace period in nanoseconds of a broker that has no connection to this node. It
                 returns None if the broker has one, or if that is unknown.
             voters: Returns the controllers' addresses by node id. There can be only one process for each of these ids.
             initial_state: Finds the snapshot that a new cluster begins with (``InitialState.find``).
             role_changed: Called when the leadership changes.
-            scram_users: The users that a new cluster begins with.
-            ignores_case: ``ServerConfig.ignores_case``.
-            sweep_max: The maximum number of partitions that one step of a sweep changes, at least 1.
         """
         self.env = env
         self.replica = replica
-        self.image = MetadataImage(cluster_id)
+        self.image = MetadataImage(settings.cluster_id)
         self.listeners: list[MetadataListener] = []
         self.fetch_apis = MetadataFetchApis(env, self.image, lambda: node_of(replica.leader), voters)
-        self._get = get
+        self._settings = settings
         self._missing = missing
         self.voters = voters
         self._initial_state = initial_state
-        self._scram_users = scram_users
-        self._ignores_case = ignores_case
-        self._sweep_max = sweep_max
         self._role_changed = role_changed
-        self._sessions = BrokerHeartbeatManager(get("broker.session.timeout.ms") * MILLISECOND)
+        self._sessions = BrokerHeartbeatManager(settings.get("broker.session.timeout.ms") * MILLISECOND)
         self.leader_handlers: dict[Api, Callable[[Message, ResponseCallback], None]] = {}
         """The leader's handlers of requests that do not change the metadata."""
         self._delta = MetadataDelta()
@@ -240,11 +243,11 @@ class QuorumController:
         return ResultBuilder(
             self._pending_image,
             self.env.random,
-            self._get,
+            self._settings.get,
             self._has_session,
-            self._ignores_case,
+            self._settings.ignores_case,
             position,
-            self._sweep_max,
+            self._settings.sweep_max,
         )
 
     def _has_session(self, broker: int) -> bool:
@@ -367,18 +370,18 @@ class QuorumController:
             self._unclean_at = now + self._unclean_interval
         if not self._undecided and self._balance_at != NEVER and now >= self._balance_at:
             builder = self._new_builder()
-            more = self._get("auto.leader.rebalance.enable") and leader_election.balance_leaders(builder)
+            more = self._settings.get("auto.leader.rebalance.enable") and leader_election.balance_leaders(builder)
             self._submit(builder, _ignore)
             self._balance_at = now + (SECOND if more else self._balance_interval)
         self._arm()
 
     @property
     def _balance_interval(self) -> int:
-        return int(self._get("leader.imbalance.check.interval.seconds")) * SECOND
+        return int(self._settings.get("leader.imbalance.check.interval.seconds")) * SECOND
 
     @property
     def _unclean_interval(self) -> int:
-        return int(self._get("unclean.leader.election.interval.ms")) * MILLISECOND
+        return int(self._settings.get("unclean.leader.election.interval.ms")) * MILLISECOND
 
     def _arm(self) -> None:
         """Set the single timer for the earliest deadline."""
@@ -466,7 +469,7 @@ class QuorumController:
         else:
             builder = self._new_builder()
             first_records(builder, found)
-            for user in self._scram_users:
+            for user in self._settings.scram_users:
                 add_scram_user(builder, user, salt=self.env.secret(32))
             self._submit(builder, _ignore)
         self._role_changed()

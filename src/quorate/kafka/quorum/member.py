@@ -17,7 +17,7 @@ from quorate.errors import UsageError
 from quorate.kafka.controller.broker_heartbeats import SILENCE
 from quorate.kafka.controller.node_ids import node_of, sid_of
 from quorate.kafka.controller.result_builder import SWEEP_MAX
-from quorate.kafka.controller.service import QuorumController
+from quorate.kafka.controller.service import ControllerSettings, QuorumController
 from quorate.kafka.metadata.image import MetadataListener
 from quorate.kafka.protocol import Message
 from quorate.kafka.quorum import kraft_import
@@ -64,7 +64,7 @@ class ControllerMember:
             directory: The id of the metadata directory.
             failed: Called with the reason when this node must stop.
             role_changed: Called when the leader changes or is lost.
-            sweep_max: See ``QuorumController``.
+            sweep_max: See ``ControllerSettings``.
 
         Raises:
             CorruptionError: The metadata is damaged.
@@ -72,8 +72,9 @@ class ControllerMember:
             UsageError: The configuration is incomplete or inconsistent.
         """
         self._config = config
-        self._cluster_id = cluster_id
-        self._sweep_max = sweep_max
+        self._controller_settings = ControllerSettings(
+            cluster_id, config.get, config.scram_users, config.ignores_case, sweep_max
+        )
         self._silence: int = (config.changed("broker.session.timeout.ms") or 0) * MILLISECOND or SILENCE
         """Nanoseconds after which the broker of a silent voter is fenced. A configured session timeout has priority."""
         self._on_role_change = role_changed
@@ -133,19 +134,14 @@ class ControllerMember:
             self.listen(self._guard.authorizer)
 
     def _service(self, env: Environment, replica: LogReplica) -> QuorumController:
-        config = self._config
         service = QuorumController(
             env,
             replica,
-            self._cluster_id,
-            config.get,
+            self._controller_settings,
             self._missing,
             self.voters,
             self._initial_state.find,
             self._role_changed,
-            config.scram_users,
-            config.ignores_case,
-            self._sweep_max,
         )
         self._services.append(service)
         return service

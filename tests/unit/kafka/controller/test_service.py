@@ -9,7 +9,7 @@ from tests.unit.kafka.controller.metadata_bench import registration, settings
 from quorate.common.environment import MILLISECOND
 from quorate.kafka.controller.broker_heartbeats import GRACE
 from quorate.kafka.controller.result_builder import SWEEP_MAX
-from quorate.kafka.controller.service import QuorumController
+from quorate.kafka.controller.service import ControllerSettings, QuorumController
 from quorate.kafka.metadata.image import MetadataDelta, MetadataImage
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 
@@ -49,13 +49,11 @@ class Bench:
         return QuorumController(
             self.env,
             log,
-            "cluster",
-            settings().get,
+            ControllerSettings("cluster", settings().get, sweep_max=self.sweep_max),
             lambda broker: 0 if broker in self.absent else None,
             dict,
             lambda found: found(b""),
             lambda: None,
-            sweep_max=self.sweep_max,
         )
 
     def metadata_changed(self, image: MetadataImage, delta: MetadataDelta) -> None:
