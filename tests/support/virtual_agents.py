@@ -184,7 +184,7 @@ class Server(Host):
     def _start(self) -> None:
         env, cluster, address = self.env, self.cluster, f"{self.address}:{PORT}"
         keyed = with_key(env, cluster.key)
-        self.registry = Registry(env, [(cluster.ensemble.address, CLIENT_PORT)], self.name, address, keyed)
+        self.registry = Registry(env, [(cluster.ensemble.address, CLIENT_PORT)], self.name, address, members_env=keyed)
         backend = CatalogBackend(env, self.registry, address, Backlog(env))
         self.agents = AgentEndpoints(backend, cluster.access)
         endpoints = registry_endpoints.endpoints(backend, QueryEndpoints(backend)) | self.agents.endpoints()

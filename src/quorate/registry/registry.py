@@ -118,6 +118,7 @@ class Registry:
         servers: Sequence[tuple[str, int]],
         member: str,
         address: str = "",
+        *,
         members_env: Environment | None = None,
         curator: str = "",
         secured: Secured | None = None,

@@ -103,12 +103,12 @@ def change(
         old.partition_epoch + 1,
         target.isr,
         target.replicas,
-        target.adding,
-        target.removing,
-        target.elr,
-        unclean or (old.recovering if recovering is None else recovering),
-        _last_leader(old, leader, target, rules),
-        _directories(old, target.replicas, directories or {}, rules),
+        adding=target.adding,
+        removing=target.removing,
+        elr=target.elr,
+        recovering=unclean or (old.recovering if recovering is None else recovering),
+        last_known_elr=_last_leader(old, leader, target, rules),
+        directories=_directories(old, target.replicas, directories or {}, rules),
     )
     return None if _equal(old, new) else new
 

@@ -47,6 +47,7 @@ class PartitionState:
         partition_epoch: int,
         isr: tuple[int, ...],
         replicas: tuple[int, ...],
+        *,
         adding: tuple[int, ...] = (),
         removing: tuple[int, ...] = (),
         elr: tuple[int, ...] = (),

@@ -137,12 +137,12 @@ def _partition(image: MetadataImage, message: Message, delta: MetadataDelta) -> 
         message["partition_epoch"],
         tuple(message["isr"]),
         replicas,
-        tuple(message["adding_replicas"]),
-        tuple(message["removing_replicas"]),
-        tuple(message.get("eligible_leader_replicas") or ()),
-        message.get("leader_recovery_state", 0) == 1,
-        tuple(message.get("last_known_elr") or ()),
-        tuple(message.get("directories") or (MIGRATING,) * len(replicas)),
+        adding=tuple(message["adding_replicas"]),
+        removing=tuple(message["removing_replicas"]),
+        elr=tuple(message.get("eligible_leader_replicas") or ()),
+        recovering=message.get("leader_recovery_state", 0) == 1,
+        last_known_elr=tuple(message.get("last_known_elr") or ()),
+        directories=tuple(message.get("directories") or (MIGRATING,) * len(replicas)),
     )
     if number == len(topic.partitions):
         topic.partitions.append(state)
@@ -177,12 +177,12 @@ def _change_partition(image: MetadataImage, message: Message, delta: MetadataDel
         old.partition_epoch + 1,
         ids("isr", old.isr),
         replicas,
-        ids("adding_replicas", old.adding),
-        ids("removing_replicas", old.removing),
-        ids("eligible_leader_replicas", old.elr),
-        old.recovering if recovery == -1 else recovery == 1,
-        ids("last_known_elr", old.last_known_elr),
-        tuple(directories),
+        adding=ids("adding_replicas", old.adding),
+        removing=ids("removing_replicas", old.removing),
+        elr=ids("eligible_leader_replicas", old.elr),
+        recovering=old.recovering if recovery == -1 else recovery == 1,
+        last_known_elr=ids("last_known_elr", old.last_known_elr),
+        directories=tuple(directories),
     )
     delta.topics.setdefault(topic.name, set()).add(number)
 

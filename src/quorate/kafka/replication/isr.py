@@ -259,12 +259,12 @@ class LeaderState:
                     response.partition_epoch,
                     response.isr,
                     state.replicas,
-                    state.adding,
-                    state.removing,
-                    state.elr,
-                    response.recovering,
-                    state.last_known_elr,
-                    state.directories,
+                    adding=state.adding,
+                    removing=state.removing,
+                    elr=state.elr,
+                    recovering=response.recovering,
+                    last_known_elr=state.last_known_elr,
+                    directories=state.directories,
                 )
                 self.advance_high_watermark(now)
                 self.maybe_expand_isr(now)

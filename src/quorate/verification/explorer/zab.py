@@ -68,6 +68,7 @@ class Bounds:
     def __init__(
         self,
         members: int = 3,
+        *,
         transactions: int = 1,
         crashes: int = 0,
         disconnects: int = 0,

@@ -42,6 +42,7 @@ class RequestSettings:
 
     def __init__(
         self,
+        *,
         super_digest: str | None = None,
         extended_types_enabled: bool = False,
         enforce_quota: bool = False,

@@ -76,14 +76,14 @@ class Bench:
             JoinRequest(
                 request,
                 version,
-                member_id,
-                instance_id,
-                "client",
-                "/127.0.0.1",
-                session,
-                rebalance,
-                protocol_type,
-                tuple(chosen.items()),
+                member_id=member_id,
+                instance_id=instance_id,
+                client_id="client",
+                host="/127.0.0.1",
+                session_timeout=session,
+                rebalance_timeout=rebalance,
+                protocol_type=protocol_type,
+                protocols=tuple(chosen.items()),
             ),
         )
         return self.process_events(request)

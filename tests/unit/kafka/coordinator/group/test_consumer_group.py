@@ -86,9 +86,18 @@ class Consumer:
         bench = self.bench
         full = self.full or self.epoch == 0
         heartbeat = MemberHeartbeat(
-            self.name, self.epoch, None, "", "", None, 60_000 if full else None, ("t",) if full else None, None, None,
-            self.owned if full or bench.random.random() < 0.5 else None,
-        )  # fmt: skip
+            self.name,
+            self.epoch,
+            instance_id=None,
+            client_id="",
+            host="",
+            rack=None,
+            rebalance_timeout=60_000 if full else None,
+            topics=("t",) if full else None,
+            regex=None,
+            assignor=None,
+            owned=self.owned if full or bench.random.random() < 0.5 else None,
+        )
         try:
             changes, member = bench.group.heartbeat(bench.now, heartbeat, bench.topics, SESSION, 100)
         except KafkaError as error:
@@ -147,7 +156,19 @@ def test_partitions_never_have_two_owners_and_are_eventually_assigned(seed: int)
         elif chance < 0.09:
             gone = consumers.pop(random.randrange(len(consumers)))
             if gone.epoch:
-                heartbeat = MemberHeartbeat(gone.name, -1, None, "", "", None, None, None, None, None, None)
+                heartbeat = MemberHeartbeat(
+                    gone.name,
+                    -1,
+                    instance_id=None,
+                    client_id="",
+                    host="",
+                    rack=None,
+                    rebalance_timeout=None,
+                    topics=None,
+                    regex=None,
+                    assignor=None,
+                    owned=None,
+                )
                 bench.apply(bench.group.leave(heartbeat))
         elif chance < 0.11:
             bench.partitions(len(bench.image.topics["t"].partitions) + 1)

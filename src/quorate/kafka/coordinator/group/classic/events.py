@@ -26,6 +26,7 @@ class JoinRequest:
         self,
         request: object,
         version: int,
+        *,
         member_id: str,
         instance_id: str | None,
         client_id: str,

@@ -80,6 +80,7 @@ class MemberHeartbeat:
         self,
         member_id: str,
         epoch: int,
+        *,
         instance_id: str | None,
         client_id: str,
         host: str,

@@ -51,6 +51,7 @@ class ConsumerGroupMember:
     def __init__(
         self,
         id: str,
+        *,
         epoch: int = 0,
         previous_epoch: int = -1,
         state: int = STABLE,

@@ -32,8 +32,8 @@ def upgrade(group: ClassicGroup, topics: TopicResolver) -> GroupChanges:
         changes.targets[each.id] = partitions
         changes.members[each.id] = ConsumerGroupMember(
             each.id,
-            group.generation,
-            group.generation,
+            epoch=group.generation,
+            previous_epoch=group.generation,
             assigned=partitions,
             instance_id=each.instance_id,
             rack=subscription["rack_id"],

@@ -106,14 +106,14 @@ class MembershipApis:
         return JoinRequest(
             request,
             header.version,
-            message["member_id"],
-            message["group_instance_id"],
-            (header.client_id or "")[:CLIENT_ID_MAX],
-            f"/{request.host}",
-            session,
-            rebalance if header.version else session,
-            message["protocol_type"],
-            tuple(protocols.items()),
+            member_id=message["member_id"],
+            instance_id=message["group_instance_id"],
+            client_id=(header.client_id or "")[:CLIENT_ID_MAX],
+            host=f"/{request.host}",
+            session_timeout=session,
+            rebalance_timeout=rebalance if header.version else session,
+            protocol_type=message["protocol_type"],
+            protocols=tuple(protocols.items()),
         )
 
     def sync(self, request: Request) -> None:

@@ -96,16 +96,16 @@ class MixedMembership:
         return MemberHeartbeat(
             member_id,
             0 if new else 1,
-            join.instance_id,
-            join.client_id,
-            join.host,
-            subscription["rack_id"],
-            join.rebalance_timeout,
-            tuple(sorted(set(subscription["topics"]))),
-            None,
-            None,
-            self._topics.resolve_partitions(subscription["owned_partitions"]),
-            ClassicMemberMetadata(join.session_timeout, join.protocols),
+            instance_id=join.instance_id,
+            client_id=join.client_id,
+            host=join.host,
+            rack=subscription["rack_id"],
+            rebalance_timeout=join.rebalance_timeout,
+            topics=tuple(sorted(set(subscription["topics"]))),
+            regex=None,
+            assignor=None,
+            owned=self._topics.resolve_partitions(subscription["owned_partitions"]),
+            classic=ClassicMemberMetadata(join.session_timeout, join.protocols),
         )
 
     def sync(self, request: Request, shard: GroupShard, group: ConsumerGroup, code: ErrorCode) -> None:
