@@ -60,7 +60,7 @@ class BatchHeader:
         "size",
     )
 
-    def __init__(
+    def __init__(  # noqa: PLR0917 - the fields of the wire format, in order
         self,
         base_offset: int,
         size: int,
