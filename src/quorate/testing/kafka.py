@@ -1,10 +1,8 @@
 """The Kafka brokers of a test cluster."""
 
 import asyncio
-import time
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import closing, suppress
-from functools import partial
 from http.client import HTTPConnection
 from typing import Any, Final, TypeVar
 
@@ -13,7 +11,7 @@ from quorate.cluster.services import HOST
 from quorate.cluster.services.kafka import PLAIN_MODULE, SCRAM_MODULE, security_protocol
 from quorate.cluster.services.table import ADMIN, jaas_module
 from quorate.common.properties import escape
-from quorate.inspection.errors import AlreadyExistsError, NotFoundError
+from quorate.inspection.errors import AlreadyExistsError, NotFoundError, UnreachableError
 from quorate.inspection.kafka import KafkaClient, Login, NewRecord, Partition, Record
 from quorate.inspection.kafka.connections import RetriableError
 from quorate.testing import kafka_admin
@@ -160,15 +158,11 @@ class KafkaService(HostsService):
 
         Brokers appear as their member numbers. The errors are those of ``leader_of``.
         """
-        deadline = time.monotonic() + TIMEOUT_S / 2
-        while True:
-            leader = self.leader_of(topic, partition).address
-            try:
-                return self._run(partial(kafka_admin.describe_partition, leader, topic, partition))
-            except RetriableError:  # The leader has just changed.
-                if time.monotonic() > deadline:
-                    raise
-                time.sleep(_POLL_S)
+        return self._at_leader(
+            topic,
+            partition,
+            lambda client, leader: kafka_admin.describe_partition(client, leader.address, topic, partition),
+        )
 
     def log_end_offsets(self, topic: str, partition: int = 0) -> dict[int, int]:
         """Return the offset after the last record of each running replica, by member number.
@@ -189,21 +183,29 @@ class KafkaService(HostsService):
 
     def leader_of(self, topic: str, partition: int = 0) -> Member:
         """Return the broker that leads a partition, waiting for an election. Raises ClusterError if there is none."""
-        leaders: list[Member] = []
 
-        async def missing(client: KafkaClient) -> str:
+        async def found(_: KafkaClient, leader: Member) -> Member:
+            return leader
+
+        return self._at_leader(topic, partition, found)
+
+    def _at_leader(self, topic: str, partition: int, work: Callable[[KafkaClient, Member], Awaitable[Value]]) -> Value:
+        """Call ``work`` with a partition's leader, and again with the next one after a retriable error."""
+
+        async def attempt(client: KafkaClient) -> Value:
             partitions = (await client.topic(topic, offsets=False)).partitions
             if not 0 <= partition < len(partitions):
                 raise NotFoundError(f"topic {topic} has no partition {partition}")
+            number = partitions[partition].leader
             # A broker may still name a leader that has just been killed.
-            leaders[:] = [self[number] for number in [partitions[partition].leader] if number and self[number].pid]
-            return "" if leaders else f"partition {partition} of {topic} has no leader"
+            if not number or not self[number].pid:
+                raise RetriableError(f"partition {partition} of {topic} has no leader")
+            return await work(client, self[number])
 
         try:
-            self._wait(missing, TIMEOUT_S / 2)
-        except (TimeoutError, NotFoundError) as error:
+            return self._run(lambda client: client.retry(lambda: attempt(client)))
+        except (UnreachableError, NotFoundError) as error:
             raise ClusterError(str(error)) from None
-        return leaders[0]
 
     # ---- Client settings
 

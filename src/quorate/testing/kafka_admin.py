@@ -41,7 +41,7 @@ async def _request_all(client: KafkaClient, api: Api, message: Message) -> dict[
     return await client.retry(attempt)
 
 
-async def describe_partition(leader: str, topic: str, partition: int, client: KafkaClient) -> Partition:
+async def describe_partition(client: KafkaClient, leader: str, topic: str, partition: int) -> Partition:
     """Return the view of the broker at the address ``leader``. Raises RetriableError if it does not lead."""
     action = f"describe partition {partition} of topic {topic}"
     rows = [{"name": topic, "partitions": [{"partition_index": partition, "timestamp": LATEST}]}]

@@ -350,7 +350,7 @@ def test_a_failure_of_the_token_provider_is_temporary_and_not_shown(broker: Brok
         ("PLAINTEXT", {"security_protocol": "SSL"}, "does the listener use TLS"),
         ("SASL", {"security_protocol": "PLAINTEXT"}, "does the listener expect SASL"),
         ("PLAINTEXT", {"security_protocol": "SASL_PLAINTEXT", **login("PLAIN")}, "the listener does not use SASL"),
-        ("SHORT", login("SCRAM-SHA-256"), "the listener supports only PLAIN"),
+        ("SHORT", login("SCRAM-SHA-256"), "SCRAM-SHA-256 is not accepted, the server supports PLAIN"),
     ],
 )
 def test_the_error_for_another_protocol_says_what_to_change(

@@ -5,7 +5,7 @@ import ssl
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from typing import Any, Final, TypeVar
 
-from quorate.common.address import split_host_port
+from quorate.common.address import join_host_port, split_host_port
 from quorate.common.environment import MILLISECOND, Handler
 from quorate.errors import RemoteProtocolError
 from quorate.inspection.addresses import split_addresses
@@ -16,10 +16,11 @@ from quorate.inspection.errors import (
     NotFoundError,
     UnreachableError,
 )
+from quorate.kafka.network.client_rules import RETRIABLE, BrokerVersions, broker_versions, choose_version, next_backoff
 from quorate.kafka.network.network_client import NodeConnection
 from quorate.kafka.network.sasl_client import SaslClientAuthenticator
 from quorate.kafka.network.transports import WatchedHandler
-from quorate.kafka.protocol import Api, ErrorCode, Message, decode_response, encode_request
+from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message, decode_response, encode_request
 from quorate.kafka.security.login import Login
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 
@@ -52,28 +53,6 @@ _VERSIONS: Final = {
     Api.API_VERSIONS: (3, 3),
 }
 """The oldest and newest version that this client sends. Within each range, the fields that it uses are the same."""
-_RETRIABLE: Final = frozenset(
-    (
-        ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
-        ErrorCode.LEADER_NOT_AVAILABLE,
-        ErrorCode.NOT_LEADER_OR_FOLLOWER,
-        ErrorCode.REQUEST_TIMED_OUT,
-        ErrorCode.REPLICA_NOT_AVAILABLE,
-        ErrorCode.NETWORK_EXCEPTION,
-        ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
-        ErrorCode.COORDINATOR_NOT_AVAILABLE,
-        ErrorCode.NOT_COORDINATOR,
-        ErrorCode.NOT_ENOUGH_REPLICAS,
-        ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND,
-        ErrorCode.NOT_CONTROLLER,
-        ErrorCode.KAFKA_STORAGE_ERROR,
-        ErrorCode.FENCED_LEADER_EPOCH,
-        ErrorCode.UNKNOWN_LEADER_EPOCH,
-        ErrorCode.OFFSET_NOT_AVAILABLE,
-        ErrorCode.THROTTLING_QUOTA_EXCEEDED,
-        ErrorCode.UNKNOWN_TOPIC_ID,
-    )
-)
 _ERRORS: Final[dict[ErrorCode, type[InspectionError]]] = {
     ErrorCode.TOPIC_AUTHORIZATION_FAILED: AccessDeniedError,
     ErrorCode.GROUP_AUTHORIZATION_FAILED: AccessDeniedError,
@@ -81,8 +60,6 @@ _ERRORS: Final[dict[ErrorCode, type[InspectionError]]] = {
     ErrorCode.GROUP_ID_NOT_FOUND: NotFoundError,
     ErrorCode.TOPIC_ALREADY_EXISTS: AlreadyExistsError,
 }
-_BACKOFF_S: Final = 0.02
-_BACKOFF_MAX_S: Final = 0.5
 _NEXT_BROKER_S: Final = 0.5
 """If a broker has not sent the metadata after this long, the next one is asked too."""
 
@@ -99,15 +76,14 @@ def check(result: Message, action: str) -> None:
     """Raise the exception for the ``error_code`` of ``result``, if any. ``action`` completes "cannot ..."."""
     code = ErrorCode(result["error_code"])
     if code:
-        kind = RetriableError if code in _RETRIABLE else _ERRORS.get(code, InspectionError)
+        kind = RetriableError if code in RETRIABLE else _ERRORS.get(code, InspectionError)
         detail = (result.get("error_message") or "").rstrip(". ")
         raise kind(f"cannot {action}: {detail} ({code.name})" if detail else f"cannot {action}: {code.name}")
 
 
 def address_of(broker: Message) -> str:
     """Return ``host:port`` for a response's fields of these names."""
-    host = broker["host"]
-    return f"[{host}]:{broker['port']}" if ":" in host else f"{host}:{broker['port']}"
+    return join_host_port(broker["host"], broker["port"])
 
 
 async def gather(work: Iterable[Awaitable[Value]]) -> list[Value]:
@@ -147,7 +123,7 @@ class _BrokerConnection:
         env = _BrokerEnvironment(login).secured(None, tls)
         assert isinstance(env, _BrokerEnvironment)
         self._env = env
-        self._versions: dict[int, Message] = {}
+        self._versions: BrokerVersions = {}
         self.closed = False
         # The connection's own timeout is only a backstop, because it logs a warning.
         self._node = NodeConnection(
@@ -164,15 +140,14 @@ class _BrokerConnection:
 
     async def request(self, api: Api, message: Message) -> Message:
         if not self._versions:
-            # Every broker understands version 0.
             response = await self._exchange(Api.API_VERSIONS, 0, {})
             check(response, f"negotiate versions with {self._address}")
-            self._versions = {row["api_key"]: row for row in response["api_keys"]}
-        oldest, newest = _VERSIONS[api]
-        theirs = self._versions.get(api)
-        if theirs is None or theirs["max_version"] < oldest or theirs["min_version"] > newest:
-            raise UnsupportedApiError(f"{self._address} does not support {api.name} in versions {oldest} to {newest}")
-        return await self._exchange(api, min(newest, theirs["max_version"]), message)
+            self._versions = broker_versions(response)
+        try:
+            version = choose_version(self._versions, api, *_VERSIONS[api])
+        except KafkaError as error:
+            raise UnsupportedApiError(f"{self._address}: {error}") from None
+        return await self._exchange(api, version, message)
 
     async def _exchange(self, api: Api, version: int, message: Message) -> Message:
         arrived: asyncio.Future[bytes | None] = self._env.loop.create_future()
@@ -271,7 +246,7 @@ class Connections:
         """Call ``attempt`` until it raises no RetriableError. Raises UnreachableError when the time is up."""
         timeout = seconds or self._timeout
         reason = f"Kafka at {self._responsive} does not respond"
-        backoff = _BACKOFF_S
+        backoff = 0.0
         try:
             async with asyncio.timeout(timeout):
                 while True:
@@ -279,7 +254,7 @@ class Connections:
                         return await attempt()
                     except RetriableError as error:
                         reason = str(error)
+                    backoff = next_backoff(backoff)
                     await asyncio.sleep(backoff)
-                    backoff = min(backoff * 2, _BACKOFF_MAX_S)
         except TimeoutError:
             raise UnreachableError(f"{reason} (tried for {timeout:.3g} s)") from None

@@ -2,7 +2,6 @@
 
 import asyncio
 import random
-import struct
 import time
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
@@ -11,28 +10,14 @@ from quorate.errors import UsageError
 from quorate.inspection.kafka import topics
 from quorate.inspection.kafka.connections import Connections, RetriableError, check, gather
 from quorate.inspection.kafka.model import NewRecord, Record, Topic
+from quorate.kafka.network.client_rules import partition_for
 from quorate.kafka.protocol import Api, ErrorCode, Message, batches
 from quorate.kafka.protocol.compression import NAMES
 
 _BATCH_BYTES: Final = 256 << 10
 _RECORD_OVERHEAD: Final = 16
-_MASK: Final = 0xFFFFFFFF
 _POSITIVE: Final = 0x7FFFFFFF
 _STATE_LOST: Final = (ErrorCode.UNKNOWN_PRODUCER_ID, ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER)
-
-
-def partition_for(key: bytes, partitions: int) -> int:
-    """Return the partition that Kafka's Java producer chooses for a key: by its 32-bit MurmurHash2."""
-    multiplier = 0x5BD1E995
-    whole = len(key) & ~3
-    state = 0x9747B28C ^ len(key)
-    for (word,) in struct.iter_unpack("<I", key[:whole]):
-        word = word * multiplier & _MASK
-        state = (state * multiplier ^ (word ^ word >> 24) * multiplier) & _MASK
-    if whole < len(key):
-        state = (state ^ int.from_bytes(key[whole:], "little")) * multiplier & _MASK
-    state = (state ^ state >> 13) * multiplier & _MASK
-    return ((state ^ state >> 15) & _POSITIVE) % partitions
 
 
 class _Sequence(NamedTuple):

@@ -1,6 +1,6 @@
 """The client side of SaslHandshake and SaslAuthenticate, with PLAIN and SCRAM (Kafka's ``SaslClientAuthenticator``).
 
-Nodes use it to connect to each other's SASL listeners. After authentication, the connection may carry Kafka requests or
+Nodes and clients use it to connect to SASL listeners. After authentication, the connection may carry Kafka requests or
 any other protocol. A ``NodeConnection`` re-authenticates before its session expires (KIP-368).
 """
 
@@ -25,7 +25,6 @@ _MIN_TIMEOUT: Final = 3_000 * MILLISECOND
 """The minimum timeout for authentication. The server has accepted the connection, but may be busy and slow to
 compute.
 """
-_VERSIONS: Final = {Api.SASL_HANDSHAKE: 1, Api.SASL_AUTHENTICATE: 2}
 _ITERATIONS_MAX: Final = 1_000_000
 """Bounds the time for which a server can make its client compute. Kafka stores credentials with at most 16,384."""
 _RENEWAL_PERCENT: Final = 80
@@ -37,6 +36,41 @@ ClientExchange = Generator[bytes, bytes, None]
 
 It raises PermissionError if the server cannot prove that it knows the password.
 """
+
+
+Authentication = Generator[tuple[Api, int, Message], Message, int]
+"""A generator that yields each request with its version, and receives the response. See ``authenticate``."""
+
+
+def authenticate(mechanism: str, exchange: ClientExchange, *, renewal: bool = False) -> Authentication:
+    """Send SaslHandshake, and then each message of the exchange in a SaslAuthenticate.
+
+    Args:
+        mechanism: The name of the SASL mechanism.
+        exchange: The client side of that mechanism.
+        renewal: True if the connection has authenticated before.
+
+    Returns:
+        The nanoseconds after which the session must be renewed, or 0 if it does not expire.
+
+    Raises:
+        PermissionError: The authentication failed.
+    """
+    token = next(exchange)
+    response = yield Api.SASL_HANDSHAKE, 1, {"mechanism": mechanism}
+    if response["error_code"] == ErrorCode.ILLEGAL_SASL_STATE and not renewal:
+        raise PermissionError("the listener does not use SASL; set the security protocol to PLAINTEXT or SSL")
+    if response["error_code"]:
+        supported = ", ".join(response["mechanisms"]) or "no mechanism"
+        raise PermissionError(f"{mechanism} is not accepted, the server supports {supported}")
+    while True:
+        response = yield Api.SASL_AUTHENTICATE, 2, {"auth_bytes": token}
+        if response["error_code"]:
+            raise PermissionError(response["error_message"] or ErrorCode(response["error_code"]).name)
+        try:
+            token = exchange.send(bytes(response["auth_bytes"]))
+        except StopIteration:
+            return max(int(response["session_lifetime_ms"]), 0) * MILLISECOND * _RENEWAL_PERCENT // 100
 
 
 def client_exchange(login: Login, nonce: str) -> ClientExchange:
@@ -89,10 +123,11 @@ class SaslClientAuthenticator:
         self._login = login
         self._client = client
         self._failure = ""
-        self._exchange: ClientExchange
+        self._authentication: Authentication
         self._timeout = max(timeout_ms * MILLISECOND, _MIN_TIMEOUT)
         self._frames = FrameReader(_RESPONSE_MAX_BYTES)
-        self._pending_api = Api.SASL_HANDSHAKE
+        self._pending: tuple[Api, int]
+        """The request in flight, and its version."""
         self._connection: Connection | None = None
         self._timer: Timer | None = None
         self._authenticated = False
@@ -104,15 +139,16 @@ class SaslClientAuthenticator:
         self._begin()
 
     def _begin(self) -> None:
-        self._exchange = client_exchange(self._login, b64encode(self._env.secret(18)).decode())
-        self._send(Api.SASL_HANDSHAKE, {"mechanism": self._login.mechanism})
+        exchange = client_exchange(self._login, b64encode(self._env.secret(18)).decode())
+        self._authentication = authenticate(self._login.mechanism, exchange, renewal=self._authenticated)
+        self._send(*next(self._authentication))
 
-    def _send(self, api: Api, message: Message) -> None:
+    def _send(self, api: Api, version: int, message: Message) -> None:
         assert self._connection is not None
-        self._pending_api = api
+        self._pending = api, version
         if self._authenticated and self._client is not None:
             self._client.expect_sasl_response(self._handle_frame)
-        self._connection.write(encode_request(api, _VERSIONS[api], SASL_CORRELATION_ID, "", message))
+        self._connection.write(encode_request(api, version, SASL_CORRELATION_ID, "", message))
 
     def received(self, data: bytes) -> None:
         """Advance the authentication, or pass the data on once it has succeeded. Raises RemoteProtocolError."""
@@ -124,11 +160,17 @@ class SaslClientAuthenticator:
             self._handle_frame(self._frames.complete.popleft())
 
     def _handle_frame(self, frame: bytes) -> None:
-        _, response = decode_response(self._pending_api, _VERSIONS[self._pending_api], frame)
+        if self._failure:
+            return
+        _, response = decode_response(*self._pending, frame)
         try:
-            self._handle_response(response)
+            request = self._authentication.send(response)
+        except StopIteration as end:
+            self._complete(end.value)
         except PermissionError as error:
             self._fail(str(error))
+        else:
+            self._send(*request)
 
     def _fail(self, reason: str) -> None:
         assert self._connection is not None
@@ -137,29 +179,13 @@ class SaslClientAuthenticator:
             log.warning("%s:%d: %s", *self._connection.peer, self._failure)
         self._connection.abort()
 
-    def _handle_response(self, response: Message) -> None:
-        if response["error_code"] == ErrorCode.ILLEGAL_SASL_STATE and not self._authenticated:
-            raise PermissionError("the listener does not use SASL")
-        if response["error_code"]:
-            known = f"the server supports {', '.join(response.get('mechanisms') or ['no mechanism'])}"
-            raise PermissionError(response.get("error_message") or f"{self._login.mechanism} is not accepted, {known}")
-        try:
-            if self._pending_api == Api.SASL_HANDSHAKE:
-                token = next(self._exchange)
-            else:
-                token = self._exchange.send(bytes(response["auth_bytes"]))
-        except StopIteration:
-            self._complete(response["session_lifetime_ms"] * MILLISECOND)
-        else:
-            self._send(Api.SASL_AUTHENTICATE, {"auth_bytes": token})
-
-    def _complete(self, lifetime: int) -> None:
+    def _complete(self, renew_after: int) -> None:
         assert self._connection is not None
         assert self._timer is not None
         self._timer.cancel()
         if self._client is not None:
-            delay = max(lifetime * _RENEWAL_PERCENT // 100, REAUTHENTICATION_INTERVAL_MIN)
-            self._client.set_authenticated(self._begin if lifetime > 0 else None, self._env.now() + delay)
+            delay = max(renew_after, REAUTHENTICATION_INTERVAL_MIN)
+            self._client.set_authenticated(self._begin if renew_after else None, self._env.now() + delay)
         if not self._authenticated:
             self._authenticated = True
             self._handler.connected(self._connection)

@@ -13,9 +13,11 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 
 from quorate.common.address import join_host_port
+from quorate.common.environment import MILLISECOND
 from quorate.errors import RemoteProtocolError
-from quorate.kafka.network.sasl_client import ClientExchange
-from quorate.kafka.protocol import Api, ErrorCode, Message, decode_response, encode_request
+from quorate.kafka.network.client_rules import BrokerVersions, broker_versions, choose_version
+from quorate.kafka.network.sasl_client import ClientExchange, authenticate
+from quorate.kafka.protocol import Api, KafkaError, Message, decode_response, encode_request
 from quorate.kafka.protocol.frames import FrameReader
 from quorate.runtime.process import fork
 from quorate.runtime.tls.context import describe_ssl_error
@@ -33,8 +35,6 @@ IDLE_SECONDS: Final = 180.0
 RESPONSE_BYTES_MAX: Final = 64 << 20
 _SETUP_BYTES_MAX: Final = 1 << 20
 _READ_BYTES: Final = 1 << 16
-_SESSION_SHARE: Final = 0.8
-"""The part of a SASL session's lifetime in which requests are sent. The rest is for their way to the broker."""
 _WOULD_BLOCK: Final = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 _TLS_CUT: Final = (ssl.SSLEOFError, ssl.SSLZeroReturnError, ssl.SSLSyscallError)
 _TLS_ALERT: Final = b"\x15\x03"
@@ -71,7 +71,7 @@ class KafkaConnection:
         self._socket = sock
         self._client_id = client_id
         self._frames = FrameReader(_SETUP_BYTES_MAX)
-        self._versions: dict[int, tuple[int, int]] = {}
+        self._versions: BrokerVersions = {}
         self._state = OPEN
         self._correlation_id = 0
         self._session_ends = float("inf")
@@ -99,8 +99,7 @@ class KafkaConnection:
             self._socket.do_handshake()
         else:
             self._hint = "; does the listener expect TLS (security_protocol)?"
-        listed = self._exchange(Api.API_VERSIONS, 0, {})["api_keys"]
-        self._versions = {row["api_key"]: (row["min_version"], row["max_version"]) for row in listed}
+        self._versions = broker_versions(self._exchange(Api.API_VERSIONS, 0, {}))
         if sasl is not None:
             self._authenticate(sasl)
         else:
@@ -123,24 +122,15 @@ class KafkaConnection:
         return self.response(api, version)
 
     def _authenticate(self, sasl: Sasl) -> None:
-        exchange = sasl.exchange(secrets.token_urlsafe(18))
-        token = next(exchange)
+        authentication = authenticate(sasl.mechanism, sasl.exchange(secrets.token_urlsafe(18)))
+        request = next(authentication)
         began = time.monotonic()
-        response = self._exchange(Api.SASL_HANDSHAKE, 1, {"mechanism": sasl.mechanism})
-        if response["error_code"] == ErrorCode.ILLEGAL_SASL_STATE:
-            raise PermissionError("the listener does not use SASL; set security_protocol to PLAINTEXT or SSL")
-        if response["error_code"]:
-            raise PermissionError(f"the listener supports only {', '.join(response['mechanisms'])}")
-        while True:
-            response = self._exchange(Api.SASL_AUTHENTICATE, 2, {"auth_bytes": token})
-            if response["error_code"]:
-                raise PermissionError(response["error_message"] or f"error {response['error_code']}")
-            try:
-                token = exchange.send(bytes(response["auth_bytes"]))
-            except StopIteration:
-                break
-        if response["session_lifetime_ms"] > 0:
-            self._session_ends = began + response["session_lifetime_ms"] / 1000 * _SESSION_SHARE
+        try:
+            while True:
+                request = authentication.send(self._exchange(*request))
+        except StopIteration as end:
+            if end.value:
+                self._session_ends = began + end.value / MILLISECOND / 1000
 
     # ---- Requests
 
@@ -151,13 +141,10 @@ class KafkaConnection:
             ConfigurationError: The broker does not support this version of the API.
             ConnectionBrokenError: The connection broke.
         """
-        least, most = self._versions.get(api, (0, -1))
-        if not least <= version <= most:
-            supported = f"versions {least} to {most}" if most >= 0 else "no version"
-            raise ConfigurationError(
-                f"{self.label}: the broker supports {supported} of {api.name}, expected version {version}; "
-                "use Kafka 4.0 or later"
-            )
+        try:
+            choose_version(self._versions, api, version, version)
+        except KafkaError as error:
+            raise ConfigurationError(f"{self.label}: {error}; use Kafka 4.0 or later") from None
         rest = memoryview(self._encode(api, version, message))
         request = _Request(self, api, version)
         try:

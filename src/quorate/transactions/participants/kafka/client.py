@@ -13,6 +13,7 @@ from enum import Enum
 from functools import partial
 from typing import NamedTuple, Protocol
 
+from quorate.kafka.network.client_rules import RETRIABLE, next_backoff
 from quorate.kafka.protocol import Api, ErrorCode, Message, batches
 from quorate.transactions.errors import (
     ConfigurationError,
@@ -40,35 +41,10 @@ _ANY_BROKER_SECONDS = 2.0
 """The time after which a request that any broker can serve goes to the next one."""
 _PRODUCE_SECONDS = 30.0
 _RECORD_OVERHEAD = 16
-_RETRY_SECONDS = 0.002
-_RETRY_SECONDS_MAX = 0.25
 _GROUP, _TRANSACTION = 0, 1
 """The key types of FindCoordinator."""
 _READ_COMMITTED = 1
 
-_RETRIABLE = frozenset(
-    {
-        ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
-        ErrorCode.LEADER_NOT_AVAILABLE,
-        ErrorCode.NOT_LEADER_OR_FOLLOWER,
-        ErrorCode.REQUEST_TIMED_OUT,
-        ErrorCode.BROKER_NOT_AVAILABLE,
-        ErrorCode.REPLICA_NOT_AVAILABLE,
-        ErrorCode.NETWORK_EXCEPTION,
-        ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
-        ErrorCode.COORDINATOR_NOT_AVAILABLE,
-        ErrorCode.NOT_COORDINATOR,
-        ErrorCode.NOT_ENOUGH_REPLICAS,
-        ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND,
-        ErrorCode.CONCURRENT_TRANSACTIONS,
-        ErrorCode.KAFKA_STORAGE_ERROR,
-        ErrorCode.LISTENER_NOT_FOUND,
-        ErrorCode.FENCED_LEADER_EPOCH,
-        ErrorCode.UNKNOWN_LEADER_EPOCH,
-        ErrorCode.OFFSET_NOT_AVAILABLE,
-        ErrorCode.UNKNOWN_TOPIC_ID,
-    }
-)
 _FENCED = frozenset(
     {
         ErrorCode.INVALID_PRODUCER_EPOCH,
@@ -458,19 +434,19 @@ class Client:
 
 
 def _retrying(attempt: Callable[[], Flow[Value]], until: float) -> Flow[Value]:
-    pause = _RETRY_SECONDS
+    pause = 0.0
     while True:
         try:
             return (yield from attempt())
         except (RetriableError, ConnectionBrokenError):
+            pause = next_backoff(pause)
             if (yield from now()) + pause > until:
                 raise
         yield from sleep(pause)
-        pause = min(pause * 2, _RETRY_SECONDS_MAX)
 
 
 def _error(code: int, subject: str, reason: str | None = None) -> ParticipantError:
-    kind = RetriableError if code in _RETRIABLE else FencedError if code in _FENCED else VotedNoError
+    kind = RetriableError if code in RETRIABLE else FencedError if code in _FENCED else VotedNoError
     name = ErrorCode(code).name
     return kind(f"{subject}: {name}" + (f" ({reason})" if reason else ""), name)
 
@@ -487,7 +463,7 @@ def _code(response: Message) -> int:
 def _partition_code(response: Message) -> int:
     """Return the error of one of the partitions, preferably one that is final, or 0."""
     codes = [_code(row) for topic in response["topics"] for row in topic["partitions"] if row["error_code"]]
-    return min(codes, key=_RETRIABLE.__contains__, default=0)
+    return min(codes, key=RETRIABLE.__contains__, default=0)
 
 
 def _identity(producer: Producer) -> Message:

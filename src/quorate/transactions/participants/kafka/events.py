@@ -223,17 +223,3 @@ def _offset(group: Group, topic: object, partition: object, position: Any) -> Of
         -1 if leader_epoch in (None, -1) else _number("leader_epoch", leader_epoch, _INT32_MAX),
         metadata,
     )
-
-
-def partition_for(key: bytes, partitions: int) -> int:
-    """Return a key's partition, as the Java client chooses it: 32-bit MurmurHash2 without its sign bit."""
-    factor, mask = 0x5BD1E995, 0xFFFFFFFF
-    whole = len(key) & ~3
-    state = 0x9747B28C ^ len(key)
-    for at in range(0, whole, 4):
-        word = int.from_bytes(key[at : at + 4], "little") * factor & mask
-        state = (state * factor ^ (word ^ word >> 24) * factor) & mask
-    if whole < len(key):
-        state = (state ^ int.from_bytes(key[whole:], "little")) * factor & mask
-    state = (state ^ state >> 13) * factor & mask
-    return ((state ^ state >> 15) & 0x7FFFFFFF) % partitions

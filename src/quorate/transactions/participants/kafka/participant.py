@@ -17,6 +17,7 @@ from contextlib import suppress
 from typing import Any
 
 from quorate.errors import RemoteProtocolError, UsageError
+from quorate.kafka.network.client_rules import partition_for
 from quorate.transactions.errors import ConfigurationError, ParticipantError, UnknownBranchError, VotedNoError, describe
 from quorate.transactions.executors.semaphore import Slots
 from quorate.transactions.gtid import Gtid, check_name
@@ -32,7 +33,7 @@ from quorate.transactions.participants.kafka.client import (
     Transport,
 )
 from quorate.transactions.participants.kafka.entries import IdEntry, Status
-from quorate.transactions.participants.kafka.events import NOT_A_MEMBER, Event, Events, Group, Offset, partition_for
+from quorate.transactions.participants.kafka.events import NOT_A_MEMBER, Event, Events, Group, Offset
 from quorate.transactions.protocol.decision_log import DecisionLog, Register
 from quorate.transactions.protocol.flow import Done, Failed, Flow, call_method, gather, now, sleep
 from quorate.transactions.protocol.participant import (
