@@ -3,6 +3,7 @@
 import asyncio
 import ssl
 from collections.abc import Sequence
+from concurrent.futures import Future
 from contextlib import closing, suppress
 from dataclasses import dataclass
 from typing import Any, Final, Self
@@ -18,8 +19,8 @@ from quorate.inspection.errors import (
     NotFoundError,
     UnreachableError,
 )
-from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
-from quorate.zookeeper.client import Client, Reply, Request, WatchedEvent, requests
+from quorate.zookeeper.client import Request, WatchedEvent, requests
+from quorate.zookeeper.client.aio import AsyncClient, AuthFailedError, NoServerError
 from quorate.zookeeper.client.requests import Stat
 from quorate.zookeeper.client.session import UnsentError
 from quorate.zookeeper.protocol.constants import CONFIG_NODE, Code, KeeperState, Op
@@ -50,7 +51,6 @@ _READS: Final = (Op.GET_DATA, Op.GET_CHILDREN2, Op.GET_ACL, Op.EXISTS, Op.SYNC)
 _PERMISSIONS: Final = (("c", 4), ("d", 8), ("r", 1), ("w", 2), ("a", 16))
 _PIPELINE: Final = 200
 """The number of requests in flight while a tree is read or deleted."""
-_CLOSE_TIMEOUT_S: Final = 2.0
 _SRVR_MAX: Final = 64 << 10
 
 
@@ -70,19 +70,6 @@ class Permission:
     scheme: str
     id: str
     permissions: str
-
-
-class _Client(Client):
-    """A client that keeps the reasons why its connections ended."""
-
-    failures: list[str]
-    changed: asyncio.Event
-
-    def closed(self, reason: str) -> None:
-        host, port = self.servers[self.next_server - 1]
-        self.failures = [*self.failures[-len(self.servers) :], f"{host}:{port}: {reason}"]
-        super().closed(reason)
-        self.changed.set()
 
 
 class ZooKeeperClient:
@@ -107,14 +94,13 @@ class ZooKeeperClient:
         timeout: float = 30.0,
     ) -> None:
         self._hosts, slash, chroot = hosts.partition("/")
-        self._servers = [split_host_port(address) for address in split_addresses(self._hosts)]
+        servers = [split_host_port(address) for address in split_addresses(self._hosts)]
         self._chroot = _checked(slash + chroot) if chroot else ""
         self._tls = tls
         self._credentials = credentials
         self._timeout = timeout
-        self._session: tuple[AsyncioEnvironment, _Client] | None = None
-        self._states: set[int] = set()
-        """The states that the session has been in."""
+        timeout_ms = max(int(timeout * 1000), 1)
+        self._client = AsyncClient(servers, self._on_event, tls=tls, credentials=credentials, timeout_ms=timeout_ms)
 
     async def __aenter__(self) -> Self:
         return self
@@ -124,69 +110,34 @@ class ZooKeeperClient:
 
     async def close(self) -> None:
         """End the session."""
-        if self._session is None:
-            return
-        (env, client), self._session = self._session, None
-        connected = client.ready
-        client.stop()
-        with suppress(TimeoutError):
-            async with asyncio.timeout(_CLOSE_TIMEOUT_S):
-                while connected and KeeperState.CLOSED not in self._states:
-                    client.changed.clear()
-                    await client.changed.wait()
-        env.close()
+        await self._client.close()
 
     @property
     def session_id(self) -> int:
         """The id of the session, or 0 before the first request."""
-        return 0 if self._session is None else self._session[1].session.id
+        return self._client.session_id
 
-    def _start(self) -> _Client:
-        if self._session is None:
-            env = AsyncioEnvironment(asyncio.get_running_loop()).secured(None, self._tls)
-            states: set[int] = set()
-
-            def watcher(event: WatchedEvent) -> None:
-                states.add(event.state)
-                if event.state == KeeperState.SYNC_CONNECTED and client.ready:
-                    # A member that lags still opens a local session. Later requests wait for this sync.
-                    client.send(requests.sync("/"), lambda _: None)
-                client.changed.set()
-
-            timeout_ms = max(int(self._timeout * 1000), 1)
-            client = _Client(env, self._servers, watcher, timeout_ms=timeout_ms, credentials=self._credentials)
-            client.failures, client.changed = [], asyncio.Event()
-            client.start()
-            self._session, self._states = (env, client), states
-        return self._session[1]
-
-    async def _connected(self) -> _Client:
-        client = self._start()
-        while not client.ready:
-            if KeeperState.AUTH_FAILED in self._states:
-                await self.close()
-                raise AccessDeniedError(f"ZooKeeper at {self._hosts} rejected the credentials")
-            # A member without a quorum accepts and closes connections, which may pass. These failures do not.
-            hopeless = [each for each in client.failures if "refused" in each or "certificate" in each]
-            if KeeperState.SYNC_CONNECTED not in self._states and len(hopeless) > len(self._servers):
-                await self.close()
-                raise UnreachableError(f"cannot reach ZooKeeper at {hopeless[-1]}")
-            client.changed.clear()
-            await client.changed.wait()
-        return client
+    def _on_event(self, event: WatchedEvent) -> None:
+        if event.state == KeeperState.SYNC_CONNECTED and self._client.connected:
+            # A member that lags still opens a local session. Later requests wait for this sync, whose outcome is
+            # ignored.
+            self._client.submit([requests.sync("/")], Future())
 
     async def _call(self, request: Request, action: str) -> Any:
         """Return the value of a request's reply. ``action`` completes "cannot ..."."""
         try:
             async with asyncio.timeout(self._timeout):
-                while (reply := await self._send(request)).unknown:
-                    if request.op not in _READS and KeeperState.AUTH_FAILED not in self._states:
-                        break
+                reply = await self._client.send(request)
+                while reply.unknown and request.op in _READS:
+                    reply = await self._client.send(request)
+        except AuthFailedError as error:
+            raise AccessDeniedError(str(error)) from None
+        except NoServerError as error:
+            raise UnreachableError(str(error)) from None
         except UnsentError as error:
             raise InspectionError(f"cannot {action}: {error}") from None
         except TimeoutError:
-            client = self._session and self._session[1]
-            reason = client.failures[-1] if client and client.failures and not client.ready else self._hosts
+            reason = self._hosts if self._client.connected else self._client.last_failure or self._hosts
             raise UnreachableError(f"no response within {self._timeout:g} s from ZooKeeper at {reason}") from None
         if reply.code:
             name = next((code.name for code in Code if code == reply.code), f"error {reply.code}")
@@ -196,12 +147,6 @@ class ZooKeeperClient:
                 reason = "its parent does not exist"
             raise kind(f"cannot {action}: {reason}")
         return reply.value
-
-    async def _send(self, request: Request) -> Reply:
-        client = await self._connected()
-        arrived: asyncio.Future[Reply] = asyncio.get_running_loop().create_future()
-        client.send(request, lambda reply: None if arrived.done() else arrived.set_result(reply))
-        return await arrived
 
     def _full(self, path: str) -> str:
         return (self._chroot + _checked(path)).rstrip("/") or "/"

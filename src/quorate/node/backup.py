@@ -11,7 +11,6 @@ from contextlib import contextmanager
 from typing import Final
 
 from quorate.cluster.admin_client import AdminClient, UnixHttpConnection, sockets
-from quorate.common.address import split_host_port
 from quorate.common.disk import Done, Operation
 from quorate.consensus.paxos import snapshots
 from quorate.consensus.paxos.snapshot_transfer import CHUNK
@@ -20,10 +19,9 @@ from quorate.errors import QuorateError, UsageError
 from quorate.kv.server.admin import PREFIX, SNAPSHOT
 from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.disk.secret_files import describe_access_error, restrict_umask
-from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process import syscalls
 from quorate.zookeeper.client import requests
-from quorate.zookeeper.client.oneshot import send_all, session
+from quorate.zookeeper.client.aio import AsyncClient, NoServerError
 from quorate.zookeeper.config import environment as zoocfg
 from quorate.zookeeper.config.member_config import MemberConfig
 from quorate.zookeeper.persistence.backup import BackupReader
@@ -158,25 +156,15 @@ async def _reached(address: str, credentials: list[tuple[str, bytes]]) -> int:
     A multi is committed after all of them, even if it changes nothing or fails. Opening the session is not enough,
     because it may be local. Nor is a sync, because a deposed leader may still respond to one.
     """
-    unreachable = UsageError(f"no member serves at {address}; the folder of one that is stopped can be copied as it is")
     try:
-        # Check the port first, because the session would keep retrying until the timeout.
-        async with asyncio.timeout(_TIMEOUT_S):
-            _, writer = await asyncio.open_connection(*split_host_port(address))
-        writer.close()
-    except OSError:
-        raise unreachable from None
-    environment = AsyncioEnvironment(asyncio.get_running_loop())
-    try:
-        async with asyncio.timeout(_TIMEOUT_S), session(environment, address, credentials=credentials) as client:
-            (reply,) = await send_all(client, [requests.multi([requests.check("/")])])
-            if reply.code not in (Code.OK, Code.NO_AUTH):
-                raise QuorateError(f"the member at {address} responded with error {reply.code}")
-            return reply.zxid
-    except TimeoutError:
-        raise unreachable from None
-    finally:
-        environment.close()
+        async with AsyncClient(address, credentials=credentials) as client, asyncio.timeout(_TIMEOUT_S):
+            reply = await client.send(requests.multi([requests.check("/")]))
+    except (NoServerError, TimeoutError):
+        message = f"no member serves at {address}; the folder of one that is stopped can be copied as it is"
+        raise UsageError(message) from None
+    if reply.code not in (Code.OK, Code.NO_AUTH):
+        raise QuorateError(f"the member at {address} responded with error {reply.code}")
+    return reply.zxid
 
 
 # ---- The key-value store

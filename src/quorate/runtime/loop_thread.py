@@ -33,17 +33,27 @@ class LoopThread:
         with self._guard:
             if self.closed:
                 work.close()
-                raise self._error()
-            if self._loop is None:
-                self._loop = asyncio.new_event_loop()
-                self._thread = threading.Thread(target=self._loop.run_forever, name=self._name, daemon=True)
-                self._thread.start()
-            future = asyncio.run_coroutine_threadsafe(work, self._loop)
+            future = asyncio.run_coroutine_threadsafe(work, self._running())
         try:
             return future.result()
         except BaseException:
             future.cancel()
             raise
+
+    def call_soon(self, callback: Callable[[], object]) -> None:
+        """Have the thread call ``callback``, without waiting for it. This costs less than ``run``."""
+        with self._guard:
+            self._running().call_soon_threadsafe(callback)
+
+    def _running(self) -> asyncio.AbstractEventLoop:
+        """Return the loop, starting it if necessary. The caller holds the lock."""
+        if self.closed:
+            raise self._error()
+        if self._loop is None:
+            self._loop = asyncio.new_event_loop()
+            self._thread = threading.Thread(target=self._loop.run_forever, name=self._name, daemon=True)
+            self._thread.start()
+        return self._loop
 
     def close(self, last: Callable[[], Coroutine[Any, Any, None]] | None = None) -> None:
         """Run the coroutine that ``last`` returns, then stop the thread. Do nothing if the thread never started."""

@@ -10,9 +10,9 @@ from quorate.cluster.services.table import ADMIN
 from quorate.common.address import split_host_port
 from quorate.inspection.errors import NotFoundError
 from quorate.inspection.zookeeper import ZooKeeperClient
-from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+from quorate.testing.blocking_client import TIMEOUT_S
 from quorate.testing.members import HostsService
-from quorate.zookeeper.client.oneshot import session
+from quorate.zookeeper.client.aio import AsyncClient
 
 Value = TypeVar("Value")
 
@@ -72,13 +72,12 @@ class ZooKeeperService(HostsService):
         id, password = found
 
         async def work() -> None:
-            env = AsyncioEnvironment(asyncio.get_running_loop()).secured(None, self.ssl_context())
+            # The session moves to this client, and is closed with it.
+            taker = AsyncClient(self.hosts, tls=self.ssl_context(), credentials=self._login, resume=(id, password))
             try:
-                # The session moves to this connection, and is closed with it.
-                async with session(env, self.hosts, id, password, self._login):
-                    """No request is needed."""
+                await taker.connect()
             finally:
-                env.close()
+                await taker.close(TIMEOUT_S)
 
         self._client.run(work())
 

@@ -10,6 +10,7 @@ from tests.support.ensembles import OURS, THEIRS_IN_COMPAT, Ensemble, Member
 
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.zookeeper.client import Client, Reply, Request, WatchedEvent, requests
+from quorate.zookeeper.client.aio import AsyncClient, AuthFailedError, NoServerError
 from quorate.zookeeper.protocol.acl import AclEntry
 from quorate.zookeeper.protocol.constants import ALL, Code, Event, KeeperState
 
@@ -125,10 +126,34 @@ def test_client_closes_when_credentials_are_rejected(ensemble: Ensemble) -> None
     asyncio.run(asyncio.wait_for(main(), TIMEOUT))
 
 
+def test_async_client_sends_waiting_requests_in_order_unless_they_are_cancelled(ensemble: Ensemble) -> None:
+    async def main() -> None:
+        async with AsyncClient(ensemble.addresses) as client:
+            paths = ("/waiting", "/waiting/cancelled", "/waiting/kept")
+            parent, cancelled, kept = (client.send_all([requests.create(path)]) for path in paths)
+            cancelled.cancel()
+            await asyncio.gather(parent, kept)
+            assert (await client.send(requests.get_children("/waiting"))).value[0] == ["kept"]
+            await client.send_all([requests.delete("/waiting/kept"), requests.delete("/waiting")])
+
+    asyncio.run(asyncio.wait_for(main(), TIMEOUT))
+
+
+def test_async_client_raises_for_each_request_that_cannot_connect(ensemble: Ensemble) -> None:
+    async def main() -> None:
+        rejected = AsyncClient(ensemble.addresses, credentials=[("no such scheme", b"")])
+        for client, error in ((rejected, AuthFailedError), (AsyncClient("127.0.0.1:1"), NoServerError)):
+            async with client:
+                for _ in range(2):
+                    with pytest.raises(error):
+                        await client.send(requests.exists("/"))
+
+    asyncio.run(asyncio.wait_for(main(), TIMEOUT))
+
+
 def test_the_program_in_the_documentation(ensemble: Ensemble, capsys: pytest.CaptureFixture[str]) -> None:
     main = snippets.run("zookeeper-client.md", "Client(")["main"]
-    servers = [(member.host, member.client_port) for member in ensemble.members]
-    asyncio.run(asyncio.wait_for(main(servers), TIMEOUT))
+    asyncio.run(asyncio.wait_for(main(ensemble.addresses), TIMEOUT))
     page = (snippets.DOCS / "zookeeper-client.md").read_text(encoding="utf-8")
     shown = page.partition("It prints\n\n")[2].partition("\n\n")[0]
     assert capsys.readouterr().out.splitlines() == [line.strip() for line in shown.splitlines()]

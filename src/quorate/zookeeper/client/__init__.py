@@ -1,6 +1,7 @@
 """A ZooKeeper client, for Apache's servers and Quorate's.
 
 ``requests`` builds requests, ``session`` is the I/O-free core, and ``connection`` connects it to the servers.
+Its ``Client`` takes callbacks and runs in any environment. Programs use ``aio.AsyncClient``, which wraps it.
 """
 
 from quorate.zookeeper.client.connection import Client
