@@ -22,7 +22,8 @@ from quorate.transactions.logs.local import LocalLog
 from quorate.transactions.logs.zookeeper import ZooKeeperLog
 from quorate.transactions.protocol.commit import CommitResult
 from quorate.transactions.protocol.decision_log import DecisionLog
-from quorate.transactions.protocol.flow import Flow, call_method
+from quorate.transactions.protocol.flow import Flow, invoke
+from quorate.transactions.protocol.participant import Participant
 from quorate.transactions.protocol.records import DecisionRecord
 from quorate.transactions.protocol.recovery import KEEP_SECONDS
 from quorate.transactions.write_set import log_for
@@ -46,7 +47,7 @@ class BaseCoordinator(ABC, Generic[ClientT, ExecutorT]):
     def __init__(
         self,
         decisions: str | Path | DecisionLog,
-        participants: Iterable[Any] = (),
+        participants: Iterable[Participant] = (),
         *,
         key: str | Path = "",
         space: str = "default",
@@ -114,7 +115,7 @@ class BaseCoordinator(ABC, Generic[ClientT, ExecutorT]):
         """The coordinator's ``metrics.Metrics``, which is a prometheus_client collector."""
         return self.engine.metrics
 
-    def bind(self, engine: Any, participant: Any = None, *, timeout: float | None = None) -> Any:
+    def bind(self, engine: Any, participant: Participant | str | None = None, *, timeout: float | None = None) -> Any:
         """Make this coordinator decide the two-phase transactions of a SQLAlchemy engine.
 
         See ``quorate.transactions.sqlalchemy``.
@@ -134,7 +135,7 @@ class BaseCoordinator(ABC, Generic[ClientT, ExecutorT]):
 
         return bind(self, engine, participant, timeout=timeout)
 
-    def enlist(self, session: Any, participant: Any) -> Any:
+    def enlist(self, session: Any, participant: Participant | str) -> Any:
         """Enlist Kafka in the current transaction of a SQLAlchemy session, which begins if there is none.
 
         The events commit with the session's rows. Call it again for each transaction of the session.
@@ -175,7 +176,7 @@ class BaseCoordinator(ABC, Generic[ClientT, ExecutorT]):
         """Create the state that a forked child must not share with its parent."""
 
     def _amend(self, records: list[DecisionRecord]) -> Flow[None]:
-        return call_method("log: amend", self.engine.log, "amend", records)
+        return invoke("log: amend", self.engine.log.amend, records)
 
 
 class BaseTransaction:

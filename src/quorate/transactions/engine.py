@@ -9,7 +9,7 @@ import threading
 import time
 import weakref
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any
+from typing import Any, cast
 
 from quorate.errors import QuorateError, UsageError
 from quorate.transactions import gtid as gtids
@@ -42,7 +42,7 @@ from quorate.transactions.protocol.commit import (
     prepare,
 )
 from quorate.transactions.protocol.decision_log import DecisionLog
-from quorate.transactions.protocol.flow import Done, Failed, Flow, Value, call_method, gather, with_timeout
+from quorate.transactions.protocol.flow import Done, Failed, Flow, Value, gather, invoke, with_timeout
 from quorate.transactions.protocol.participant import Branch, LogBackedParticipant, Participant
 from quorate.transactions.protocol.records import Decision, DecisionRecord
 from quorate.transactions.protocol.recovery import SweepReport, sweep
@@ -63,6 +63,8 @@ CHECK_SECONDS = 5.0
 """The time limit for checking the servers when a coordinator starts."""
 APPLYING_MAX = 16
 """The maximum number of acknowledged transactions that are not applied yet. Each still holds its connections."""
+_Database = DatabaseParticipant[Any]
+"""The participant of any branch that was begun on a session."""
 
 
 class Engine:
@@ -71,7 +73,7 @@ class Engine:
     def __init__(
         self,
         decisions: DecisionLog,
-        participants: Iterable[Any],
+        participants: Iterable[Participant],
         space: str,
         timeout: float,
         acknowledge: str,
@@ -86,13 +88,13 @@ class Engine:
         self.early = _early(acknowledge)
         self.sweep_every = sweep_every
         self.keep = keep
-        self.participants: dict[str, Any] = {}
+        self.participants: dict[str, Participant] = {}
         self.pools: dict[str, Pool] = {}
         """The connection pools, by participant, for transactions that bring no connection."""
         self.metrics = Metrics()
         self._identities: dict[str, str] = {}
         """The identity that each participant's server last reported."""
-        self._identified: weakref.WeakKeyDictionary[Any, Any] = weakref.WeakKeyDictionary()
+        self._identified: weakref.WeakKeyDictionary[Any, Participant] = weakref.WeakKeyDictionary()
         """The participant of each connection that has been identified."""
         self._set_identity()
         for participant in participants:
@@ -114,7 +116,7 @@ class Engine:
         for pool in self.pools.values():
             pool.forked()
 
-    def register(self, participant: Any) -> None:
+    def register(self, participant: object) -> None:
         if not isinstance(participant, Participant):
             raise UsageError(f"{participant!r} is not a participant: its class is not derived from Participant")
         name = gtids.check_name(participant.name)
@@ -133,7 +135,7 @@ class Engine:
         seconds = self.timeout if timeout is None else timeout
         return gtids.new(self.space, time.time(), seconds, secrets.randbits(gtids.RANDOM_BITS))
 
-    def find(self, what: Any, resource: Any) -> tuple[Any, Session | None]:
+    def find(self, what: Any, resource: Any) -> tuple[Participant | None, Session | None]:
         """Return the participant of ``what``, and its session if it is a connection.
 
         The participant is None if the servers must be queried to find it (``identify``). Raises UsageError.
@@ -161,13 +163,13 @@ class Engine:
         return (fitting[0] if len(fitting) == 1 else self._identified.get(session.connection)), session
 
     @property
-    def databases(self) -> list[DatabaseParticipant[Any]]:
+    def databases(self) -> list[_Database]:
         return [one for one in self.participants.values() if isinstance(one, DatabaseParticipant)]
 
-    def _of_kind(self, kind: str) -> list[DatabaseParticipant[Any]]:
+    def _of_kind(self, kind: str) -> list[_Database]:
         return [one for one in self.databases if one.kind == kind]
 
-    def identify(self, session: Session) -> Flow[Any]:
+    def identify(self, session: Session) -> Flow[Participant]:
         """Return the participant whose database the session is connected to. Raises UsageError.
 
         The servers are queried for their identity, because a server has many addresses, and an address may lead to
@@ -204,7 +206,7 @@ class Engine:
         self._identified[session.connection] = fitting[0]
         return fitting[0]
 
-    def named(self, name: str) -> Any:
+    def named(self, name: str) -> Participant:
         try:
             return self.participants[name]
         except KeyError:
@@ -216,9 +218,9 @@ class Engine:
 
         An unreachable one is logged, and checked on first use.
         """
-        servers = [*self.databases, *self._log_backed]
+        servers: list[_Database | LogBackedParticipant] = [*self.databases, *self._log_backed]
         results = yield from gather(
-            [call_method(f"{one.name}: check the server", one, "check_server") for one in servers], CHECK_SECONDS
+            [invoke(f"{one.name}: check the server", one.check_server) for one in servers], CHECK_SECONDS
         )
         for participant, result in zip(servers, results, strict=True):
             name = participant.name
@@ -235,18 +237,14 @@ class Engine:
 
     def release(self) -> Flow[None]:
         """Free what the participants hold in the decision log. If that fails, a later sweep does it."""
-        yield from gather(
-            [call_method(f"{one.name}: release", one, "release") for one in self._log_backed], CHECK_SECONDS
-        )
+        yield from gather([invoke(f"{one.name}: release", one.release) for one in self._log_backed], CHECK_SECONDS)
 
     # ---- Recovery
 
     def sweep(self, now: Callable[[], float] = time.time) -> Flow[SweepReport | None]:
         """Run a recovery sweep, or return None if another coordinator has just run one. Raises QuorateError."""
         if self.sweep_every is not None:
-            claimed = yield from call_method(
-                "sweep log: claim", self.log, "claim_sweep", self.by, now(), self.sweep_every
-            )
+            claimed = yield from invoke("sweep log: claim", self.log.claim_sweep, self.by, now(), self.sweep_every)
             if not claimed:
                 return None
         return (yield from self.sweep_now())
@@ -289,13 +287,13 @@ class Engine:
         listing = {name for _, name, _ in report.in_doubt}
         names = [name for name in self.participants if name not in report.unreachable or name in listing]
         results = yield from gather(
-            [call_method(f"sweep {name}: measure", self.participants[name], "measure") for name in names],
+            [invoke(f"sweep {name}: measure", self.participants[name].measure) for name in names],
             MEASURE_SECONDS,
         )
         return {name: result.value for name, result in zip(names, results, strict=True) if isinstance(result, Done)}
 
 
-def log_warnings(database: DatabaseParticipant[Any]) -> None:
+def log_warnings(database: _Database) -> None:
     """Log a database's pending warnings about its server, each only once."""
     while database.warnings:
         log.warning("%s", database.warnings.pop(), extra={"participant": database.name})
@@ -386,7 +384,7 @@ class TransactionState:
         """Return the participant, the session, and the branch if it is already enlisted. See ``Engine.find``."""
         self.check_active()
         participant, session = self.engine.find(what, resource)
-        return self._taking_part(participant, session)
+        return (None, session, None) if participant is None else self._taking_part(participant, session)
 
     def identify(self, session: Session) -> Flow[tuple[Any, Session | None, EnlistedBranch | None]]:
         """Return the same as ``find``, for a session whose server must be queried."""
@@ -399,7 +397,7 @@ class TransactionState:
         return self._taking_part(found, session)
 
     def _taking_part(
-        self, participant: Any, session: Session | None
+        self, participant: Participant, session: Session | None
     ) -> tuple[Any, Session | None, EnlistedBranch | None]:
         for part in self.parts:
             if part.participant is participant:
@@ -410,7 +408,11 @@ class TransactionState:
         return participant, session, None
 
     def begin(
-        self, participant: Any, session: Session | None, given: Any = None, modes: BranchOptions = DEFAULT_OPTIONS
+        self,
+        participant: Participant,
+        session: Session | None,
+        given: Any = None,
+        modes: BranchOptions = DEFAULT_OPTIONS,
     ) -> Flow[EnlistedBranch]:
         """Start the participant's branch. ``given`` is the caller's connection, which may be wrapped.
 
@@ -441,7 +443,7 @@ class TransactionState:
             return self._begin_on_own(part, pool, modes)
         if str(modes):
             raise UsageError(f"{participant.name} is not a database: it does not support {modes}")
-        return call_method(f"{participant.name}: begin", participant, "begin", part.branch)
+        return invoke(f"{participant.name}: begin", participant.begin, part.branch)
 
     def _begin_on_lent(self, part: EnlistedBranch, session: Session, modes: BranchOptions) -> Flow[Any]:
         yield from self._begin_on(part, session, modes)
@@ -450,8 +452,9 @@ class TransactionState:
 
     def _begin_on(self, part: EnlistedBranch, session: Session, modes: BranchOptions) -> Flow[None]:
         try:
-            yield from part.participant.begin_on(part.branch, session, self.left(), modes)
-            part.reads = part.participant.reads(part.branch)
+            database = cast(_Database, part.participant)
+            yield from database.begin_on(part.branch, session, self.left(), modes)
+            part.reads = database.reads(part.branch)
         except BaseException:
             if session.state() == BROKEN:
                 # Otherwise the next statement would get the pending response.
@@ -513,7 +516,7 @@ class TransactionState:
 
     def _can_acknowledge_early(self) -> bool:
         """Return True if the caller's connections can be returned at the decision, before the second phase."""
-        return not any(part.participant.bound_to_session for part in self._lent)
+        return not any(cast(_Database, part.participant).bound_to_session for part in self._lent)
 
     def commit(self) -> Flow[CommitResult]:
         """Commit, or run the second phase if prepared. The errors are those of ``protocol.commit.commit``."""
@@ -581,7 +584,9 @@ class TransactionState:
 
     def _end_readers(self) -> Flow[None]:
         """End the read-only branches, which have kept their locks until now."""
-        readers = [part for part in self._readers if part.participant.session_of(part.branch) is not None]
+        readers = [
+            part for part in self._readers if cast(_Database, part.participant).session_of(part.branch) is not None
+        ]
         if readers:
             yield from abort(readers)
 
@@ -596,8 +601,8 @@ class TransactionState:
         elif self.write_set is not None and store is not None:
             branch = Branch(self.gtid, store.name)
             try:
-                self._attached_writes, more = yield from call_method(
-                    f"{store.name}: shards", store, "split_writes", branch, self.write_set
+                self._attached_writes, more = yield from invoke(
+                    f"{store.name}: shards", store.split_writes, branch, self.write_set
                 )
             except QuorateError as error:
                 message = f"{store.name}: {error}"
@@ -687,7 +692,7 @@ class TransactionState:
         self.busy = False
 
 
-def _unregistered_error(participant: Any) -> UsageError:
+def _unregistered_error(participant: object) -> UsageError:
     name = getattr(participant, "name", participant)
     return UsageError(
         f"the participant {name!r} is not one of the coordinator's: recovery would not find its branches; give it to "

@@ -15,7 +15,7 @@ from pathlib import Path
 from quorate.cli import logs
 from quorate.transactions import MariaDB, Postgres
 from quorate.transactions.errors import AbortedError
-from quorate.transactions.protocol.flow import call_method
+from quorate.transactions.protocol.flow import invoke
 from quorate.transactions.sync import Coordinator
 
 KEEP = 1.0
@@ -78,7 +78,7 @@ def main(postgres: str, mariadb: str, store: str, ensemble: str, file: str) -> N
             if action == "records":
                 result = " ".join(
                     record.gtid.text
-                    for record in coordinator.executor.run(call_method("records", coordinator.engine.log, "records"))
+                    for record in coordinator.executor.run(invoke("records", coordinator.engine.log.records))
                 )
             else:
                 result = (crash if action.startswith("crash") else transact)(coordinator, space, action, int(number))

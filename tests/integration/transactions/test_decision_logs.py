@@ -28,7 +28,7 @@ from quorate.transactions.logs.kv import KvLog
 from quorate.transactions.logs.local import LocalLog
 from quorate.transactions.logs.zookeeper import ZooKeeperLog
 from quorate.transactions.protocol.decision_log import REGISTER_BYTES_MAX, TOO_LATE, Register
-from quorate.transactions.protocol.flow import call_method
+from quorate.transactions.protocol.flow import invoke
 from quorate.transactions.protocol.participant import Branch
 from quorate.transactions.protocol.records import Decision, DecisionRecord
 
@@ -90,7 +90,7 @@ def place(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[LogStorage
 
 
 def do(log: Any, method: str, *arguments: Any, watch: StepHook = no_hook) -> Any:
-    return BlockingExecutor(watch).run(call_method(method, log, method, *arguments))
+    return BlockingExecutor(watch).run(invoke(method, getattr(log, method), *arguments))
 
 
 def commit(gtid: Gtid, by: str = "one") -> DecisionRecord:

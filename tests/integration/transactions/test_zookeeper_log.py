@@ -29,7 +29,7 @@ from quorate.transactions.executors.blocking import BlockingExecutor
 from quorate.transactions.gtid import Gtid, new
 from quorate.transactions.logs import zookeeper
 from quorate.transactions.logs.zookeeper import ZooKeeperLog
-from quorate.transactions.protocol.flow import call_method
+from quorate.transactions.protocol.flow import invoke
 from quorate.transactions.protocol.records import Decision, DecisionRecord
 from quorate.transactions.sync import Coordinator as BlockingCoordinator
 from quorate.zookeeper.protocol.constants import Op
@@ -71,7 +71,7 @@ def commit(gtid: Gtid) -> DecisionRecord:
 
 
 def do(log: Any, method: str, *arguments: Any) -> Any:
-    return BlockingExecutor().run(call_method(method, log, method, *arguments))
+    return BlockingExecutor().run(invoke(method, getattr(log, method), *arguments))
 
 
 def test_znode_layout_matches_the_documented_format(ensemble: Ensemble, space: str) -> None:
@@ -240,14 +240,14 @@ def test_batched_reads_must_share_one_session(ensemble: Ensemble, monkeypatch: p
 
     with connected(ensemble.addresses) as client:
         connection = KazooConnection(client)
-        call_method = client.get_async
+        real_get_async = client.get_async
 
         def get_async(path: str) -> Any:
             if requests:
                 # A pending response would be lost with the session.
                 requests[0].get(timeout=30)
                 expire(client, ensemble.addresses)
-            requests.append(call_method(path))
+            requests.append(real_get_async(path))
             return requests[-1]
 
         with monkeypatch.context() as patch:
@@ -269,7 +269,7 @@ def test_retry_after_a_lost_response_returns_the_first_decision(ensemble: Ensemb
                     proxy.due = 1
 
             with pytest.raises(EnsembleError, match="connection loss"):
-                BlockingExecutor(cut).run(call_method("decide", log, "decide", commit(gtid)))
+                BlockingExecutor(cut).run(invoke("decide", log.decide, commit(gtid)))
             assert proxy.cuts == 1
             with closing(ZooKeeperLog(f"zookeeper://{ensemble.addresses}", space)) as other:
                 assert do(other, "read", gtid).decision is Decision.COMMIT

@@ -20,7 +20,7 @@ from quorate.transactions.errors import AbortedError, HeuristicOutcomeError, InD
 from quorate.transactions.logs.kv import KvLog
 from quorate.transactions.participants.kv import STORE, Kv
 from quorate.transactions.protocol.commit import CommitResult, EnlistedBranch, apply, commit
-from quorate.transactions.protocol.flow import Done, Failed, Flow, call_method, sleep
+from quorate.transactions.protocol.flow import Done, Failed, Flow, invoke, sleep
 from quorate.transactions.protocol.participant import Branch
 from quorate.transactions.protocol.recovery import SweepReport, sweep
 from quorate.transactions.write_set import WriteSet
@@ -169,7 +169,7 @@ class ShardProcess:
             try:
                 if not ended.applied:
                     yield from apply(ended.decided, ended.parts, self.log)
-                yield from call_method("log: amend", self.log, "amend", [finished(ended.decided)])
+                yield from invoke("log: amend", self.log.amend, [finished(ended.decided)])
             except HeuristicOutcomeError as error:
                 self.world.report_violation(f"heuristic: {error}")
             except QuorateError:
@@ -182,7 +182,7 @@ class ShardProcess:
         early = self.stream.chance(self.world.options["early"])
         branch = Branch(gtid, STORE)
         try:
-            decision_writes, more = yield from call_method("shards", self.store, "split_writes", branch, write_set)
+            decision_writes, more = yield from invoke("shards", self.store.split_writes, branch, write_set)
             parts = [EnlistedBranch(branch, self.store)] if more else []
             ended: CommitResult = yield from commit(gtid, parts, self.log, self.name, decision_writes, early)
             self._end(operation, "ok", seen)
@@ -254,9 +254,7 @@ class ShardProcess:
         while self.active and not self.world.failure:
             yield from sleep(every)
             try:
-                if (
-                    yield from call_method("sweep log: claim", self.log, "claim_sweep", self.name, self._clock(), every)
-                ):
+                if (yield from invoke("sweep log: claim", self.log.claim_sweep, self.name, self._clock(), every)):
                     yield from self.sweep()
             except QuorateError:
                 continue

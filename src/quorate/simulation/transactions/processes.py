@@ -22,7 +22,7 @@ from quorate.transactions.participants.mysql import MySQLParticipant
 from quorate.transactions.participants.pool import Pool
 from quorate.transactions.participants.postgres import LOST, PostgresParticipant
 from quorate.transactions.protocol.commit import CommitResult, EnlistedBranch, abort, apply, commit
-from quorate.transactions.protocol.flow import Done, Failed, Flow, call, call_method, sleep, with_timeout
+from quorate.transactions.protocol.flow import Done, Failed, Flow, call, invoke, sleep, with_timeout
 from quorate.transactions.protocol.participant import Branch
 from quorate.transactions.protocol.recovery import SweepReport, sweep
 
@@ -260,7 +260,7 @@ class CoordinatorProcess:
             if ended is not None and ended.decided is not None:
                 if not ended.applied:
                     yield from apply(ended.decided, ended.parts, self.log)
-                yield from call_method("log: amend", self.log, "amend", [finished(ended.decided)])
+                yield from invoke("log: amend", self.log.amend, [finished(ended.decided)])
         except HeuristicOutcomeError as error:
             self._heuristic(gtid.text, error.others)
         except QuorateError:
@@ -288,8 +288,8 @@ class CoordinatorProcess:
         while self.world.scheduler.now < until:
             yield from sleep(every)
             try:
-                claimed = yield from call_method(
-                    "sweep log: claim", self.log, "claim_sweep", self.name, self.world.seconds() + self.skew, every
+                claimed = yield from invoke(
+                    "sweep log: claim", self.log.claim_sweep, self.name, self.world.seconds() + self.skew, every
                 )
                 if claimed:
                     yield from self.sweep()

@@ -5,14 +5,13 @@ it was listed.
 """
 
 from collections.abc import Mapping
-from typing import Any
 
 from quorate.errors import QuorateError
 from quorate.kv.protocol.decisions import GRACE_SECONDS
 from quorate.transactions.gtid import Gtid, parse
 from quorate.transactions.protocol.decision_log import DecisionLog
-from quorate.transactions.protocol.flow import Failed, Flow, call_method, gather, now
-from quorate.transactions.protocol.participant import Listed, Prepared
+from quorate.transactions.protocol.flow import Failed, Flow, gather, invoke, now
+from quorate.transactions.protocol.participant import Listed, Participant, Prepared
 from quorate.transactions.protocol.records import Decision, DecisionRecord
 
 REQUEST_SECONDS = 15.0
@@ -82,15 +81,15 @@ class Survey:
         self.log_error = ""
 
 
-def survey(participants: Mapping[str, Any], log: DecisionLog, space: str) -> Flow[Survey]:
+def survey(participants: Mapping[str, Participant], log: DecisionLog, space: str) -> Flow[Survey]:
     lists = yield from gather(
-        [call_method(f"{name}: recover", participant, "recover") for name, participant in participants.items()],
+        [invoke(f"{name}: recover", participant.recover) for name, participant in participants.items()],
         REQUEST_SECONDS,
     )
     found = Survey((yield from now()))
     statuses: dict[Gtid, TransactionStatus] = {}
     try:
-        for record in (yield from call_method("log: records", log, "records")):
+        for record in (yield from invoke("log: records", log.records)):
             statuses[record.gtid] = TransactionStatus(record.gtid, record)
     except QuorateError as error:
         found.log_error = str(error)
@@ -108,7 +107,7 @@ def _take(
     statuses: dict[Gtid, TransactionStatus],
     name: str,
     listed: Listed,
-    participants: Mapping[str, Any],
+    participants: Mapping[str, Participant],
     space: str,
 ) -> None:
     for prepared in listed:
@@ -120,7 +119,7 @@ def _take(
             found.foreign.append(ForeignBranch(name, prepared, why))
 
 
-def why_foreign(prepared: Prepared, participants: Mapping[str, Any], space: str) -> str | None:
+def why_foreign(prepared: Prepared, participants: Mapping[str, Participant], space: str) -> str | None:
     """Return the reason why a branch is foreign.
 
     Return None if it belongs to another participant on the same server, which lists it too.
@@ -128,7 +127,7 @@ def why_foreign(prepared: Prepared, participants: Mapping[str, Any], space: str)
     return why_foreign_name(prepared.name, participants, space)
 
 
-def why_foreign_name(name: str, participants: Mapping[str, Any], space: str) -> str | None:
+def why_foreign_name(name: str, participants: Mapping[str, Participant], space: str) -> str | None:
     text, _, participant = name.rpartition("/")
     gtid = parse(text)
     if gtid is None:

@@ -16,7 +16,7 @@ from quorate.transactions.errors import UnknownBranchError
 from quorate.transactions.executors.aio import AsyncExecutor
 from quorate.transactions.executors.blocking import BlockingExecutor
 from quorate.transactions.protocol.commit import EnlistedBranch, finish_once
-from quorate.transactions.protocol.flow import Done, Failed, Flow, call_method, gather
+from quorate.transactions.protocol.flow import Done, Failed, Flow, gather, invoke
 from quorate.transactions.protocol.participant import Branch, Outcome, Participant, Prepared, Vote
 from quorate.transactions.protocol.records import Decision
 
@@ -60,7 +60,7 @@ class Check:
 
     def do(self, method: str, *arguments: Any) -> Any:
         """Call a method of the harness."""
-        return self.run(call_method(f"harness: {method}", self.harness, method, *arguments))
+        return self.run(invoke(f"harness: {method}", getattr(self.harness, method), *arguments))
 
     # ---- For the rules
 
@@ -104,7 +104,7 @@ class Check:
 class ParticipantProbe:
     """Calls a participant (``it``) in the way a coordinator does."""
 
-    def __init__(self, check: Check, participant: Any) -> None:
+    def __init__(self, check: Check, participant: Participant) -> None:
         self.check = check
         self.it = participant
 
@@ -117,7 +117,7 @@ class ParticipantProbe:
             raise SkipTest(f"the participant has no {method}")
 
     def flow(self, method: str, *arguments: Any) -> Flow[Any]:
-        return call_method(f"{self.it.name}: {method}", self.it, method, *arguments)
+        return invoke(f"{self.it.name}: {method}", getattr(self.it, method), *arguments)
 
     def call(self, method: str, *arguments: Any) -> Any:
         return self.check.run(self.flow(method, *arguments))

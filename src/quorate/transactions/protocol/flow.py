@@ -9,9 +9,10 @@ An executor (``transactions.executors``) runs a flow on an event loop, in a bloc
 
 from collections.abc import Callable, Generator, Sequence
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar, TypeVarTuple
 
 Value = TypeVar("Value")
+Arguments = TypeVarTuple("Arguments")
 Flow = Generator["Step", Any, Value]
 
 
@@ -85,14 +86,15 @@ class Failed:
 NOW = Now()
 
 
-def call(point: str, function: Callable[..., Any], *arguments: Any, blocks: bool = False) -> Flow[Any]:
+def call(point: str, function: Callable[[*Arguments], Any], *arguments: *Arguments, blocks: bool = False) -> Flow[Any]:
     """Call a function, wait for it if necessary, and return its result or raise its error."""
     return (yield Call(point, partial(function, *arguments) if arguments else function, blocks))
 
 
-def call_method(point: str, owner: Any, method: str, *arguments: Any) -> Flow[Any]:
-    """Call a method of a participant or a log. If ``owner.blocks`` is true, the method may block its thread."""
-    return (yield Call(point, partial(getattr(owner, method), *arguments), getattr(owner, "blocks", False)))
+def invoke(point: str, method: Callable[[*Arguments], Any], *arguments: *Arguments) -> Flow[Any]:
+    """Call a bound method of a participant or a log, like ``call``. It may block if its object's ``blocks`` is true."""
+    blocks = getattr(getattr(method, "__self__", None), "blocks", False)
+    return (yield Call(point, partial(method, *arguments), blocks))
 
 
 def now() -> Flow[float]:

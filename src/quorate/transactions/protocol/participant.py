@@ -222,6 +222,9 @@ class Participant(ABC):
         """The ``executors.semaphore.Slots`` of a server that limits its prepared branches, or None."""
         return None
 
+    def reserved(self, branch: Branch, slots: Any) -> None:
+        """Record that the branch holds one of ``slots``, which the participant releases when the branch ends."""
+
     def open(self, asynchronous: bool) -> None:
         """Get ready for use by a coordinator. ``asynchronous`` is true for the asyncio coordinator.
 

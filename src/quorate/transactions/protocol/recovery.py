@@ -14,15 +14,14 @@ records are kept. A wrong clock makes transactions abort early or late, but cann
 """
 
 from collections.abc import Mapping, Sequence
-from typing import Any
 
 from quorate.errors import RemoteProtocolError
 from quorate.kv.protocol.decisions import GRACE_SECONDS
 from quorate.transactions.gtid import Gtid
 from quorate.transactions.protocol.commit import EnlistedBranch, against, decide, finish_once
 from quorate.transactions.protocol.decision_log import TOO_LATE, DecisionLog
-from quorate.transactions.protocol.flow import Done, Failed, Flow, call_method, gather, now
-from quorate.transactions.protocol.participant import Branch, IncompleteListError, Outcome, Prepared
+from quorate.transactions.protocol.flow import Done, Failed, Flow, gather, invoke, now
+from quorate.transactions.protocol.participant import Branch, IncompleteListError, Outcome, Participant, Prepared
 from quorate.transactions.protocol.records import Decision, DecisionRecord, amended
 
 KEEP_SECONDS = 60.0
@@ -73,12 +72,12 @@ class SweepReport:
 
 
 def sweep(
-    participants: Mapping[str, Any], log: DecisionLog, space: str, by: str, *, keep: float = KEEP_SECONDS
+    participants: Mapping[str, Participant], log: DecisionLog, space: str, by: str, *, keep: float = KEEP_SECONDS
 ) -> Flow[SweepReport]:
     """Sweep all participants and all decisions once. Raises QuorateError if the log is unavailable."""
     report = SweepReport()
     known: dict[Gtid, DecisionRecord] = {
-        record.gtid: record for record in (yield from call_method("sweep log: records", log, "records"))
+        record.gtid: record for record in (yield from invoke("sweep log: records", log.records))
     }
     report.unreadable = list(getattr(log, "unreadable", ()))
     results = yield from gather(
@@ -103,14 +102,19 @@ def sweep(
 
 
 def _sweep_one(
-    participant: Any, log: DecisionLog, space: str, by: str, known: dict[Gtid, DecisionRecord], report: SweepReport
+    participant: Participant,
+    log: DecisionLog,
+    space: str,
+    by: str,
+    known: dict[Gtid, DecisionRecord],
+    report: SweepReport,
 ) -> Flow[set[Gtid]]:
     """Sweep one participant, and return the transactions that are still prepared there afterwards."""
     name = participant.name
     incomplete = None
     for again in range(ROUNDS):
         try:
-            found: Sequence[Prepared] = yield from call_method(f"sweep {name}: recover", participant, "recover")
+            found: Sequence[Prepared] = yield from invoke(f"sweep {name}: recover", participant.recover)
         except IncompleteListError as error:
             found, incomplete = error.found, error
         time = yield from now()
@@ -166,7 +170,7 @@ def _end(
     try:
         if record is None:
             # The list of records may be older than the decision.
-            record = yield from call_method("sweep log: read", log, "read", gtid)
+            record = yield from invoke("sweep log: read", log.read, gtid)
         if record is None:
             if not late:
                 return False
@@ -193,14 +197,14 @@ def _end(
             # All branches had applied the deleted decision. So this list is stale, or the branch arrived late or
             # reappeared.
             if (
-                yield from call_method(f"sweep {part.name}: outcome", part.participant, "outcome", part.branch)
+                yield from invoke(f"sweep {part.name}: outcome", part.participant.outcome, part.branch)
             ) is Outcome.COMMITTED:
                 return True
         elif kept is None or kept.token != part.branch.token:
             # Record the token, so that the outcome can be queried if the branch turns out to be gone.
             record = known[gtid] = amended(known[gtid], branches=[part.branch])
-            yield from call_method("sweep log: amend", log, "amend", [record])
-        yield from call_method(f"sweep {part.name}: fence", part.participant, "fence", part.branch)
+            yield from invoke("sweep log: amend", log.amend, [record])
+        yield from invoke(f"sweep {part.name}: fence", part.participant.fence, part.branch)
         outcome = yield from finish_once(record.decision, part)
     except Exception as error:
         report.unreachable[part.name] = str(error) or type(error).__name__
@@ -231,12 +235,12 @@ def _report_heuristic(
     stored = known[record.gtid]
     if stored.heuristic.get(participant) != what:
         change = amended(stored, heuristic={participant: what})
-        yield from call_method("sweep log: amend", log, "amend", [change])
+        yield from invoke("sweep log: amend", log.amend, [change])
         known[record.gtid] = change
 
 
 def _verify_decisions(
-    participants: Mapping[str, Any],
+    participants: Mapping[str, Participant],
     log: DecisionLog,
     known: dict[Gtid, DecisionRecord],
     listed: Mapping[str, set[Gtid]],
@@ -255,12 +259,12 @@ def _verify_decisions(
             known[record.gtid] = amended(known[record.gtid], done=True)
             closed.append(known[record.gtid])
     if closed:
-        yield from call_method("sweep log: amend", log, "amend", closed)
+        yield from invoke("sweep log: amend", log.amend, closed)
 
 
 def _all_committed(
     record: DecisionRecord,
-    participants: Mapping[str, Any],
+    participants: Mapping[str, Participant],
     log: DecisionLog,
     known: dict[Gtid, DecisionRecord],
     listed: Mapping[str, set[Gtid]],
@@ -289,7 +293,7 @@ def _all_committed(
 
 def _none_committed(
     record: DecisionRecord,
-    participants: Mapping[str, Any],
+    participants: Mapping[str, Participant],
     log: DecisionLog,
     known: dict[Gtid, DecisionRecord],
     listed: Mapping[str, set[Gtid]],
@@ -317,17 +321,17 @@ def _none_committed(
     return followed
 
 
-def _outcome(participant: Any, branch: Branch) -> Flow[Outcome | None]:
+def _outcome(participant: Participant, branch: Branch) -> Flow[Outcome | None]:
     """Return the branch's outcome, or None if the query fails."""
     (result,) = yield from gather(
-        [call_method(f"sweep {participant.name}: outcome", participant, "outcome", branch)], REQUEST_SECONDS
+        [invoke(f"sweep {participant.name}: outcome", participant.outcome, branch)], REQUEST_SECONDS
     )
     found: Outcome | None = result.value if isinstance(result, Done) else None
     return found
 
 
 def _forget(
-    participants: Mapping[str, Any],
+    participants: Mapping[str, Participant],
     log: DecisionLog,
     space: str,
     known: Mapping[Gtid, DecisionRecord],
@@ -347,18 +351,18 @@ def _forget(
         # Raise the horizon no further than necessary: it aborts all undecided transactions below it, and a clock may be
         # wrong.
         horizon = max(gtid.deadline for gtid in old) + 0.001
-        yield from call_method("sweep log: forget", log, "forget", old, horizon)
+        yield from invoke("sweep log: forget", log.forget, old, horizon)
         report.forgotten = len(old)
     # An unreadable record may be an unfinished decision.
     tidying = [] if report.unreadable else list(participants.values())
     if old and tidying:
         # A participant must keep outcomes while their decision is unfinished. No new decision can appear below the
         # horizon now, but a coordinator with a slow clock may have written one since the sweep began.
-        records: Sequence[DecisionRecord] = yield from call_method("sweep log: records again", log, "records")
+        records: Sequence[DecisionRecord] = yield from invoke("sweep log: records again", log.records)
         horizon = min([horizon, *[record.gtid.deadline for record in records if not record.done]])
     for participant in tidying:
         (tidied,) = yield from gather(
-            [call_method(f"sweep {participant.name}: tidy", participant, "tidy", horizon, space)], REQUEST_SECONDS
+            [invoke(f"sweep {participant.name}: tidy", participant.tidy, horizon, space)], REQUEST_SECONDS
         )
         if isinstance(tidied, Failed):
             why = str(tidied.error) or type(tidied.error).__name__

@@ -16,8 +16,8 @@ from quorate.transactions.engine import Engine
 from quorate.transactions.errors import HeuristicOutcomeError, NotYetAppliedError
 from quorate.transactions.gtid import Gtid
 from quorate.transactions.protocol.commit import DECISION_SECONDS, decide
-from quorate.transactions.protocol.flow import Flow, call_method, now, with_timeout
-from quorate.transactions.protocol.participant import Branch, Prepared
+from quorate.transactions.protocol.flow import Flow, invoke, now, with_timeout
+from quorate.transactions.protocol.participant import Branch, Participant, Prepared
 from quorate.transactions.protocol.records import Decision, DecisionRecord
 from quorate.transactions.protocol.recovery import REQUEST_SECONDS
 
@@ -28,9 +28,9 @@ def _wait(found: Any) -> Any:
     return await_only(found) if isawaitable(found) else found
 
 
-def prepared(coordinator: Any, participant: Any) -> list[str]:
+def prepared(coordinator: Any, participant: Participant) -> list[str]:
     """Return the xids of the participant's prepared branches in the coordinator's space."""
-    request = call_method(f"{participant.name}: recover", participant, "recover")
+    request = invoke(f"{participant.name}: recover", participant.recover)
     listed: Sequence[Prepared] = _wait(coordinator.executor.run(with_timeout(REQUEST_SECONDS, request)))
     space = coordinator.engine.space
     return [one.name for one in listed if one.branch is not None and one.branch.gtid.space == space]
@@ -59,7 +59,7 @@ def _resolve(engine: Engine, gtid: Gtid, decision: Decision) -> Flow[CompletionR
     operator.gtid(gtid.text)
     if decision is Decision.ABORT:
         return (yield from operator.abort(gtid, REASON))
-    record: DecisionRecord | None = yield from call_method("by hand: read", engine.log, "read", gtid)
+    record: DecisionRecord | None = yield from invoke("by hand: read", engine.log.read, gtid)
     if record is None:
         branches = yield from _branches(engine, gtid)
         if branches:
@@ -73,7 +73,7 @@ def _branches(engine: Engine, gtid: Gtid) -> Flow[list[Branch]]:
     """Return the transaction's prepared branches in all participants. Raises if one cannot be queried."""
     found: list[Branch] = []
     for participant in engine.participants.values():
-        request = call_method(f"{participant.name}: recover", participant, "recover")
+        request = invoke(f"{participant.name}: recover", participant.recover)
         listed: Sequence[Prepared] = yield from with_timeout(REQUEST_SECONDS, request)
         found += [one.branch for one in listed if one.branch is not None and one.branch.gtid == gtid]
     return found

@@ -14,7 +14,6 @@ import zlib
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Any
 
 from quorate.errors import RemoteProtocolError, UsageError
 from quorate.kafka.network.client_rules import partition_for
@@ -35,7 +34,7 @@ from quorate.transactions.participants.kafka.client import (
 from quorate.transactions.participants.kafka.entries import IdEntry, Status
 from quorate.transactions.participants.kafka.events import NOT_A_MEMBER, Event, Events, Group, Offset
 from quorate.transactions.protocol.decision_log import DecisionLog, Register
-from quorate.transactions.protocol.flow import Done, Failed, Flow, call_method, gather, now, sleep
+from quorate.transactions.protocol.flow import Done, Failed, Flow, gather, invoke, now, sleep
 from quorate.transactions.protocol.participant import (
     Branch,
     IncompleteListError,
@@ -625,17 +624,20 @@ class KafkaParticipant(LogBackedParticipant):
 
     # ---- The decision log
 
-    def _call_log(self, point: str, method: str, *arguments: object) -> Flow[Any]:
+    @property
+    def _decisions(self) -> DecisionLog:
         if self._log is None:
             raise UsageError(f"{self.name} is not registered with a coordinator")
-        return call_method(f"{self.name}: {point}", self._log, method, *arguments)
+        return self._log
 
     def _decision(self, gtid: Gtid) -> Flow[DecisionRecord | None]:
-        record: DecisionRecord | None = yield from self._call_log("read the decision", "read", gtid)
+        record: DecisionRecord | None = yield from invoke(f"{self.name}: read the decision", self._decisions.read, gtid)
         return record
 
     def _registers(self) -> Flow[Sequence[Register]]:
-        registers: Sequence[Register] = yield from self._call_log("list the entries", "registers", self.name)
+        registers: Sequence[Register] = yield from invoke(
+            f"{self.name}: list the entries", self._decisions.registers, self.name
+        )
         return registers
 
     def _entries(self) -> Flow[list[IdEntry]]:
@@ -651,7 +653,9 @@ class KafkaParticipant(LogBackedParticipant):
         if not branch.token:
             return next((entry for entry in (yield from self._entries()) if entry.gtid == branch.gtid), None)
         name, version, *_ = branch.token.split(":")
-        register: Register | None = yield from self._call_log("read the entry", "read_register", self.name, name)
+        register: Register | None = yield from invoke(
+            f"{self.name}: read the entry", self._decisions.read_register, self.name, name
+        )
         if register is None or register.version < int(version):
             raise ParticipantError(f"the decision log does not have version {version} of the register {name}")
         entry = entries.unpack(register)
@@ -661,7 +665,7 @@ class KafkaParticipant(LogBackedParticipant):
         """Replace the version that ``entry`` was derived from, and return the new one. Raises _ChangedError."""
         entry = entry._replace(at=(yield from now()))
         arguments = (self.name, entry.name, entry.version, entry.pack())
-        if not (yield from self._call_log("write the entry", "write_register", *arguments)):
+        if not (yield from invoke(f"{self.name}: write the entry", self._decisions.write_register, *arguments)):
             raise _ChangedError(entry)
         return entry._replace(version=entry.version + 1)
 
