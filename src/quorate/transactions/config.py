@@ -50,6 +50,7 @@ Paths are relative to the file. Only ``space``, ``decisions`` and the participan
 import os
 import re
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -60,6 +61,7 @@ from quorate.common.toml import Table
 from quorate.errors import ConfigError, UsageError
 from quorate.transactions.drivers.zookeeper import SCHEME
 from quorate.transactions.gtid import TIMEOUT_MAX, check_name, check_space
+from quorate.transactions.protocol.participant import Participant
 
 ACKNOWLEDGE = ("applied", "decided")
 SECONDS_MAX = 365 * 86400.0
@@ -68,6 +70,7 @@ _SECRET_MAX = 65536
 _OPEN_MAX = 100_000
 
 
+@dataclass(frozen=True, kw_only=True, slots=True, repr=False)
 class Config:
     """A parsed configuration file.
 
@@ -75,31 +78,17 @@ class Config:
     coordinator's arguments.
     """
 
-    __slots__ = ("acknowledge", "decisions", "file", "keep", "key", "space", "specifications", "sweep_every", "timeout")
+    file: str
+    space: str
+    decisions: str | Path
+    specifications: Mapping[str, Callable[[], Participant]]
+    timeout: float
+    acknowledge: str
+    sweep_every: float
+    keep: float
+    key: str | Path
 
-    def __init__(
-        self,
-        file: str,
-        space: str,
-        decisions: str | Path,
-        specifications: Mapping[str, Callable[[], Any]],
-        timeout: float,
-        acknowledge: str,
-        sweep_every: float,
-        keep: float,
-        key: str | Path = "",
-    ) -> None:
-        self.file = file
-        self.space = space
-        self.decisions = decisions
-        self.key = key
-        self.specifications = dict(specifications)
-        self.timeout = timeout
-        self.acknowledge = acknowledge
-        self.sweep_every = sweep_every
-        self.keep = keep
-
-    def participants(self) -> list[Any]:
+    def participants(self) -> list[Participant]:
         """Create new participants for one coordinator. Raises ConfigError."""
         created = []
         for make in self.specifications.values():
@@ -149,15 +138,15 @@ def load(file: str | Path) -> Config:
     top = toml.read(name)
     general = top.table("transactions")
     config = Config(
-        name,
-        _checked(general, "space", check_space),
-        _decisions(general),
-        _participants(top),
-        general.seconds("timeout", 0.001, TIMEOUT_MAX, 5.0),
-        general.one_of("acknowledge", ACKNOWLEDGE, "applied"),
-        general.seconds("sweep_every", 0.1, SECONDS_MAX, SWEEP_SECONDS),
-        general.seconds("keep", 0.0, SECONDS_MAX, KEEP_SECONDS),
-        _key(general),
+        file=name,
+        space=_checked(general, "space", check_space),
+        decisions=_decisions(general),
+        specifications=_participants(top),
+        timeout=general.seconds("timeout", 0.001, TIMEOUT_MAX, 5.0),
+        acknowledge=general.one_of("acknowledge", ACKNOWLEDGE, "applied"),
+        sweep_every=general.seconds("sweep_every", 0.1, SECONDS_MAX, SWEEP_SECONDS),
+        keep=general.seconds("keep", 0.0, SECONDS_MAX, KEEP_SECONDS),
+        key=_key(general),
     )
     top.reject_unknown_keys()
     general.reject_unknown_keys()

@@ -90,7 +90,14 @@ class BaseCoordinator(ABC, Generic[ClientT, ExecutorT]):
         else:
             decision_log = decisions
         self.engine = Engine(
-            decision_log, participants, space, timeout, acknowledge, sweep_every, keep, self._asynchronous
+            decision_log,
+            participants,
+            space=space,
+            timeout=timeout,
+            acknowledge=acknowledge,
+            sweep_every=sweep_every,
+            keep=keep,
+            asynchronous=self._asynchronous,
         )
         self.executor: ExecutorT = self._executor_class(watch)
         self._owns_log = decision_log is not decisions

@@ -74,12 +74,13 @@ class Engine:
         self,
         decisions: DecisionLog,
         participants: Iterable[Participant],
+        *,
         space: str,
         timeout: float,
         acknowledge: str,
         sweep_every: float | None,
         keep: float,
-        asynchronous: bool = True,
+        asynchronous: bool,
     ) -> None:
         self.log = decisions
         self.asynchronous = asynchronous
@@ -719,7 +720,7 @@ def finished(record: DecisionRecord) -> DecisionRecord:
         record.at,
         record.by,
         record.reason,
-        True,
-        record.heuristic,
-        record.resolved,
+        done=True,
+        heuristic=record.heuristic,
+        resolved=record.resolved,
     )

@@ -133,7 +133,9 @@ def test_partially_persisted_unflushed_data_is_tolerated(tmp_path: Path, hole: i
     gtids = fill(tmp_path / "log", 60)
     log = LocalLog(tmp_path / "log")
     flushed = len((tmp_path / "log").read_bytes().rstrip(b"\0"))
-    log.amend([DecisionRecord(one.gtid, one.decision, one.branches, one.at, one.by, "", True) for one in log.records()])
+    log.amend(
+        [DecisionRecord(one.gtid, one.decision, one.branches, one.at, one.by, done=True) for one in log.records()]
+    )
     log.close()
     data = bytearray((tmp_path / "log").read_bytes())
     data[flushed + 1000 : flushed + 1000 + hole] = bytes(hole)

@@ -123,12 +123,12 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
         self._table = f"`{self.database.replace('`', '``')}`.{WITNESS}"
         self._setup = self._setup_class(
             self.name,
-            self.database,
-            literal(self.database),
-            self._table,
-            frozenset(ignore_tables),
-            self._execute,
-            pool,
+            database=self.database,
+            schema=literal(self.database),
+            table=self._table,
+            ignored=frozenset(ignore_tables),
+            execute=self._execute,
+            pool=pool,
         )
         self.warnings = self._setup.warnings
         # The variable is a number, or a word since MariaDB 12.

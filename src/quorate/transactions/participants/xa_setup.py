@@ -45,6 +45,7 @@ class XaSetup(ABC):
     def __init__(
         self,
         name: str,
+        *,
         database: str,
         schema: str,
         table: str,

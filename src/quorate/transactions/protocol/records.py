@@ -61,6 +61,7 @@ class DecisionRecord:
         at: float,
         by: str,
         reason: str = "",
+        *,
         done: bool = False,
         heuristic: Mapping[str, str] | None = None,
         resolved: Resolution | None = None,
@@ -125,8 +126,8 @@ def amended(
         record.at,
         record.by,
         record.reason,
-        record.done or done,
-        record.heuristic,
+        done=record.done or done,
+        heuristic=record.heuristic,
     )
     more = {name: what for name, what in (heuristic or {}).items() if record.heuristic.get(name) != what}
     found.heuristic.update(more)
@@ -169,9 +170,9 @@ def unpack(data: bytes) -> DecisionRecord:
             float(found["at"]),
             str(found["by"]),
             str(found.get("reason", "")),
-            bool(found.get("done", False)),
-            {str(name): str(what) for name, what in found.get("heuristic", {}).items()},
-            _resolution(found.get("resolved")),
+            done=bool(found.get("done", False)),
+            heuristic={str(name): str(what) for name, what in found.get("heuristic", {}).items()},
+            resolved=_resolution(found.get("resolved")),
         )
     except (ValueError, KeyError, TypeError, AttributeError, OverflowError, RecursionError) as error:
         raise RemoteProtocolError(f"invalid decision record: {error!r} in {data[:200]!r}") from None
