@@ -47,7 +47,7 @@ class BaseCoordinator(ABC, Generic[ClientT, ExecutorT]):
     def __init__(
         self,
         decisions: str | Path | DecisionLog,
-        participants: Iterable[Participant] = (),
+        participants: Iterable[Any] = (),  # mypy infers list[object] for a list of different databases
         *,
         key: str | Path = "",
         space: str = "default",

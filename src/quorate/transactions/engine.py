@@ -64,7 +64,6 @@ CHECK_SECONDS = 5.0
 APPLYING_MAX = 16
 """The maximum number of acknowledged transactions that are not applied yet. Each still holds its connections."""
 _Database = DatabaseParticipant[Any]
-"""The participant of any branch that was begun on a session."""
 
 
 class Engine:
@@ -294,6 +293,11 @@ class Engine:
         return {name: result.value for name, result in zip(names, results, strict=True) if isinstance(result, Done)}
 
 
+def database_of(part: EnlistedBranch) -> _Database:
+    """Return the participant of a branch that was begun on a session."""
+    return cast(_Database, part.participant)
+
+
 def log_warnings(database: _Database) -> None:
     """Log a database's pending warnings about its server, each only once."""
     while database.warnings:
@@ -453,7 +457,7 @@ class TransactionState:
 
     def _begin_on(self, part: EnlistedBranch, session: Session, modes: BranchOptions) -> Flow[None]:
         try:
-            database = cast(_Database, part.participant)
+            database = database_of(part)
             yield from database.begin_on(part.branch, session, self.left(), modes)
             part.reads = database.reads(part.branch)
         except BaseException:
@@ -517,7 +521,7 @@ class TransactionState:
 
     def _can_acknowledge_early(self) -> bool:
         """Return True if the caller's connections can be returned at the decision, before the second phase."""
-        return not any(cast(_Database, part.participant).bound_to_session for part in self._lent)
+        return not any(database_of(part).bound_to_session for part in self._lent)
 
     def commit(self) -> Flow[CommitResult]:
         """Commit, or run the second phase if prepared. The errors are those of ``protocol.commit.commit``."""
@@ -585,9 +589,7 @@ class TransactionState:
 
     def _end_readers(self) -> Flow[None]:
         """End the read-only branches, which have kept their locks until now."""
-        readers = [
-            part for part in self._readers if cast(_Database, part.participant).session_of(part.branch) is not None
-        ]
+        readers = [part for part in self._readers if database_of(part).session_of(part.branch) is not None]
         if readers:
             yield from abort(readers)
 

@@ -31,6 +31,7 @@ from quorate.transactions.engine import (
     APPLYING_MAX,
     COMMITTED,
     ENDED,
+    database_of,
     early_of,
     finished,
 )
@@ -291,7 +292,8 @@ class Transaction(BaseTransaction):
     def take(self, connection: Any, resource: Any) -> Session:
         """Enlist a driver's connection, and return its session. The errors are those of ``enlist``."""
         part = self._take(connection, resource)
-        session: Session = part.participant.session_of(part.branch)
+        session = database_of(part).session_of(part.branch)
+        assert session is not None
         return session
 
     def _take(self, what: Any, resource: Any, modes: BranchOptions = DEFAULT_OPTIONS) -> EnlistedBranch:

@@ -9,7 +9,7 @@ import threading
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import psycopg
 import pymysql
@@ -87,7 +87,7 @@ def test_vote_is_read_from_the_command_tag(bank: Bank, decisions: Path) -> None:
 
     def fails_late(tx: Transaction) -> None:
         transfer(tx)
-        session = coordinator.engine.participants["orders"].session_of(tx._txn.parts[0].branch)
+        session = cast(Any, coordinator.engine.participants["orders"]).session_of(tx._txn.parts[0].branch)
         # Check the state in a separate request before the prepare, as with asyncpg.
         session.several = False
         original = session.execute
@@ -207,7 +207,7 @@ def test_lost_response_does_not_break_atomicity(bank: Bank, decisions: Path, los
             broken.append(point)
             participant = coordinator.engine.participants[lost.partition(":")[0]]
             (branch,) = [part.branch for part in tx._txn.parts if part.participant is participant]
-            participant.session_of(branch).disconnect()
+            cast(Any, participant).session_of(branch).disconnect()
             if when == "after":
                 raise ConnectionBrokenError("the response is lost")
 

@@ -6,7 +6,7 @@ A branch that an operator ends against the decision must be detected, reported a
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import pytest
 from tests.support.bank import TRANSACTION_TIMEOUT, Bank
@@ -281,7 +281,7 @@ def test_connection_lost_before_one_phase_commit_aborts_immediately(bank: Bank, 
         tx = coordinator.transaction(timeout=60.0)
         tx.enlist("orders").execute(PG_OUT)
         (part,) = tx._txn.parts
-        part.participant.session_of(part.branch).disconnect()
+        cast(Any, part.participant).session_of(part.branch).disconnect()
         started = time.time()
         with pytest.raises(AbortedError, match="lost or closed before the vote"):
             tx.commit()
@@ -338,7 +338,7 @@ def test_transaction_id_reused_after_a_crash_does_not_give_a_wrong_outcome(
                 tx = coordinator.transaction(timeout=5.0)
                 tx.enlist("orders").execute(PG_OUT)
                 if forgotten:
-                    tx._txn.parts[0].participant._setup.forget()
+                    cast(Any, tx._txn.parts[0].participant)._setup.forget()
                 with pytest.raises((expected, AbortedError)) as found:
                     tx.commit()
                 assert isinstance(found.value, expected if seen[-1] else AbortedError)

@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import pytest
 import sqlalchemy
@@ -113,7 +113,7 @@ class Shop:
                 assert connection.scalar(text("select count(*) from accounts")) == 64
                 assert "quorate" not in connection.info
         for participant in self.coordinator.engine.participants.values():
-            assert participant._begun == {}
+            assert cast(Any, participant)._begun == {}
 
     def close(self) -> None:
         self.coordinator.close()
@@ -465,7 +465,7 @@ def test_bound_engines_keep_atomicity_on_a_lost_response(shop: Shop, lost: str, 
     def breaks(at: str, point: str) -> None:
         if point == lost and at == when and not broken:
             broken.append(point)
-            (begun,) = shop.coordinator.engine.participants[lost.partition(":")[0]]._begun.values()
+            (begun,) = cast(Any, shop.coordinator.engine.participants[lost.partition(":")[0]])._begun.values()
             begun.session.disconnect()
             if when == "after":
                 raise ConnectionBrokenError("the response is lost")
@@ -832,7 +832,7 @@ class AsyncShop:
             async with engine.connect() as connection:
                 assert await connection.scalar(text("select count(*) from accounts")) == 64
         for participant in self.coordinator.engine.participants.values():
-            assert participant._begun == {}
+            assert cast(Any, participant)._begun == {}
 
     async def close(self) -> None:
         await self.coordinator.close()

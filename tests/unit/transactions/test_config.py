@@ -62,6 +62,7 @@ def test_valid_file_is_parsed(tmp_path: Path) -> None:
     assert orders._options == {}
     pooled = GOOD.replace('user=app"', 'user=app"\nprepare_statements = false', 1)
     (orders, *_) = config.load(written(tmp_path, pooled)).participants()
+    assert isinstance(orders, transactions.Postgres)
     assert orders._options == {"prepare_threshold": None}
 
 
@@ -88,7 +89,9 @@ def test_paths_are_relative_to_the_file(tmp_path: Path, monkeypatch: pytest.Monk
     found = config.load("transactions.toml")
     assert isinstance(found.decisions, Path)
     assert found.decisions.resolve() == tmp_path.parent / "shop" / "decisions"
-    assert found.participants()[1].parameters["password"] == "geheim"
+    stock = found.participants()[1]
+    assert isinstance(stock, transactions.MariaDB)
+    assert stock.parameters["password"] == "geheim"
 
 
 @pytest.mark.parametrize(

@@ -49,7 +49,7 @@ class Scene:
         """Run the commit of a coordinator whose branches are all prepared, and return its outcome."""
         parts = [EnlistedBranch(Branch(gtid, name, "7"), view) for name, view in self.views().items()]
         for part in parts:
-            part.participant.prepare = lambda branch: Vote.YES
+            part.participant.prepare = lambda branch: Vote.YES  # type: ignore[method-assign]  # patches this instance
         try:
             self.world.run(commit(gtid, parts, self.log, "slow"))
         except TransactionError as error:

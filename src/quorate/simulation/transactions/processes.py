@@ -14,7 +14,7 @@ from quorate.simulation.transactions.kafka_workload import KafkaWorkload
 from quorate.simulation.transactions.servers import SimDatabase, SimPostgres, SimSession
 from quorate.simulation.transactions.world import SPACE, World
 from quorate.transactions import gtid as gtids
-from quorate.transactions.engine import finished
+from quorate.transactions.engine import database_of, finished
 from quorate.transactions.errors import AbortedError, HeuristicOutcomeError, InDoubtError, NotYetAppliedError
 from quorate.transactions.logs.kv import KvLog, KvWrites
 from quorate.transactions.participants.mariadb import MariaDBParticipant
@@ -228,7 +228,9 @@ class CoordinatorProcess:
         ended: CommitResult | None = None
         # One of the application's own statements may have waited past the deadline.
         slept, due = self.slept, max(gtid.deadline, world.seconds() + self.skew)
-        sessions = {part.name: part.participant.session_of(part.branch) for part in parts if part.name != KAFKA}
+        sessions: dict[str, Any] = {
+            part.name: database_of(part).session_of(part.branch) for part in parts if part.name != KAFKA
+        }
         try:
             ended = yield from commit(gtid, parts, self.log, self.name, write_set, early)
             reported = "committed"

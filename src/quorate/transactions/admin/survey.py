@@ -127,7 +127,7 @@ def why_foreign(prepared: Prepared, participants: Mapping[str, Participant], spa
     return why_foreign_name(prepared.name, participants, space)
 
 
-def why_foreign_name(name: str, participants: Mapping[str, Participant], space: str) -> str | None:
+def why_foreign_name(name: str, participants: Mapping[str, object], space: str) -> str | None:
     text, _, participant = name.rpartition("/")
     gtid = parse(text)
     if gtid is None:
