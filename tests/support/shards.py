@@ -28,11 +28,11 @@ class Steps:
 
     def prepare(self, *keys: str, value: bytes = b"new") -> None:
         by_group: dict[int, list[str]] = {}
-        for key, group in zip(keys, self.kv.groups(keys), strict=True):
+        for key, group in zip(keys, self.kv.coordinator.groups(keys), strict=True):
             by_group.setdefault(group, []).append(key)
         for group, found in by_group.items():
             writes = [put(key, value) for key in found]
-            self.kv.prepare(group, self.id, self.decision, self.gtid.deadline, [], writes)
+            self.kv.coordinator.prepare(group, self.id, self.decision, self.gtid.deadline, [], writes)
 
     def decide(self, decision: Decision = Decision.COMMIT) -> DecisionRecord:
         return BlockingExecutor().run(self.log.decide(DecisionRecord(self.gtid, decision, [], time.time(), "test")))
@@ -41,5 +41,5 @@ class Steps:
         return BlockingExecutor().run(self.log.read(self.gtid))
 
     def outcome(self, key: str) -> int:
-        (group,) = self.kv.groups([key])
-        return self.kv.outcome(group, self.id)[0]
+        (group,) = self.kv.coordinator.groups([key])
+        return self.kv.coordinator.outcome(group, self.id)[0]

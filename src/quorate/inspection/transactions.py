@@ -29,7 +29,7 @@ class StoreBranch:
 
 async def store_branches(client: Client) -> Sequence[StoreBranch]:
     """Return the prepared branches in all shards, earliest deadline first. Raises KvError."""
-    shards = await asyncio.gather(*[client.held(group) for group in await client.groups()])
+    shards = await asyncio.gather(*[client.coordinator.held(group) for group in await client.coordinator.groups()])
     return sorted((_branch(intent) for shard in shards for intent in shard), key=lambda branch: branch.deadline)
 
 

@@ -211,8 +211,8 @@ def test_txn_lists_the_branches_in_the_store(everything: Everything) -> None:
 
     async def prepare() -> None:
         async with aio.Client(discovery.find(str(shell.root / "data")).addresses("kv"), timeout=TIMEOUT_S) as store:
-            (group,) = await store.groups()
-            await store.prepare(group, f"{gtid.text}/stock", "", gtid.deadline, [], [put("reserved", b"1")])
+            (group,) = await store.coordinator.groups()
+            await store.coordinator.prepare(group, f"{gtid.text}/stock", "", gtid.deadline, [], [put("reserved", b"1")])
 
     asyncio.run(prepare())
     found = json.loads(shell.output("txn", "list", "--json"))

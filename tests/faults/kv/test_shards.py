@@ -57,7 +57,7 @@ def kv(cluster: KvCluster) -> Iterator[Client]:
         for key in KEYS:
             client.put(key, b"old")
         yield client
-        assert [held for group in client.groups() for held in client.held(group)] == []
+        assert [held for group in client.coordinator.groups() for held in client.coordinator.held(group)] == []
 
 
 def values(kv: Client) -> list[bytes | None]:
@@ -112,7 +112,7 @@ async def _pages(addresses: Any) -> list[tuple[str, bytes]]:
         found = []
         at, revision = b"a", 0
         while at:
-            page = await client.page(at, b"c", 2, revision, deadline, 5)
+            page = await client._requests.page(at, b"c", deadline, 5, limit=2, revision=revision)
             found += [(item.key, item.value) for item in page.items]
             at, revision = page.next, revision or page.revision
         return found
@@ -164,12 +164,12 @@ def test_transaction_behind_horizon_is_aborted(kv: Client) -> None:
     steps = Steps(kv, timeout=0.001)
     steps.prepare("n")
     horizon = steps.log.prefix + "horizon"
-    kv.decisions("put", horizon, repr(time.time() + 3600).encode())
+    kv.coordinator.decisions(kv.put, horizon, repr(time.time() + 3600).encode())
     wait_until(
         lambda: kv.get("n") is not None and steps.outcome("n") == commands.ABORTED, 30.0, "the transaction is aborted"
     )
-    assert kv.decisions("get", steps.log.key(steps.gtid)) is None
-    kv.decisions("delete", horizon)
+    assert kv.coordinator.decisions(kv.get, steps.log.key(steps.gtid)) is None
+    kv.coordinator.decisions(kv.delete, horizon)
 
 
 # ---- writers
@@ -256,9 +256,9 @@ def test_external_decision_log_leaves_old_values_and_blocks_writers(kv: Client) 
         LockedError, match=rf"locked by transaction {steps.gtid.text}, whose decision is stored elsewhere"
     ):
         kv.put("n", b"", timeout=GRACE_SECONDS + 3.0)
-    (held,) = kv.held(kv.groups(["n"])[0])
+    (held,) = kv.coordinator.held(kv.coordinator.groups(["n"])[0])
     assert (held.id, held.decision, held.deadline) == (steps.id, "", steps.gtid.deadline)
-    kv.finish(held.group, held.id, True, held.deadline)
+    kv.coordinator.finish(held.group, held.id, True, held.deadline)
     assert kv.get("n").value == b"new"  # type: ignore[union-attr]  # the key exists
 
 
@@ -284,15 +284,15 @@ def test_invalid_decision_key_is_never_written(kv: Client) -> None:
         with pytest.raises(LockedError):
             kv.put(key, b"", timeout=2.0)
         assert kv.get(key) is None
-        kv.finish(2, steps.id, False, steps.gtid.deadline)
-        assert kv.decisions("get", steps.decision) is None
+        kv.coordinator.finish(2, steps.id, False, steps.gtid.deadline)
+        assert kv.coordinator.decisions(kv.get, steps.decision) is None
 
 
 def test_decision_keys_are_hidden_from_clients(kv: Client, cluster: KvCluster) -> None:
     steps = Steps(kv)
     steps.decide()
     key = steps.log.key(steps.gtid)
-    assert kv.decisions("get", key) is not None
+    assert kv.coordinator.decisions(kv.get, key) is not None
     for call in (
         lambda: kv.get(key),
         lambda: kv.put(key, b"mine"),
@@ -320,7 +320,7 @@ def test_decision_keys_are_hidden_from_clients(kv: Client, cluster: KvCluster) -
     assert send("DELETE", "/v1/kv/quorate?recurse") == (200, b"true")
     web.close()
     assert kv.list("quorate") == []
-    assert kv.decisions("get", key) is not None
+    assert kv.coordinator.decisions(kv.get, key) is not None
 
 
 # ---- single-shard transactions
@@ -401,7 +401,7 @@ class RawClient:
 
 def test_prepare_with_keys_in_several_shards_is_rejected(kv: Client) -> None:
     with pytest.raises(RequestRejectedError, match="the keys are in several shards"):
-        kv.prepare(1, "x/y", "", 0.0, [], [put("a", b""), put("z", b"")])
+        kv.coordinator.prepare(1, "x/y", "", 0.0, [], [put("a", b""), put("z", b"")])
 
 
 # ---- coordinator authorization
@@ -550,7 +550,7 @@ def test_metrics_count_intents(kv: Client, cluster: KvCluster) -> None:
     steps.prepare("n")
     assert kv.put("other", b"", version=0) == 1
     assert 'quorate_kv_intents{group="2"} 1.0' in _metrics(cluster, kv)
-    kv.finish(2, steps.id, False, steps.gtid.deadline)
+    kv.coordinator.finish(2, steps.id, False, steps.gtid.deadline)
     assert 'quorate_kv_intents{group="2"} 0.0' in _metrics(cluster, kv)
     kv.commit([absent("nobody")], [delete("other")])
 

@@ -19,6 +19,7 @@ from tests.support.processes import wait_until
 
 from quorate.errors import QuorateError, RemoteProtocolError, UsageError
 from quorate.kv.client.errors import CompactedError
+from quorate.kv.client.sync import Client
 from quorate.kv.server.retention import DECISION_LOG_BYTES
 from quorate.transactions.drivers.ensemble import replace
 from quorate.transactions.executors.aio import StepHook, no_hook
@@ -330,7 +331,8 @@ def test_corrupt_record_is_skipped_and_reported(place: LogStorage) -> None:
     for gtid in (good, bad):
         do(log, "decide", commit(gtid))
     if isinstance(log, KvLog):
-        log.client.decisions("put", log.key(bad), b"hello")
+        assert isinstance(log.client, Client)
+        log.client.coordinator.decisions(log.client.put, log.key(bad), b"hello")
     else:
         log.ensemble.multi([replace(log._path(bad), b"hello")])
     assert packed(do(log, "records")) == packed([commit(good)])

@@ -67,7 +67,7 @@ def kv(cluster: KvCluster) -> Iterator[Client]:
         for key in KEYS:
             client.put(key, b"old")
         yield client
-        assert [held for group in client.groups() for held in client.held(group)] == []
+        assert [held for group in client.coordinator.groups() for held in client.coordinator.held(group)] == []
 
 
 def values(kv: Client, *keys: str) -> list[bytes | None]:
@@ -108,7 +108,7 @@ def no_wait_for_locks() -> Iterator[None]:
 
 
 def shard_outcomes(kv: Client, gtid: str) -> list[int]:
-    return [kv.outcome(group, f"{gtid}/{STORE}")[0] for group in kv.groups(KEYS)]
+    return [kv.coordinator.outcome(group, f"{gtid}/{STORE}")[0] for group in kv.coordinator.groups(KEYS)]
 
 
 # ---- Across the shards of the store that holds the decisions
@@ -212,7 +212,7 @@ def test_single_shard_transaction_needs_no_decision(kv: Client, cluster: KvClust
     assert "log: commit" not in points
     assert values(kv, "na", "nb") == [b"new"] * 2
     # the ID is valid
-    assert kv.decisions("get", KvLog(kv, SPACE).key(parse(tx.gtid))) is None  # type: ignore[arg-type]
+    assert kv.coordinator.decisions(kv.get, KvLog(kv, SPACE).key(parse(tx.gtid))) is None  # type: ignore[arg-type]
     assert shard_outcomes(kv, lost.gtid)[1] == commands.ABORTED
 
 
@@ -322,9 +322,11 @@ def test_prepare_after_abort_is_rejected(kv: Client, cluster: KvCluster) -> None
 def test_late_commit_loses_to_abort_by_a_reader(kv: Client, cluster: KvCluster) -> None:
     def sleep(when: str, point: str) -> None:
         if (when, point) == ("before", "log: commit"):
-            (held,) = {found.id: found for group in kv.groups(KEYS) for found in kv.held(group)}.values()
+            (held,) = {
+                found.id: found for group in kv.coordinator.groups(KEYS) for found in kv.coordinator.held(group)
+            }.values()
             wait_until(
-                lambda: bool(values(kv)) and kv.outcome(1, held.id)[0] == commands.ABORTED,
+                lambda: bool(values(kv)) and kv.coordinator.outcome(1, held.id)[0] == commands.ABORTED,
                 30.0,
                 "a reader aborts the transaction",
             )
@@ -359,8 +361,8 @@ def test_deadlock_aborts_the_younger_transaction(kv: Client, cluster: KvCluster)
 def test_locked_key_in_the_decision_shard_aborts(kv: Client, cluster: KvCluster) -> None:
     """The decision cannot be written while an older transaction locks a key of its write set."""
     other = Steps(kv, timeout=30.0)
-    (group,) = kv.groups([DECISION_SHARD_KEY])
-    kv.prepare(group, other.id, other.decision, other.gtid.deadline, [], [_put(DECISION_SHARD_KEY)])
+    (group,) = kv.coordinator.groups([DECISION_SHARD_KEY])
+    kv.coordinator.prepare(group, other.id, other.decision, other.gtid.deadline, [], [_put(DECISION_SHARD_KEY)])
     with coordinator(cluster) as co:
         tx = co.transaction(timeout=20)
         tx.kv.put(DECISION_SHARD_KEY, b"mine")
@@ -479,17 +481,17 @@ def test_recovery_aborts_and_fences_in_every_shard(kv: Client, cluster: KvCluste
     ) as co:
         wait_until(lambda: co.sweep().aborted == [(tx.gtid, "inventory")], 30.0, "recovery aborts it")
     dead.close()
-    for key, group in zip((*KEYS, DECISION_SHARD_KEY), kv.groups((*KEYS, DECISION_SHARD_KEY)), strict=True):
+    for key, group in zip((*KEYS, DECISION_SHARD_KEY), kv.coordinator.groups((*KEYS, DECISION_SHARD_KEY)), strict=True):
         with pytest.raises(QuorateError, match="aborted before it was prepared"):
-            kv.prepare(group, f"{tx.gtid}/inventory", "", 0.0, [], [_put(key)])
+            kv.coordinator.prepare(group, f"{tx.gtid}/inventory", "", 0.0, [], [_put(key)])
     assert values(kv) == [b"old"] * 3
 
 
 def test_manual_rollback_is_a_heuristic_outcome(kv: Client, cluster: KvCluster) -> None:
     def operator(when: str, point: str) -> None:
         if (when, point) == ("after", "log: commit"):
-            (held,) = kv.held(kv.groups(["n"])[0])
-            kv.finish(held.group, held.id, False, held.deadline)
+            (held,) = kv.coordinator.held(kv.coordinator.groups(["n"])[0])
+            kv.coordinator.finish(held.group, held.id, False, held.deadline)
 
     with coordinator(cluster, watch=operator) as co:
         tx = co.transaction()
@@ -508,14 +510,15 @@ class LossyClient:
 
     def __init__(self, client: Client, done: bool) -> None:
         self._client = client
+        self.coordinator = self
         self._done = done
 
     def __getattr__(self, name: str) -> Any:
-        return getattr(self._client, name)
+        return getattr(self._client if hasattr(self._client, name) else self._client.coordinator, name)
 
     def prepare(self, *arguments: Any, **named: Any) -> Any:
         if self._done:
-            self._client.prepare(*arguments, **named)
+            self._client.coordinator.prepare(*arguments, **named)
         raise DeadlineExceededError("prepare", 0.1, maybe_done=True)
 
 
@@ -538,7 +541,10 @@ def test_outcome_is_queried_after_a_lost_one_phase_response(
     assert values(kv) == [b"old", b"new" if done else b"old", b"old"]
     # The outcome is final.
     with nullcontext() if done else pytest.raises(QuorateError):
-        assert kv.prepare(2, f"{tx.gtid}/inventory", "", 0.0, [], [_put("n")], at_once=True)[0] == commands.COMMITTED
+        assert (
+            kv.coordinator.prepare(2, f"{tx.gtid}/inventory", "", 0.0, [], [_put("n")], at_once=True)[0]
+            == commands.COMMITTED
+        )
     assert values(kv)[1] == (b"new" if done else b"old")
 
 
@@ -555,7 +561,7 @@ def test_outcomes_are_kept_until_cleanup(kv: Client, cluster: KvCluster) -> None
         co.executor.run(participant.tidy(branch.gtid.deadline + 120, SPACE))
         assert co.executor.run(participant.outcome(branch)) is Outcome.UNKNOWN
         with pytest.raises(QuorateError, match="aborted before it was prepared"):
-            kv.prepare(1, f"{tx.gtid}/{STORE}", "", branch.gtid.deadline, [], [_put("a")])
+            kv.coordinator.prepare(1, f"{tx.gtid}/{STORE}", "", branch.gtid.deadline, [], [_put("a")])
 
 
 def test_usage_errors(kv: Client, cluster: KvCluster, tmp_path: Path) -> None:
@@ -586,14 +592,14 @@ def test_decision_written_while_the_horizon_advances_is_found(kv: Client) -> Non
     horizon = steps.log.prefix + "horizon"
 
     def sleep(when: str, point: str) -> None:
-        if (when, point) == ("before", "log: horizon") and kv.decisions("get", horizon) is None:
+        if (when, point) == ("before", "log: horizon") and kv.coordinator.decisions(kv.get, horizon) is None:
             assert Steps.decide(steps).decision is Decision.COMMIT
-            kv.decisions("put", horizon, repr(time.time() + 60).encode())
+            kv.coordinator.decisions(kv.put, horizon, repr(time.time() + 60).encode())
 
-    kv.decisions("delete", horizon)
+    kv.coordinator.decisions(kv.delete, horizon)
     log = KvLog(kv, SPACE)
     record = BlockingExecutor(sleep).run(log.read(steps.gtid))
-    kv.decisions("delete", horizon)
+    kv.coordinator.decisions(kv.delete, horizon)
     assert record is not None
     assert record.decision is Decision.COMMIT
 

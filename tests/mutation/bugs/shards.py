@@ -119,7 +119,9 @@ def _readers_drop_out(self: Kv, branch: Branch) -> Flow[Vote]:
     writing = {group: parts for group, parts in work.shards.items() if parts[1]}
     found = yield from gather(
         [
-            self._prepare(branch, group, *parts, False) if group in writing else self._call("look", "commit", *parts)
+            self._prepare(branch, group, *parts, False)
+            if group in writing
+            else self._call("look", self.client.commit, parts[0], parts[1])
             for group, parts in work.shards.items()
         ]
     )

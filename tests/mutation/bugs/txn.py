@@ -95,7 +95,7 @@ def _write_set_first(
     self: KvLog, record: DecisionRecord, attached_writes: KvWrites | None = None
 ) -> Flow[DecisionRecord]:
     if attached_writes is not None and record.decision is Decision.COMMIT:
-        yield from self._call("commit", "commit", attached_writes.conditions, attached_writes.writes)
+        yield from self._call("commit", self._store.commit, attached_writes.conditions, attached_writes.writes)
     return (yield from _kv_decide(self, record, None))
 
 
@@ -167,7 +167,7 @@ def _committed_if_not_listed(self: XaParticipant, branch: Branch) -> Flow[Outcom
 def _forget_without_horizon(self: KvLog, gtids: Sequence[Gtid], horizon: float) -> Flow[None]:
     from quorate.kv.client.records import delete
 
-    yield from self._call("forget", "commit", [], [delete(self.key(gtid)) for gtid in gtids])
+    yield from self._call("forget", self._store.commit, [], [delete(self.key(gtid)) for gtid in gtids])
 
 
 def _all_followed(

@@ -15,7 +15,7 @@ from quorate.transactions.participants.kafka.client import Client, Position, Pro
 from quorate.transactions.participants.kafka.entries import IdEntry, Status
 from quorate.transactions.participants.kafka.events import Event, Group, Offset
 from quorate.transactions.participants.kafka.participant import KafkaParticipant
-from quorate.transactions.protocol.flow import Flow, invoke
+from quorate.transactions.protocol.flow import Flow
 from quorate.transactions.protocol.participant import Branch
 
 _commit = KafkaParticipant._commit
@@ -52,9 +52,7 @@ def _write_attempts_blindly(self: KafkaParticipant, entry: IdEntry) -> Flow[IdEn
         except participant._ChangedError:
             if entry.attempt == 1:
                 raise
-        register = yield from invoke(
-            f"{self.name}: read the entry", self._decisions.read_register, self.name, entry.name
-        )
+        register = yield from self._call_log("read the entry", self._decisions.read_register, self.name, entry.name)
         entry = entry._replace(version=register.version)
 
 

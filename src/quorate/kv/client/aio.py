@@ -16,78 +16,34 @@ decision immediately. A write waits for the decision, and raises ``LockedError``
 """
 
 import asyncio
-import contextlib
 import json
 import logging
 import os
 import random
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
-from types import TracebackType
 from typing import Any, TypeVar
 
 from quorate.errors import UsageError
-from quorate.kv.client.connection import AS_COORDINATOR, LOST, Channel, ConnectionLostError
-from quorate.kv.client.errors import (
-    CompactedError,
-    ConflictError,
-    DeadlineExceededError,
-    LockedError,
-    RequestRejectedError,
-)
-from quorate.kv.client.intent_resolver import GetResponse, IntentResolver
-from quorate.kv.client.keepalive import KeepAlive
-from quorate.kv.client.records import (
-    Committed,
-    Event,
-    Item,
-    Key,
-    Page,
-    PreparedIntent,
-    expected,
-    key_bytes,
-    prefix_end,
-    value_bytes,
-)
+from quorate.kv.client.connection import LOST, Channel, ConnectionLostError
+from quorate.kv.client.coordinator import AsyncCoordinatorClient
+from quorate.kv.client.errors import CompactedError, ConflictError, DeadlineExceededError, RequestRejectedError
+from quorate.kv.client.records import Committed, Event, Item, Key, expected, key_bytes, prefix_end, value_bytes
+from quorate.kv.client.requests import Requests, TransactMetrics
 from quorate.kv.client.routing import Router, parse_addresses
-from quorate.kv.client.sessions import Session
 from quorate.kv.client.transaction import AsyncTransaction
 from quorate.kv.protocol import commands, items, results, wire
 from quorate.kv.protocol.commands import Condition, Write, commit_body
-from quorate.kv.protocol.results import Result
 from quorate.runtime.disk.secret_files import read_keys
-from quorate.runtime.process import fork
 
 log = logging.getLogger(__name__)
 Value = TypeVar("Value")
 
-_STALE = (1 << 63) - 1
 _NOW = wire.GET_HEAD.pack(0, 0)
 _CONFLICTS_BEFORE_TURN = 3
 _BACK_OFF = 0.002
 _BACK_OFF_MAX = 0.25
 _EVENTS_MAX = 10_000
-
-
-class Metrics:
-    """Counters of a client's ``transact`` calls.
-
-    Attributes:
-        attempts: Runs of a transaction function, including retries.
-        committed: Transactions that succeeded.
-        conflicts: Attempts that failed with a conflict.
-        turns: Turns that the leader granted after repeated conflicts.
-        given_up: Transactions that reached their deadline while retrying.
-    """
-
-    __slots__ = ("attempts", "committed", "conflicts", "given_up", "turns")
-
-    def __init__(self) -> None:
-        self.attempts = 0
-        self.committed = 0
-        self.conflicts = 0
-        self.turns = 0
-        self.given_up = 0
 
 
 class Lease:
@@ -119,7 +75,7 @@ class Lease:
 
     async def __aexit__(self, *exc: object) -> None:
         # In a forked child, the lease still belongs to the parent.
-        if self._client.keeps(self):
+        if self._client._requests.keep_alive.tracks(self.group, self.id):
             await self.revoke()
 
 
@@ -128,7 +84,7 @@ class Client:
 
     Attributes:
         timeout: The default time limit of a call, in seconds.
-        metrics: The counters of ``transact``.
+        coordinator: The requests of transaction coordinators. Applications need it only for manual recovery.
     """
 
     def __init__(
@@ -156,51 +112,28 @@ class Client:
         if key:
             read_keys(os.fspath(key))
         self._router = Router(parse_addresses(addresses), tls, os.fspath(key))
-        self._begin()
-        fork.register(self)
+        self._requests = Requests(self._router)
+        self.coordinator = AsyncCoordinatorClient(self._requests, self._deadline)
 
-    def _begin(self) -> None:
-        self.metrics = Metrics()
-        self._sessions: dict[int, Session] = {}
-        self._keep_alive = KeepAlive(self._router)
-        self._resolver = IntentResolver(self)
-
-    def forked(self) -> None:
-        """Leave the sessions, leases and connections to the parent after a fork. The child opens its own."""
-        fork.leave_to_parent((self._keep_alive, self._sessions))
-        self._router.forked()
-        self._begin()
+    @property
+    def metrics(self) -> TransactMetrics:
+        """The counters of ``transact``."""
+        return self._requests.metrics
 
     async def __aenter__(self) -> "Client":
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *exc: object) -> None:
         await self.close()
 
     async def close(self) -> None:
         """Close the connections. Sessions are closed too, if their leader is connected and responds quickly."""
-        await self._keep_alive.close()
-        for session in self._sessions.values():
-            channel = self._router.leading(self._router.current(session.group)) if session.id else None
-            if channel is not None:
-                body = commands.pack_command(commands.CLOSE_SESSIONS, commands.numbers_body([session.id]))
-                with contextlib.suppress(ConnectionLostError, TimeoutError):
-                    deadline = asyncio.get_running_loop().time() + 0.5
-                    await channel.request(wire.WRITE, wire.TWO_U32.pack(session.group, 0) + body, deadline)
-        await self._router.close()
+        await self._requests.close()
 
     def _deadline(self, timeout: float | None) -> tuple[float, float]:
         """Return the deadline in loop time, and the time limit in seconds."""
         seconds = self.timeout if timeout is None else timeout
         return asyncio.get_running_loop().time() + seconds, seconds
-
-    async def group_of(self, key: bytes, deadline: float, seconds: float) -> int:
-        """Return the group of the shard that holds ``key``. ``deadline`` is in loop time."""
-        if not self._router.shards:
-            await self._router.ready(deadline, seconds)
-        return self._router.shard_of(key).group
 
     # ---- Reads
 
@@ -236,94 +169,8 @@ class Client:
                         return Item(items.unpack_item(response, 9)[0]) if response[8] & wire.FOUND else None
                 except (ConnectionLostError, TimeoutError):
                     """The general path below retries the request."""
-        item = (await self.read(data, revision, deadline, seconds, staleness)).item
+        item = (await self._requests.read(data, revision, deadline, seconds, staleness=staleness)).item
         return None if item is None else Item(item)
-
-    async def read(
-        self,
-        key: bytes,
-        revision: int,
-        deadline: float,
-        seconds: float,
-        staleness: float = 0.0,
-        leader: bool = False,
-    ) -> GetResponse:
-        """Read a key, after resolving any decided intent on it.
-
-        With ``leader``, the request goes to the leader even if any member could serve it.
-        """
-        group = await self.group_of(key, deadline, seconds)
-        while True:
-            found = await self.read_once("get", group, key, revision, deadline, seconds, staleness, leader)
-            if not found.lockers or not await self._resolver.settle("get", group, found.lockers, deadline, seconds):
-                return found
-            # A lagging member may not have applied the resolution yet.
-            staleness = 0.0
-
-    async def read_once(
-        self,
-        operation: str,
-        group: int,
-        key: bytes,
-        revision: int,
-        deadline: float,
-        seconds: float,
-        staleness: float = 0.0,
-        leader: bool = False,
-    ) -> GetResponse:
-        """Read a key without resolving intents."""
-        # The state at a revision that a client has already seen never changes, so no quorum is needed.
-        stale = _STALE if revision else int(staleness * 1e9)
-        body = wire.GET_HEAD.pack(stale, revision) + key
-        _, response = await self._router.call(
-            operation,
-            group,
-            wire.GET,
-            body,
-            deadline,
-            seconds,
-            write=False,
-            leader=leader or not staleness or revision != 0,
-        )
-        return GetResponse(response)
-
-    async def page(
-        self,
-        start: bytes,
-        end: bytes,
-        limit: int,
-        revision: int,
-        deadline: float,
-        seconds: float,
-        staleness: float = 0.0,
-        keys_only: bool = False,
-        leader: bool = False,
-    ) -> Page:
-        """Read one page of a range in one shard, after resolving the decided intents in that range.
-
-        The page has at most ``limit`` keys. A limit of 0 lets the server choose.
-        """
-        group = await self.group_of(start, deadline, seconds)
-        while True:
-            stale = _STALE if revision else int(staleness * 1e9)
-            body = wire.LIST_HEAD.pack(stale, revision, limit, wire.KEYS_ONLY if keys_only else 0) + wire.pack_range(
-                start, end
-            )
-            _, response = await self._router.call(
-                "list", group, wire.LIST, body, deadline, seconds, write=False, leader=leader or not staleness
-            )
-            (now,) = wire.U64.unpack_from(response)
-            (marks,) = wire.U32.unpack_from(response, 8)
-            count = marks & (wire.LIST_PREPARING - 1)
-            items, at = wire.unpack_items(response, 12, count)
-            following, at = wire.unpack_key(response, at)
-            if marks & wire.LIST_HAS_INTENTS:
-                (count,) = wire.U32.unpack_from(response, at)
-                lockers, _ = results.unpack_lockers(response, at + 4, count)
-                if await self._resolver.settle("list", group, lockers, deadline, seconds):
-                    staleness = 0.0
-                    continue
-            return Page([Item(item) for item in items], following, now, bool(marks & wire.LIST_PREPARING))
 
     async def list(
         self,
@@ -362,11 +209,13 @@ class Client:
         found: list[Item] = []
         group = pinned = 0
         while True:
-            of = await self.group_of(first, deadline, seconds)
+            of = await self._requests.group_of(first, deadline, seconds)
             if of != group:
                 group, pinned = of, revision
             left = limit - len(found) if limit else 0
-            page = await self.page(first, last, left, pinned, deadline, seconds, staleness, keys_only)
+            page = await self._requests.page(
+                first, last, deadline, seconds, limit=left, revision=pinned, staleness=staleness, keys_only=keys_only
+            )
             found += page.items
             if not page.next or (limit and len(found) >= limit):
                 return found
@@ -414,14 +263,16 @@ class Client:
         )
         deadline, seconds = self._deadline(timeout)
         router = self._router
-        group = router.shard_of(data).group if router.shards else await self.group_of(data, deadline, seconds)
-        session = self._sessions.get(group) or self._session(group)
+        group = router.shard_of(data).group if router.shards else await self._requests.group_of(data, deadline, seconds)
+        session = self._requests.sessions.get(group) or self._requests.session(group)
         response = await session.submit("put", commands.COMMIT, body, deadline, seconds)
         done = results.unpack_done_one(response)
         if done is not None:
             return done[1]
         result = session.result("put", response)
-        return (await self._resolve_result("put", group, commands.COMMIT, body, result, deadline, seconds)).numbers[0]
+        if result.status != commands.OK:
+            result = await self._requests.resolve("put", group, commands.COMMIT, body, deadline, seconds, first=result)
+        return result.numbers[0]
 
     async def delete(
         self, key: Key, *, version: int | None = None, revision: int | None = None, timeout: float | None = None
@@ -432,10 +283,9 @@ class Client:
             True if the key existed.
         """
         data = key_bytes(key)
-        write = Write(commands.DELETE, data)
-        return bool(
-            (await self._commit("delete", data, expected(data, version, revision), [write], timeout)).versions[0]
-        )
+        conditions = expected(data, version, revision)
+        done = await self._commit("delete", data, conditions, [Write(commands.DELETE, data)], timeout)
+        return bool(done.versions[0])
 
     async def commit(
         self,
@@ -477,83 +327,10 @@ class Client:
         own_intent: bytes = b"",
     ) -> Committed:
         deadline, seconds = self._deadline(timeout)
-        group = await self.group_of(key, deadline, seconds)
-        return await self._commit_in(operation, group, tuple(conditions), writes, deadline, seconds, 0, own_intent)
-
-    async def _commit_in(
-        self,
-        operation: str,
-        group: int,
-        conditions: Sequence[Condition],
-        writes: Sequence[Write],
-        deadline: float,
-        seconds: float,
-        turn: int,
-        own_intent: bytes = b"",
-    ) -> Committed:
-        if len(self._router.shards) > 1:
-            for key in [*[condition.key for condition in conditions], *[write.key for write in writes]]:
-                if self._router.shard_of(key).group != group:
-                    raise RequestRejectedError(
-                        f"{operation}: the keys are in several shards, which requires a transaction "
-                        "(quorate.transactions)"
-                    )
-        body = commit_body(conditions, writes)
-        result = await self._session(group).write(operation, commands.COMMIT, body, deadline, seconds, turn)
-        result = await self._resolve_result(
-            operation, group, commands.COMMIT, body, result, deadline, seconds, own_intent
+        group = await self._requests.group_of(key, deadline, seconds)
+        return await self._requests.commit(
+            operation, group, tuple(conditions), writes, deadline, seconds, own_intent=own_intent
         )
-        return Committed(result.revision, result.numbers)
-
-    async def _resolve_result(
-        self,
-        operation: str,
-        group: int,
-        kind: int,
-        body: bytes,
-        result: Result,
-        deadline: float,
-        seconds: float,
-        own_intent: bytes = b"",
-    ) -> Result:
-        """Return the command's final result, retrying it while intents block it.
-
-        ``result`` is the result of the first attempt. Raises ConflictError or LockedError.
-        """
-        if result.status == commands.LOCKED:
-            result = await self._resolver.execute(
-                operation, group, kind, body, deadline, seconds, own_intent=own_intent, first=result
-            )
-        if result.status == commands.LOCKED:
-            raise LockedError(operation, seconds, result.lockers)
-        if result.status == commands.CONFLICT:
-            raise ConflictError(result.conflicts)
-        return result
-
-    async def submit(
-        self, operation: str, group: int, kind: int, body: bytes, deadline: float, seconds: float
-    ) -> Result:
-        """Submit a command once, and return its result, whose status is OK, CONFLICT or LOCKED.
-
-        Raises the errors of ``Session.write``.
-        """
-        before = AS_COORDINATOR.set(AS_COORDINATOR.get() or kind in commands.COORDINATORS)
-        try:
-            return await self._session(group).write(operation, kind, body, deadline, seconds)
-        finally:
-            AS_COORDINATOR.reset(before)
-
-    async def settle(self, group: int, id_: bytes, deadline: float, seconds: float) -> bool:
-        """Have a member finish an intent if its transaction is decided. Return True if the intent is finished."""
-        body = wire.U32.pack(group) + id_
-        _, response = await self._router.call("settle", group, wire.SETTLE, body, deadline, seconds, write=False)
-        return response == b"\1"
-
-    def _session(self, group: int) -> Session:
-        session = self._sessions.get(group)
-        if session is None:
-            session = self._sessions[group] = Session(self._router, self._keep_alive, group)
-        return session
 
     async def compact(self, revision: int, *, key: Key = b"\0", timeout: float | None = None) -> int:
         """Discard the history before a revision, in one shard.
@@ -575,117 +352,11 @@ class Client:
         if not 0 <= revision < 1 << 63:
             raise UsageError(f"a compaction at revision {revision}, expected a number of 63 bits")
         deadline, seconds = self._deadline(timeout)
-        group = await self.group_of(key_bytes(key), deadline, seconds)
+        group = await self._requests.group_of(key_bytes(key), deadline, seconds)
         body = commands.numbers_body([revision])
-        return (await self._session(group).write("compact", commands.COMPACT, body, deadline, seconds)).numbers[0]
-
-    # ---- Cross-shard transactions, for quorate.transactions
-
-    async def decisions(self, call: str, *arguments: Any, **named: Any) -> Any:
-        """Call ``get``, ``list`` or ``commit`` as a coordinator. This is the only way to access decision records."""
-        before = AS_COORDINATOR.set(True)
-        try:
-            return await getattr(self, call)(*arguments, **named)
-        finally:
-            AS_COORDINATOR.reset(before)
-
-    async def groups(self, keys: Sequence[Key] = (), *, timeout: float | None = None) -> Sequence[int]:
-        """Return the group of each key's shard, or the groups of all shards if ``keys`` is empty."""
-        deadline, seconds = self._deadline(timeout)
-        await self._router.ready(deadline, seconds)
-        if not keys:
-            return [shard.group for shard in self._router.shards]
-        return [self._router.shard_of(key_bytes(key)).group for key in keys]
-
-    async def prepare(
-        self,
-        group: int,
-        id_: str,
-        decision: str,
-        until: float,
-        conditions: Sequence[Condition],
-        writes: Sequence[Write],
-        *,
-        at_once: bool = False,
-        timeout: float | None = None,
-    ) -> tuple[int, int]:
-        """Prepare a commit in one shard: check its conditions, and store it as an intent until ``finish``.
-
-        Args:
-            group: The group of the shard.
-            id_: The intent's id, ``<transaction>/<participant>``.
-            decision: The key of the transaction's decision, or "" if the decision log is elsewhere.
-            until: The transaction's deadline, in seconds since the Unix epoch.
-            conditions: The conditions, as for ``commit``.
-            writes: The puts and deletes.
-            at_once: If true, commit in one phase and record the outcome.
-            timeout: The time limit in seconds, or None for the client's default.
-
-        Returns:
-            The state (``commands.PREPARED`` or ``commands.COMMITTED``), and the commit revision or 0.
-
-        Raises:
-            RequestRejectedError: The intent was aborted before, or the store rejected it for another reason.
-            KvError: As for ``put``.
-        """
-        deadline, seconds = self._deadline(timeout)
-        name = id_.encode()
-        commit = commit_body(conditions, writes)
-        body = commands.prepare_body(name, decision.encode(), int(until * 1000), commit, at_once)
-        result = await self.submit("prepare", group, commands.PREPARE, body, deadline, seconds)
-        result = await self._resolve_result("prepare", group, commands.PREPARE, body, result, deadline, seconds, name)
-        return result.numbers[0], result.numbers[1]
-
-    async def finish(
-        self, group: int, id_: str, commit: bool, until: float, *, timeout: float | None = None
-    ) -> tuple[int, int]:
-        """Commit or abort an intent. Aborting an intent that is not prepared yet prevents it from being prepared.
-
-        The other arguments are those of ``prepare``.
-
-        Returns:
-            The state (``commands.COMMITTED``, ``commands.ABORTED``, or ``commands.UNDECIDED`` if the shard does not
-            know the intent), and the commit revision or 0.
-        """
-        deadline, seconds = self._deadline(timeout)
-        body = commands.finish_body(id_.encode(), commit, int(until * 1000))
-        result = await self.submit("finish", group, commands.FINISH, body, deadline, seconds)
-        return result.numbers[0], result.numbers[1]
-
-    async def held(self, group: int, *, timeout: float | None = None) -> Sequence[PreparedIntent]:
-        """Return all prepared intents of a shard."""
-        deadline, seconds = self._deadline(timeout)
-        await self._router.ready(deadline, seconds)
-        body = wire.U32.pack(group)
-        _, response = await self._router.call("intents", group, wire.INTENTS, body, deadline, seconds, write=False)
-        (count,) = wire.U32.unpack_from(response)
-        lockers, _ = results.unpack_lockers(response, 4, count)
-        return [PreparedIntent(group, locker) for locker in lockers]
-
-    async def outcome(self, group: int, id_: str, *, timeout: float | None = None) -> tuple[int, int]:
-        """Return an intent's state and commit revision, as ``finish`` does.
-
-        The state may also be ``commands.PREPARED``.
-        """
-        deadline, seconds = self._deadline(timeout)
-        await self._router.ready(deadline, seconds)
-        body = wire.U32.pack(group) + id_.encode()
-        _, response = await self._router.call("outcome", group, wire.OUTCOME, body, deadline, seconds, write=False)
-        kind, revision = wire.OUTCOME_RESPONSE.unpack(response)
-        return kind, revision
-
-    async def tidy(self, group: int, prefix: str, before: float, *, timeout: float | None = None) -> int:
-        """Delete the recorded outcomes of old intents, and return their number.
-
-        Args:
-            group: The group of the shard.
-            prefix: The prefix of the intents' ids.
-            before: Only outcomes with an earlier deadline are deleted. In seconds since the Unix epoch.
-            timeout: The time limit in seconds, or None for the client's default.
-        """
-        deadline, seconds = self._deadline(timeout)
-        body = commands.tidy_body(prefix.encode(), int(before * 1000))
-        return (await self.submit("tidy", group, commands.TIDY, body, deadline, seconds)).numbers[0]
+        return (
+            await self._requests.session(group).write("compact", commands.COMPACT, body, deadline, seconds)
+        ).numbers[0]
 
     # ---- Optimistic transactions
 
@@ -711,26 +382,26 @@ class Client:
             Exception: Any exception of ``function`` is passed on, and nothing is written.
         """
         deadline, seconds = self._deadline(timeout)
-        metrics = self.metrics
+        metrics = self._requests.metrics
         conflicts = 0
         turn = 0
         while True:
             metrics.attempts += 1
             # After a conflict, the commit is known to validate the reads, so they need no quorum.
-            transaction = AsyncTransaction(self, deadline, seconds, local=conflicts > 0)
+            transaction = AsyncTransaction(self._requests, deadline, seconds, local=conflicts > 0)
             try:
                 value = await function(transaction)
                 # An intent in the shard may be decided, and finished between two reads. Then even a read-only
                 # transaction is validated.
                 if transaction.writes or (transaction.revision and (transaction.local or transaction.preparing)):
-                    await self._commit_in(
+                    await self._requests.commit(
                         "transaction",
                         transaction.group,
                         transaction.conditions(),
                         transaction.writes,
                         deadline,
                         seconds,
-                        turn,
+                        turn=turn,
                     )
                 metrics.committed += 1
                 return value
@@ -783,25 +454,21 @@ class Client:
             OutcomeUnknownError: The session expired.
         """
         deadline, seconds = self._deadline(timeout)
-        group = await self.group_of(key_bytes(key), deadline, seconds)
+        group = await self._requests.group_of(key_bytes(key), deadline, seconds)
         body = commands.grant_lease_body(0, int(ttl * 1000))
         sent = asyncio.get_running_loop().time()
-        result = await self._session(group).write("lease", commands.GRANT_LEASE, body, deadline, seconds)
+        result = await self._requests.session(group).write("lease", commands.GRANT_LEASE, body, deadline, seconds)
         lease = Lease(self, group, result.numbers[0], ttl)
-        self._keep_alive.track(group, lease.id, ttl, sent, lease.lost.set)
+        self._requests.keep_alive.track(group, lease.id, ttl, sent, lease.lost.set)
         return lease
 
     async def revoke(self, lease: Lease, timeout: float | None = None) -> None:
         """Revoke a lease, delete its keys, and set ``lease.lost``. The errors are those of ``lease``."""
         deadline, seconds = self._deadline(timeout)
-        self._keep_alive.untrack(lease.group, lease.id)
+        self._requests.keep_alive.untrack(lease.group, lease.id)
         body = commands.numbers_body([lease.id])
-        await self._session(lease.group).write("revoke", commands.REVOKE_LEASES, body, deadline, seconds)
+        await self._requests.session(lease.group).write("revoke", commands.REVOKE_LEASES, body, deadline, seconds)
         lease.lost.set()
-
-    def keeps(self, lease: Lease) -> bool:
-        """Return True if this client is renewing the lease."""
-        return self._keep_alive.tracks(lease.group, lease.id)
 
     # ---- Watches
 
@@ -839,7 +506,7 @@ class Client:
             raise RequestRejectedError("a watch must stay within one shard, but this range spans several")
         if after is None:
             deadline, seconds = self._deadline(None)
-            after = (await self.page(first, first + b"\0", 1, 0, deadline, seconds)).revision
+            after = (await self._requests.page(first, first + b"\0", deadline, seconds, limit=1)).revision
         while True:
             events: asyncio.Queue[tuple[int, bytes]] = asyncio.Queue()
             opened = await self._open_watch(shard.group, after, first, last, events)

@@ -23,7 +23,7 @@ An attempt that the deadline cuts short would turn ``LockedError`` (not applied)
 
 
 class CommandClient(Protocol):
-    """The part of ``aio.Client`` that the resolver uses."""
+    """The part of ``requests.Requests`` that the resolver uses."""
 
     async def settle(self, group: int, id_: bytes, deadline: float, seconds: float) -> bool:
         """Have a member finish an intent if its transaction is decided. Return True if the intent is finished."""

@@ -15,14 +15,15 @@ created them.
 import asyncio
 import os
 import ssl
-from collections.abc import Callable, Coroutine, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from types import TracebackType
 from typing import Any, TypeVar
 
 from quorate.kv.client import aio
+from quorate.kv.client.coordinator import CoordinatorClient
 from quorate.kv.client.errors import RequestRejectedError
-from quorate.kv.client.records import Committed, Event, Item, Key, PreparedIntent
+from quorate.kv.client.records import Committed, Event, Item, Key
+from quorate.kv.client.requests import TransactMetrics
 from quorate.kv.client.transaction import AsyncTransaction
 from quorate.kv.protocol.commands import Condition, Write
 from quorate.runtime.loop_thread import LoopThread
@@ -33,8 +34,8 @@ Value = TypeVar("Value")
 class Transaction:
     """The transaction that ``Client.transact`` passes to its function. See ``transaction.AsyncTransaction``."""
 
-    def __init__(self, client: "Client", inner: AsyncTransaction) -> None:
-        self._client = client
+    def __init__(self, thread: LoopThread, inner: AsyncTransaction) -> None:
+        self._thread = thread
         self._inner = inner
 
     @property
@@ -44,19 +45,19 @@ class Transaction:
 
     def get(self, key: Key) -> Item | None:
         """Return the key's item, or None. See ``AsyncTransaction.get``."""
-        return self._client.run(self._inner.get(key))
+        return self._thread.run(self._inner.get(key))
 
     def list(self, prefix: Key) -> Sequence[Item]:
         """Return the items with this prefix. See ``AsyncTransaction.list``."""
-        return self._client.run(self._inner.list(prefix))
+        return self._thread.run(self._inner.list(prefix))
 
     def put(self, key: Key, value: bytes, *, lease: int = 0) -> None:
         """Set the key when the transaction commits. See ``AsyncTransaction.put``."""
-        self._client.run(self._inner.put(key, value, lease=lease))
+        self._thread.run(self._inner.put(key, value, lease=lease))
 
     def delete(self, key: Key) -> None:
         """Delete the key when the transaction commits."""
-        self._client.run(self._inner.delete(key))
+        self._thread.run(self._inner.delete(key))
 
 
 class Lease:
@@ -65,26 +66,26 @@ class Lease:
     Use it with ``with`` to revoke it at the end of the block.
     """
 
-    def __init__(self, client: "Client", inner: aio.Lease) -> None:
+    def __init__(self, thread: LoopThread, inner: aio.Lease) -> None:
         self.id = inner.id
         self.ttl = inner.ttl
-        self.inner = inner
-        self._client = client
+        self._inner = inner
+        self._thread = thread
 
     @property
     def lost(self) -> bool:
         """True once the lease has ended. It becomes true before another client can take the keys."""
-        return self.inner.lost.is_set()
+        return self._inner.lost.is_set()
 
     def revoke(self, timeout: float | None = None) -> None:
         """Revoke the lease and delete its keys."""
-        self._client.run(self.inner.revoke(timeout))
+        self._thread.run(self._inner.revoke(timeout))
 
     def __enter__(self) -> "Lease":
         return self
 
     def __exit__(self, *exc: object) -> None:
-        self._client.run(self.inner.__aexit__())
+        self._thread.run(self._inner.__aexit__())
 
 
 class Client:
@@ -103,27 +104,18 @@ class Client:
     ) -> None:
         self._inner = aio.Client(addresses, timeout=timeout, tls=tls, key=key)
         self._thread = LoopThread("quorate-kv-client", partial(RequestRejectedError, "this client is closed"))
+        self.coordinator = CoordinatorClient(self._inner.coordinator, self._thread)
 
     def __enter__(self) -> "Client":
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *exc: object) -> None:
         self.close()
 
     @property
-    def metrics(self) -> aio.Metrics:
+    def metrics(self) -> TransactMetrics:
         """The counters of ``transact``."""
         return self._inner.metrics
-
-    def run(self, work: Coroutine[Any, Any, Value]) -> Value:
-        """Run a coroutine on the client's event loop, and return its result.
-
-        Raises:
-            RequestRejectedError: The client is closed.
-        """
-        return self._thread.run(work)
 
     def close(self) -> None:
         """Close the sessions and connections, and stop the background thread."""
@@ -131,11 +123,11 @@ class Client:
 
     def get(self, key: Key, *, revision: int = 0, staleness: float = 0.0, timeout: float | None = None) -> Item | None:
         """Return the key's item, or None if it does not exist. See ``aio.Client.get``."""
-        return self.run(self._inner.get(key, revision=revision, staleness=staleness, timeout=timeout))
+        return self._thread.run(self._inner.get(key, revision=revision, staleness=staleness, timeout=timeout))
 
     def list(self, prefix: Key = b"", **options: Any) -> Sequence[Item]:
         """Return the items with a prefix or in a range, in key order. See ``aio.Client.list``."""
-        return self.run(self._inner.list(prefix, **options))
+        return self._thread.run(self._inner.list(prefix, **options))
 
     def put(
         self,
@@ -148,14 +140,16 @@ class Client:
         timeout: float | None = None,
     ) -> int:
         """Set a key, and return its new version. See ``aio.Client.put``."""
-        of = lease.inner if isinstance(lease, Lease) else lease
-        return self.run(self._inner.put(key, value, version=version, revision=revision, lease=of, timeout=timeout))
+        id_ = lease.id if isinstance(lease, Lease) else lease
+        return self._thread.run(
+            self._inner.put(key, value, version=version, revision=revision, lease=id_, timeout=timeout)
+        )
 
     def delete(
         self, key: Key, *, version: int | None = None, revision: int | None = None, timeout: float | None = None
     ) -> bool:
         """Delete a key, and return True if it existed. See ``aio.Client.delete``."""
-        return self.run(self._inner.delete(key, version=version, revision=revision, timeout=timeout))
+        return self._thread.run(self._inner.delete(key, version=version, revision=revision, timeout=timeout))
 
     def commit(
         self,
@@ -166,54 +160,11 @@ class Client:
         transaction: str = "",
     ) -> Committed:
         """Apply all writes atomically if all conditions hold. See ``aio.Client.commit``."""
-        return self.run(self._inner.commit(conditions, writes, timeout=timeout, transaction=transaction))
-
-    def decisions(self, call: str, *arguments: Any, **named: Any) -> Any:
-        """Access decision records as a coordinator. See ``aio.Client.decisions``."""
-        return self.run(self._inner.decisions(call, *arguments, **named))
-
-    def groups(self, keys: Sequence[Key] = (), *, timeout: float | None = None) -> Sequence[int]:
-        """Return the group of each key's shard. See ``aio.Client.groups``."""
-        return self.run(self._inner.groups(keys, timeout=timeout))
-
-    def prepare(
-        self,
-        group: int,
-        id_: str,
-        decision: str,
-        until: float,
-        conditions: Sequence[Condition],
-        writes: Sequence[Write],
-        *,
-        at_once: bool = False,
-        timeout: float | None = None,
-    ) -> tuple[int, int]:
-        """Prepare an intent in one shard. See ``aio.Client.prepare``."""
-        return self.run(
-            self._inner.prepare(group, id_, decision, until, conditions, writes, at_once=at_once, timeout=timeout)
-        )
-
-    def finish(
-        self, group: int, id_: str, commit: bool, until: float, *, timeout: float | None = None
-    ) -> tuple[int, int]:
-        """Commit or abort an intent. See ``aio.Client.finish``."""
-        return self.run(self._inner.finish(group, id_, commit, until, timeout=timeout))
-
-    def held(self, group: int, *, timeout: float | None = None) -> Sequence[PreparedIntent]:
-        """Return all prepared intents of a shard."""
-        return self.run(self._inner.held(group, timeout=timeout))
-
-    def outcome(self, group: int, id_: str, *, timeout: float | None = None) -> tuple[int, int]:
-        """Return an intent's state and commit revision. See ``aio.Client.outcome``."""
-        return self.run(self._inner.outcome(group, id_, timeout=timeout))
-
-    def tidy(self, group: int, prefix: str, before: float, *, timeout: float | None = None) -> int:
-        """Delete the recorded outcomes of old intents. See ``aio.Client.tidy``."""
-        return self.run(self._inner.tidy(group, prefix, before, timeout=timeout))
+        return self._thread.run(self._inner.commit(conditions, writes, timeout=timeout, transaction=transaction))
 
     def compact(self, revision: int, *, key: Key = b"\0", timeout: float | None = None) -> int:
         """Discard the history before a revision. See ``aio.Client.compact``."""
-        return self.run(self._inner.compact(revision, key=key, timeout=timeout))
+        return self._thread.run(self._inner.compact(revision, key=key, timeout=timeout))
 
     def transact(self, function: Callable[[Transaction], Value], *, timeout: float | None = None) -> Value:
         """Run a function as a serializable transaction, and return its result. See ``aio.Client.transact``.
@@ -222,13 +173,13 @@ class Client:
         """
 
         async def attempt(transaction: AsyncTransaction) -> Value:
-            return await asyncio.to_thread(function, Transaction(self, transaction))
+            return await asyncio.to_thread(function, Transaction(self._thread, transaction))
 
-        return self.run(self._inner.transact(attempt, timeout=timeout))
+        return self._thread.run(self._inner.transact(attempt, timeout=timeout))
 
     def lease(self, ttl: float, *, key: Key = b"\0", timeout: float | None = None) -> Lease:
         """Create a lease of ``ttl`` seconds, which the client renews until it is closed. See ``aio.Client.lease``."""
-        return Lease(self, self.run(self._inner.lease(ttl, key=key, timeout=timeout)))
+        return Lease(self._thread, self._thread.run(self._inner.lease(ttl, key=key, timeout=timeout)))
 
     def watch(self, prefix: Key = b"", **options: Any) -> Iterator[Event]:
         """Yield the changes of a key, a prefix or a range. See ``aio.Client.watch``.
@@ -244,16 +195,16 @@ class Client:
                         "this watch belongs to the process that this one was forked from; start a new watch"
                     )
                 try:
-                    yield self.run(_next(events))
+                    yield self._thread.run(_next(events))
                 except StopAsyncIteration:
                     return
         finally:
             if os.getpid() == process and not self._thread.closed:
-                self.run(_close(events))
+                self._thread.run(_close(events))
 
     def status(self, timeout: float | None = None) -> dict[str, Any]:
         """Return the status of a connected member. See ``aio.Client.status``."""
-        return self.run(self._inner.status(timeout))
+        return self._thread.run(self._inner.status(timeout))
 
 
 async def _next(events: Any) -> Event:

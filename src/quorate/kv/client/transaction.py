@@ -7,45 +7,15 @@ Source: Kung and Robinson, "On Optimistic Methods for Concurrency Control" (1981
 """
 
 from collections.abc import Sequence
-from typing import Protocol
 
 from quorate.errors import UsageError
-from quorate.kv.client.intent_resolver import GetResponse
-from quorate.kv.client.records import Item, Key, Page, delete, key_bytes, prefix_end, put
+from quorate.kv.client.records import Item, Key, delete, key_bytes, prefix_end, put
+from quorate.kv.client.requests import Requests
 from quorate.kv.protocol import commands
 from quorate.kv.protocol.commands import Condition, Write
 
 UNBOUNDED = 1e9
 """A staleness, in seconds, that is so large that any state satisfies it."""
-
-
-class ReadClient(Protocol):
-    """The part of ``aio.Client`` that a transaction uses."""
-
-    async def group_of(self, key: bytes, deadline: float, seconds: float) -> int:
-        """Return the group of the shard that holds ``key``. ``deadline`` is in loop time."""
-        ...
-
-    async def read(
-        self, key: bytes, revision: int, deadline: float, seconds: float, staleness: float, *, leader: bool
-    ) -> GetResponse:
-        """Read a key, after resolving any decided intent on it."""
-        ...
-
-    async def page(
-        self,
-        start: bytes,
-        end: bytes,
-        limit: int,
-        revision: int,
-        deadline: float,
-        seconds: float,
-        staleness: float,
-        *,
-        leader: bool,
-    ) -> Page:
-        """Read one page of a range in one shard, after resolving the decided intents in that range."""
-        ...
 
 
 class AsyncTransaction:
@@ -54,7 +24,7 @@ class AsyncTransaction:
     All keys must be in one shard.
     """
 
-    def __init__(self, client: ReadClient, deadline: float, seconds: float, local: bool = False) -> None:
+    def __init__(self, requests: Requests, deadline: float, seconds: float, local: bool = False) -> None:
         """Create a transaction.
 
         With ``local``, the first read need not be linearizable, because the commit validates all reads even if nothing
@@ -67,7 +37,7 @@ class AsyncTransaction:
         self.local = local
         self.preparing = False
         """True if the shard had an intent during a read. The snapshot may then lack a decided transaction."""
-        self._client = client
+        self._requests = requests
         self._deadline = deadline
         self._seconds = seconds
         self._reads: dict[bytes, int] = {}
@@ -75,7 +45,7 @@ class AsyncTransaction:
         self._writes: dict[bytes, Write] = {}
 
     async def _enter(self, key: bytes) -> None:
-        group = await self._client.group_of(key, self._deadline, self._seconds)
+        group = await self._requests.group_of(key, self._deadline, self._seconds)
         if self.group not in (0, group):
             raise UsageError(
                 f"the key {key!r} is in another shard than the keys before it: use quorate.transactions for a "
@@ -98,7 +68,9 @@ class AsyncTransaction:
             raise UsageError(f"the key {key!r} was written by this transaction: it has no version before the commit")
         await self._enter(data)
         staleness = UNBOUNDED if self.local else 0.0
-        found = await self._client.read(data, self.revision, self._deadline, self._seconds, staleness, leader=True)
+        found = await self._requests.read(
+            data, self.revision, self._deadline, self._seconds, staleness=staleness, leader=True
+        )
         item = found.item
         self.revision = self.revision or found.revision
         self.preparing = self.preparing or found.preparing
@@ -123,8 +95,8 @@ class AsyncTransaction:
         at = start
         while True:
             staleness = UNBOUNDED if self.local else 0.0
-            page = await self._client.page(
-                at, end, 0, self.revision, self._deadline, self._seconds, staleness, leader=True
+            page = await self._requests.page(
+                at, end, self._deadline, self._seconds, revision=self.revision, staleness=staleness, leader=True
             )
             self.revision = self.revision or page.revision
             self.preparing = self.preparing or page.preparing

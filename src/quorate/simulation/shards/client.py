@@ -48,6 +48,7 @@ class SimKv:
 
     def __init__(self, world: World, stream: RandomStream, by: str, alive: Callable[[], bool]) -> None:
         self.by = by
+        self.coordinator = self
         self._world = world
         self._stream = stream
         self._alive = alive
@@ -185,10 +186,9 @@ class SimKv:
 
     # ---- the client API
 
-    def decisions(self, call: str, *arguments: Any, **named: Any) -> Flow[Any]:
+    def decisions(self, method: Callable[..., Flow[Any]], *arguments: Any, **named: Any) -> Flow[Any]:
         """Make a coordinator's call. The simulation has no ports that would distinguish it from other calls."""
-        found: Flow[Any] = getattr(self, call)(*arguments, **named)
-        return found
+        return method(*arguments, **named)
 
     def get(self, key: str, *, timeout: float = _TIMEOUT_SECONDS) -> Flow[Item | None]:
         data = key_bytes(key)

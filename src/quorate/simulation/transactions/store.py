@@ -24,6 +24,7 @@ class SimStore:
     """The simulated key-value store, which may be unavailable or lose responses."""
 
     def __init__(self, scheduler: Scheduler, stream: RandomStream, delay: int) -> None:
+        self.coordinator = self
         self._scheduler = scheduler
         self._stream = stream
         self._delay = delay
@@ -43,9 +44,8 @@ class SimStore:
 
     # ---- the client API
 
-    def decisions(self, call: str, *arguments: Any, **named: Any) -> PendingResult:
-        found: PendingResult = getattr(self, call)(*arguments, **named)
-        return found
+    def decisions(self, method: Callable[..., PendingResult], *arguments: Any, **named: Any) -> PendingResult:
+        return method(*arguments, **named)
 
     def get(self, key: str) -> PendingResult:
         return self._request(lambda: self._get(key_bytes(key)))

@@ -6,9 +6,9 @@ vote, its writes and the decision are one entry of one log.
 """
 
 import json
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, ParamSpec, cast
 
 from quorate.errors import RemoteProtocolError
 from quorate.kv.client.aio import Client as AsyncClient
@@ -22,6 +22,8 @@ from quorate.transactions.gtid import Gtid, check_space
 from quorate.transactions.protocol.decision_log import Register, check_register, presumed_abort
 from quorate.transactions.protocol.flow import Flow, call, now
 from quorate.transactions.protocol.records import DecisionRecord, merged, unpack
+
+Arguments = ParamSpec("Arguments")
 
 _CHUNK = 500
 _TIMEOUT_SECONDS_MIN = 0.05
@@ -48,6 +50,8 @@ class KvLog:
 
     def __init__(self, client: Client | AsyncClient, space: str = "default") -> None:
         self.client = client
+        self._store = cast(AsyncClient, client)
+        """The same client. The methods of both kinds take the same arguments, and the executor does the waiting."""
         self.prefix = decisions.prefix_of(check_space(space))
         self._blocks = isinstance(client, Client)
         self._horizon: tuple[int, float] | None = None
@@ -59,13 +63,15 @@ class KvLog:
         """Return the key of a transaction's decision."""
         return decisions.key_of(self.prefix, gtid.text)
 
-    def _call(self, point: str, function: str, *arguments: Any, **named: Any) -> Flow[Any]:
-        """Call the client's method ``function`` as a coordinator."""
-        work = partial(self.client.decisions, function, *arguments, **named)
+    def _call(
+        self, point: str, method: Callable[Arguments, Any], *arguments: Arguments.args, **named: Arguments.kwargs
+    ) -> Flow[Any]:
+        """Call a method of the client as a coordinator."""
+        work = partial(self._store.coordinator.decisions, method, *arguments, **named)
         return (yield from call(f"log: {point}", work, blocks=self._blocks))
 
     def _see_horizon(self) -> Flow[tuple[int, float]]:
-        item: Item | None = yield from self._call("horizon", "get", self.prefix + "horizon")
+        item: Item | None = yield from self._call("horizon", self._store.get, self.prefix + "horizon")
         self._horizon = (0, 0.0) if item is None else (item.modified, float(item.value))
         return self._horizon
 
@@ -85,7 +91,7 @@ class KvLog:
                 left = record.gtid.deadline - (yield from now())
                 named = {"timeout": max(left, _TIMEOUT_SECONDS_MIN), "transaction": record.gtid.text}
             try:
-                yield from self._call("commit", "commit", conditions, writes, **named)
+                yield from self._call("commit", self._store.commit, conditions, writes, **named)
                 return record
             except LockedError as error:
                 raise VotedNoError(str(error)) from error
@@ -101,17 +107,17 @@ class KvLog:
                     raise VotedNoError(str(conflict)) from conflict
 
     def read(self, gtid: Gtid) -> Flow[DecisionRecord | None]:
-        item: Item | None = yield from self._call("read", "get", self.key(gtid))
+        item: Item | None = yield from self._call("read", self._store.get, self.key(gtid))
         if item is None:
             _, horizon = yield from self._see_horizon()
             if gtid.deadline >= horizon:
                 return None
             # It may have been decided in the meantime, and the horizon raised past it.
-            item = yield from self._call("read", "get", self.key(gtid))
+            item = yield from self._call("read", self._store.get, self.key(gtid))
         return presumed_abort(gtid, horizon, "recovery") if item is None else unpack(item.value)
 
     def records(self) -> Flow[Sequence[DecisionRecord]]:
-        items: Sequence[Item] = yield from self._call("list", "list", self.prefix + "d/")
+        items: Sequence[Item] = yield from self._call("list", self._store.list, self.prefix + "d/")
         found, unreadable = [], []
         for item in items:
             try:
@@ -134,7 +140,7 @@ class KvLog:
                 try:
                     conditions = [version_is(key, 1) for key in chunk]
                     writes = [put(key, record.pack()) for key, record in chunk.items()]
-                    yield from self._call("amend", "commit", conditions, writes)
+                    yield from self._call("amend", self._store.commit, conditions, writes)
                     break
                 except ConflictError as conflict:
                     for changed in conflict.conflicts:
@@ -145,13 +151,13 @@ class KvLog:
     def _amend_one(self, record: DecisionRecord) -> Flow[None]:
         key = self.key(record.gtid)
         while True:
-            item: Item | None = yield from self._call("read before it is amended", "get", key)
+            item: Item | None = yield from self._call("read before it is amended", self._store.get, key)
             if item is None:
                 return
             change = merged(unpack(item.value), record)
             try:
                 yield from self._call(
-                    "amend one", "commit", [modified_at(key, item.modified)], [put(key, change.pack())]
+                    "amend one", self._store.commit, [modified_at(key, item.modified)], [put(key, change.pack())]
                 )
             except ConflictError:
                 continue
@@ -166,7 +172,7 @@ class KvLog:
             try:
                 yield from self._call(
                     "raise the horizon",
-                    "commit",
+                    self._store.commit,
                     [modified_at(key, revision)],
                     [put(key, repr(horizon).encode())],
                 )
@@ -174,18 +180,18 @@ class KvLog:
                 continue
         for at in range(0, len(gtids), _CHUNK):
             writes = [delete(self.key(gtid)) for gtid in gtids[at : at + _CHUNK]]
-            yield from self._call("forget", "commit", [], writes)
+            yield from self._call("forget", self._store.commit, [], writes)
 
     def claim_sweep(self, by: str, now: float, every: float) -> Flow[bool]:
         key = self.prefix + "sweep"
-        item: Item | None = yield from self._call("last sweep", "get", key)
+        item: Item | None = yield from self._call("last sweep", self._store.get, key)
         if item is not None and json.loads(item.value)[0] <= now < json.loads(item.value)[0] + every:
             return False
         revision = 0 if item is None else item.modified
         try:
             yield from self._call(
                 "claim the sweep",
-                "commit",
+                self._store.commit,
                 [modified_at(key, revision)],
                 [put(key, json.dumps([now, by]).encode())],
             )
@@ -195,19 +201,19 @@ class KvLog:
 
     def registers(self, participant: str) -> Flow[Sequence[Register]]:
         prefix = decisions.register_prefix_of(self.prefix, participant)
-        items: Sequence[Item] = yield from self._call("list registers", "list", prefix)
+        items: Sequence[Item] = yield from self._call("list registers", self._store.list, prefix)
         return [Register(item.key.removeprefix(prefix), item.version, item.value) for item in items]
 
     def read_register(self, participant: str, name: str) -> Flow[Register | None]:
         key = decisions.register_prefix_of(self.prefix, participant) + name
-        item: Item | None = yield from self._call("read register", "get", key)
+        item: Item | None = yield from self._call("read register", self._store.get, key)
         return None if item is None else Register(name, item.version, item.value)
 
     def write_register(self, participant: str, name: str, version: int, value: bytes) -> Flow[bool]:
         check_register(name, value)
         key = decisions.register_prefix_of(self.prefix, participant) + name
         try:
-            yield from self._call("write register", "commit", [version_is(key, version)], [put(key, value)])
+            yield from self._call("write register", self._store.commit, [version_is(key, version)], [put(key, value)])
         except ConflictError:
             return False
         return True

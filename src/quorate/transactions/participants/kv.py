@@ -10,13 +10,14 @@ still prepared. It must not drop out at its vote, because its reads must stay va
 prepared. This makes transactions strictly serializable.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 from quorate.errors import QuorateError, UsageError
 from quorate.kv.client.aio import Client as AsyncClient
+from quorate.kv.client.coordinator import AsyncCoordinatorClient
 from quorate.kv.client.errors import ConflictError, LockedError, RequestRejectedError
 from quorate.kv.client.records import PreparedIntent
 from quorate.kv.client.sync import Client
@@ -24,7 +25,7 @@ from quorate.kv.protocol import commands
 from quorate.kv.protocol.commands import Condition, Write
 from quorate.transactions.errors import ConnectionBrokenError, UnknownBranchError, VotedNoError
 from quorate.transactions.gtid import check_name, parse
-from quorate.transactions.logs.kv import KvLog, KvWrites
+from quorate.transactions.logs.kv import Arguments, KvLog, KvWrites
 from quorate.transactions.protocol.flow import Flow, call, gather_values, now
 from quorate.transactions.protocol.participant import Branch, Outcome, Participant, Prepared, Vote
 from quorate.transactions.write_set import AsyncKv, SyncKv, WriteSet
@@ -120,12 +121,19 @@ class Kv(Participant):
             raise UsageError(f"{self.name} is not registered with a coordinator, or its coordinator is closed")
         return self._opened
 
+    @property
+    def _store(self) -> AsyncCoordinatorClient:
+        """The coordinator's requests. Those of a blocking client take the same arguments."""
+        requests: AsyncCoordinatorClient = self.client.coordinator
+        return requests
+
     def _call(
-        self, point: str, method: str, *arguments: Any, seconds: float = REQUEST_SECONDS, **named: Any
+        self, point: str, method: Callable[Arguments, Any], *arguments: Arguments.args, **named: Arguments.kwargs
     ) -> Flow[Any]:
-        client = self.client
-        function = partial(getattr(client, method), *arguments, timeout=seconds, **named)
-        return (yield from call(f"{self.name}: {point}", function, blocks=isinstance(client, Client)))
+        """Call a method of the client, by default with a timeout of ``REQUEST_SECONDS``."""
+        named.setdefault("timeout", REQUEST_SECONDS)
+        function = partial(method, *arguments, **named)
+        return call(f"{self.name}: {point}", function, blocks=isinstance(self.client, Client))
 
     # ---- The work of a transaction
 
@@ -158,7 +166,9 @@ class Kv(Participant):
         """Return the conditions and writes by group. Group 0 stands for the shard of the key ``decision``."""
         parts: list[Condition | Write] = [*write_set.conditions(), *write_set.writes()]
         keys = [part.key for part in parts]
-        groups: Sequence[int] = yield from self._call("shards", "groups", [*([decision] if decision else []), *keys])
+        groups: Sequence[int] = yield from self._call(
+            "shards", self._store.groups, [*([decision] if decision else []), *keys]
+        )
         if decision:
             groups = [0 if group == groups[0] else group for group in groups[1:]]
         found: dict[int, tuple[list[Condition], list[Write]]] = {}
@@ -239,7 +249,7 @@ class Kv(Participant):
         left = max(gtid.deadline - (yield from now()), _TIMEOUT_SECONDS_MIN)
         arguments = (group, self._id(branch), decision, gtid.deadline, conditions, writes)
         try:
-            yield from self._call("prepare", "prepare", *arguments, at_once=at_once, seconds=left)
+            yield from self._call("prepare", self._store.prepare, *arguments, at_once=at_once, timeout=left)
         except (ConflictError, LockedError, RequestRejectedError) as error:
             raise VotedNoError(str(error)) from error
 
@@ -266,15 +276,15 @@ class Kv(Participant):
         """Finish the branch in each group, and return the resulting states."""
         arguments = (self._id(branch), committing, branch.gtid.deadline)
         verb = "commit" if committing else "rollback"
-        found = yield from gather_values([self._call(verb, "finish", group, *arguments) for group in groups])
+        found = yield from gather_values([self._call(verb, self._store.finish, group, *arguments) for group in groups])
         return [kind for kind, _ in found]
 
     # ---- Recovery
 
     def recover(self) -> Flow[Sequence[Prepared]]:
         """Return the prepared branches of all shards. A branch that spans several shards is listed once."""
-        groups = yield from self._call("shards", "groups")
-        found = yield from gather_values([self._call("recover", "held", group) for group in groups])
+        groups = yield from self._call("shards", self._store.groups)
+        found = yield from gather_values([self._call("recover", self._store.held, group) for group in groups])
         listed: dict[str, Prepared] = {}
         for intents in found:
             for intent in intents:
@@ -307,7 +317,7 @@ class Kv(Participant):
             kinds = yield from self._finish(branch, False, groups)
         else:
             found = yield from gather_values(
-                [self._call("outcome", "outcome", group, self._id(branch)) for group in groups]
+                [self._call("outcome", self._store.outcome, group, self._id(branch)) for group in groups]
             )
             kinds = [kind for kind, _ in found]
         if not branch.token and state is None:
@@ -328,9 +338,9 @@ class Kv(Participant):
         """
         if before < self._tidied + _TIDY_SECONDS:
             return
-        groups = yield from self._call("shards", "groups")
+        groups = yield from self._call("shards", self._store.groups)
         prefix = f"q.{space}."
-        yield from gather_values([self._call("tidy", "tidy", group, prefix, before) for group in groups])
+        yield from gather_values([self._call("tidy", self._store.tidy, group, prefix, before) for group in groups])
         self._tidied = before
 
     # Helpers
@@ -345,5 +355,5 @@ class Kv(Participant):
         state = self._branches.get(branch.gtid.text)
         if state is not None and state.shards is not None:
             return list(state.shards)
-        groups: Sequence[int] = yield from self._call("shards", "groups")
+        groups: Sequence[int] = yield from self._call("shards", self._store.groups)
         return groups

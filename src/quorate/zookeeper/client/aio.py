@@ -11,7 +11,6 @@ import concurrent.futures
 import ssl
 from collections import deque
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from functools import partial
 from typing import Any, Self
 
@@ -147,14 +146,13 @@ class _QueueingClient(Client):
         """The reason why this client has stopped."""
         self.failures: deque[str] = deque(maxlen=len(servers) + 1)
         self._user_watcher = watcher
-        self._resumed_id = 0
+        self._resumed_id = resume[0] if resume else 0
         """The session to take over, until the first connection."""
         self._fail_fast = fail_fast
         self._waiting: deque[tuple[Sequence[Request], _Replies]] = deque()
-        self._ended = asyncio.Event()
+        self._ended: asyncio.Future[None] = self._network.loop.create_future()
         if resume is not None:
             self.session.id, self.session.password = resume
-            self._resumed_id = self.session.id
         self.start()
 
     def submit(self, batch: Sequence[Request], result: _Replies) -> None:
@@ -197,8 +195,8 @@ class _QueueingClient(Client):
             self._fail(AuthFailedError(f"ZooKeeper at {self._address} rejected the credentials"))
         elif event.state == KeeperState.EXPIRED and self._resumed_id:
             self._fail(UnsentError(f"the session {self._resumed_id:#x} has expired, or its password is wrong"))
-        elif event.state == KeeperState.CLOSED:
-            self._ended.set()
+        elif event.state == KeeperState.CLOSED and not self._ended.done():
+            self._ended.set_result(None)
 
     @property
     def _address(self) -> str:
@@ -224,10 +222,8 @@ class _QueueingClient(Client):
         connected = self.ready
         self._fail(UnsentError("the client is closed"))
         try:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(seconds):
-                    if connected:
-                        await self._ended.wait()
+            if connected:
+                await asyncio.wait([self._ended], timeout=seconds)
         finally:
             if self._connection is not None:
                 self._connection.abort()

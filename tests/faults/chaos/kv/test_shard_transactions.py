@@ -174,7 +174,7 @@ def test_cross_shard_transactions_stay_strictly_serializable(tmp_path: Path, rep
             until(recovered, "recovery", TIMEOUT)
         history = history_of(chaos.files)
         with store.client() as kv:
-            assert [held for group in kv.groups() for held in kv.held(group)] == []
+            assert [held for group in kv.coordinator.groups() for held in kv.coordinator.held(group)] == []
             for key in KEYS:
                 item = kv.get(key)
                 steps = [["r", key, [] if item is None else json.loads(item.value)]]

@@ -14,6 +14,7 @@ import zlib
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from typing import Any
 
 from quorate.errors import RemoteProtocolError, UsageError
 from quorate.kafka.network.client_rules import partition_for
@@ -34,7 +35,7 @@ from quorate.transactions.participants.kafka.client import (
 from quorate.transactions.participants.kafka.entries import IdEntry, Status
 from quorate.transactions.participants.kafka.events import NOT_A_MEMBER, Event, Events, Group, Offset
 from quorate.transactions.protocol.decision_log import DecisionLog, Register
-from quorate.transactions.protocol.flow import Done, Failed, Flow, gather, invoke, now, sleep
+from quorate.transactions.protocol.flow import Arguments, Done, Failed, Flow, gather, invoke, now, sleep
 from quorate.transactions.protocol.participant import (
     Branch,
     IncompleteListError,
@@ -624,6 +625,9 @@ class KafkaParticipant(LogBackedParticipant):
 
     # ---- The decision log
 
+    def _call_log(self, point: str, method: Callable[[*Arguments], Any], *arguments: *Arguments) -> Flow[Any]:
+        return invoke(f"{self.name}: {point}", method, *arguments)
+
     @property
     def _decisions(self) -> DecisionLog:
         if self._log is None:
@@ -631,12 +635,12 @@ class KafkaParticipant(LogBackedParticipant):
         return self._log
 
     def _decision(self, gtid: Gtid) -> Flow[DecisionRecord | None]:
-        record: DecisionRecord | None = yield from invoke(f"{self.name}: read the decision", self._decisions.read, gtid)
+        record: DecisionRecord | None = yield from self._call_log("read the decision", self._decisions.read, gtid)
         return record
 
     def _registers(self) -> Flow[Sequence[Register]]:
-        registers: Sequence[Register] = yield from invoke(
-            f"{self.name}: list the entries", self._decisions.registers, self.name
+        registers: Sequence[Register] = yield from self._call_log(
+            "list the entries", self._decisions.registers, self.name
         )
         return registers
 
@@ -653,8 +657,8 @@ class KafkaParticipant(LogBackedParticipant):
         if not branch.token:
             return next((entry for entry in (yield from self._entries()) if entry.gtid == branch.gtid), None)
         name, version, *_ = branch.token.split(":")
-        register: Register | None = yield from invoke(
-            f"{self.name}: read the entry", self._decisions.read_register, self.name, name
+        register: Register | None = yield from self._call_log(
+            "read the entry", self._decisions.read_register, self.name, name
         )
         if register is None or register.version < int(version):
             raise ParticipantError(f"the decision log does not have version {version} of the register {name}")
@@ -665,7 +669,7 @@ class KafkaParticipant(LogBackedParticipant):
         """Replace the version that ``entry`` was derived from, and return the new one. Raises _ChangedError."""
         entry = entry._replace(at=(yield from now()))
         arguments = (self.name, entry.name, entry.version, entry.pack())
-        if not (yield from invoke(f"{self.name}: write the entry", self._decisions.write_register, *arguments)):
+        if not (yield from self._call_log("write the entry", self._decisions.write_register, *arguments)):
             raise _ChangedError(entry)
         return entry._replace(version=entry.version + 1)
 

@@ -1,0 +1,173 @@
+"""The store's requests for the coordinators of cross-shard transactions (``quorate.transactions``).
+
+A client has them in its attribute ``coordinator``. Manual recovery uses ``groups``, ``held`` and ``finish``.
+"""
+
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from typing import Any, Concatenate, ParamSpec, TypeVar
+
+from quorate.kv.client.connection import AS_COORDINATOR
+from quorate.kv.client.records import Key, PreparedIntent, key_bytes
+from quorate.kv.client.requests import Requests
+from quorate.kv.protocol import commands, results, wire
+from quorate.kv.protocol.commands import Condition, Write, commit_body
+from quorate.runtime.loop_thread import LoopThread
+
+Value = TypeVar("Value")
+Arguments = ParamSpec("Arguments")
+
+
+class AsyncCoordinatorClient:
+    """The coordinator's requests of an ``aio.Client``.
+
+    Args:
+        requests: The client's internals.
+        deadline: Returns the deadline and the time limit for a call's ``timeout``.
+    """
+
+    def __init__(self, requests: Requests, deadline: Callable[[float | None], tuple[float, float]]) -> None:
+        self._requests = requests
+        self._router = requests.router
+        self._deadline = deadline
+
+    async def decisions(
+        self, method: Callable[Arguments, Awaitable[Value]], *arguments: Arguments.args, **named: Arguments.kwargs
+    ) -> Value:
+        """Call a method of the client as a coordinator. This is the only way to access decision records."""
+        before = AS_COORDINATOR.set(True)
+        try:
+            return await method(*arguments, **named)
+        finally:
+            AS_COORDINATOR.reset(before)
+
+    async def groups(self, keys: Sequence[Key] = (), *, timeout: float | None = None) -> Sequence[int]:
+        """Return the group of each key's shard, or the groups of all shards if ``keys`` is empty."""
+        deadline, seconds = self._deadline(timeout)
+        await self._router.ready(deadline, seconds)
+        if not keys:
+            return [shard.group for shard in self._router.shards]
+        return [self._router.shard_of(key_bytes(key)).group for key in keys]
+
+    async def prepare(
+        self,
+        group: int,
+        id_: str,
+        decision: str,
+        until: float,
+        conditions: Sequence[Condition],
+        writes: Sequence[Write],
+        *,
+        at_once: bool = False,
+        timeout: float | None = None,
+    ) -> tuple[int, int]:
+        """Prepare a commit in one shard: check its conditions, and store it as an intent until ``finish``.
+
+        Args:
+            group: The group of the shard.
+            id_: The intent's id, ``<transaction>/<participant>``.
+            decision: The key of the transaction's decision, or "" if the decision log is elsewhere.
+            until: The transaction's deadline, in seconds since the Unix epoch.
+            conditions: The conditions, as for ``commit``.
+            writes: The puts and deletes.
+            at_once: If true, commit in one phase and record the outcome.
+            timeout: The time limit in seconds, or None for the client's default.
+
+        Returns:
+            The state (``commands.PREPARED`` or ``commands.COMMITTED``), and the commit revision or 0.
+
+        Raises:
+            RequestRejectedError: The intent was aborted before, or the store rejected it for another reason.
+            KvError: As for ``put``.
+        """
+        deadline, seconds = self._deadline(timeout)
+        name = id_.encode()
+        commit = commit_body(conditions, writes)
+        body = commands.prepare_body(name, decision.encode(), int(until * 1000), commit, at_once)
+        result = await self._requests.submit("prepare", group, commands.PREPARE, body, deadline, seconds)
+        result = await self._requests.resolve(
+            "prepare", group, commands.PREPARE, body, deadline, seconds, first=result, own_intent=name
+        )
+        return result.numbers[0], result.numbers[1]
+
+    async def finish(
+        self, group: int, id_: str, commit: bool, until: float, *, timeout: float | None = None
+    ) -> tuple[int, int]:
+        """Commit or abort an intent. Aborting an intent that is not prepared yet prevents it from being prepared.
+
+        The other arguments are those of ``prepare``.
+
+        Returns:
+            The state (``commands.COMMITTED``, ``commands.ABORTED``, or ``commands.UNDECIDED`` if the shard does not
+            know the intent), and the commit revision or 0.
+        """
+        deadline, seconds = self._deadline(timeout)
+        body = commands.finish_body(id_.encode(), commit, int(until * 1000))
+        result = await self._requests.submit("finish", group, commands.FINISH, body, deadline, seconds)
+        return result.numbers[0], result.numbers[1]
+
+    async def held(self, group: int, *, timeout: float | None = None) -> Sequence[PreparedIntent]:
+        """Return all prepared intents of a shard."""
+        response = await self._query("intents", group, wire.INTENTS, b"", timeout)
+        (count,) = wire.U32.unpack_from(response)
+        lockers, _ = results.unpack_lockers(response, 4, count)
+        return [PreparedIntent(group, locker) for locker in lockers]
+
+    async def outcome(self, group: int, id_: str, *, timeout: float | None = None) -> tuple[int, int]:
+        """Return an intent's state and commit revision, as ``finish`` does.
+
+        The state may also be ``commands.PREPARED``.
+        """
+        return wire.OUTCOME_RESPONSE.unpack(await self._query("outcome", group, wire.OUTCOME, id_.encode(), timeout))
+
+    async def _query(self, operation: str, group: int, op: int, argument: bytes, timeout: float | None) -> bytes:
+        deadline, seconds = self._deadline(timeout)
+        await self._router.ready(deadline, seconds)
+        body = wire.U32.pack(group) + argument
+        return (await self._router.call(operation, group, op, body, deadline, seconds, write=False))[1]
+
+    async def tidy(self, group: int, prefix: str, before: float, *, timeout: float | None = None) -> int:
+        """Delete the recorded outcomes of old intents, and return their number.
+
+        Args:
+            group: The group of the shard.
+            prefix: The prefix of the intents' ids.
+            before: Only outcomes with an earlier deadline are deleted. In seconds since the Unix epoch.
+            timeout: The time limit in seconds, or None for the client's default.
+        """
+        deadline, seconds = self._deadline(timeout)
+        body = commands.tidy_body(prefix.encode(), int(before * 1000))
+        return (await self._requests.submit("tidy", group, commands.TIDY, body, deadline, seconds)).numbers[0]
+
+
+def _blocking(
+    method: Callable[Concatenate[AsyncCoordinatorClient, Arguments], Coroutine[Any, Any, Value]],
+) -> Callable[Concatenate["CoordinatorClient", Arguments], Value]:
+    def run(self: "CoordinatorClient", /, *arguments: Arguments.args, **named: Arguments.kwargs) -> Value:
+        return self._thread.run(method(self._inner, *arguments, **named))
+
+    return run
+
+
+class CoordinatorClient:
+    """The coordinator's requests of a ``sync.Client``, which run on its thread. See ``AsyncCoordinatorClient``."""
+
+    def __init__(self, inner: AsyncCoordinatorClient, thread: LoopThread) -> None:
+        self._inner = inner
+        self._thread = thread
+
+    def decisions(
+        self, method: Callable[Arguments, Value], *arguments: Arguments.args, **named: Arguments.kwargs
+    ) -> Value:
+        # The task on the client's thread gets a copy of this thread's context.
+        before = AS_COORDINATOR.set(True)
+        try:
+            return method(*arguments, **named)
+        finally:
+            AS_COORDINATOR.reset(before)
+
+    groups = _blocking(AsyncCoordinatorClient.groups)
+    prepare = _blocking(AsyncCoordinatorClient.prepare)
+    finish = _blocking(AsyncCoordinatorClient.finish)
+    held = _blocking(AsyncCoordinatorClient.held)
+    outcome = _blocking(AsyncCoordinatorClient.outcome)
+    tidy = _blocking(AsyncCoordinatorClient.tidy)
