@@ -32,7 +32,7 @@ def run(arguments: argparse.Namespace) -> None:
         async with connection.zookeeper_client(arguments) as client:
             configuration = await client.configuration()
             timeout_s = 0.0
-            if not _in_place(configuration, joining, leaving):
+            if not _is_applied(configuration, joining, leaving):
                 configuration = await _change(client, configuration, joining, leaving)
                 timeout_s = _SETTLE_TIMEOUT_S
             modes = await _modes(client, configuration, timeout_s)
@@ -53,7 +53,7 @@ def _joining(arguments: argparse.Namespace) -> ServerSpec:
         raise UsageError(f"--peer must be HOST:QUORUM_PORT:ELECTION_PORT, and --client [HOST:]PORT: {error}") from None
 
 
-def _in_place(configuration: Configuration, joining: ServerSpec | None, leaving: int | None) -> bool:
+def _is_applied(configuration: Configuration, joining: ServerSpec | None, leaving: int | None) -> bool:
     joined = joining is None or str(configuration.server(joining.id)) == str(joining)
     return joined and (leaving is None or configuration.server(leaving) is None)
 
@@ -78,7 +78,7 @@ async def _change(
     except UnreachableError:
         # A change of the leader, or of our member's role, closes our connection before the reply.
         after = await client.configuration()
-        if not _in_place(after, joining, leaving):
+        if not _is_applied(after, joining, leaving):
             raise
         return after
 

@@ -44,7 +44,7 @@ class _Client:
         self.sock = sock
         self.received = b""
         self.waits: Condition | None = None
-        self.wanted = ""
+        self.condition_text = ""
         """A description of the awaited condition, for the timeout message."""
         self.until = 0.0
 
@@ -165,7 +165,7 @@ class ControlServer:
                 if client.waits():
                     client.response({"ok": True})
                 elif time.monotonic() >= client.until:
-                    client.response({"error": f"{client.wanted}: timed out after {_TIMEOUT_S:g} s"})
+                    client.response({"error": f"{client.condition_text}: timed out after {_TIMEOUT_S:g} s"})
             while client.waits is None and b"\n" in client.received:
                 line, _, client.received = client.received.partition(b"\n")
                 self._execute(client, line)
@@ -182,7 +182,7 @@ class ControlServer:
             client.response({"error": f"invalid request: {error}"})
         else:
             if isinstance(found, tuple):
-                client.waits, client.wanted = found
+                client.waits, client.condition_text = found
                 client.until = time.monotonic() + _TIMEOUT_S
                 if client.waits():
                     client.response({"ok": True})
@@ -348,8 +348,8 @@ class ControlServer:
 
     def _broadcast(self, *, await_paused: bool = False) -> tuple[Condition, str]:
         """Send each member its fault state. A paused member reads it when it resumes."""
-        wanted = {name: self._state(child) for name, child in self._children.items() if child.line is not None}
-        for name, state in wanted.items():
+        fault_states = {name: self._state(child) for name, child in self._children.items() if child.line is not None}
+        for name, state in fault_states.items():
             line = self._children[name].line
             if line is not None and self._held.get(name) != state:
                 with suppress(OSError):  # the process has died, and its successor gets the state at start-up
@@ -360,7 +360,7 @@ class ControlServer:
                 self._held.get(name) == state
                 or self._children[name].process is None
                 or (not await_paused and self._is_paused(self._children[name]))
-                for name, state in wanted.items()
+                for name, state in fault_states.items()
             )
 
         return held, "the network fault update"

@@ -136,14 +136,14 @@ class DataFolder:
         usual = nodes or max(recorded.values(), default=_USUAL_NODES)
         counts = {}
         for name in SERVICES:
-            wanted, before = (sizes[name] or nodes) if name in sizes else None, recorded.get(name)
-            if wanted and before and wanted != before and name in self._used:
+            explicit_count, before = (sizes[name] or nodes) if name in sizes else None, recorded.get(name)
+            if explicit_count and before and explicit_count != before and name in self._used:
                 option = f"--services {name}={before}" if sizes[name] else f"--nodes {before}"
                 raise UsageError(
                     f"{name} in the data folder {self.path} holds an ensemble of {before}; start it with {option}"
                     " or name another folder with --data-dir"
                 )
-            counts[name] = wanted or before or usual
+            counts[name] = explicit_count or before or usual
         return counts
 
     def _pinned(self, fixed: Mapping[str, int], counts: Mapping[str, int]) -> _Pinned:

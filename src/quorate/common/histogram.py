@@ -105,11 +105,11 @@ class Histogram:
         count = self.count
         if not count:
             return 0.0
-        wanted = share * count
+        rank = share * count
         seen = 0
         for index, events in enumerate(self.buckets):
             seen += events
-            if events and seen >= wanted:
+            if events and seen >= rank:
                 shift = max((index >> 2) - 1, 0)
                 low = (index - (shift << 2)) << shift
                 value = low + (1 << shift) / 2 if shift else low

@@ -19,8 +19,8 @@ def progress_of(service: Service, address: Address, responses: Sequence[bytes]) 
 
 def epoch(own: Progress, everyone: Sequence[Progress]) -> str:
     """Format the member's epoch, or a range if it has several. A Redis server gets its master's from the sentinels."""
-    given = [other.masters[own.master] for other in everyone if own.master in other.masters]
-    epochs = [max(given)] if given else own.epochs
+    config_epochs = [other.masters[own.master] for other in everyone if own.master in other.masters]
+    epochs = [max(config_epochs)] if config_epochs else own.epochs
     if not epochs:
         return UNKNOWN
     return str(epochs[0]) if min(epochs) == max(epochs) else f"{min(epochs)} to {max(epochs)}"

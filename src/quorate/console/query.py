@@ -82,8 +82,8 @@ class Query:
 
     def page(self, rows: Sequence[_T], name_of: Callable[[_T], str] | None = None) -> ListPage[_T]:
         """Return the page ``page`` of ``rows``. With ``name_of``, keep only the rows whose name contains ``q``."""
-        if name_of is not None and (wanted := self.text("q").casefold()):
-            rows = [row for row in rows if wanted in name_of(row).casefold()]
+        if name_of is not None and (search_text := self.text("q").casefold()):
+            rows = [row for row in rows if search_text in name_of(row).casefold()]
         number = max(1, min(self.number("page") or 1, -(-len(rows) // PAGE_SIZE)))
         return ListPage(rows[(number - 1) * PAGE_SIZE : number * PAGE_SIZE], number, len(rows))
 

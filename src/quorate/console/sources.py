@@ -67,7 +67,7 @@ class Sources:
                 await client.close()
 
 
-def given(source: _T | None) -> _T:
+def require(source: _T | None) -> _T:
     """Return ``source``. Raises NotFoundError if it is None."""
     if source is None:
         raise NotFoundError("this console was not given an address of that service (see quorate ui --help)")

@@ -65,7 +65,7 @@ class KafkaNode:
         failed: Called with the reason when the node must stop.
         ready: Called when the broker may serve, and again each time it is unfenced or the active controller changes. On
             a controller-only node, it is called when there is an active controller.
-        worlds: The transports of the listeners. By default, all use ``env``.
+        transports: The transports of the listeners. By default, all use ``env``.
         unusable: Log directories that the process could not create or lock, with the reasons. They start offline.
         thresholds: The load from which the broker delays appends and fetches.
         sweep_max: The number of partitions per metadata entry when a broker leaves or returns.

@@ -90,7 +90,7 @@ class StorePart:
         self._backlog = backlog
         self._report_role = report_role
         self._keys: Keys = KeyFile(config.cluster_key) if config.cluster_key else no_key
-        self.front = KvServer(env, self._describe, self._backlog, self._keys, config.cluster_key)
+        self.kv_server = KvServer(env, self._describe, self._backlog, self._keys, config.cluster_key)
         self.forwarder = Forwarder(members_env, self._client_addresses, self._keys)
         self.host: Host | None = None
         self._registry = registry
@@ -119,13 +119,13 @@ class StorePart:
             self._fail,
             self._role_changed,
         )
-        self.front.serve([self._service_of(group) for group in self.host.groups])
+        self.kv_server.serve([self._service_of(group) for group in self.host.groups])
         self.host.start()
         env.advanced += [self._service_of(group).age for group in self.host.groups]
         administration = self.administration = AdminApi(self.host)
-        metrics = Metrics(self.host, self.front, self._disks[0].syncs, usage)
+        metrics = Metrics(self.host, self.kv_server, self._disks[0].syncs, usage)
         registry = self._registry
-        backend = KvBackend(env, self.front, self.forwarder, f"node-{config.sid}", config.datacenter)
+        backend = KvBackend(env, self.kv_server, self.forwarder, f"node-{config.sid}", config.datacenter)
         if registry is not None:
             self._session_invalidator = SessionInvalidator(env, backend, registry.registry)
             self._session_queries = SessionQueries(env, backend, registry.registry, registry.queries)
@@ -152,7 +152,7 @@ class StorePart:
         shards = self._config.shards
         number = replica.group - 1
         end = shards[number + 1] if number + 1 < len(shards) else b""
-        return KvService(env, replica, shards[number], end, self._config.history, self.front.flush)
+        return KvService(env, replica, shards[number], end, self._config.history, self.kv_server.flush)
 
     def _service_of(self, group: int) -> KvService:
         assert self.host is not None
@@ -196,7 +196,7 @@ class StorePart:
     def stop(self, stopped: Callable[[], None]) -> None:
         if self.host is not None:
             self.host.stop()
-            self.front.close()
+            self.kv_server.close()
             self.forwarder.close()
             for group in self.host.groups:
                 self._service_of(group).stop()
@@ -242,7 +242,7 @@ class KvProcess:
         hosts = [*hosts, *[split_host_port(member.addresses["http"])[0] for member in config.members]]
         try:
             self._administer(store.administration)
-            self._listeners.append(tls.clients.listen(*config.address("client"), store.front.accept))
+            self._listeners.append(tls.clients.listen(*config.address("client"), store.kv_server.accept))
             http = create_http_server(env, store.route, store.consul, hosts, backlog)
             self._listeners.append(tls.clients.listen(*config.address("http"), http.accept))
             if registry is not None:

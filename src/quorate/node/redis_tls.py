@@ -41,8 +41,8 @@ def _settings(config: SentinelConfig, file: str, *, outgoing: bool) -> TlsSettin
     certificate, key, password = tls.cert_file, tls.key_file, tls.key_file_pass
     if outgoing and tls.client_cert_file:
         certificate, key, password = tls.client_cert_file, tls.client_key_file, tls.client_key_file_pass
-    wanted = tls.protocols.lower().split()
-    protocols = tuple(name for name in PROTOCOLS if not wanted or name.lower() in wanted)
+    enabled_protocols = tls.protocols.lower().split()
+    protocols = tuple(name for name in PROTOCOLS if not enabled_protocols or name.lower() in enabled_protocols)
     if not protocols:
         raise ConfigError(f"tls-protocols: expected TLSv1.2 or TLSv1.3, found {tls.protocols!r}", file)
     return TlsSettings(

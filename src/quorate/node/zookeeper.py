@@ -196,10 +196,10 @@ class MemberProcess:
             for folder in (config.data_dir, config.data_log_dir):
                 disk = open_disk(folder)
                 disks.append(disk)
-                place = os.path.realpath(folder)
-                if place not in locked:
+                real_path = os.path.realpath(folder)
+                if real_path not in locked:
                     disk.lock()
-                    locked.add(place)
+                    locked.add(real_path)
         except UsageError:
             for disk in disks:
                 disk.close()

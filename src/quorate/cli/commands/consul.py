@@ -76,8 +76,8 @@ def _secret_arguments(argv: Sequence[str]) -> list[str]:
 
 
 def _validate(argv: Sequence[str]) -> int:
-    given, paths = flags.parse(argv, ("quiet", "config-format"), ("quiet",))
-    options = dict(given)
+    parsed_flags, paths = flags.parse(argv, ("quiet", "config-format"), ("quiet",))
+    options = dict(parsed_flags)
     if not paths:
         raise ConfigError("consul validate: expected at least one file or directory")
     config = load([f"-config-format={options.get('config-format', '')}", *(f"-config-file={path}" for path in paths)])

@@ -59,8 +59,8 @@ def _select(paths: Mapping[str, str], names: Sequence[str]) -> Mapping[str, str]
     selected: dict[str, str] = {}
     for name in names:
         service, separator, number = name.partition("/")
-        wanted = ALIASES.get(service, service) + separator + number
-        found = {member: path for member, path in paths.items() if wanted in (member, member.partition("/")[0])}
+        selector = ALIASES.get(service, service) + separator + number
+        found = {member: path for member, path in paths.items() if selector in (member, member.partition("/")[0])}
         if not found:
             raise UsageError(f"there is no log of {name!r}, expected a service or one of {', '.join(paths)}")
         selected |= found

@@ -90,11 +90,11 @@ def run(arguments: argparse.Namespace) -> int:
         return 0
     for group in cluster.groups():
         if arguments.action in ("add", "replace"):
-            given = {name: getattr(arguments, name) for name in ("peer", "client", "http")}
-            for text in given.values():
+            addresses = {name: getattr(arguments, name) for name in ("peer", "client", "http")}
+            for text in addresses.values():
                 if not is_host_port(text):
                     raise UsageError(f"{text!r} is not an address, expected host:port")
-            cluster.change(group, "PUT", f"groups/{group}/members/{arguments.id}{query}", given)
+            cluster.change(group, "PUT", f"groups/{group}/members/{arguments.id}{query}", addresses)
         if arguments.action in ("remove", "replace"):
             cluster.change(group, "DELETE", f"groups/{group}/members/{arguments.old}{query}")
         if arguments.action == "lead" and cluster.leader(group) != arguments.id:

@@ -34,11 +34,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(arguments: argparse.Namespace) -> int:
     # argparse passes on everything after the file, even our own option.
-    given = directives([word for word in arguments.directives if word != _STRICT])
-    if any(word in given.lower() for word in ("pass", "user", "auth")):
+    directive_text = directives([word for word in arguments.directives if word != _STRICT])
+    if any(word in directive_text.lower() for word in ("pass", "user", "auth")):
         # Hide passwords. redis-sentinel replaces its whole command line.
         hide_arguments(word for word in arguments.directives if not word.startswith("--") or " " in word)
-    file = conffile.load(arguments.file, given, arguments.strict_config or _STRICT in arguments.directives)
+    file = conffile.load(arguments.file, directive_text, arguments.strict_config or _STRICT in arguments.directives)
     config = file.config
     if not os.access(file.path if os.path.exists(file.path) else os.path.dirname(file.path), os.W_OK):
         raise UsageError(f"{file.path} is not writable, but a sentinel keeps its state there")

@@ -67,8 +67,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(arguments: argparse.Namespace) -> int:
     """Return 0 if all runs passed, otherwise 1."""
-    place = protocols.location(arguments.protocol)
-    simulation = protocols.load(place)
+    import_path = protocols.location(arguments.protocol)
+    simulation = protocols.load(import_path)
     for name in ("workers", "stop_after"):
         if getattr(arguments, name) < 0:
             raise UsageError(f"--{name.replace('_', '-')} must not be negative")
@@ -82,7 +82,7 @@ def run(arguments: argparse.Namespace) -> int:
     for name in ("trace", "trace_json", "shrink"):
         if getattr(arguments, name):
             raise UsageError(f"--{name.replace('_', '-')} applies to a single run and requires --seed")
-    return _run_many(arguments, place, changes)
+    return _run_many(arguments, import_path, changes)
 
 
 def _changes(arguments: argparse.Namespace) -> dict[str, object]:
@@ -128,7 +128,7 @@ def parse_seeds(text: str) -> tuple[Iterable[int], int]:
     return (seed for each in ranges for seed in each), sum(map(len, ranges))
 
 
-def _run_many(arguments: argparse.Namespace, place: str, changes: dict[str, object]) -> int:
+def _run_many(arguments: argparse.Namespace, import_path: str, changes: dict[str, object]) -> int:
     budget = seconds("--time-budget", arguments.time_budget)
     seeds, count = parse_seeds(arguments.seeds or SEEDS_DEFAULT)
     if isinstance(seeds, range):
@@ -137,7 +137,7 @@ def _run_many(arguments: argparse.Namespace, place: str, changes: dict[str, obje
     workers = min(arguments.workers or syscalls.cpu_count(), count)
     progress = _Progress(count) if sys.stderr.isatty() else None
     batch = Batch(
-        place,
+        import_path,
         seeds,
         workers=workers,
         options=changes,
@@ -256,7 +256,7 @@ def _run_one(arguments: argparse.Namespace, simulation: Simulation, changes: dic
 
 
 def _shrink(
-    arguments: argparse.Namespace, simulation: Simulation, result: Result, given: Mapping[str, object] | None
+    arguments: argparse.Namespace, simulation: Simulation, result: Result, overrides: Mapping[str, object] | None
 ) -> dict[str, object]:
     """Shrink a failing run, write the options of the smallest one to a file, and return them."""
 
@@ -264,7 +264,7 @@ def _shrink(
         sys.stderr.write(f"{text}\n")
 
     budget = seconds("--time-budget", arguments.time_budget)
-    smallest, options = shrinker.shrink(simulation, result, given, time_budget=budget, progress=say)
+    smallest, options = shrinker.shrink(simulation, result, overrides, time_budget=budget, progress=say)
     name = f"{arguments.protocol.rpartition(':')[2]}-{arguments.seed}.json"
     file = Path(name) if arguments.trace is None else arguments.trace.with_name(name)
     file.write_text(json.dumps(options, indent=1) + "\n", encoding="utf-8")

@@ -58,12 +58,12 @@ def run(arguments: argparse.Namespace) -> int:
         raise UsageError("the timeout must be a positive number of seconds")
     until = time.monotonic() + arguments.wait
     notified = False
-    given = _given(arguments.members)
+    explicit_members = _parse_members(arguments.members)
     # The probes for the members of ``quorate up`` bring their own contexts.
-    context = tls.context(arguments) if given else None
+    context = tls.context(arguments) if explicit_members else None
     while True:
         try:
-            members = given or _discovered(arguments.data_dir)
+            members = explicit_members or _discovered(arguments.data_dir)
         except discovery.NotRunningError:
             # ``quorate up`` may be about to start.
             if time.monotonic() >= until:
@@ -96,7 +96,7 @@ def _print_tables(members: "list[_Member]") -> None:
     sys.stdout.write("\n".join(tables))
 
 
-def _given(addresses: list[str]) -> "list[_Member]":
+def _parse_members(addresses: list[str]) -> "list[_Member]":
     return [
         _Member(*_address(part), tuple(SERVICES.values())) for text in addresses for part in text.split(",") if part
     ]

@@ -82,7 +82,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(arguments: argparse.Namespace) -> int:
     """Print the console's URL, and serve until SIGINT or SIGTERM. Raises UsageError."""
     transactions = load(arguments.txn) if arguments.txn else None
-    endpoints, data_dir = _given(arguments), ""
+    endpoints, data_dir = _endpoints_from_flags(arguments), ""
     if endpoints and (arguments.data_dir or arguments.faults):
         raise UsageError("--data-dir and --faults are for `quorate up`, and cannot be combined with addresses")
     if not endpoints:
@@ -133,7 +133,7 @@ def _discovered(cluster: discovery.RunningCluster) -> dict[str, _Access]:
     return endpoints
 
 
-def _given(arguments: argparse.Namespace) -> dict[str, _Access]:
+def _endpoints_from_flags(arguments: argparse.Namespace) -> dict[str, _Access]:
     """Return the endpoints that the options name. Raises UsageError."""
     named = {name: addresses for name in _ENDPOINTS if (addresses := getattr(arguments, name))}
     for name, option in (

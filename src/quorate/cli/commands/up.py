@@ -75,13 +75,13 @@ def run(arguments: argparse.Namespace) -> int:
     # Fork first: on macOS, a forked child can crash in the resolver if its parent has used it.
     release = detach.fork() if arguments.detach else None
     sizes = up_options.services(arguments)
-    wanted = [name for name in SERVICES if name in sizes]
-    fixed = up_options.ports(arguments, wanted)
-    options = ClusterOptions(up_options.settings(arguments, wanted), *up_options.hosts(arguments))
+    service_names = [name for name in SERVICES if name in sizes]
+    fixed = up_options.ports(arguments, service_names)
+    options = ClusterOptions(up_options.settings(arguments, service_names), *up_options.hosts(arguments))
     if arguments.timeout is not None and not arguments.timeout > 0:
         raise UsageError(f"--timeout: expected a positive number of seconds, found {arguments.timeout:g}")
     if arguments.security:
-        options = secured_options(options, arguments.security, wanted)
+        options = secured_options(options, arguments.security, service_names)
     base = arguments.port_base
     if base is not None and not 1 <= base <= 65536 - PORTS_SPANNED:
         raise UsageError(f"--port-base must be from 1 to {65536 - PORTS_SPANNED}, as {PORTS_SPANNED} ports follow it")
@@ -93,13 +93,13 @@ def run(arguments: argparse.Namespace) -> int:
         from quorate.node.up_settings import check
 
         for name in options.settings:
-            check(SERVICES[name], folder.layout(name, 1, wanted))
+            check(SERVICES[name], folder.layout(name, 1, service_names))
     sys.stderr.writelines(f"{change}\n" for change in changes)
     sys.stderr.write(up_options.exposure_warning(options.bind))
-    folder.write(wanted)
-    sys.stderr.write(record_protections(folder.path, options, wanted))
-    children = _children(folder, wanted, arguments.log_level)
-    description = discovery.describe(folder, wanted)
+    folder.write(service_names)
+    sys.stderr.write(record_protections(folder.path, options, service_names))
+    children = _children(folder, service_names, arguments.log_level)
+    description = discovery.describe(folder, service_names)
     lines = ["ready", *(f"{name} {','.join(addresses)}" for name, addresses in description["advertised"].items())]
 
     console = _console(arguments, folder.path, secured=bool(description["credentials"]))
@@ -149,18 +149,18 @@ def _console(arguments: argparse.Namespace, data_dir: str, secured: bool) -> con
     return console_launcher.ConsoleLauncher(listener, data_dir, arguments.faults, secured)
 
 
-def _children(folder: DataFolder, wanted: list[str], log_level: str) -> list[Child]:
-    """Describe the members of the ``wanted`` services. A service whose program is missing is removed from the list."""
+def _children(folder: DataFolder, service_names: list[str], log_level: str) -> list[Child]:
+    """Describe the members of these services. A service whose program is missing is removed from the list."""
     children: list[Child] = []
-    for service in [SERVICES[name] for name in wanted]:
+    for service in [SERVICES[name] for name in service_names]:
         program = ""
         if service.program is not None:
             try:
                 program = service.program(folder.member(service.name, 1))
             except UsageError as error:
                 sys.stderr.write(f"{error}\n")
-                wanted.remove(service.name)
-                folder.write(wanted)
+                service_names.remove(service.name)
+                folder.write(service_names)
                 continue
         first: Child | None = None
         for number in range(1, len(folder.ports[service.name]) + 1):

@@ -116,10 +116,10 @@ def _updated_state(layout: MemberLayout, state: str, text: str, quorum: str) -> 
     The state overrides the configuration ``text``, and holds a copy of its settings from the last start.
     """
     before = _read(layout, layout.number, _FILE)
-    given = layout.options.settings.get("sentinel", {})
-    changed = {_name(line) for line in set(before.splitlines()) ^ set(text.splitlines())} | set(given)
+    overrides = layout.options.settings.get("sentinel", {})
+    changed = {_name(line) for line in set(before.splitlines()) ^ set(text.splitlines())} | set(overrides)
     monitor = _MONITOR.search(before)
-    if "quorum" in given or (monitor and monitor[2] != quorum):
+    if "quorum" in overrides or (monitor and monitor[2] != quorum):
         state = _MONITOR.sub(lambda found: f"{found[0].rpartition(' ')[0]} {quorum}", state)
     state = "".join(line for line in state.splitlines(True) if _name(line) not in changed - {"monitor"})
     host, moved = layout.options.host_ip, layout.moved

@@ -96,12 +96,12 @@ class GroupHost(Protocol):
 
 
 class _Reads:
-    """A batch of reads that were requested at ``requested_at`` and wait together."""
+    """A batch of reads that were requested at ``request_time`` and wait together."""
 
-    __slots__ = ("keys", "requested_at")
+    __slots__ = ("keys", "request_time")
 
-    def __init__(self, requested_at: int, keys: list[Hashable]) -> None:
-        self.requested_at = requested_at
+    def __init__(self, request_time: int, keys: list[Hashable]) -> None:
+        self.request_time = request_time
         self.keys = keys
 
 
@@ -243,7 +243,7 @@ class Group:
             if index > self.applied:
                 self._waiting.append((index, reads))
                 continue
-            self._fresh_at = max(self._fresh_at, reads.requested_at)
+            self._fresh_at = max(self._fresh_at, reads.request_time)
             for key in reads.keys:
                 self.service.read_ready(key)
 
@@ -383,7 +383,7 @@ class Group:
 
     def _request(self, source: int, body: bytes) -> None:
         assert self._download is not None
-        self._download.requested_at = self._owner.env.now()
+        self._download.request_time = self._owner.env.now()
         self._owner.send_item(source, self.group, wire.SNAPSHOT_REQUEST, [body])
 
     def chunk(self, sender: int, body: bytes) -> None:
@@ -549,7 +549,7 @@ class Group:
         if self._holds.expire(now, timeout):
             self._trim(self._snapshot - self._limits.kept_entries)
         download = self._download
-        if download is not None and now - download.requested_at >= timeout:
+        if download is not None and now - download.request_time >= timeout:
             download.request()
         if self._reconfiguration is not None:
             self._owner.touch(self)

@@ -492,7 +492,7 @@ class PaxosPeer:
                 self.leader.promised(now, sender, message)
                 self._check_preempted()
         elif isinstance(message, ReadRequest):
-            self._read_requested(sender, message)
+            self._on_read_request(sender, message)
         elif isinstance(message, ReadReply):
             self._read_replied(sender, message)
         elif isinstance(message, Behind):
@@ -531,7 +531,7 @@ class PaxosPeer:
         granted = quiet and self.acceptor.may_promise(self._now, probe.ballot)
         self.outbox.send(sender, ProbeReply(probe.ballot, granted, self.acceptor.promised))
 
-    def _read_requested(self, sender: int, request: ReadRequest) -> None:
+    def _on_read_request(self, sender: int, request: ReadRequest) -> None:
         if self.leader is None:
             self.outbox.send(sender, ReadReply(request.number, -1))
         else:

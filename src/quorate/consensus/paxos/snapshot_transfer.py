@@ -95,7 +95,7 @@ class SnapshotHolds:
         ``timeout`` is the time after which a member repeats a request.
         """
         gone = [
-            sid for sid, (_, requested_at, _) in self._holds.items() if now - requested_at > _HOLD_TIMEOUTS * timeout
+            sid for sid, (_, request_time, _) in self._holds.items() if now - request_time > _HOLD_TIMEOUTS * timeout
         ]
         for sid in gone:
             del self._holds[sid]
@@ -125,7 +125,7 @@ class SnapshotDownload:
         self.source = source
         self.downloaded = False
         """True once the file is complete and the owner may read it."""
-        self.requested_at = 0
+        self.request_time = 0
         """The time of the last request. The owner updates it."""
         self._disk = disk
         self._path = snapshots.download_path(group)

@@ -50,14 +50,14 @@ class Listeners:
         self._bind(())
 
     def _bind(self, addresses: Iterable[Address]) -> None:
-        wanted = list(dict.fromkeys(addresses))
+        distinct_addresses = list(dict.fromkeys(addresses))
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        for address in [address for address in self._open if address not in wanted]:
+        for address in [address for address in self._open if address not in distinct_addresses]:
             self._open.pop(address).close()
         self._missing = {}
-        for address in wanted:
+        for address in distinct_addresses:
             if address not in self._open:
                 try:
                     self._open[address] = self._env.listen(

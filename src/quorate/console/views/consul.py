@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from quorate.console.query import Query
-from quorate.console.sources import Sources, given
+from quorate.console.sources import Sources, require
 from quorate.console.views import Context, Summary, counted, health
 from quorate.inspection.errors import NotFoundError
 from quorate.inspection.service_model import InstanceInfo
@@ -36,7 +36,7 @@ def _rank(status: str) -> int:
 
 
 async def summary(sources: Sources) -> Summary:
-    catalog = given(sources.catalog)
+    catalog = require(sources.catalog)
     names, statuses = await catalog.services(), [check.status for check in await catalog.checks()]
     worst = CRITICAL if CRITICAL in statuses else WARNING
     state = health(statuses.count(worst), worst, "bad" if worst == CRITICAL else "warn")
@@ -44,7 +44,7 @@ async def summary(sources: Sources) -> Summary:
 
 
 async def services(sources: Sources, query: Query) -> Context:
-    catalog = given(sources.catalog)
+    catalog = require(sources.catalog)
     page = query.page(await catalog.services(), str)
     rows: list[ServiceRow] = []
     for at in range(0, len(page.rows), _AT_ONCE):
@@ -55,19 +55,19 @@ async def services(sources: Sources, query: Query) -> Context:
 
 async def service(sources: Sources, query: Query) -> Context:
     name = query.required("name")
-    instances = sorted(await given(sources.catalog).instances(name), key=lambda one: (_rank(one.status), one.id))
+    instances = sorted(await require(sources.catalog).instances(name), key=lambda one: (_rank(one.status), one.id))
     if not instances:
         raise NotFoundError(f"service {name} has no instance that the console may read")
     return {"title": name, "summary": _row(name, instances), "page": query.page(instances)}
 
 
 async def checks(sources: Sources, query: Query) -> Context:
-    found = sorted(await given(sources.catalog).checks(), key=lambda one: (_rank(one.status), one.service, one.name))
+    found = sorted(await require(sources.catalog).checks(), key=lambda one: (_rank(one.status), one.service, one.name))
     return {"page": query.page(found, lambda check: f"{check.name} {check.service}")}
 
 
 async def consul_keys(sources: Sources, query: Query) -> Context | bytes:
-    consul, path = given(sources.consul), query.text("key")
+    consul, path = require(sources.consul), query.text("key")
     folder = path[: path.rfind("/") + 1]
     entry = await consul.key(path) if path else None
     if entry is not None and query.text("download"):

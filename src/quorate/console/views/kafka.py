@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 from typing import Any, Final
 
 from quorate.console.query import PAGE_SIZE, Query, natural
-from quorate.console.sources import Sources, given
+from quorate.console.sources import Sources, require
 from quorate.console.views import Context, Summary, counted, health
 from quorate.errors import UsageError
 from quorate.inspection.errors import InspectionError, NotFoundError
@@ -38,7 +38,7 @@ def total_lag(groups: Iterable[Group]) -> int | None:
 
 
 async def summary(sources: Sources) -> Summary:
-    kafka = given(sources.kafka)
+    kafka = require(sources.kafka)
     everything = await kafka.topics(internal=True)
     found = [topic for topic in everything if not topic.internal]
     sources.plots.rate("throughput", _end_offsets(found))
@@ -52,12 +52,12 @@ async def summary(sources: Sources) -> Summary:
 
 
 async def topics(sources: Sources, query: Query) -> Context:
-    found = await given(sources.kafka).topics(internal=bool(query.text("internal")))
+    found = await require(sources.kafka).topics(internal=bool(query.text("internal")))
     return {"page": query.page(found, lambda topic: topic.name), "health_of": _health}
 
 
 async def brokers(sources: Sources, query: Query) -> Context:
-    kafka = given(sources.kafka)
+    kafka = require(sources.kafka)
     cluster = await kafka.cluster()
     found = [partition for topic in await kafka.topics(internal=True, offsets=False) for partition in topic.partitions]
     replicas = Counter(id for partition in found for id in partition.replicas)
@@ -74,7 +74,7 @@ async def brokers(sources: Sources, query: Query) -> Context:
 
 async def _topic(sources: Sources, query: Query) -> tuple[Topic, Context]:
     """Return the topic of the URL, and the variables that all of its tabs share."""
-    topic = await given(sources.kafka).topic(query.required("name"))
+    topic = await require(sources.kafka).topic(query.required("name"))
     throughput = sources.plots.rate(("topic", topic.name), _end_offsets([topic]))
     return topic, {"title": topic.name, "topic": topic, "health": _health([topic]), "throughput": throughput}
 
@@ -86,20 +86,20 @@ async def partitions(sources: Sources, query: Query) -> Context:
 
 async def settings(sources: Sources, query: Query) -> Context:
     topic, context = await _topic(sources, query)
-    found = await given(sources.kafka).topic_settings(topic.name)
+    found = await require(sources.kafka).topic_settings(topic.name)
     return context | {"settings": sorted(found, key=lambda setting: not setting.overridden)}
 
 
 async def records(sources: Sources, query: Query) -> Context:
     """Show the newest records, or those from ``offset`` or ``time`` on. ``after`` continues an earlier page."""
     topic, context = await _topic(sources, query)
-    kafka, chosen = given(sources.kafka), query.number("partition")
+    kafka, chosen = require(sources.kafka), query.number("partition")
     if chosen is not None and chosen >= len(topic.partitions):
         raise NotFoundError(f"topic {topic.name} has no partition {chosen}")
-    wanted = [partition for partition in topic.partitions if chosen in (None, partition.id)]
-    readable = [partition.id for partition in wanted if partition.end_offset is not None]
+    selected = [partition for partition in topic.partitions if chosen in (None, partition.id)]
+    readable = [partition.id for partition in selected if partition.end_offset is not None]
     start = _start(query)
-    context |= {"unreadable": len(wanted) - len(readable), "tail": not start, "following": None}
+    context |= {"unreadable": len(selected) - len(readable), "tail": not start, "following": None}
     if not start:
         return context | {"records": (await _read(kafka, topic.name, readable, last=PAGE_SIZE))[::-1]}
     cursor = _cursor(query.text("after"))
@@ -107,7 +107,7 @@ async def records(sources: Sources, query: Query) -> Context:
     others = await _read(kafka, topic.name, [id for id in readable if id not in cursor], **start)
     found = list(heapq.merge(begun, others, key=lambda record: record.timestamp))[:PAGE_SIZE]
     cursor |= {record.partition: record.offset + 1 for record in found}
-    if found and any(cursor.get(one.id, one.start_offset or 0) < (one.end_offset or 0) for one in wanted):
+    if found and any(cursor.get(one.id, one.start_offset or 0) < (one.end_offset or 0) for one in selected):
         context["following"] = ",".join(f"{id}:{offset}" for id, offset in sorted(cursor.items()))
     return context | {"records": found}
 
@@ -139,7 +139,7 @@ def _cursor(text: str) -> dict[int, int]:
 async def record(sources: Sources, query: Query) -> Context | bytes:
     name = query.required("name")
     partition, offset = (natural(what, query.required(what)) for what in ("partition", "offset"))
-    found = await given(sources.kafka).read(name, partitions=[partition], offset=offset, limit=1)
+    found = await require(sources.kafka).read(name, partitions=[partition], offset=offset, limit=1)
     if not found or found[0].offset != offset:
         raise NotFoundError(f"partition {partition} of topic {name} has no committed record at offset {offset}")
     if query.text("download"):
@@ -148,13 +148,13 @@ async def record(sources: Sources, query: Query) -> Context | bytes:
 
 
 async def groups(sources: Sources, query: Query) -> Context:
-    kafka = given(sources.kafka)
+    kafka = require(sources.kafka)
     page = query.page(await kafka.group_ids(), str)
     return {"page": page, "groups": await kafka.groups(ids=page.rows)}
 
 
 async def group(sources: Sources, query: Query) -> Context:
-    found = await given(sources.kafka).group(query.required("name"))
+    found = await require(sources.kafka).group(query.required("name"))
     committed = {(one.topic, one.partition): one.committed for one in found.offsets if one.committed is not None}
     return {
         "title": found.id,

@@ -1,26 +1,28 @@
 """The views of the key-value store's keys and their versions."""
 
 from quorate.console.query import PAGE_SIZE, Query
-from quorate.console.sources import Sources, given
+from quorate.console.sources import Sources, require
 from quorate.console.views import Context, Summary, health
 from quorate.inspection.errors import NotFoundError
 from quorate.inspection.transactions import store_branches
 
 
 async def summary(sources: Sources) -> Summary:
-    client = given(sources.kv).client
+    client = require(sources.kv).client
     prepared = {branch.transaction for branch in await store_branches(client)}
     return Summary(*health(0, ""), len(await client.coordinator.groups()), "shard", f"{len(prepared):,} in doubt")
 
 
 async def keys(sources: Sources, query: Query) -> Context:
-    items = await given(sources.kv).keys(query.text("prefix"), start=query.text("start"), limit=PAGE_SIZE + 1)
+    items = await require(sources.kv).keys(query.text("prefix"), start=query.text("start"), limit=PAGE_SIZE + 1)
     return {"keys": items[:PAGE_SIZE], "following": items[PAGE_SIZE].key if len(items) > PAGE_SIZE else ""}
 
 
 async def key(sources: Sources, query: Query) -> Context | bytes:
     name, download = query.required("key"), bool(query.text("download"))
-    history = await given(sources.kv).history(name, revision=query.number("revision") or 0, limit=1 if download else 10)
+    history = await require(sources.kv).history(
+        name, revision=query.number("revision") or 0, limit=1 if download else 10
+    )
     if not history.versions:
         raise NotFoundError("that revision has been compacted" if history.compacted else f"there is no key {name}")
     return history.versions[0].value if download else {"title": name, "history": history}

@@ -25,8 +25,8 @@ _TILES: Final = (
 
 async def overview(sources: Sources, query: Query) -> Context:
     probes = sources.recent.get("members", partial(probe_members, sources.env, sources.members), wait=True)
-    wanted = [_tile(sources, *rest) for needs, *rest in _TILES if getattr(sources, needs)]
-    tables, children, tiles = await asyncio.gather(probes, _children(sources), asyncio.gather(*wanted))
+    tile_coroutines = [_tile(sources, *rest) for needs, *rest in _TILES if getattr(sources, needs)]
+    tables, children, tiles = await asyncio.gather(probes, _children(sources), asyncio.gather(*tile_coroutines))
     tables = [*(tables or ()), *_unprobed(sources, children)]
     down = {table.name: sum(row.state != SERVING for row in table.members) for table in tables}
     for tile in tiles:

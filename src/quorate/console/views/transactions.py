@@ -5,14 +5,18 @@ import time
 from functools import partial
 
 from quorate.console.query import Query
-from quorate.console.sources import Sources, given
+from quorate.console.sources import Sources, require
 from quorate.console.views import Context
 from quorate.inspection.transactions import store_branches, survey_of
 
 
 async def transactions(sources: Sources, query: Query) -> Context:
     if sources.transactions is None:
-        return {"survey": None, "page": query.page(await store_branches(given(sources.kv).client)), "now": time.time()}
+        return {
+            "survey": None,
+            "page": query.page(await store_branches(require(sources.kv).client)),
+            "now": time.time(),
+        }
     survey = await sources.recent.get("survey", partial(asyncio.to_thread, survey_of, sources.transactions), wait=True)
     if survey is None:
         raise TimeoutError

@@ -5,7 +5,7 @@ from bisect import bisect_left
 from typing import Final
 
 from quorate.console.query import Query
-from quorate.console.sources import Sources, given
+from quorate.console.sources import Sources, require
 from quorate.console.views import Context, Summary, health
 from quorate.inspection.errors import AccessDeniedError, NotFoundError
 from quorate.inspection.zookeeper import ZooKeeperClient
@@ -17,12 +17,12 @@ _SIBLINGS: Final = 12
 
 
 async def summary(sources: Sources) -> Summary:
-    root = await given(sources.zookeeper).stat("/")
+    root = await require(sources.zookeeper).stat("/")
     return Summary(*health(0, ""), root.num_children if root else 0, "znode", "below the root")
 
 
 async def znode(sources: Sources, query: Query) -> Context | bytes:
-    client, path = given(sources.zookeeper), query.text("path") or "/"
+    client, path = require(sources.zookeeper), query.text("path") or "/"
     if query.text("download"):
         return (await client.get(path)).data
     context: Context = {"path": path, "znode": None, "acl": None, "denied": ""}

@@ -64,16 +64,16 @@ class AutoTopicCreationManager:
         waiting = _DelayedCreation(set(names), callback)
         self._waiting.append(waiting)
         self._deadlines.add(TIMEOUT, waiting)
-        wanted = sorted(waiting.names - self._in_flight)
-        if not wanted:
+        new_topics = sorted(waiting.names - self._in_flight)
+        if not new_topics:
             return
-        self._in_flight.update(wanted)
+        self._in_flight.update(new_topics)
 
         def created(response: Message | KafkaError) -> None:
-            self._in_flight.difference_update(wanted)
+            self._in_flight.difference_update(new_topics)
             if isinstance(response, KafkaError):
-                log.warning("cannot create topic %s: %s", ", ".join(wanted), response)
-                failed = set(wanted)
+                log.warning("cannot create topic %s: %s", ", ".join(new_topics), response)
+                failed = set(new_topics)
             else:
                 failed = {row["name"] for row in response["topics"] if row["error_code"] not in _CREATED}
                 for row in response["topics"]:
@@ -83,7 +83,7 @@ class AutoTopicCreationManager:
                 each.names -= failed
             self._complete_ready()
 
-        topics = [self.custom_topics.get(name) or {"name": name, **self._default} for name in wanted]
+        topics = [self.custom_topics.get(name) or {"name": name, **self._default} for name in new_topics]
         message = {"topics": topics, "timeout_ms": TIMEOUT // MILLISECOND, "validate_only": False}
         self._controllers.request(Api.CREATE_TOPICS, message, created, TIMEOUT)
 

@@ -124,26 +124,26 @@ class FetchApi:
             self._followers.fetch(request)
             return
         header = request.header
-        requested = read_fetch_request(header, request.frame, request.body_offset)
-        if requested.replica_id >= 0:
+        fetch_request = read_fetch_request(header, request.frame, request.body_offset)
+        if fetch_request.replica_id >= 0:
             self._followers.fetch(request)
             return
         try:
-            session = self._sessions.of(request.connection, requested, header.version, self.replicas.image.offset)
+            session = self._sessions.of(request.connection, fetch_request, header.version, self.replicas.image.offset)
         except KafkaError as error:
             request.send(write_fetch_response(header, (), 0, error.code))
             return
         request.kind = FETCH_CONSUMER
-        fetch = DelayedFetch(self, request, requested, session)
+        fetch = DelayedFetch(self, request, fetch_request, session)
         now = request.received_at
-        if now < self.linger.until and now < session.busy_until and requested.max_wait_ms > 0:
+        if now < self.linger.until and now < session.busy_until and fetch_request.max_wait_ms > 0:
             if not self._lingering:
                 self.env.call_at(self.linger.until, partial(self._run_round, self._lingering))
             self._lingering.append(fetch)
         else:
             fetch.poll(None)
         if not fetch.completed:
-            self.deadlines.add(max(requested.max_wait_ms, 0) * MILLISECOND, fetch)
+            self.deadlines.add(max(fetch_request.max_wait_ms, 0) * MILLISECOND, fetch)
 
     def poll_soon(self, fetch: "DelayedFetch") -> None:
         """Poll a fetch in the next turn of the event loop, together with all others that this turn has woken."""
@@ -203,14 +203,14 @@ class DelayedFetch:
         "variant",
     )
 
-    def __init__(self, api: FetchApi, request: Request, requested: FetchRequest, session: FetchSession) -> None:
+    def __init__(self, api: FetchApi, request: Request, fetch_request: FetchRequest, session: FetchSession) -> None:
         self._api = api
         self._request = request
-        self._fetch_request = requested
+        self._fetch_request = fetch_request
         self._session = session
-        self._max_bytes = min(requested.max_bytes, api.max_bytes)
-        self._rack = requested.rack_id if api.by_rack else ""
-        self.variant = (request.header.version, requested.isolation_level)
+        self._max_bytes = min(fetch_request.max_bytes, api.max_bytes)
+        self._rack = fetch_request.rack_id if api.by_rack else ""
+        self.variant = (request.header.version, fetch_request.isolation_level)
         """Fetches that agree in this get the same result from the same position."""
         self._found: dict[CachedPartition, FetchedPartition] = {}
         """The result of each partition, as of its last poll."""
@@ -305,11 +305,11 @@ class DelayedFetch:
             try:
                 if cached.topic != topic:
                     topic, name = cached.topic, self._readable(cached.topic)
-                replica = replicas.find(name, cached.requested[0]) or replicas.any(name, cached.requested[0])
+                replica = replicas.find(name, cached.request_row[0]) or replicas.any(name, cached.request_row[0])
                 if replica is not cached.replica:
                     cached.follow(replica)
                 replica.traffic.fetches += 1
-                found = None if shared is None else shared.get((replica, cached.requested))
+                found = None if shared is None else shared.get((replica, cached.request_row))
                 if (
                     found is not None
                     and found.high_watermark == replica.log.high_watermark
@@ -323,12 +323,12 @@ class DelayedFetch:
                 if replica is None:
                     cached.follow(None)
                 aborted: list[tuple[int, int]] | None = [] if error.code in _UNKNOWN_PARTITION_ERRORS else None
-                results[cached] = FetchedPartition(cached.topic, cached.requested[0], error.code, aborted=aborted)
+                results[cached] = FetchedPartition(cached.topic, cached.request_row[0], error.code, aborted=aborted)
                 self._must_respond = True
         self._polling = False
-        requested, session = self._fetch_request, self._session
-        enough = self._size >= requested.min_bytes or self._must_respond or self._omitted
-        if enough or self._expired or requested.max_wait_ms <= 0 or not session.cached_partitions:
+        fetch_request, session = self._fetch_request, self._session
+        enough = self._size >= fetch_request.min_bytes or self._must_respond or self._omitted
+        if enough or self._expired or fetch_request.max_wait_ms <= 0 or not session.cached_partitions:
             self._respond()
         elif session.ready:
             self.wake()
@@ -348,7 +348,7 @@ class DelayedFetch:
 
     def _check(self, cached: CachedPartition, replica: PartitionReplica, shared: _Results | None) -> bool:
         """Poll one partition. Return True if its log is still reading. Raises KafkaError with the partition's error."""
-        index, leader_epoch, offset, last_fetched_epoch, max_bytes = cached.requested
+        index, leader_epoch, offset, last_fetched_epoch, max_bytes = cached.request_row
         partition, log = replica.partition, replica.log
         version, isolation_level = self.variant
         if version < _FOLLOWER_READS_FROM:
@@ -388,7 +388,7 @@ class DelayedFetch:
                 found.size = len(tail[0])
                 self._size += found.size
                 if shared is not None:
-                    shared[replica, cached.requested] = found
+                    shared[replica, cached.request_row] = found
                 return False
         if self._overdue or (self._scarce_files >= SCARCE_FILES_MAX and self._size):
             self._omitted.append(cached)
@@ -413,7 +413,7 @@ class DelayedFetch:
             if isinstance(result, DamageError) and cached.replica is not None and cached.replica.partition.replaceable:
                 # Clients then look up the leader again, which will be another replica.
                 code = ErrorCode.KAFKA_STORAGE_ERROR
-            self._found[cached] = FetchedPartition(cached.topic, cached.requested[0], code)
+            self._found[cached] = FetchedPartition(cached.topic, cached.request_row[0], code)
             self._must_respond = True
             if cached.replica is not None and result.code not in EXPECTED_ERRORS:
                 cached.replica.traffic.failed_fetches += 1
@@ -428,7 +428,7 @@ class DelayedFetch:
                     found.records = copy
                 else:
                     self._scarce_files += 1
-        elif cached.requested[2] < self._max_offset:
+        elif cached.request_row[2] < self._max_offset:
             self._omitted.append(cached)
         if not self._reading_inline:
             self._continue()
@@ -498,7 +498,7 @@ class DelayedFetch:
                 served.append(cached)
                 behind = True
                 continue
-            index, leader_epoch, offset, last_fetched_epoch, max_bytes = cached.requested
+            index, leader_epoch, offset, last_fetched_epoch, max_bytes = cached.request_row
             if found.size:
                 offset = found.end
                 rows.append(found)
@@ -538,7 +538,7 @@ class DelayedFetch:
                 if cached.empty is None:
                     offsets = (cached.sent_high_watermark, cached.sent_last_stable, cached.sent_log_start)
                     cached.empty = FetchedPartition(
-                        cached.topic, cached.requested[0], 0, *offsets, [] if committed else None
+                        cached.topic, cached.request_row[0], 0, *offsets, [] if committed else None
                     )
                 rows.append(cached.empty)
         return rows

@@ -50,7 +50,7 @@ class CachedPartition:
         "caught_up",
         "empty",
         "replica",
-        "requested",
+        "request_row",
         "sent_high_watermark",
         "sent_last_stable",
         "sent_log_start",
@@ -58,13 +58,13 @@ class CachedPartition:
         "topic",
     )
 
-    def __init__(self, session: "FetchSession", topic: str | bytes, requested: FetchPartition) -> None:
+    def __init__(self, session: "FetchSession", topic: str | bytes, request_row: FetchPartition) -> None:
         self.session = session
         self.topic = topic
-        self.requested = requested
+        self.request_row = request_row
         """The client's latest fetch position and limits."""
         self.caught_up: FetchPartition | None = None
-        """The value of ``requested`` for which a poll would find nothing new until the replica changes, if known."""
+        """The value of ``request_row`` for which a poll would find nothing new until the replica changes, if known."""
         self.empty: FetchedPartition | None = None
         """The result of such a poll, once a full response has needed it."""
         self.replica: PartitionReplica | None = None
@@ -145,14 +145,14 @@ class FetchSession:
             # Partitions are polled in the order of the request, which such clients rotate for fairness.
             partitions, ready = self.cached_partitions, self.ready = {}, {}
         for topic, rows in request.topics:
-            for requested in rows:
-                key = (topic, requested[0])
-                cached = previous.get(key) or partitions.get(key) or CachedPartition(self, topic, requested)
+            for request_row in rows:
+                key = (topic, request_row[0])
+                cached = previous.get(key) or partitions.get(key) or CachedPartition(self, topic, request_row)
                 partitions[key] = cached
-                cached.requested = requested
+                cached.request_row = request_row
                 if (
                     changed
-                    or requested != cached.caught_up
+                    or request_row != cached.caught_up
                     or cached in woken
                     or cached.replica is None
                     or cached.replica.log.start_offset != cached.sent_log_start
@@ -161,8 +161,8 @@ class FetchSession:
                     ready[cached] = None
         if self.id:
             for cached in self.served:
-                requested = cached.requested
-                if requested != cached.caught_up and partitions.get((cached.topic, requested[0])) is cached:
+                request_row = cached.request_row
+                if request_row != cached.caught_up and partitions.get((cached.topic, request_row[0])) is cached:
                     ready[cached] = None
         elif previous.keys() != partitions.keys():
             for key, cached in previous.items():

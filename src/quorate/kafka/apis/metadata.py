@@ -59,21 +59,21 @@ class MetadataApis:
 
     def metadata(self, request: Request) -> None:
         message, version = request.message, request.header.version
-        requested = message["topics"]
-        if requested is None or (not requested and version == 0):
+        topic_rows = message["topics"]
+        if topic_rows is None or (not topic_rows and version == 0):
             self._respond(request, [self._topic(request, topic) for topic in self._image.topics.values()])
             return
-        if version < _BY_ID and any(row["name"] is None or row["topic_id"] != _NO_TOPIC_ID for row in requested):
+        if version < _BY_ID and any(row["name"] is None or row["topic_id"] != _NO_TOPIC_ID for row in topic_rows):
             # Versions 10 and 11 have the id field, but no broker supports it there.
-            rows = [{**row, "name": row["name"] or "", "error_code": ErrorCode.INVALID_REQUEST} for row in requested]
+            rows = [{**row, "name": row["name"] or "", "error_code": ErrorCode.INVALID_REQUEST} for row in topic_rows]
             request.respond({"topics": rows})
             return
-        missing = {row["name"] for row in requested if row["name"] and row["name"] not in self._image.topics}
+        missing = {row["name"] for row in topic_rows if row["name"] and row["name"] not in self._image.topics}
         if not (missing and self._auto_create and message.get("allow_auto_topic_creation", True)):
-            self._respond(request, [self._requested_topic(request, row) for row in requested])
+            self._respond(request, [self._describe_topic_row(request, row) for row in topic_rows])
             return
         self._creator.create(
-            missing, lambda: self._respond(request, [self._requested_topic(request, row) for row in requested])
+            missing, lambda: self._respond(request, [self._describe_topic_row(request, row) for row in topic_rows])
         )
 
     def _respond(self, request: Request, topics: list[Message]) -> None:
@@ -99,7 +99,7 @@ class MetadataApis:
             return leader
         return next((broker.id for broker in self._image.brokers.values() if not broker.fenced), -1)
 
-    def _requested_topic(self, request: Request, row: Message) -> Message:
+    def _describe_topic_row(self, request: Request, row: Message) -> Message:
         """Return the entry of one topic that the request identifies by name or id."""
         name, topic_id = row["name"], row.get("topic_id", _NO_TOPIC_ID)
         if not name and topic_id != _NO_TOPIC_ID:
@@ -219,15 +219,15 @@ class MetadataApis:
 
 def reject_endpoint_type(request: Request, own: int) -> bool:
     """Respond with an error, and return True, if a DescribeCluster request is meant for another kind of listener."""
-    wanted = request.message["endpoint_type"]
-    if wanted == own:
+    endpoint_type = request.message["endpoint_type"]
+    if endpoint_type == own:
         return False
-    code, text = ErrorCode.UNSUPPORTED_ENDPOINT_TYPE, f"Unsupported endpoint type {wanted}"
-    if wanted in _ENDPOINT_NAMES:
+    code, text = ErrorCode.UNSUPPORTED_ENDPOINT_TYPE, f"Unsupported endpoint type {endpoint_type}"
+    if endpoint_type in _ENDPOINT_NAMES:
         code = ErrorCode.MISMATCHED_ENDPOINT_TYPE
         text = (
             f"The request was sent to an endpoint of type {_ENDPOINT_NAMES[own]}, "
-            f"but we wanted an endpoint of type {_ENDPOINT_NAMES[wanted]}"
+            f"but we wanted an endpoint of type {_ENDPOINT_NAMES[endpoint_type]}"
         )
     # Version 0 predates both error codes.
     request.respond(

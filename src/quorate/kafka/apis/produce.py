@@ -73,9 +73,9 @@ class ProduceApi:
         return {Api.PRODUCE: self.produce}
 
     def produce(self, request: Request) -> None:
-        requested = read_produce_request(request.header, request.frame, request.body_offset)
-        operation = _DelayedProduce(self, request, requested)
-        if requested.partitions:
+        body = read_produce_request(request.header, request.frame, request.body_offset)
+        operation = _DelayedProduce(self, request, body)
+        if body.partitions:
             self._continue(operation)
         else:
             operation.respond()
@@ -86,7 +86,7 @@ class ProduceApi:
         until = env.now() + SLICE
         while large and (large[0].request.responded or not large[0].request.connection.open):
             large.popleft()
-        partitions = operation.requested.partitions
+        partitions = operation.body.partitions
         while not operation.queued or large[0] is operation:
             produced = partitions[operation.appended]
             try:
@@ -122,8 +122,8 @@ class ProduceApi:
 
     def _append(self, operation: "_DelayedProduce", produced: ProducePartition, until: int) -> bool:
         """Validate and append one batch. Return False if validation needs another turn. Raises KafkaError."""
-        replicas, request, requested, seen = self.replicas, operation.request, operation.requested, operation.seen
-        if requested.acks not in _ACKS:
+        replicas, request, body, seen = self.replicas, operation.request, operation.body, operation.seen
+        if body.acks not in _ACKS:
             raise KafkaError(ErrorCode.INVALID_REQUIRED_ACKS)
         if seen is not None and seen.setdefault((produced.topic, produced.partition), produced) is not produced:
             raise KafkaError(ErrorCode.INVALID_REQUEST, "Duplicate partition.")
@@ -136,7 +136,7 @@ class ProduceApi:
         records = produced.records or b""
         attributes = records[_ATTRIBUTES_AT] if len(records) >= HEADER_SIZE else 0
         transactional = attributes & TRANSACTIONAL
-        if transactional and not request.authorize(WRITE, TRANSACTIONAL_ID, requested.transactional_id or ""):
+        if transactional and not request.authorize(WRITE, TRANSACTIONAL_ID, body.transactional_id or ""):
             raise KafkaError(ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
         if not request.authorize(WRITE, TOPIC, topic):
             raise KafkaError(ErrorCode.TOPIC_AUTHORIZATION_FAILED)
@@ -151,7 +151,7 @@ class ProduceApi:
             batch = ClientBatch(records, log.settings, log.folder, replicas.env.wall_ms(), self._trust_headers)
         if batch.step() and not self._validate(operation, batch, until):
             return False
-        if requested.acks == -1 and not transactional and len(request.frame) <= SMALL:
+        if body.acks == -1 and not transactional and len(request.frame) <= SMALL:
             state = replica.partition.state
             route = (state and frozenset(state.isr), replica.log.settings.flush_messages)
             append = partial(_DelayedProduce.append, operation, produced, replica, batch)
@@ -182,20 +182,20 @@ class ProduceApi:
                 operation.append(produced, replica, batch)
 
         self._verifier.verify_partition(
-            replica, operation.requested.transactional_id, producer_id, epoch, version >= _TV2_FROM, verified
+            replica, operation.body.transactional_id, producer_id, epoch, version >= _TV2_FROM, verified
         )
 
 
 class _DelayedProduce:
     """A Produce request in progress. Mirrors Kafka's ``DelayedProduce``."""
 
-    __slots__ = ("_api", "_failed", "_missing", "appended", "queued", "request", "requested", "seen", "validating")
+    __slots__ = ("_api", "_failed", "_missing", "appended", "body", "queued", "request", "seen", "validating")
 
-    def __init__(self, api: ProduceApi, request: Request, requested: ProduceRequest) -> None:
+    def __init__(self, api: ProduceApi, request: Request, body: ProduceRequest) -> None:
         self._api = api
         self.request = request
-        self.requested = requested
-        self._missing = len(requested.partitions)
+        self.body = body
+        self._missing = len(body.partitions)
         self._failed = False
         self.seen: dict[tuple[str | bytes, int], ProducePartition] | None = {} if self._missing > 1 else None
         """The first entry for each partition so far, if the request has several."""
@@ -207,9 +207,9 @@ class _DelayedProduce:
         """True while the request is in the queue for large batches."""
 
     def append(self, produced: ProducePartition, replica: PartitionReplica, batch: ClientBatch) -> None:
-        requested = self.requested
+        body = self.body
         stored = partial(_DelayedProduce.stored, self, produced, replica)
-        replica.current().append(batch, requested.acks, requested.timeout_ms * MILLISECOND, stored)
+        replica.current().append(batch, body.acks, body.timeout_ms * MILLISECOND, stored)
 
     def stored(
         self, produced: ProducePartition, replica: PartitionReplica | None, outcome: LogAppendInfo | KafkaError
@@ -241,12 +241,12 @@ class _DelayedProduce:
                 self.request.fail_internally()
 
     def respond(self) -> None:
-        api, request, partitions = self._api, self.request, self.requested.partitions
+        api, request, partitions = self._api, self.request, self.body.partitions
         api.batcher.completed(request)
         wait = api.quotas.record(PRODUCER, request, len(request.frame))
         if wait:
             request.connection.mute(wait)
-        if self.requested.acks == 0:
+        if self.body.acks == 0:
             if self._failed:
                 # With acks=0 there is no response that could report the error.
                 request.connection.close()

@@ -85,11 +85,11 @@ def read(environ: Mapping[str, str], overrides: list[Setting], ignored: IgnoredS
     """
     image = bitnami.Variables(environ, ignored) if bitnami.is_used(environ) else None
     cluster_id = "" if image is None else image.cluster_id()
-    given = _from_variables(environ if image is None else image.others, ignored)
+    from_env = _from_variables(environ if image is None else image.others, ignored)
     environ = environ if image is None else {**environ, **image.others}
     if image is not None and image.mounted_file:
         found = {each.key: each for each in (*_from_file(image.mounted_file), *overrides)}
-        for key, setting in given.items():
+        for key, setting in from_env.items():
             if key not in found or found[key].value != setting.value:
                 ignored.add(setting, f"has no effect, because {image.mounted_file} replaces the variables")
         users = image.apply(found)
@@ -97,10 +97,10 @@ def read(environ: Mapping[str, str], overrides: list[Setting], ignored: IgnoredS
         ignored.warnings += _missed_volumes(found)
         return ImageSettings(list(found.values()), image.mounted_file, cluster_id, users, environ)
     file = MOUNTED_FILE if os.path.exists(MOUNTED_FILE) else SOURCE
-    if ADVERTISED in given and LISTENERS not in given and environ.get("KAFKA_PROCESS_ROLES") != "controller":
-        value = re.sub(r"://(\[[^\]]*\]|[^:]*):", "://0.0.0.0:", given[ADVERTISED].value)
-        given[LISTENERS] = given[ADVERTISED]._replace(key=LISTENERS, value=value)
-    found = {each.key: each for each in (*(() if file == SOURCE else _from_file(file)), *given.values(), *overrides)}
+    if ADVERTISED in from_env and LISTENERS not in from_env and environ.get("KAFKA_PROCESS_ROLES") != "controller":
+        value = re.sub(r"://(\[[^\]]*\]|[^:]*):", "://0.0.0.0:", from_env[ADVERTISED].value)
+        from_env[LISTENERS] = from_env[ADVERTISED]._replace(key=LISTENERS, value=value)
+    found = {each.key: each for each in (*(() if file == SOURCE else _from_file(file)), *from_env.values(), *overrides)}
     is_single = file == SOURCE and found.keys().isdisjoint(
         ("process.roles", "zookeeper.connect", VOTERS, BOOTSTRAP_SERVERS)
     )

@@ -67,8 +67,8 @@ def delete(builder: ResultBuilder, request: Message) -> Message:
     """Handle DeleteAcls: remove every ACL that matches a filter."""
     gone: dict[bytes, None] = {}
     results = []
-    for wanted in request["filters"]:
-        found = {id_: acl for id_, acl in builder.image.acls.items() if matches_filter(wanted, acl)}
+    for acl_filter in request["filters"]:
+        found = {id_: acl for id_, acl in builder.image.acls.items() if matches_filter(acl_filter, acl)}
         gone |= dict.fromkeys(found)
         rows = [{"error_code": ErrorCode.NONE, "error_message": None, **row_of(acl)} for acl in found.values()]
         results.append({"error_code": ErrorCode.NONE, "error_message": None, "matching_acls": rows})

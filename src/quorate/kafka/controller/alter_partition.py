@@ -16,10 +16,10 @@ def alter(builder: ResultBuilder, request: Message) -> Message:
     """Handle AlterPartition. Raises KafkaError (STALE_BROKER_EPOCH) unless the sender is the registered process."""
     broker = builder.broker(request["broker_id"], request["broker_epoch"]).id
     responses = []
-    for wanted in request["topics"]:
-        topic = builder.image.topic_ids.get(wanted["topic_id"])
+    for topic_row in request["topics"]:
+        topic = builder.image.topic_ids.get(topic_row["topic_id"])
         partitions = []
-        for partition in wanted["partitions"]:
+        for partition in topic_row["partitions"]:
             number = partition["partition_index"]
             try:
                 if topic is None:
@@ -27,21 +27,21 @@ def alter(builder: ResultBuilder, request: Message) -> Message:
                 partitions.append(_alter(builder, broker, topic, partition))
             except KafkaError as error:
                 partitions.append({"partition_index": number, "error_code": error.code})
-        responses.append({"topic_id": wanted["topic_id"], "partitions": partitions})
+        responses.append({"topic_id": topic_row["topic_id"], "partitions": partitions})
     return {"error_code": ErrorCode.NONE, "topics": responses}
 
 
-def _alter(builder: ResultBuilder, broker: int, topic: TopicImage, wanted: Message) -> Message:
-    number = wanted["partition_index"]
+def _alter(builder: ResultBuilder, broker: int, topic: TopicImage, proposal: Message) -> Message:
+    number = proposal["partition_index"]
     if not 0 <= number < len(topic.partitions):
         raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
     state = topic.partitions[number]
-    members = [(member["broker_id"], member["broker_epoch"]) for member in wanted["new_isr_with_epochs"]]
-    members = members or [(member, ANY_EPOCH) for member in wanted["new_isr"]]
+    members = [(member["broker_id"], member["broker_epoch"]) for member in proposal["new_isr_with_epochs"]]
+    members = members or [(member, ANY_EPOCH) for member in proposal["new_isr"]]
     isr = tuple(member for member, _ in members)
-    recovering = wanted["leader_recovery_state"] == 1
-    damaged = wanted["leader_recovery_state"] == DAMAGED
-    _check(state, broker, wanted, isr, recovering, damaged)
+    recovering = proposal["leader_recovery_state"] == 1
+    damaged = proposal["leader_recovery_state"] == DAMAGED
+    _check(state, broker, proposal, isr, recovering, damaged)
     for member, epoch in members:
         known = builder.image.brokers.get(member)
         if known is None or not known.active or epoch not in (ANY_EPOCH, known.epoch):
@@ -94,13 +94,13 @@ def _remove_damaged(
 
 
 def _check(
-    state: PartitionState, broker: int, wanted: Message, isr: tuple[int, ...], recovering: bool, damaged: bool
+    state: PartitionState, broker: int, proposal: Message, isr: tuple[int, ...], recovering: bool, damaged: bool
 ) -> None:
     """Validate the request as Kafka's ``validateAlterPartitionData`` does.
 
     The order of the checks matters, because the error determines the leader's next step.
     """
-    leader_epoch, partition_epoch = wanted["leader_epoch"], wanted["partition_epoch"]
+    leader_epoch, partition_epoch = proposal["leader_epoch"], proposal["partition_epoch"]
     if leader_epoch > state.leader_epoch or partition_epoch > state.partition_epoch:
         # The broker has newer state than this controller, which must have lost its leadership.
         error = ErrorCode.NOT_CONTROLLER

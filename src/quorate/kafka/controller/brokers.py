@@ -160,14 +160,14 @@ def assign_directories(builder: ResultBuilder, request: Message) -> Message:
     response = []
     for directory in request["directories"]:
         topics = []
-        for wanted in directory["topics"]:
-            topic = builder.image.topic_ids.get(wanted["topic_id"])
+        for topic_row in directory["topics"]:
+            topic = builder.image.topic_ids.get(topic_row["topic_id"])
             partitions = []
-            for partition in wanted["partitions"]:
+            for partition in topic_row["partitions"]:
                 number = partition["partition_index"]
                 error = _assign(builder, broker, directory["id"], topic, number)
                 partitions.append({"partition_index": number, "error_code": error})
-            topics.append({"topic_id": wanted["topic_id"], "partitions": partitions})
+            topics.append({"topic_id": topic_row["topic_id"], "partitions": partitions})
         response.append({"id": directory["id"], "topics": topics})
     return {"error_code": ErrorCode.NONE, "directories": response}
 

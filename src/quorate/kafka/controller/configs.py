@@ -22,9 +22,9 @@ _Changes = dict[str, str | None]
 """New values by config name. None deletes the config."""
 
 
-def creation_settings(builder: ResultBuilder, topic: str, wanted: Iterable[Message]) -> dict[str, str]:
+def creation_settings(builder: ResultBuilder, topic: str, config_rows: Iterable[Message]) -> dict[str, str]:
     """Validate and return the configs of a new topic. Raises KafkaError (INVALID_CONFIG)."""
-    settings = {row["name"]: row["value"] for row in wanted}
+    settings = {row["name"]: row["value"] for row in config_rows}
     _check_topic(topic, settings)
     return settings
 
@@ -38,9 +38,9 @@ def _check_topic(topic: str, settings: _Changes) -> None:
     missing = [name for name, value in settings.items() if value is None]
     if missing:
         raise KafkaError(ErrorCode.INVALID_CONFIG, f"Null value not supported for topic configs: {','.join(missing)}")
-    given = {name: value for name, value in settings.items() if value is not None}
-    definitions.check_topic(given)
-    for name, value in given.items():
+    non_null = {name: value for name, value in settings.items() if value is not None}
+    definitions.check_topic(non_null)
+    for name, value in non_null.items():
         definition = definitions.topic()[name]
         if not has_effect(definition) and definition.parse(value) != definition.default:
             log.warning("topic %s: %s is a Kafka setting that %s", topic, name, no_effect(name))

@@ -15,14 +15,14 @@ def elect(builder: ResultBuilder, request: Message) -> Message:
     kind = request["election_type"]
     if kind not in (PREFERRED, UNCLEAN):
         raise KafkaError(ErrorCode.INVALID_REQUEST, f"Unknown election type {kind}")
-    wanted = request["topic_partitions"]
-    everywhere = wanted is None
-    if wanted is None:
-        wanted = [
+    topic_rows = request["topic_partitions"]
+    everywhere = topic_rows is None
+    if topic_rows is None:
+        topic_rows = [
             {"topic": topic.name, "partitions": range(len(topic.partitions))} for topic in builder.image.topics.values()
         ]
     responses = []
-    for topic in wanted:
+    for topic in topic_rows:
         partitions = []
         for number in topic["partitions"]:
             error = _elect(builder, topic["topic"], number, kind)

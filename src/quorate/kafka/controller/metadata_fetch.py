@@ -178,10 +178,10 @@ class MetadataFetchApis:
 
     def _fetch_snapshot(self, request: Request) -> None:
         try:
-            wanted = request.message["topics"][0]["partitions"][0]
+            partition_row = request.message["topics"][0]["partitions"][0]
         except IndexError:
             raise RemoteProtocolError("FetchSnapshot: the request has no partition, expected one") from None
-        end, position = wanted["snapshot_id"]["end_offset"], wanted["position"]
+        end, position = partition_row["snapshot_id"]["end_offset"], partition_row["position"]
         if end == KRAFT_SNAPSHOT:
             epoch, end, data = self.kraft_snapshot
             self._respond_with_snapshot(request, epoch, end, data, position)

@@ -22,14 +22,14 @@ def alter(builder: ResultBuilder, request: Message) -> Message:
     )
     for topic in request["topics"]:
         partitions = []
-        for wanted in topic["partitions"]:
-            number = wanted["partition_index"]
+        for partition_row in topic["partitions"]:
+            number = partition_row["partition_index"]
             error = None
             try:
                 if (topic["name"], number) in repeated:
                     # Each record is a difference from the same old state, so two records cannot be combined.
                     raise KafkaError(ErrorCode.INVALID_REQUEST, "Duplicate partition.")
-                _alter(builder, topic["name"], number, wanted["replicas"], may_resize)
+                _alter(builder, topic["name"], number, partition_row["replicas"], may_resize)
             except KafkaError as raised:
                 error = raised
             partitions.append({"partition_index": number, **result(error)})
@@ -89,17 +89,17 @@ def _cancelled(builder: ResultBuilder, topic: TopicImage, number: int, state: Pa
 def list_(builder: ResultBuilder, request: Message) -> Message:
     """Handle ListPartitionReassignments, for all topics or for those in the request."""
     image = builder.image
-    wanted = request["topics"]
-    if wanted is None:
-        requested = [(topic, range(len(topic.partitions))) for topic in image.topics.values()]
+    topic_rows = request["topics"]
+    if topic_rows is None:
+        topic_partitions = [(topic, range(len(topic.partitions))) for topic in image.topics.values()]
     else:
-        requested = [
+        topic_partitions = [
             (image.topics[topic["name"]], topic["partition_indexes"])
-            for topic in wanted
+            for topic in topic_rows
             if topic["name"] in image.topics
         ]
     responses = []
-    for topic, numbers in requested:
+    for topic, numbers in topic_partitions:
         partitions = []
         for number in numbers:
             state = image.partition(topic.name, number)

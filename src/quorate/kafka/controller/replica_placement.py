@@ -86,7 +86,7 @@ class StripedReplicaPlacer:
         self._offset = random.randrange(len(self._order)) if self._order else 0
         self._round = 0
 
-    def place(self, replicas: int) -> tuple[int, ...]:
+    def choose_replicas(self, replicas: int) -> tuple[int, ...]:
         """Return the replicas of the next partition, with its initial leader first.
 
         Raises:

@@ -47,8 +47,8 @@ def create(builder: ResultBuilder, request: Message) -> Message:
     created: dict[str, list[str]] = {}
     responses = []
     left = PARTITIONS_MAX
-    for wanted in request["topics"]:
-        name = wanted["name"]
+    for topic_row in request["topics"]:
+        name = topic_row["name"]
         if name in repeated:
             continue
         kept = len(builder.records)
@@ -63,7 +63,7 @@ def create(builder: ResultBuilder, request: Message) -> Message:
             key = folded_name(name)
             for other in (*builder.image.similar_names.get(key, ()), *created.get(key, ())):
                 _check_collision(builder, name, other)
-            response, count = _create(builder, wanted, left)
+            response, count = _create(builder, topic_row, left)
             left -= count
             created.setdefault(key, []).append(name)
             responses.append(response)
@@ -103,14 +103,14 @@ def _repeated(names: Collection[str]) -> list[Message]:
     return [{"name": name, **result(error)} for name in sorted(names)]
 
 
-def _create(builder: ResultBuilder, wanted: Message, left: int) -> tuple[Message, int]:
-    name = wanted["name"]
-    settings = creation_settings(builder, name, wanted["configs"])
-    if wanted["assignments"]:
-        _check_partition_limit(len(wanted["assignments"]), left)
-        partitions = _assigned(builder, wanted)
+def _create(builder: ResultBuilder, topic_row: Message, left: int) -> tuple[Message, int]:
+    name = topic_row["name"]
+    settings = creation_settings(builder, name, topic_row["configs"])
+    if topic_row["assignments"]:
+        _check_partition_limit(len(topic_row["assignments"]), left)
+        partitions = _assigned(builder, topic_row)
     else:
-        partitions = _placed(builder, wanted, left)
+        partitions = _placed(builder, topic_row, left)
     topic_id = new_id(builder)
     builder.add("TopicRecord", {"name": name, "topic_id": topic_id})
     for key, value in settings.items():
@@ -142,8 +142,8 @@ def _new(builder: ResultBuilder, replicas: Sequence[int], isr: Sequence[int]) ->
     return PartitionState(isr[0], 0, 0, tuple(isr), tuple(replicas), directories=directories)
 
 
-def _placed(builder: ResultBuilder, wanted: Message, left: int) -> list[PartitionState]:
-    count, factor = wanted["num_partitions"], wanted["replication_factor"]
+def _placed(builder: ResultBuilder, topic_row: Message, left: int) -> list[PartitionState]:
+    count, factor = topic_row["num_partitions"], topic_row["replication_factor"]
     if factor < -1 or factor == 0:
         raise KafkaError(
             ErrorCode.INVALID_REPLICATION_FACTOR,
@@ -155,31 +155,31 @@ def _placed(builder: ResultBuilder, wanted: Message, left: int) -> list[Partitio
     factor = builder.get("default.replication.factor") if factor == -1 else factor
     _check_partition_limit(count, left)
     try:
-        return _place(builder, count, factor)
+        return _new_partitions(builder, count, factor)
     except KafkaError as error:
         raise KafkaError(error.code, f"Unable to replicate the partition {factor} time(s): {error.message}") from None
 
 
-def _place(builder: ResultBuilder, count: int, factor: int) -> list[PartitionState]:
+def _new_partitions(builder: ResultBuilder, count: int, factor: int) -> list[PartitionState]:
     placer = StripedReplicaPlacer(builder.image.brokers.values(), builder.random)
     found = []
     for _ in range(count):
-        replicas = placer.place(factor)
-        # The first replica is active, or ``place`` would have failed.
+        replicas = placer.choose_replicas(factor)
+        # The first replica is active, or ``choose_replicas`` would have failed.
         found.append(_new(builder, replicas, [replica for replica in replicas if builder.is_active(replica)]))
     return found
 
 
-def _assigned(builder: ResultBuilder, wanted: Message) -> list[PartitionState]:
+def _assigned(builder: ResultBuilder, topic_row: Message) -> list[PartitionState]:
     for field, name in (("replication_factor", "replication factor"), ("num_partitions", "numPartitions")):
-        if wanted[field] != -1:
+        if topic_row[field] != -1:
             raise KafkaError(
                 ErrorCode.INVALID_REQUEST,
                 f"A manual partition assignment was specified, but {name} was not set to -1.",
             )
     found: dict[int, PartitionState] = {}
     factor = None
-    for assignment in wanted["assignments"]:
+    for assignment in topic_row["assignments"]:
         number, replicas = assignment["partition_index"], assignment["broker_ids"]
         if number in found:
             raise KafkaError(
@@ -241,12 +241,12 @@ def delete(builder: ResultBuilder, request: Message) -> Message:
     """
     if not builder.get("delete.topic.enable"):
         raise KafkaError(ErrorCode.TOPIC_DELETION_DISABLED)
-    wanted = [(name, NO_ID) for name in request["topic_names"]]
-    wanted += [(topic["name"], topic["topic_id"]) for topic in request["topics"]]
+    names_and_ids = [(name, NO_ID) for name in request["topic_names"]]
+    names_and_ids += [(topic["name"], topic["topic_id"]) for topic in request["topics"]]
     responses = []
-    repeated = duplicates(wanted)
+    repeated = duplicates(names_and_ids)
     found: set[bytes] = set()
-    for name, topic_id in dict.fromkeys(wanted):
+    for name, topic_id in dict.fromkeys(names_and_ids):
         try:
             topic = _to_delete(builder, name, topic_id, (name, topic_id) in repeated)
             if topic.id in found:
@@ -282,8 +282,8 @@ def create_partitions(builder: ResultBuilder, request: Message) -> Message:
     repeated = duplicates([topic["name"] for topic in request["topics"]])
     responses = _repeated(repeated)
     left = PARTITIONS_MAX
-    for wanted in request["topics"]:
-        name = wanted["name"]
+    for topic_row in request["topics"]:
+        name = topic_row["name"]
         if name in repeated:
             continue
         try:
@@ -291,7 +291,7 @@ def create_partitions(builder: ResultBuilder, request: Message) -> Message:
             if topic is None:
                 raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
             first = len(topic.partitions)
-            added = list(_added(builder, topic, wanted, left))
+            added = list(_added(builder, topic, topic_row, left))
             left -= len(added)
             builder.records += [partition_record(topic.id, first + index, state) for index, state in enumerate(added)]
             responses.append({"name": name, **result()})
@@ -300,8 +300,8 @@ def create_partitions(builder: ResultBuilder, request: Message) -> Message:
     return {"results": responses}
 
 
-def _added(builder: ResultBuilder, topic: TopicImage, wanted: Message, left: int) -> Iterable[PartitionState]:
-    current, count = len(topic.partitions), wanted["count"]
+def _added(builder: ResultBuilder, topic: TopicImage, topic_row: Message, left: int) -> Iterable[PartitionState]:
+    current, count = len(topic.partitions), topic_row["count"]
     if count == current:
         raise KafkaError(ErrorCode.INVALID_PARTITIONS, f"Topic already has {current} partition(s).")
     if count < current:
@@ -312,9 +312,9 @@ def _added(builder: ResultBuilder, topic: TopicImage, wanted: Message, left: int
     more = count - current
     _check_partition_limit(more, left)
     factor = len(topic.partitions[0].replicas)
-    assignments = wanted["assignments"]
+    assignments = topic_row["assignments"]
     if assignments is None:
-        return _place(builder, more, factor)
+        return _new_partitions(builder, more, factor)
     if len(assignments) != more:
         raise KafkaError(
             ErrorCode.INVALID_REPLICA_ASSIGNMENT,

@@ -172,10 +172,10 @@ def missing(segment: LogSegment, offset: int, end: int) -> Damage:
     return Damage(segment.path, segment.size, offset, end, f"offsets {offset} to {end - 1} are missing")
 
 
-def seek(log: LogFiles, segment: LogSegment, offset: int, wanted: int = 0) -> Generator[Step, Any, SegmentScanner]:
+def seek(log: LogFiles, segment: LogSegment, offset: int, read_bytes: int = 0) -> Generator[Step, Any, SegmentScanner]:
     """Return a scanner at the segment's first batch that reaches ``offset``. Its ``batch`` is None if there is none.
 
-    That batch must already be written. ``wanted`` is the number of bytes that the caller will read from there.
+    That batch must already be written. ``read_bytes`` is the number of bytes that the caller will read from there.
 
     Raises:
         DamageError: The offset is in a damaged part. Damage before it is reported and skipped.
@@ -186,7 +186,7 @@ def seek(log: LogFiles, segment: LogSegment, offset: int, wanted: int = 0) -> Ge
     except StorageError:
         offsets = positions = _EMPTY  # if the whole directory has failed, the scan detects that
     scan = scan_of(log, segment)
-    scan.chunk = min(scan.chunk + wanted, CHUNK)
+    scan.chunk = min(scan.chunk + read_bytes, CHUNK)
     at = bisect_left(offsets, offset - segment.base_offset)
     entries = [(positions[each], segment.base_offset + offsets[each]) for each in range(max(at - _ATTEMPTS, 0), at)]
     entries = [entry for entry in entries if entry[1] < offset]  # a damaged index is not sorted

@@ -47,11 +47,11 @@ def _drop_repeated_partitions(message: Message) -> None:
     seen: dict[Hashable, set[int]] = {}
     for group in message.get("groups") or [message]:
         for topic in group["topics"] or ():
-            requested = seen.setdefault((group.get("group_id"), topic.get("name"), topic.get("topic_id")), set())
+            seen_partitions = seen.setdefault((group.get("group_id"), topic.get("name"), topic.get("topic_id")), set())
             topic["partition_indexes"] = [
-                each for each in dict.fromkeys(topic["partition_indexes"]) if each not in requested
+                each for each in dict.fromkeys(topic["partition_indexes"]) if each not in seen_partitions
             ]
-            requested.update(topic["partition_indexes"])
+            seen_partitions.update(topic["partition_indexes"])
 
 
 def _health(request: Request) -> list[Message]:

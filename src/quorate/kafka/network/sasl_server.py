@@ -141,7 +141,7 @@ class SaslServerAuthenticator:
 
     def _handshake(self, request: Request) -> None:
         mechanisms, users = self._listeners.get(request.listener, ([], {}))
-        requested = request.message["mechanism"]
+        mechanism = request.message["mechanism"]
         connection = request.connection
         session, now = self._sessions.get(connection), self._env.now()
         if session is not None and session.exchange is not None:
@@ -151,21 +151,21 @@ class SaslServerAuthenticator:
         if not mechanisms or (session is not None and (session.expires_at is None or now < session.renewable_at)):
             request.respond({"error_code": ErrorCode.ILLEGAL_SASL_STATE, "mechanisms": []})
             return
-        if requested not in mechanisms:
+        if mechanism not in mechanisms:
             request.respond({"error_code": ErrorCode.UNSUPPORTED_SASL_MECHANISM, "mechanisms": mechanisms})
-            self._reject(connection, f"the mechanism {requested!r} is not enabled")
+            self._reject(connection, f"the mechanism {mechanism!r} is not enabled")
             return
         if session is None:
-            session = self._sessions[connection] = _Session(requested)
+            session = self._sessions[connection] = _Session(mechanism)
             connection.close_callbacks[partial(self._forget, connection)] = None
         else:
             session.renewable_at = now + REAUTHENTICATION_INTERVAL_MIN
-        if requested != session.mechanism:
-            session.exchange = _other_mechanism(requested, session.mechanism)
-        elif requested == BEARER:
+        if mechanism != session.mechanism:
+            session.exchange = _other_mechanism(mechanism, session.mechanism)
+        elif mechanism == BEARER:
             session.exchange = self._bearer(self._validators[request.listener])
         else:
-            session.exchange = _plain(users) if requested == "PLAIN" else self._scram(requested)
+            session.exchange = _plain(users) if mechanism == "PLAIN" else self._scram(mechanism)
         next(session.exchange)
         if request.header.version == 0:
             connection.token_handler = partial(self._bare_token, connection, session)
@@ -288,9 +288,9 @@ def _failed(mechanism: str) -> PermissionError:
     )
 
 
-def _other_mechanism(requested: str, previous: str) -> ServerExchange:
+def _other_mechanism(mechanism: str, previous: str) -> ServerExchange:
     yield b""
-    raise PermissionError(f"A session that began with SASL mechanism {previous} cannot be renewed with {requested}")
+    raise PermissionError(f"A session that began with SASL mechanism {previous} cannot be renewed with {mechanism}")
 
 
 def _plain(users: dict[str, str]) -> ServerExchange:

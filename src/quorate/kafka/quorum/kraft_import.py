@@ -136,8 +136,8 @@ class _Reader:
             self._transaction = None
         elif name == "EndTransactionRecord":
             whole, self._transaction = self._transaction or [], None
-            for place, inside in whole:
-                self._record(place, inside)
+            for record_offset, inside in whole:
+                self._record(record_offset, inside)
         elif self._transaction is not None:
             self._transaction.append((offset, record))
         elif is_known(name):

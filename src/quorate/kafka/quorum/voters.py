@@ -121,10 +121,10 @@ class QuorumApis:
     # ---- DescribeQuorum
 
     def _describe(self, request: Message, callback: ResponseCallback) -> None:
-        wanted = [
+        topic_partitions = [
             (topic["topic_name"], row["partition_index"]) for topic in request["topics"] for row in topic["partitions"]
         ]
-        if wanted != [(TOPIC, 0)]:
+        if topic_partitions != [(TOPIC, 0)]:
             callback({"error_code": ErrorCode.NONE, "topics": [_unknown(topic) for topic in request["topics"]]})
             return
         nodes = [

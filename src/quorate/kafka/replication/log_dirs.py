@@ -82,7 +82,7 @@ class LogDirManager:
         self._controllers = controllers
         self.all = all
         self.moves: dict[Key, ReplicaMove] = {}
-        self.wanted: dict[Key, LogDirectory] = {}
+        self.preferred: dict[Key, LogDirectory] = {}
         """The directories for replicas that this broker does not have yet. A reassignment can name them in advance."""
         self.deleted_topics: set[bytes] = set()
         """The ids of topics whose deletion this process has seen in the metadata, until their logs are deleted."""
@@ -150,7 +150,7 @@ class LogDirManager:
             self._report(key, LOST, state)
             raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, "it may have moved to a log directory that has failed")
         self._forget_loss(key)
-        directory = self.wanted.pop(key, None)
+        directory = self.preferred.pop(key, None)
         if directory is None or directory.offline:
             directory = min(self.online(), key=lambda each: len(each.logs))
         created = directory.create(topic, partition, topic_id)

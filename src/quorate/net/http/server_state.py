@@ -27,7 +27,7 @@ class ServerState:
 
     Args:
         max_body: The maximum size of a request body in bytes.
-        larger: May accept individual bodies that exceed ``max_body``.
+        on_oversize: May accept individual bodies that exceed ``max_body``.
         max_unhandled: The budget in bytes of all connections for incomplete bodies and queued requests.
         max_connections: The connection limit. No single address can use all of it.
     """

@@ -211,7 +211,7 @@ class AgentProcess:
             else:
                 self._server.stop(stopped)
 
-        leave = any(wanted for number, wanted in leaves.items() if number == self._env.stop_signal)
+        leave = any(graceful for number, graceful in leaves.items() if number == self._env.stop_signal)
         self.agent.stop(leave, lambda: self._data.journal.commit(saved))
 
 

@@ -360,7 +360,7 @@ class ServerPart:
         self._autopilot = Autopilot(env, self._membership, store.host)
         witness = HttpServer(env, part.registry.health.witnesses.route)
         self._listeners.append(self._members_env.listen(state.id, Channel.WITNESS, witness.accept))
-        self._listeners.append(self._members_env.listen(state.id, Channel.FORWARDING, store.front.accept))
+        self._listeners.append(self._members_env.listen(state.id, Channel.FORWARDING, store.kv_server.accept))
 
     def _server_port(self, name: str) -> int:
         contacts = self._membership.contacts().values()

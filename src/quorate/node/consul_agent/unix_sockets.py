@@ -13,8 +13,8 @@ from quorate.runtime.net import unix_socket
 def bind(path: str, config: UnixSockets) -> socket.socket:
     """Return a bound socket with the configured owner, group and mode. Raises UsageError."""
     bound = unix_socket.bind(path)
-    given = {"user": config.user, "group": config.group}
-    owner: dict[str, Any] = {kind: int(name) if name.isdigit() else name for kind, name in given.items() if name}
+    owner_names = {"user": config.user, "group": config.group}
+    owner: dict[str, Any] = {kind: int(name) if name.isdigit() else name for kind, name in owner_names.items() if name}
     try:
         if owner:
             shutil.chown(path, **owner)

@@ -67,7 +67,7 @@ class WatchHandlers:
 
         # Services often ignore requests with the user agent of a health check.
         own = {"Content-Type": ["application/json"], "X-Consul-Index": [index], "User-Agent": ["Consul Watch"]}
-        given = {name.lower() for name in handler.header}
-        headers = {**{name: value for name, value in own.items() if name.lower() not in given}, **handler.header}
+        overridden = {name.lower() for name in handler.header}
+        headers = {**{name: value for name, value in own.items() if name.lower() not in overridden}, **handler.header}
         definition = {"method": handler.method, "header": headers, "body": data.decode()}
         return HttpCheck(self._env, secured, handler.url, definition, int(handler.timeout * 1000), _OUTPUT_MAX, done)

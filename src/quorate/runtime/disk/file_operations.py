@@ -99,13 +99,13 @@ class FileOperations:
         """Close the cached file, or all files under a ``folder``, because the path no longer refers to them."""
         self._open.forget(path, folder)
 
-    def _allocate(self, fd: int, wanted: int) -> None:
+    def _allocate(self, fd: int, min_size: int) -> None:
         """Extend the file sparsely.
 
         Each restart begins a new log, so real allocation would waste the rest of the old one.
         """
-        if os.fstat(fd).st_size < wanted:
-            os.ftruncate(fd, wanted)
+        if os.fstat(fd).st_size < min_size:
+            os.ftruncate(fd, min_size)
 
     def write_run(self) -> None:
         """Execute the buffered adjacent writes."""

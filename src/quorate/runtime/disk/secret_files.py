@@ -33,8 +33,8 @@ def is_exposed(status: os.stat_result) -> bool:
     provide secrets in that way.
     """
     mode = stat.S_IMODE(status.st_mode)
-    given = status.st_uid == 0 and os.geteuid() != 0
-    return bool(mode & (0o037 if given else 0o077))
+    provided_by_root = status.st_uid == 0 and os.geteuid() != 0
+    return bool(mode & (0o037 if provided_by_root else 0o077))
 
 
 def describe_access_error(path: str, error: OSError) -> str:

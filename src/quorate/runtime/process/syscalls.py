@@ -177,10 +177,10 @@ def raise_file_limit() -> None:
     macOS starts at 256. It reports no hard limit, but has one.
     """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = _OPEN_MAX if hard == resource.RLIM_INFINITY else hard
+    ceiling = _OPEN_MAX if hard == resource.RLIM_INFINITY else hard
     if soft == resource.RLIM_INFINITY:
         return
-    for limit in (wanted, min(wanted, _OPEN_MAX)):
+    for limit in (ceiling, min(ceiling, _OPEN_MAX)):
         with contextlib.suppress(OSError, ValueError):
             resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, limit), hard))
             return

@@ -69,8 +69,8 @@ class Worker:
 
     def _work(self) -> None:
         syscalls.remove_timer_slack()
-        while (given := self._queue.get()) is not None:
-            work, done = given
+        while (job := self._queue.get()) is not None:
+            work, done = job
             # The loop may already be closed if the process is exiting. The result is then no longer needed.
             with contextlib.suppress(RuntimeError):
                 self._loop.call_soon_threadsafe(self._complete, done, work())
@@ -83,8 +83,8 @@ class Worker:
 _short_interval_workers: set[int] = set()
 
 
-def _set_short_interval(worker: Worker, wanted: bool) -> None:
+def _set_short_interval(worker: Worker, enabled: bool) -> None:
     """Keep the switch interval short while any worker needs that."""
-    if wanted != (id(worker) in _short_interval_workers):
-        (_short_interval_workers.add if wanted else _short_interval_workers.discard)(id(worker))
+    if enabled != (id(worker) in _short_interval_workers):
+        (_short_interval_workers.add if enabled else _short_interval_workers.discard)(id(worker))
         sys.setswitchinterval(_SHORT_INTERVAL_S if _short_interval_workers else _LONG_INTERVAL_S)

@@ -67,13 +67,13 @@ class AclApis:
         if not self._authorizing:
             request.respond({"filter_results": [_NO_AUTHORIZER for _ in filters]})
             return
-        for wanted in filters:
-            _check(wanted)
+        for acl_filter in filters:
+            _check(acl_filter)
         self._forwarding.forward(request)
 
 
-def _check(wanted: Message) -> None:
-    if has_unknown_fields(wanted):
+def _check(acl_filter: Message) -> None:
+    if has_unknown_fields(acl_filter):
         raise RemoteProtocolError("ACL filter: the resource type, pattern type, operation or permission is UNKNOWN")
 
 

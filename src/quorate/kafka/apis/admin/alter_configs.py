@@ -191,11 +191,11 @@ def _changed(before: Mapping[str, str], changes: list[Message]) -> dict[str, str
                 verb = "append" if operation == _APPEND else "subtract"
                 raise KafkaError(ErrorCode.INVALID_CONFIG, f"Config value {verb} is not allowed for config key: {name}")
             parts = [part for part in after.get(name, definitions.text(definition.default) or "").split(",") if part]
-            given = value.split(",")
+            operands = value.split(",")
             if operation == _APPEND:
-                parts += [part for part in given if part not in parts]
+                parts += [part for part in operands if part not in parts]
             else:
-                parts = [part for part in parts if part not in given]
+                parts = [part for part in parts if part not in operands]
             after[name] = ",".join(parts)
         else:
             raise KafkaError(ErrorCode.INVALID_REQUEST, f"Unknown operations type {operation}")

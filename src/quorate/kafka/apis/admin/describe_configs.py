@@ -34,15 +34,15 @@ class DescribeConfigsApis:
     def list_config_resources(self, request: Request) -> None:
         """Handle ListConfigResources. Version 0 lists only client metrics subscriptions."""
         image = self._image
-        wanted = request.message["resource_types"] or _RESOURCES
+        resource_types = request.message["resource_types"] or _RESOURCES
         if request.header.version == 0:
-            wanted = (CLIENT_METRICS,)
-        unknown = [type_ for type_ in wanted if type_ not in _RESOURCES]
+            resource_types = (CLIENT_METRICS,)
+        unknown = [type_ for type_ in resource_types if type_ not in _RESOURCES]
         if unknown:
             request.respond({"error_code": ErrorCode.UNSUPPORTED_VERSION})
             return
         rows: list[Message] = []
-        for type_ in dict.fromkeys(wanted):
+        for type_ in dict.fromkeys(resource_types):
             names: Iterable[str]
             if type_ == TOPIC:
                 names = image.topics
@@ -58,14 +58,14 @@ class DescribeConfigsApis:
     def describe_configs(self, request: Request) -> None:
         message = request.message
         results = []
-        for requested in message["resources"]:
-            named = {"resource_type": requested["resource_type"], "resource_name": requested["resource_name"]}
+        for resource in message["resources"]:
+            named = {"resource_type": resource["resource_type"], "resource_name": resource["resource_name"]}
             try:
-                rows = self._describe(requested["resource_type"], requested["resource_name"])
+                rows = self._describe(resource["resource_type"], resource["resource_name"])
             except KafkaError as error:
                 results.append({**named, "error_code": error.code, "error_message": error.message})
                 continue
-            keys = requested["configuration_keys"]
+            keys = resource["configuration_keys"]
             if keys:
                 rows = [row for row in rows if row["name"] in keys]
             if not message["include_synonyms"]:

@@ -38,7 +38,7 @@ class LogDirApis:
 
     def describe_log_dirs(self, request: Request) -> None:
         topics = request.message["topics"]
-        wanted = None if topics is None else {(row["topic"], each) for row in topics for each in row["partitions"]}
+        selection = None if topics is None else {(row["topic"], each) for row in topics for each in row["partitions"]}
         results = []
         for number, path in enumerate(self._paths):
             sizes = self._sizes(number)
@@ -48,7 +48,7 @@ class LogDirApis:
             by_topic: dict[str, list[Message]] = {}
             log_dirs = self._replicas.log_dirs
             for key, log in log_dirs.all[number].logs.items():
-                if wanted is None or key in wanted:
+                if selection is None or key in selection:
                     move = log_dirs.moves.get(key)
                     moves = move is not None and move.copy is log
                     goal = move.source.end_offset if move is not None and moves else log.high_watermark
@@ -107,7 +107,7 @@ class LogDirApis:
             return
         if self._replicas.image.partition(topic, partition) is None:
             raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
-        log_dirs.wanted[topic, partition] = target
+        log_dirs.preferred[topic, partition] = target
         raise KafkaError(ErrorCode.REPLICA_NOT_AVAILABLE)
 
     # ---- DeleteRecords

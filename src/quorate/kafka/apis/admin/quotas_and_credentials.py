@@ -27,20 +27,20 @@ class QuotaAndCredentialApis:
 
     def describe_quotas(self, request: Request) -> None:
         message = request.message
-        wanted: dict[str, tuple[int, str | None]] = {}
+        components: dict[str, tuple[int, str | None]] = {}
         try:
             for row in message["components"]:
                 type_ = row["entity_type"]
                 if type_ not in _TYPES:
                     raise KafkaError(ErrorCode.UNSUPPORTED_VERSION, f"Unsupported entity type {type_}")
-                if type_ in wanted:
+                if type_ in components:
                     raise KafkaError(
                         ErrorCode.INVALID_REQUEST, f"Entity type {type_} cannot appear more than once in the filter."
                     )
                 if row["match_type"] not in (_EXACT, _DEFAULT, _ANY):
                     raise KafkaError(ErrorCode.INVALID_REQUEST, f"Unexpected match type: {row['match_type']}")
-                wanted[type_] = row["match_type"], row["match"]
-            if "ip" in wanted and len(wanted) > 1:
+                components[type_] = row["match_type"], row["match"]
+            if "ip" in components and len(components) > 1:
                 raise KafkaError(
                     ErrorCode.INVALID_REQUEST,
                     "Invalid entity filter component combination, IP filter component should not be used with user "
@@ -52,8 +52,8 @@ class QuotaAndCredentialApis:
         entries = []
         for entity, values in self._image.quotas.items():
             names = dict(entity)
-            if (not message["strict"] or len(names) == len(wanted)) and all(
-                type_ in names and _matches(names[type_], *kind) for type_, kind in wanted.items()
+            if (not message["strict"] or len(names) == len(components)) and all(
+                type_ in names and _matches(names[type_], *kind) for type_, kind in components.items()
             ):
                 entries.append(
                     {
@@ -69,11 +69,11 @@ class QuotaAndCredentialApis:
         by_user: dict[str, list[Message]] = {}
         for (user, mechanism), credential in self._image.scram.items():
             by_user.setdefault(user, []).append({"mechanism": mechanism, "iterations": credential[3]})
-        requested = [row["name"] for row in request.message["users"] or ()]
+        user_names = [row["name"] for row in request.message["users"] or ()]
         results = []
-        for user in dict.fromkeys(requested or by_user):
+        for user in dict.fromkeys(user_names or by_user):
             code, text = ErrorCode.NONE, ""
-            if requested.count(user) > 1:
+            if user_names.count(user) > 1:
                 code, text = (
                     ErrorCode.DUPLICATE_RESOURCE,
                     f"Cannot describe SCRAM credentials for the same user twice in a single request: {user}",
@@ -88,6 +88,6 @@ class QuotaAndCredentialApis:
         request.respond({"error_message": "", "results": results})
 
 
-def _matches(name: str | None, kind: int, wanted: str | None) -> bool:
+def _matches(name: str | None, kind: int, match_name: str | None) -> bool:
     """Return whether an entity name matches a filter. The default entity has the name None."""
-    return kind == _ANY or (name is None if kind == _DEFAULT else name == wanted)
+    return kind == _ANY or (name is None if kind == _DEFAULT else name == match_name)

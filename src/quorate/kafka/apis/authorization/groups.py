@@ -72,7 +72,7 @@ def fetch_offsets(request: Request, image: MetadataImage, handler: Handler) -> N
             request.respond({"error_code": ErrorCode.GROUP_AUTHORIZATION_FAILED})
         return
     message["groups"] = rest
-    requested = [group["group_id"] for group in groups]
+    group_ids = [group["group_id"] for group in groups]
     served = [group["group_id"] for group in rest]
 
     def amend(response: Message) -> None:
@@ -80,7 +80,7 @@ def fetch_offsets(request: Request, image: MetadataImage, handler: Handler) -> N
         served_ids = iter(served)
         following = next(served_ids, None)
         rows = []
-        for name, make in zip(requested, builders, strict=True):
+        for name, make in zip(group_ids, builders, strict=True):
             if name == following:
                 rows.append(make(next(found)))
                 following = next(served_ids, None)

@@ -30,13 +30,13 @@ from quorate.kafka.protocol import ErrorCode, Message
 def metadata(request: Request, image: MetadataImage, handler: Handler) -> None:
     """Authorize Metadata: DESCRIBE on each topic, and CREATE for a topic that would be created automatically."""
     message = request.message
-    requested = message["topics"]
-    everything = requested is None or (not requested and request.header.version == 0)
+    topic_rows = message["topics"]
+    everything = topic_rows is None or (not topic_rows and request.header.version == 0)
     denied: list[Message] = []
     if not everything:
         rest = []
         creates = message.get("allow_auto_topic_creation", True)
-        for row in requested:
+        for row in topic_rows:
             name = topic_name(row, image)
             if may(request, DESCRIBE, TOPIC, name) and (
                 name is None or name in image.topics or not creates or _may_create(request, name)

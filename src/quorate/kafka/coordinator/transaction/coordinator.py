@@ -388,7 +388,7 @@ class TransactionCoordinator:
         except KafkaError as error:
             request.respond({"error_code": error.code})
             return
-        wanted, producers, duration = (
+        state_filters, producers, duration = (
             dict.fromkeys(message["state_filters"]),
             set(message["producer_id_filters"]),
             message["duration_filter"],
@@ -402,12 +402,12 @@ class TransactionCoordinator:
             }
             for shard in shards
             for transaction in shard.transactions.values()
-            if (not wanted or STATE_NAMES[transaction.state.status] in wanted)
+            if (not state_filters or STATE_NAMES[transaction.state.status] in state_filters)
             and (not producers or transaction.state.producer_id in producers)
             and (duration < 0 or now - transaction.state.started > duration)
             and (matches is None or matches(transaction.id))
         ]
-        unknown = [name for name in wanted if name not in STATE_NAMES and name not in _TRANSIENT_STATES]
+        unknown = [name for name in state_filters if name not in STATE_NAMES and name not in _TRANSIENT_STATES]
         response = {"unknown_state_filters": unknown, "transaction_states": rows}
         # This is the only error after which Java's admin client repeats the request.
         retry = {"error_code": ErrorCode.COORDINATOR_LOAD_IN_PROGRESS}

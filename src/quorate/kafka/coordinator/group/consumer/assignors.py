@@ -22,9 +22,9 @@ def uniform(
     if not subscriptions:
         return {}
     all_partitions = [(topic, number) for topic in sorted(topics) for number in range(topics[topic])]
-    wanted = set(subscriptions.values())
-    if len(wanted) == 1:
-        (topic_ids,) = wanted
+    distinct_subscriptions = set(subscriptions.values())
+    if len(distinct_subscriptions) == 1:
+        (topic_ids,) = distinct_subscriptions
         return _assign_homogeneous(
             sorted(subscriptions),
             [topic_partition for topic_partition in all_partitions if topic_partition[0] in topic_ids],

@@ -316,7 +316,7 @@ class ConsumerGroup:
         self, members: Mapping[str, ConsumerGroupMember], changes: GroupChanges, topics: TopicResolver
     ) -> Mapping[str, PartitionSet]:
         subscriptions = topics.subscriptions(members.values(), self._acls)
-        sizes = {topic: topics.partitions(topic) for wanted in subscriptions.values() for topic in wanted}
+        sizes = {topic: topics.partitions(topic) for topic_ids in subscriptions.values() for topic in topic_ids}
         before = {
             **self.targets,
             **{name: partitions for name, partitions in changes.targets.items() if partitions is not None},

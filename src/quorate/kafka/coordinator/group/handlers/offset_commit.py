@@ -119,15 +119,15 @@ class OffsetCommitApis:
         offsets: Offsets = []
         accepted: list[Message] = []
         response: list[Message] = []
-        for requested in message["topics"]:
+        for topic_row in message["topics"]:
             topic: TopicImage | None
             if by_id:
-                topic, unknown = self._image.topic_ids.get(requested["topic_id"]), ErrorCode.UNKNOWN_TOPIC_ID
+                topic, unknown = self._image.topic_ids.get(topic_row["topic_id"]), ErrorCode.UNKNOWN_TOPIC_ID
             else:
-                topic, unknown = self._image.topics.get(requested["name"]), ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+                topic, unknown = self._image.topics.get(topic_row["name"]), ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
             rows: list[Message] = []
-            response.append({"name": requested["name"], "topic_id": requested["topic_id"], "partitions": rows})
-            for row in requested["partitions"]:
+            response.append({"name": topic_row["name"], "topic_id": topic_row["topic_id"], "partitions": rows})
+            for row in topic_row["partitions"]:
                 number, metadata = row["partition_index"], row["committed_metadata"] or ""
                 result = {"partition_index": number, "error_code": ErrorCode.NONE}
                 rows.append(result)

@@ -43,10 +43,10 @@ class OffsetFetchApis:
         if code and version < _GROUP_ERRORS:
             response["topics"] = [
                 {
-                    "name": requested["name"],
-                    "partitions": [_row(number, None, code) for number in requested["partition_indexes"]],
+                    "name": topic_row["name"],
+                    "partitions": [_row(number, None, code) for number in topic_row["partition_indexes"]],
                 }
-                for requested in message["topics"]
+                for topic_row in message["topics"]
             ]
         del response["group_id"]
         request.respond(response)
@@ -74,10 +74,10 @@ class OffsetFetchApis:
                         else {"topic_id": topic.id, "partitions": rows}
                     )
             return {"group_id": group_id, "topics": topics, "error_code": ErrorCode.NONE}
-        for requested in message["topics"]:
-            numbers = requested["partition_indexes"]
+        for topic_row in message["topics"]:
+            numbers = topic_row["partition_indexes"]
             if version < BY_ID:
-                name = requested["name"]
+                name = topic_row["name"]
                 topics.append(
                     {
                         "name": name,
@@ -85,14 +85,14 @@ class OffsetFetchApis:
                     }
                 )
                 continue
-            topic = self._image.topic_ids.get(requested["topic_id"])
+            topic = self._image.topic_ids.get(topic_row["topic_id"])
             rows = [
                 _row(number, None, ErrorCode.UNKNOWN_TOPIC_ID)
                 if topic is None
                 else self._find(shard, (group_id, topic.name, number), stable)
                 for number in numbers
             ]
-            topics.append({"topic_id": requested["topic_id"], "partitions": rows})
+            topics.append({"topic_id": topic_row["topic_id"], "partitions": rows})
         return {"group_id": group_id, "topics": topics, "error_code": ErrorCode.NONE}
 
     def _find(self, shard: GroupShard, key: Key, stable: bool) -> Message:
@@ -122,12 +122,12 @@ class OffsetFetchApis:
             return
         keys: list[Key] = []
         response: list[Message] = []
-        for requested in message["topics"]:
-            name = requested["name"]
+        for topic_row in message["topics"]:
+            name = topic_row["name"]
             topic = self._image.topics.get(name)
             used = group.consumes(name)
             rows = []
-            for row in requested["partitions"]:
+            for row in topic_row["partitions"]:
                 number = row["partition_index"]
                 key = (group_id, name, number)
                 code = ErrorCode.NONE
