@@ -25,10 +25,10 @@ REQUIREMENTS: Final = {
 """The extras of pyproject.toml that Quorate can find missing. The others are used only if the program imports them."""
 
 
-def install_command(extra: str, python: str = sys.executable) -> str:
-    """Return the shell command that installs ``extra`` for the interpreter ``python``."""
+def install_command(extra: str) -> str:
+    """Return the shell command that installs ``extra`` for this interpreter."""
     # Without the option, pip prefers a newer source release, which needs a compiler, to an older wheel.
-    return shlex.join([python, "-m", "pip", "install", "--prefer-binary", *REQUIREMENTS[extra]])
+    return shlex.join([sys.executable, "-m", "pip", "install", "--prefer-binary", *REQUIREMENTS[extra]])
 
 
 @contextmanager

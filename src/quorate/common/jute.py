@@ -17,7 +17,6 @@ from quorate.errors import RemoteProtocolError
 INT: Final = Struct(">i")
 LONG: Final = Struct(">q")
 BOOL: Final = Struct(">?")
-INT_INT: Final = Struct(">ii")
 
 NULL: Final = INT.pack(-1)
 _pack_int: Final = INT.pack

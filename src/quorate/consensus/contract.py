@@ -10,6 +10,10 @@ A core does no I/O and reads no clock. Its driver calls:
 After any number of these calls, ``drain()`` returns their output: writes, messages and committed entries. One drain may
 carry hundreds of proposals. One fsync covers them, and one socket write carries their replies.
 
+``deadline()`` returns NEVER if no ``tick`` is needed. ``state()`` returns the core's whole state as a hashable value,
+for the model checker. Cores with equal states behave identically. The state is canonical: times are relative to the last
+event, tokens are relative to the durable one, and values that no longer matter are omitted.
+
 The core, not the driver, enforces durability. A message that makes a promise (a vote, an acknowledgement, an accepted
 epoch) is queued with the token of the write that it depends on. It stays in the :class:`Outbox` until ``persisted``
 reports that write, so a driver cannot send it too early.
@@ -17,11 +21,9 @@ reports that write, so a driver cannot send it too early.
 
 from collections import deque
 from collections.abc import Hashable
-from typing import Final, Generic, Protocol, TypeVar
+from typing import Final, Generic, TypeVar
 
 Message = TypeVar("Message")
-MessageIn = TypeVar("MessageIn", contravariant=True)
-Output = TypeVar("Output", covariant=True)
 
 NEVER: Final = -1
 """A deadline that never expires."""
@@ -111,26 +113,3 @@ class Outbox(Generic[Message]):
         Used in model-checker states.
         """
         return max(token - self._durable, 0)
-
-
-class Core(Protocol[MessageIn, Output]):
-    """The calls that a driver makes. See the module docstring."""
-
-    def tick(self, now: int) -> None: ...
-
-    def deadline(self) -> int:
-        """Return the time at which ``tick`` must next be called, or NEVER."""
-
-    def receive(self, sender: int, message: MessageIn) -> None: ...
-
-    def persisted(self, token: int) -> None: ...
-
-    def drain(self) -> Output:
-        """Return all output since the last drain."""
-
-    def state(self) -> Hashable:
-        """Return the core's whole state as a hashable value. Cores with equal states behave identically.
-
-        The state is canonical: times are relative to the last event, tokens are relative to the durable one, and values
-        that no longer matter are omitted.
-        """

@@ -1,6 +1,5 @@
 """The service registry: as part of a key-value store process, or as its own process on a node without a store."""
 
-import logging
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 
@@ -41,8 +40,6 @@ from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process.scripts import Script
 from quorate.runtime.tls.health_checks import health_check_context
 from quorate.security.tls_settings import REQUIRED
-
-log = logging.getLogger(__name__)
 
 _ROLE = "member"
 

@@ -2,9 +2,6 @@
 
 from typing import NamedTuple
 
-OBJECT_IDENTIFIER = 0x06
-OCTET_STRING = 0x04
-
 
 class Element(NamedTuple):
     """One tag-length-value element."""

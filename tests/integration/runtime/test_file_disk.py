@@ -154,7 +154,7 @@ def test_one_sync_covers_all_that_is_queued(harness: Harness) -> None:
     harness.run(*[written("f", index, b"y") for index in range(count)])
     syncs = harness.disk.syncs
     assert 1 <= syncs.count - before < count // 4
-    assert 0 < syncs.last_ms <= syncs.max_ms <= syncs.total_ms
+    assert 0 < syncs.max_ms <= syncs.total_ms
     syncs.reset()
     assert (syncs.count, syncs.total_ms, syncs.max_ms, syncs.slow) == (0, 0.0, 0.0, 0)
 
@@ -481,13 +481,9 @@ def test_small_and_large_batches_keep_their_order(harness: Harness) -> None:
 
 def test_slow_sync_is_reported(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     harness = Harness(tmp_path)
-    slow: list[tuple[str, float]] = []
-    harness.disk = FileDisk(
-        str(tmp_path), harness.loop, slow_sync_ms=0.0, on_slow_sync=lambda path, ms: slow.append((path, ms))
-    )
+    harness.disk = FileDisk(str(tmp_path), harness.loop, slow_sync_ms=0.0)
     harness.run([Write("f", 0, [b"x"]), Sync("f")])
     assert harness.disk.syncs.slow == 1
-    assert slow == [("f", harness.disk.syncs.last_ms)]
     assert f"sync of {tmp_path}/f took" in caplog.text
     harness.close()
 

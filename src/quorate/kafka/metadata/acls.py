@@ -47,7 +47,7 @@ class Acl(NamedTuple):
         return self.name in (name, WILDCARD)
 
 
-def acl_of(message: Message, pattern: str = "pattern_type", permission: str = "permission_type") -> Acl:
+def acl_of(message: Message, pattern: str = "pattern_type") -> Acl:
     """Return the entry in a metadata record or in a row of CreateAcls."""
     return Acl(
         message["resource_type"],
@@ -56,7 +56,7 @@ def acl_of(message: Message, pattern: str = "pattern_type", permission: str = "p
         message["principal"],
         message["host"],
         message["operation"],
-        message[permission],
+        message["permission_type"],
     )
 
 

@@ -97,13 +97,6 @@ class BatchHeader:
         return self.base_offset + self.last_offset_delta + 1
 
     @property
-    def last_sequence(self) -> int:
-        """The last sequence number, or -1 without a producer id. Sequence numbers wrap to 0 after 2**31 - 1."""
-        if self.base_sequence < 0:
-            return -1
-        return (self.base_sequence + self.last_offset_delta) & 0x7FFFFFFF
-
-    @property
     def codec(self) -> int:
         return self.attributes & CODECS
 
@@ -193,14 +186,6 @@ def set_log_fields(data: bytearray | memoryview, at: int, base_offset: int, lead
     """Set the base offset and leader epoch of the batch at ``at``. The CRC does not cover them."""
     (length,) = _LENGTH.unpack_from(data, at + 8)
     LOG_FIELDS.pack_into(data, at, base_offset, length, leader_epoch)
-
-
-def pack_log_fields(batch: BatchHeader, base_offset: int, leader_epoch: int) -> bytes:
-    """Return the batch's first 16 bytes with a new base offset and leader epoch.
-
-    The rest of a batch in read-only memory can then be written unchanged.
-    """
-    return LOG_FIELDS.pack(base_offset, batch.size - LENGTH_END, leader_epoch)
 
 
 def records(data: Data, at: int, batch: BatchHeader, limit: int) -> Iterator[Record]:

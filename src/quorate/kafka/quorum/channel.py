@@ -5,7 +5,6 @@ turn. It stays with the first that does not respond with NOT_CONTROLLER.
 """
 
 from collections.abc import Callable, Mapping
-from logging import getLogger
 from typing import TYPE_CHECKING
 
 from quorate.common.environment import MILLISECOND, Environment, Timer
@@ -18,7 +17,6 @@ from quorate.kafka.protocol.messages import complete_request, complete_response
 if TYPE_CHECKING:
     from quorate.kafka.controller.service import QuorumController
 
-log = getLogger(__name__)
 
 _RETRY_BACKOFF = 20 * MILLISECOND
 """The delay before a request that no controller accepted is retried. A new leader ends the delay early."""

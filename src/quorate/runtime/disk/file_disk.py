@@ -58,7 +58,7 @@ _REOPEN_SECONDS: Final = 0.02
 class SyncStatistics:
     """Sync durations in milliseconds. The disk's thread writes them, and any thread may read them."""
 
-    __slots__ = ("count", "last_ms", "max_ms", "slow", "total_ms")
+    __slots__ = ("count", "max_ms", "slow", "total_ms")
 
     def __init__(self) -> None:
         self.reset()
@@ -67,7 +67,6 @@ class SyncStatistics:
         self.count = 0
         self.total_ms = 0.0
         self.max_ms = 0.0
-        self.last_ms = 0.0
         self.slow = 0
         """The number of syncs that exceeded the disk's threshold."""
 
@@ -75,7 +74,6 @@ class SyncStatistics:
         self.count += 1
         self.slow += slow
         self.total_ms += ms
-        self.last_ms = ms
         if ms > self.max_ms:
             self.max_ms = ms
 
@@ -141,7 +139,6 @@ class FileDisk:
         sync: False skips every sync, like ZooKeeper's ``forceSync=no``. This is fast but unsafe.
         like: The status of a file whose owner and permissions new files get, whatever the umask is.
         slow_sync_ms: A sync that takes longer is logged.
-        on_slow_sync: Called with the path and the milliseconds of a slow sync, on the thread that runs the batch.
         asynchronous: False runs every batch on the worker thread.
     """
 
@@ -152,7 +149,6 @@ class FileDisk:
         *,
         sync: bool = True,
         slow_sync_ms: float = 1000.0,
-        on_slow_sync: Callable[[str, float], None] | None = None,
         asynchronous: bool = True,
         like: os.stat_result | None = None,
     ) -> None:
@@ -161,7 +157,6 @@ class FileDisk:
         self._loop = loop
         self._sync = sync
         self._slow_sync_ms = slow_sync_ms
-        self._on_slow_sync = on_slow_sync
         self._closed = False
         self._lock_fd = -1
         self._waiting: list[_Submission] = []
@@ -556,8 +551,6 @@ class FileDisk:
         if slow:
             full = self._files.full(path)
             _log.warning("sync of %s took %.0f ms: the disk is slow, and every write waits for it", full, ms)
-            if self._on_slow_sync is not None:
-                self._on_slow_sync(path, ms)
 
     # ---- The worker thread
 

@@ -11,7 +11,6 @@ from quorate.kafka.protocol.batches import (
     batches,
     build,
     check_crc,
-    pack_log_fields,
     read_batch,
     records,
     set_log_fields,
@@ -46,7 +45,7 @@ def test_batch_round_trip(codec: int) -> None:
     assert (batch.base_offset, batch.last_offset, batch.next_offset, batch.count) == (50, 52, 53, 3)
     assert (batch.size, batch.leader_epoch, batch.codec) == (len(data), 3, codec)
     assert (batch.base_timestamp, batch.max_timestamp) == (1000, 1100)
-    assert (batch.producer_id, batch.producer_epoch, batch.base_sequence, batch.last_sequence) == (9, 1, 4, 6)
+    assert (batch.producer_id, batch.producer_epoch, batch.base_sequence) == (9, 1, 4)
     assert batch.transactional
     assert not batch.control
     assert not batch.log_append_time
@@ -81,18 +80,12 @@ def test_setting_offset_and_epoch_keeps_the_checksum_valid() -> None:
     batch = read_batch(data)
     check_crc(data, 0, batch)
     assert (batch.base_offset, batch.leader_epoch) == (777, 8)
-    assert pack_log_fields(batch, 777, 8) == data[:16]
 
 
 def test_trailing_partial_batch_is_skipped() -> None:
     first, second = build(RECORDS), build(RECORDS, base_offset=3)
     data = first + second + first[:-1]
     assert [(at, batch.base_offset) for at, batch in batches(data)] == [(0, 0), (len(first), 3)]
-
-
-def test_sequence_numbers_wrap() -> None:
-    batch = read_batch(build(RECORDS, producer_id=1, producer_epoch=0, base_sequence=(1 << 31) - 2))
-    assert batch.last_sequence == 0
 
 
 def decode(data: bytes) -> list[Record]:

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from tests.support.fields import fields_of
 
-from quorate.common.jute import INT, INT_INT, LONG, pack_buffer, pack_string
+from quorate.common.jute import INT, LONG, pack_buffer, pack_string
 from quorate.errors import RemoteProtocolError
 from quorate.zookeeper.protocol import txns as txns_module
 from quorate.zookeeper.protocol.acl import OPEN_ACL, PACKED_OPEN_ACL, Acl, AclEntry, intern_acl
@@ -164,7 +164,7 @@ def test_equal_acls_are_interned() -> None:
         (77, b"", "transaction type 77 is unknown"),
         (Op.GET_DATA, b"", "transaction type 4 is unknown"),
         (Op.MULTI, INT.pack(1000) + bytes(100), "claims 1000 items"),
-        (Op.MULTI, INT.pack(1) + INT_INT.pack(Op.MULTI, 4) + INT.pack(0), "a multi inside a multi"),
+        (Op.MULTI, INT.pack(1) + INT.pack(Op.MULTI) + INT.pack(4) + INT.pack(0), "a multi inside a multi"),
         (Op.CLOSE_SESSION, INT.pack(1 << 30), "claims 1073741824 items"),
         (Op.SET_DATA, INT.pack(1 << 30) + b"/a", "needs 1073741824"),
         (Op.SET_DATA, pack_string("/a") + INT.pack(-2), "has length -2"),
