@@ -11,8 +11,8 @@ After any number of these calls, ``drain()`` returns their output: writes, messa
 carry hundreds of proposals. One fsync covers them, and one socket write carries their replies.
 
 ``deadline()`` returns NEVER if no ``tick`` is needed. ``state()`` returns the core's whole state as a hashable value,
-for the model checker. Cores with equal states behave identically. The state is canonical: times are relative to the last
-event, tokens are relative to the durable one, and values that no longer matter are omitted.
+for the model checker. Cores with equal states behave identically. The state is canonical: times are relative to the
+last event, tokens are relative to the durable one, and values that no longer matter are omitted.
 
 The core, not the driver, enforces durability. A message that makes a promise (a vote, an acknowledgement, an accepted
 epoch) is queued with the token of the write that it depends on. It stays in the :class:`Outbox` until ``persisted``

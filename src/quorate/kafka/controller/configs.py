@@ -22,7 +22,7 @@ _Changes = dict[str, str | None]
 """New values by config name. None deletes the config."""
 
 
-def creation_settings(builder: ResultBuilder, topic: str, config_rows: Iterable[Message]) -> dict[str, str]:
+def creation_settings(topic: str, config_rows: Iterable[Message]) -> dict[str, str]:
     """Validate and return the configs of a new topic. Raises KafkaError (INVALID_CONFIG)."""
     settings = {row["name"]: row["value"] for row in config_rows}
     _check_topic(topic, settings)
@@ -71,7 +71,7 @@ def alter_incrementally(builder: ResultBuilder, request: Message) -> Message:
             elif operation == SET:
                 found[key] = value
             elif operation in (APPEND, SUBTRACT):
-                found[key] = _edited(builder, type_, key, found.get(key, current.get(key)), operation, value or "")
+                found[key] = _edited(type_, key, found.get(key, current.get(key)), operation, value or "")
             else:
                 raise KafkaError(ErrorCode.INVALID_REQUEST, f"Unknown config operation {operation}")
         return found
@@ -79,7 +79,7 @@ def alter_incrementally(builder: ResultBuilder, request: Message) -> Message:
     return _alter(builder, request, changes)
 
 
-def _edited(builder: ResultBuilder, type_: int, name: str, before: str | None, operation: int, value: str) -> str:
+def _edited(type_: int, name: str, before: str | None, operation: int, value: str) -> str:
     known = (definitions.topic() if type_ == TOPIC else definitions.broker()).get(name)
     if known is None or not known.list:
         verb = "APPEND" if operation == APPEND else "SUBTRACT"

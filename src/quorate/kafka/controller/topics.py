@@ -105,7 +105,7 @@ def _repeated(names: Collection[str]) -> list[Message]:
 
 def _create(builder: ResultBuilder, topic_row: Message, left: int) -> tuple[Message, int]:
     name = topic_row["name"]
-    settings = creation_settings(builder, name, topic_row["configs"])
+    settings = creation_settings(name, topic_row["configs"])
     if topic_row["assignments"]:
         _check_partition_limit(len(topic_row["assignments"]), left)
         partitions = _assigned(builder, topic_row)
