@@ -7,8 +7,12 @@ from typing import Any
 
 from quorate.common.environment import Handler, Listener
 from quorate.errors import StorageError
-from quorate.kafka.log import FileSlice, LogConfig, LogDirectory, MetaProperties, PartitionLog
+from quorate.kafka.log.directory import LogDirectory
+from quorate.kafka.log.meta_properties import MetaProperties
+from quorate.kafka.log.partition import PartitionLog
+from quorate.kafka.log.reader import FileSlice
 from quorate.kafka.log.schedule import Schedule
+from quorate.kafka.log.settings import LogConfig
 from quorate.kafka.protocol import KafkaError
 from quorate.kafka.protocol.batches import BatchHeader, Record, batches, build, check_crc, records
 from quorate.simulation.engine.disk.device import VirtualDisk

@@ -28,7 +28,7 @@ from quorate.kafka.config.topic_configs import TopicConfigs
 from quorate.kafka.controller.bootstrap import SUPPORTED
 from quorate.kafka.controller.result_builder import MIN_ISR, SWEEP_MAX
 from quorate.kafka.coordinator.service import CoordinatorService
-from quorate.kafka.log import LogDirectory
+from quorate.kafka.log.directory import LogDirectory
 from quorate.kafka.log.schedule import schedule_of
 from quorate.kafka.log_dir_checks import Disks, StorageDirectories, StorageDirectory
 from quorate.kafka.metadata.image import BROKER, Endpoint

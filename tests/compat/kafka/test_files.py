@@ -19,8 +19,10 @@ import pytest
 from tests.support.kafka import APACHE, OURS, Cluster, java, why_no_apache
 from tests.support.kafka_logs import all_records, whole_batches
 
-from quorate.kafka.log import LogConfig, LogDirectory, MetaProperties, PartitionLog, read_meta_properties
-from quorate.kafka.log.meta_properties import read_clean_shutdown
+from quorate.kafka.log.directory import LogDirectory
+from quorate.kafka.log.meta_properties import MetaProperties, read_clean_shutdown, read_meta_properties
+from quorate.kafka.log.partition import PartitionLog
+from quorate.kafka.log.settings import LogConfig
 from quorate.kafka.protocol.batches import CONTROL, TRANSACTIONAL, Record, build
 from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment

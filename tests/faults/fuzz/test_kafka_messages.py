@@ -11,7 +11,7 @@ from quorate.errors import RemoteProtocolError
 from quorate.kafka.protocol import Api, KafkaError, decode_request, encode_request, read_header
 from quorate.kafka.protocol.apis import VERSIONS
 from quorate.kafka.protocol.batches import Record, batches, build, check_crc, read_batch, records
-from quorate.kafka.protocol.fetch import read_fetch_request
+from quorate.kafka.protocol.fetch.request import read_fetch_request
 from quorate.kafka.protocol.header import RequestHeader
 from quorate.kafka.protocol.produce import read_produce_request
 from quorate.kafka.protocol.schema import schema

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 from tests.support.kafka_logs import START_MS, LogBench, batch
 
-from quorate.kafka.log import LogConfig
 from quorate.kafka.log.integrity.checkpointer import checkpoint
 from quorate.kafka.log.retention import delete_old_segments
+from quorate.kafka.log.settings import LogConfig
 from quorate.kafka.log.volume import Task
 from quorate.kafka.protocol.batches import BatchHeader, batches, set_log_fields
 

@@ -7,7 +7,7 @@ from tests.unit.kafka.client_requests import create, fetch, leader_of, produce, 
 
 from quorate.kafka.controller.features import SAFE_DOWNGRADE, UPGRADE
 from quorate.kafka.controller.result_builder import ELR_FEATURE
-from quorate.kafka.log import PartitionLog
+from quorate.kafka.log.partition import PartitionLog
 from quorate.kafka.metadata.partition_state import PartitionState
 from quorate.kafka.protocol import Api
 from quorate.kafka.protocol.batches import Record, build

@@ -13,9 +13,10 @@ from quorate.kafka.apis.metadata import MetadataApis
 from quorate.kafka.controller import alter_partition
 from quorate.kafka.coordinator.group import shard
 from quorate.kafka.coordinator.turn_queue import TurnQueue
-from quorate.kafka.log import PartitionLog, directory
+from quorate.kafka.log import directory
 from quorate.kafka.log.checkpoints import pack_offsets
 from quorate.kafka.log.cleaner import cleaner
+from quorate.kafka.log.partition import PartitionLog
 from quorate.kafka.protocol import Api
 from quorate.kafka.protocol.batches import Record, build
 from quorate.kafka.replication import replica_manager

@@ -19,23 +19,17 @@ from quorate.kafka.apis.busy_thresholds import BusyThresholds
 from quorate.kafka.apis.fetch_session import CachedPartition, FetchSession, FetchSessionCache
 from quorate.kafka.apis.metadata import add_current_leaders
 from quorate.kafka.config.definitions import RACK_AWARE_SELECTOR
-from quorate.kafka.log import FileSlice
 from quorate.kafka.log.damage import DamageError
 from quorate.kafka.log.read_committed import has_aborted, read_committed
-from quorate.kafka.log.reader import SCARCE_FILES_MAX
+from quorate.kafka.log.reader import SCARCE_FILES_MAX, FileSlice
 from quorate.kafka.metadata.acls import READ, TOPIC
 from quorate.kafka.network.counters import EXPECTED_ERRORS, FETCH_CONSUMER
 from quorate.kafka.network.purgatory import Purgatory
 from quorate.kafka.network.quotas import CONSUMER, ClientQuotaManager
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError
-from quorate.kafka.protocol.fetch import (
-    FetchedPartition,
-    FetchPartition,
-    FetchRequest,
-    read_fetch_request,
-    write_fetch_response,
-)
+from quorate.kafka.protocol.fetch.request import FetchPartition, FetchRequest, read_fetch_request
+from quorate.kafka.protocol.fetch.response import FetchedPartition, write_fetch_response
 from quorate.kafka.replication.follower_session import FollowerSessions
 from quorate.kafka.replication.replica import PartitionReplica
 from quorate.kafka.replication.replica_manager import ReplicaManager

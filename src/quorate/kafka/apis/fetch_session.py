@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Protocol
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.kafka.controller.topics import NAME_MAX
 from quorate.kafka.protocol import ErrorCode, KafkaError
-from quorate.kafka.protocol.fetch import FetchedPartition, FetchPartition, FetchRequest
-from quorate.kafka.protocol.fetch.request import BY_ID_FROM, PARTITIONS_MAX
+from quorate.kafka.protocol.fetch.request import BY_ID_FROM, PARTITIONS_MAX, FetchPartition, FetchRequest
+from quorate.kafka.protocol.fetch.response import FetchedPartition
 
 if TYPE_CHECKING:
     from quorate.kafka.network.request import RequestChannel

@@ -6,7 +6,7 @@ Only the leader of a partition serves them.
 from collections.abc import Callable
 from typing import Final
 
-from quorate.kafka.log import TimestampAndOffset
+from quorate.kafka.log.timestamp_search import TimestampAndOffset
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 from quorate.kafka.protocol.apis import NEVER

@@ -17,7 +17,7 @@ from quorate.kafka.metadata.partition_state import PartitionState
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 from quorate.kafka.protocol.current_leader import NodeEndpoint
-from quorate.kafka.protocol.fetch import FetchedPartition
+from quorate.kafka.protocol.fetch.response import FetchedPartition
 from quorate.kafka.protocol.produce import ProducePartition
 
 if TYPE_CHECKING:

@@ -13,7 +13,8 @@ from quorate.kafka.apis.busy_thresholds import BusyThresholds
 from quorate.kafka.apis.metadata import INTERNAL, add_current_leaders
 from quorate.kafka.apis.produce_batching import SMALL, AppendBatcher
 from quorate.kafka.coordinator.transaction_verification import AddPartitionsToTxnManager
-from quorate.kafka.log import ClientBatch, LogAppendInfo
+from quorate.kafka.log.partition import LogAppendInfo
+from quorate.kafka.log.validation import ClientBatch
 from quorate.kafka.metadata.acls import TOPIC, TRANSACTIONAL_ID, WRITE
 from quorate.kafka.network.quotas import PRODUCER, ClientQuotaManager
 from quorate.kafka.network.request import Handler, Request

@@ -7,7 +7,7 @@ from quorate.common.environment import MILLISECOND
 from quorate.kafka.config import definitions
 from quorate.kafka.config.replication import ReplicationSettings
 from quorate.kafka.config.server import ServerConfig
-from quorate.kafka.log import LogConfig
+from quorate.kafka.log.settings import LogConfig
 from quorate.kafka.metadata.image import BROKER, TOPIC, MetadataDelta, MetadataImage
 
 

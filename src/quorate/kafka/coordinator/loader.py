@@ -11,7 +11,7 @@ from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.errors import RemoteProtocolError, StorageError
 from quorate.kafka.coordinator.turn_queue import TurnQueue
 from quorate.kafka.coordinator.writer import HighWatermarkWaiter
-from quorate.kafka.log import FileSlice
+from quorate.kafka.log.reader import FileSlice
 from quorate.kafka.protocol import KafkaError
 from quorate.kafka.protocol.batches import BatchHeader, Record, batches, check_crc, records
 from quorate.kafka.replication.replica import PartitionReplica

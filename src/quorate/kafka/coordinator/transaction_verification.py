@@ -10,12 +10,12 @@ from collections.abc import Callable
 from functools import partial
 
 from quorate.common.environment import MILLISECOND, Environment
-from quorate.kafka import replication
 from quorate.kafka.coordinator.broker_client import BrokerClient, RequestBatcher
 from quorate.kafka.coordinator.internal_topics import STATE_TOPIC, partition_of
 from quorate.kafka.coordinator.write_batcher import WriteBatcher
 from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
+from quorate.kafka.replication.partition import Partition
 from quorate.kafka.replication.replica import PartitionReplica
 
 VERSION = 5
@@ -70,9 +70,7 @@ class AddPartitionsToTxnManager:
         self._peers = peers
         self._writes = writes
         self.verify = verify
-        self._waiting: dict[
-            tuple[replication.Partition, int], list[tuple[str | None, int, bool, VerificationCallback]]
-        ] = {}
+        self._waiting: dict[tuple[Partition, int], list[tuple[str | None, int, bool, VerificationCallback]]] = {}
         """The waiting batches, by partition and producer id. They keep their order while the first is verified."""
         self._batcher: RequestBatcher[_Verification] = RequestBatcher(env, self._send_request)
 

@@ -14,7 +14,7 @@ from functools import partial
 
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.kafka.coordinator.write_batcher import WriteBatcher
-from quorate.kafka.log import LogAppendInfo
+from quorate.kafka.log.partition import LogAppendInfo
 from quorate.kafka.protocol import ErrorCode, KafkaError
 from quorate.kafka.protocol.batches import CONTROL, Record, build
 from quorate.kafka.protocol.compression import NONE

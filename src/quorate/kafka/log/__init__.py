@@ -25,27 +25,3 @@ module                  purpose
 
 An append is one write, and a recent batch is located without a read. All other work runs in the background.
 """
-
-from quorate.kafka.log.directory import LogDirectory
-from quorate.kafka.log.leader_epoch_cache import LeaderEpochCache
-from quorate.kafka.log.meta_properties import MetaProperties, read_meta_properties
-from quorate.kafka.log.partition import LogAppendInfo, PartitionLog
-from quorate.kafka.log.producer_state import ProducerStateManager
-from quorate.kafka.log.reader import FileSlice
-from quorate.kafka.log.settings import LogConfig
-from quorate.kafka.log.timestamp_search import TimestampAndOffset
-from quorate.kafka.log.validation import ClientBatch
-
-__all__ = [
-    "ClientBatch",
-    "FileSlice",
-    "LeaderEpochCache",
-    "LogAppendInfo",
-    "LogConfig",
-    "LogDirectory",
-    "MetaProperties",
-    "PartitionLog",
-    "ProducerStateManager",
-    "TimestampAndOffset",
-    "read_meta_properties",
-]

@@ -17,10 +17,10 @@ from quorate.kafka.network.counters import FETCH_CONSUMER, FETCH_FOLLOWER, Broke
 from quorate.kafka.protocol import Api
 
 if TYPE_CHECKING:
-    from quorate.kafka.log import PartitionLog
+    from quorate.kafka.log.partition import PartitionLog
     from quorate.kafka.network.socket_server import SocketServer
     from quorate.kafka.node import Broker
-    from quorate.kafka.replication import Partition
+    from quorate.kafka.replication.partition import Partition
 
 _QUANTILES: Final = ("0.50", "0.75", "0.95", "0.98", "0.99", "0.999")
 _KINDS: Final = {FETCH_CONSUMER: "FetchConsumer", FETCH_FOLLOWER: "FetchFollower"}

@@ -12,7 +12,7 @@ from typing import Protocol
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.network.error_response import error_response
 from quorate.kafka.protocol import ErrorCode, Message, RequestHeader, encode_response
-from quorate.kafka.protocol.fetch import FilePart
+from quorate.kafka.protocol.fetch.response import FilePart
 from quorate.kafka.security.authorizer import Authorizer
 
 log = getLogger(__name__)

@@ -15,9 +15,8 @@ from typing import TYPE_CHECKING, Final
 
 from quorate.common.environment import MILLISECOND, Timer
 from quorate.kafka.config.definitions import RACK_AWARE_SELECTOR
-from quorate.kafka.log import FileSlice
 from quorate.kafka.log.damage import DamageError
-from quorate.kafka.log.reader import SCARCE_FILES_MAX
+from quorate.kafka.log.reader import SCARCE_FILES_MAX, FileSlice
 from quorate.kafka.metadata.acls import CLUSTER, CLUSTER_ACTION, CLUSTER_NAME
 from quorate.kafka.network.counters import EXPECTED_ERRORS, FETCH_FOLLOWER
 from quorate.kafka.network.request import Request, RequestChannel

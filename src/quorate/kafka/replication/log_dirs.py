@@ -16,9 +16,11 @@ from typing import Final, Protocol
 
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.errors import StorageError
-from quorate.kafka.log import FileSlice, LogDirectory, PartitionLog
+from quorate.kafka.log.directory import LogDirectory
 from quorate.kafka.log.file_names import METADATA
 from quorate.kafka.log.meta_properties import id_text
+from quorate.kafka.log.partition import PartitionLog
+from quorate.kafka.log.reader import FileSlice
 from quorate.kafka.log.volume import Steps
 from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.metadata.interfaces import ControllerClient

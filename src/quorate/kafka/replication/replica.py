@@ -11,15 +11,16 @@ from logging import getLogger
 from typing import NamedTuple, Protocol
 
 from quorate.common.environment import MILLISECOND, Environment
-from quorate.kafka.log import ClientBatch, LogAppendInfo, PartitionLog
+from quorate.kafka.log.partition import LogAppendInfo, PartitionLog
+from quorate.kafka.log.validation import ClientBatch
 from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.metadata.partition_state import PartitionState
 from quorate.kafka.network.counters import EXPECTED_ERRORS, BrokerTopicStats
 from quorate.kafka.network.purgatory import Purgatory
 from quorate.kafka.protocol import ErrorCode, KafkaError
 from quorate.kafka.protocol.varints import Data
-from quorate.kafka.replication import Partition
 from quorate.kafka.replication.contract import HighWatermark, Poll, ProposeIsr
+from quorate.kafka.replication.partition import Partition
 
 log = getLogger(__name__)
 

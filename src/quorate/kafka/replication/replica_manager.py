@@ -10,16 +10,16 @@ from logging import getLogger
 
 from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.kafka.config.topic_configs import TopicSettings
-from quorate.kafka.log import LogDirectory
+from quorate.kafka.log.directory import LogDirectory
 from quorate.kafka.metadata.image import BROKER, TOPIC, MetadataDelta, MetadataImage, TopicImage
 from quorate.kafka.metadata.interfaces import MetadataSource
 from quorate.kafka.metadata.partition_state import DAMAGED, PartitionState
 from quorate.kafka.network.counters import BrokerTopicStats
 from quorate.kafka.network.purgatory import Purgatory
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
-from quorate.kafka.replication import Partition
 from quorate.kafka.replication.contract import ProposeIsr
 from quorate.kafka.replication.log_dirs import LogDirManager
+from quorate.kafka.replication.partition import Partition
 from quorate.kafka.replication.replica import PartitionReplica
 
 log = getLogger(__name__)

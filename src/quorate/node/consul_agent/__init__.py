@@ -3,7 +3,3 @@
 ``process`` connects ``quorate.consul.local`` to ports, files and signals. ``data_dir`` opens the data directory,
 ``tls`` builds the TLS contexts, and ``telemetry`` serves the metrics and the log. ``server`` is what ``-server`` adds.
 """
-
-from quorate.node.consul_agent.process import run
-
-__all__ = ["run"]

@@ -16,7 +16,7 @@ from tests.unit.kafka.client_requests import (
     values,
 )
 
-from quorate.kafka.log import FileSlice
+from quorate.kafka.log.reader import FileSlice
 from quorate.kafka.protocol import Api, ErrorCode, Message
 
 

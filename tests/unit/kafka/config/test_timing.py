@@ -10,7 +10,7 @@ from tests.unit.kafka.cluster_operations import partition_state
 from tests.unit.kafka.coordinator.group.group_requests import commit, committed, consumer_heartbeat, coordinator, join
 from tests.unit.kafka.coordinator.transaction.transactional_client import Producer
 
-from quorate.kafka.log import PartitionLog
+from quorate.kafka.log.partition import PartitionLog
 from quorate.kafka.metadata.image import GROUP
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.simulation.engine.network import ConnectionEnd

@@ -9,9 +9,10 @@ import pytest
 from tests.support.kafka_logs import START_MS, LogBench, all_records, batch, whole_batches
 
 from quorate.common.disk import Rename, Truncate, Write
-from quorate.kafka.log import PartitionLog, file_names
+from quorate.kafka.log import file_names
 from quorate.kafka.log.damage import Damage, DamageError
 from quorate.kafka.log.integrity.salvage import salvage
+from quorate.kafka.log.partition import PartitionLog
 from quorate.kafka.log.retention import delete_old_segments
 from quorate.kafka.log.volume import Steps
 from quorate.kafka.protocol.batches import CONTROL, HEADER_SIZE, TRANSACTIONAL, Record, batches, build, set_log_fields

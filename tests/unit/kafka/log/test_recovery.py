@@ -5,8 +5,10 @@ from tests.support.kafka_logs import LogBench, VirtualTime, batch
 
 from quorate.common.disk import Remove
 from quorate.errors import StorageError
-from quorate.kafka.log import LogConfig, LogDirectory, MetaProperties
+from quorate.kafka.log.directory import LogDirectory
 from quorate.kafka.log.file_names import CLEAN_SHUTDOWN
+from quorate.kafka.log.meta_properties import MetaProperties
+from quorate.kafka.log.settings import LogConfig
 from quorate.kafka.protocol.batches import set_log_fields
 
 

@@ -2,7 +2,8 @@
 
 from tests.support.kafka_logs import START_MS, LogBench, batch
 
-from quorate.kafka.log import LogConfig, PartitionLog
+from quorate.kafka.log.partition import PartitionLog
+from quorate.kafka.log.settings import LogConfig
 
 HOUR = 3_600_000
 

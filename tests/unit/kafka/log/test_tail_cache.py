@@ -7,7 +7,7 @@ import pytest
 from tests.support.kafka_logs import START_MS, LogBench, batch, whole_batches
 
 from quorate.common.disk import Done, Operation, Write
-from quorate.kafka.log import PartitionLog
+from quorate.kafka.log.partition import PartitionLog
 from quorate.kafka.log.tail_cache import CACHE_BYTES_MAX, CHUNK_BYTES_MAX
 from quorate.simulation.engine.disk.device import VirtualDisk
 

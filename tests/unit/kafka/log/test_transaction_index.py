@@ -5,8 +5,8 @@ from functools import partial
 from tests.support.kafka_logs import START_MS, LogBench
 from tests.unit.kafka.log.cleaner_helpers import run_cleaner, write
 
-from quorate.kafka.log import FileSlice
 from quorate.kafka.log.read_committed import read_committed
+from quorate.kafka.log.reader import FileSlice
 from quorate.kafka.protocol.batches import CONTROL, TRANSACTIONAL, Record, build
 
 

@@ -11,7 +11,9 @@ from tests.support.kafka_nodes import Client
 from tests.support.raw_batches import MALFORMED, framed, record
 from tests.unit.kafka.client_requests import begin_produce, one_node, produce, produce_result
 
-from quorate.kafka.log import ClientBatch, LogConfig, validation
+from quorate.kafka.log import validation
+from quorate.kafka.log.settings import LogConfig
+from quorate.kafka.log.validation import ClientBatch
 from quorate.kafka.protocol import ErrorCode, KafkaError
 from quorate.kafka.protocol.batches import HEADER_SIZE, TRANSACTIONAL, Record, build, check_crc, read_batch
 from quorate.kafka.protocol.compression import COMPRESSION_STEP, GZIP, ZSTD

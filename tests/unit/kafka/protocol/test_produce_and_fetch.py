@@ -8,7 +8,8 @@ from tests.unit.kafka.protocol.random_messages import message
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.log.reader import EMPTY_SLICE, FileSlice
 from quorate.kafka.protocol import Api, Message, decode_response, encode_request, encode_response, read_header
-from quorate.kafka.protocol.fetch import FetchedPartition, read_fetch_request, write_fetch_response
+from quorate.kafka.protocol.fetch.request import read_fetch_request
+from quorate.kafka.protocol.fetch.response import FetchedPartition, write_fetch_response
 from quorate.kafka.protocol.header import RequestHeader
 from quorate.kafka.protocol.messages import decode_request
 from quorate.kafka.protocol.produce import ProducePartition, read_produce_request, write_produce_response

@@ -13,7 +13,7 @@ from quorate.kafka.coordinator.group.shard import GroupShard
 from quorate.kafka.coordinator.internal_topics import OFFSETS_TOPIC
 from quorate.kafka.coordinator.shards import CoordinatorShards
 from quorate.kafka.coordinator.write_batcher import WriteBatcher
-from quorate.kafka.log import LogAppendInfo
+from quorate.kafka.log.partition import LogAppendInfo
 from quorate.kafka.network.request import Handler
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 from quorate.kafka.protocol.batches import CONTROL, TRANSACTIONAL, Record, build

@@ -3,15 +3,3 @@
 It covers versions 4 to 18. Versions from 12 are flexible, and versions from 13 identify topics by id. Large records are
 sent straight from a file. :func:`write_fetch_response` then returns the parts of the frame around them.
 """
-
-from quorate.kafka.protocol.fetch.request import FetchPartition, FetchRequest, read_fetch_request
-from quorate.kafka.protocol.fetch.response import FetchedPartition, FilePart, write_fetch_response
-
-__all__ = [
-    "FetchPartition",
-    "FetchRequest",
-    "FetchedPartition",
-    "FilePart",
-    "read_fetch_request",
-    "write_fetch_response",
-]

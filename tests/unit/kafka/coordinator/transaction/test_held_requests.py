@@ -14,7 +14,7 @@ from quorate.kafka.coordinator.transaction.metadata import STATE_NAMES, unpack_s
 from quorate.kafka.coordinator.transaction_verification import RETRY_BACKOFF
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError
 from quorate.kafka.protocol.batches import batches, records
-from quorate.kafka.replication import Partition
+from quorate.kafka.replication.partition import Partition
 
 
 def start(bumps_epoch: bool = False) -> tuple[Nodes, Producer, Client, int]:
