@@ -144,8 +144,8 @@ class _PeerNode:
             self._soon(_BATCH_DELAY)  # An instance's status depends on its node, which may still be missing.
             return
         sent = dict(list(self._waiting.items())[:_BATCH_MAX])
-        for place in sent:
-            del self._waiting[place]
+        for task_key in sent:
+            del self._waiting[task_key]
         items = [self._item(instance, action) for (_, action), instance in sent.items()]
         body = json.dumps({"replicationList": items}, separators=(",", ":")).encode()
 

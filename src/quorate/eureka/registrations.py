@@ -39,49 +39,49 @@ def parse_instance(fields: object, app: str, now: int) -> Instance:
     """
     if not isinstance(fields, dict):
         raise MalformedBodyError
-    given = {name: value for name, value in fields.items() if value is not None}
-    if "app" not in given:
+    present = {name: value for name, value in fields.items() if value is not None}
+    if "app" not in present:
         raise MalformedBodyError
-    center = _data_center(given.get("dataCenterInfo"))
+    center = _data_center(present.get("dataCenterInfo"))
     known: dict[str, Any] = {}
-    id = text(given, "instanceId")
+    id = text(present, "instanceId")
     if not id:
         known["anonymous"] = True
-        id = (center or {}).get("metadata", {}).get("instance-id", "") or text(given, "hostName")
-    _validate(id, given, app, center)
-    known["hostName"] = text(given, "hostName")
-    port = known["port"] = _port(given.get("port"), PORT, True)
-    secure_port = known["securePort"] = _port(given.get("securePort"), SECURE_PORT, False)
+        id = (center or {}).get("metadata", {}).get("instance-id", "") or text(present, "hostName")
+    _validate(id, present, app, center)
+    known["hostName"] = text(present, "hostName")
+    port = known["port"] = _port(present.get("port"), PORT, True)
+    secure_port = known["securePort"] = _port(present.get("securePort"), SECURE_PORT, False)
     if center is not None and "metadata" in center:
         center["metadata"].setdefault("instance-id", id)
     known["dataCenterInfo"] = center
-    if text(given, "sid") not in ("", "na", "unknown"):
-        known["sid"] = text(given, "sid")
-    if (reported_status := _status(given, "status", UP)) != UP:
+    if text(present, "sid") not in ("", "na", "unknown"):
+        known["sid"] = text(present, "sid")
+    if (reported_status := _status(present, "status", UP)) != UP:
         known["status"] = reported_status
-    if (country := number(given.get("countryId"), 1)) != 1:
+    if (country := number(present.get("countryId"), 1)) != 1:
         known["countryId"] = country
-    lease = given.get("leaseInfo")
+    lease = present.get("leaseInfo")
     for name, default in (("renewalIntervalInSecs", RENEWAL_S), ("durationInSecs", DURATION_S)):
         seconds = number(lease.get(name), default) if isinstance(lease, dict) else default
         if 0 < seconds < 1 << 31 and seconds != default:
             known[name] = seconds
     for name in (*ADDRESSES, "asgName"):
-        if name in given:
-            known[name] = text(given, name).upper() if name == "appGroupName" else text(given, name)
-    known["lastDirtyTimestamp"] = number(given.get("lastDirtyTimestamp"), now)
+        if name in present:
+            known[name] = text(present, name).upper() if name == "appGroupName" else text(present, name)
+    known["lastDirtyTimestamp"] = number(present.get("lastDirtyTimestamp"), now)
     known["registrationTimestamp"] = now
-    overridden = _status(given, "overriddenStatus", _status(given, "overriddenstatus", UNKNOWN))
+    overridden = _status(present, "overriddenStatus", _status(present, "overriddenstatus", UNKNOWN))
     ttl = known.get("durationInSecs", DURATION_S) * 1000
     return Instance(
         service=app.lower(),
         id=id,
-        node=node_name(text(given, "ipAddr")),
-        address=text(given, "ipAddr"),
+        node=node_name(text(present, "ipAddr")),
+        address=text(present, "ipAddr"),
         # If both ports are enabled, Spring Cloud's clients use the secure one.
         port=secure_port[0] if secure_port[1] else port[0],
         tags=(SECURE_TAG,) if secure_port[1] else (),
-        meta=_metadata(given.get("metadata")),
+        meta=_metadata(present.get("metadata")),
         checks=(Check(lease_id(id), "Eureka lease", PASSING, kind=TTL, ttl_ms=ttl, remove_after_ms=0),),
         override="" if overridden == UNKNOWN else overridden,
         source=SOURCE,
@@ -93,17 +93,17 @@ def vips(fields: object) -> set[str]:
     """Return all VIP addresses that a registration claims. Raises MalformedBodyError."""
     if not isinstance(fields, dict):
         raise MalformedBodyError
-    given = [text(fields, name) for name in ("vipAddress", "secureVipAddress") if fields.get(name) is not None]
-    return {address for addresses in given for address in addresses.split(",") if address}
+    address_lists = [text(fields, name) for name in ("vipAddress", "secureVipAddress") if fields.get(name) is not None]
+    return {address for addresses in address_lists for address in addresses.split(",") if address}
 
 
-def _validate(id: str, given: Mapping[str, Any], app: str, center: Mapping[str, Any] | None) -> None:
+def _validate(id: str, present: Mapping[str, Any], app: str, center: Mapping[str, Any] | None) -> None:
     """Raise InvalidInstanceError if a required field is missing, or the application does not match."""
-    named = text(given, "app").upper()
+    named = text(present, "app").upper()
     for value, field in (
         (id, "instanceId"),
-        (text(given, "hostName"), "hostname"),
-        (text(given, "ipAddr"), "ip address"),
+        (text(present, "hostName"), "hostname"),
+        (text(present, "ipAddr"), "ip address"),
         (named, "appName"),
     ):
         if not value:

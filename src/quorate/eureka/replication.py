@@ -46,24 +46,24 @@ class Batch:
         if not self._items:
             callback([])
         waiting: dict[tuple[str, str], deque[int]] = {}
-        for place, item in enumerate(self._items):
-            waiting.setdefault((item.app, item.id), deque()).append(place)
-        for places in waiting.values():
-            self._next(places)
+        for index, item in enumerate(self._items):
+            waiting.setdefault((item.app, item.id), deque()).append(index)
+        for indexes in waiting.values():
+            self._next(indexes)
 
-    def _next(self, places: deque[int]) -> None:
-        if not places:
+    def _next(self, indexes: deque[int]) -> None:
+        if not indexes:
             return
-        place = places.popleft()
+        index = indexes.popleft()
 
         def callback(outcome: LeaseResult) -> None:
-            self._outcomes[place] = outcome
+            self._outcomes[index] = outcome
             self._left -= 1
             if not self._left and self._callback is not None:
                 self._callback(self._outcomes)
-            self._env.call_soon(lambda: self._next(places))
+            self._env.call_soon(lambda: self._next(indexes))
 
-        item = self._items[place]
+        item = self._items[index]
         try:
             self._call(item, callback)
         except (InvalidInstanceError, MalformedBodyError):

@@ -24,7 +24,7 @@ class SessionQueries:
 
     def __init__(self, env: Environment, store: Store, registry: Registry, queries: QueryEndpoints) -> None:
         self._env = env
-        self._sessions = store.front.shards.services[0]
+        self._sessions = store.server.shards.services[0]
         self._registry = registry
         self._queries = queries
         self._timer: Timer | None = None

@@ -112,7 +112,7 @@ class CuratorBridge:
         self._imported: dict[str, Instance] = {}
         self._paths: dict[Key, dict[str, None]] = {}
         """The paths of each imported instance. DYNAMIC_SEQUENTIAL clients leave several znodes with one ID."""
-        self._wanted: dict[str, Key] = {}
+        self._desired: dict[str, Key] = {}
         """The instances that should be published, by path."""
         self._queued: dict[str, None] = {}
         """The paths that wait for the next batch of new znodes."""
@@ -327,17 +327,17 @@ class CuratorBridge:
             return
         healthy = exists and CRITICAL not in (instance.health, self._catalog.node_of(instance).health)
         if healthy and instance.port and not self._is_twin(instance):
-            self._wanted[path] = key
-        elif path in self._wanted and (self._wanted[path] == key or not self._catalog.instance(self._wanted[path])):
-            del self._wanted[path]
+            self._desired[path] = key
+        elif path in self._desired and (self._desired[path] == key or not self._catalog.instance(self._desired[path])):
+            del self._desired[path]
         self._reconcile(path)
 
     def settle(self) -> None:
         """Reconcile all published znodes, because another member may have left work undone."""
-        in_steps(self._env, list({**self._published, **self._wanted}), self._reconcile)
+        in_steps(self._env, list({**self._published, **self._desired}), self._reconcile)
 
     def _settle(self, services: set[str]) -> None:
-        for path in {**self._published, **self._wanted}:
+        for path in {**self._published, **self._desired}:
             if _service(path) in services:
                 self._reconcile(path)
 
@@ -365,7 +365,7 @@ class CuratorBridge:
         self._creating.pop(path, None)
         if path in self._imported or not self._ensemble.loaded or self._ensemble.rereading:
             return
-        key, published = self._wanted.get(path), self._published.get(path)
+        key, published = self._desired.get(path), self._published.get(path)
         if key is not None and self._withheld(_service(path)):
             key = None
         if key is None and published is not None and _service(path) in map(_service, self._queued):
@@ -458,7 +458,7 @@ class CuratorBridge:
 
     def _on_reply(self, path: str, reply: Reply) -> None:
         """Handle the result of a write to one znode. After a conflict, a watch event leads to the next attempt."""
-        if reply.code == Code.NO_NODE and path in self._wanted:
+        if reply.code == Code.NO_NODE and path in self._desired:
             self._create_parents(f"{self._base}/{_service(path)}", path)
         elif reply.code not in (0, Code.NO_NODE, Code.NODE_EXISTS, Code.BAD_VERSION, Code.CONNECTION_LOSS):
             log.warning("%s/%s cannot be written: error %d", self._base, path, reply.code)
@@ -472,7 +472,7 @@ class CuratorBridge:
                 self._create_parents(parent.rpartition("/")[0], path)
             elif reply.code not in (0, Code.NODE_EXISTS):
                 return
-            elif parent != nearest and path in self._wanted:
+            elif parent != nearest and path in self._desired:
                 # Otherwise the next batch would fail as a whole.
                 self._create_parents(nearest, path)
             else:

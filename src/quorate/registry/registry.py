@@ -313,8 +313,8 @@ class Registry:
             ]
             unchanged[:] = [check for check in checks if expires(check) and not renews(before, check)]
             if keep_checks:
-                given = {check.id for check in checks}
-                checks += [check for check in known.values() if check.id not in given]
+                new_ids = {check.id for check in checks}
+                checks += [check for check in known.values() if check.id not in new_ids]
             after = instance._replace(checks=tuple(checks), owner=self.member)
             if before is None:
                 return after
@@ -399,12 +399,12 @@ class Registry:
             self._outputs.set((key, check), self.env.now() + OUTPUT_EVERY)
         return late
 
-    def _output_due(self, place: tuple[Key, str]) -> None:
-        output = self._output.pop(place, None)
+    def _output_due(self, check_key: tuple[Key, str]) -> None:
+        output = self._output.pop(check_key, None)
         if output is not None:
-            self._outputs.set(place, self.env.now() + OUTPUT_EVERY)
-            self._output[place] = None
-            self._report(*place, None, output, _ignore)
+            self._outputs.set(check_key, self.env.now() + OUTPUT_EVERY)
+            self._output[check_key] = None
+            self._report(*check_key, None, output, _ignore)
 
     def deregister_node(self, name: str, done: Done) -> None:
         """Remove a node and all its instances."""

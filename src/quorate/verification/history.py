@@ -191,7 +191,7 @@ class History:
         with self._guard:
             return [op for op in self.operations if op.name == name and op.outcome in outcomes]
 
-    def place(self, number: int) -> str:
+    def location(self, number: int) -> str:
         """Return the location of an operation for error messages: ``file:line``, or its number."""
         return f"{self.source}:{self.lines[number]}" if self.lines else f"operation {number}"
 

@@ -70,9 +70,9 @@ def _json_elements(text: str, source: str) -> _Events:
     at = line = 0
     counted = 0
 
-    def skip_blanks(place: int) -> int:
-        blank = _BLANK.match(text, place)
-        return place if blank is None else blank.end()
+    def skip_blanks(offset: int) -> int:
+        blank = _BLANK.match(text, offset)
+        return offset if blank is None else blank.end()
 
     at = skip_blanks(0)
     array = text.startswith("[", at)
@@ -209,7 +209,7 @@ def _is_pair(value: Any) -> bool:
 def _split_keys(history: History) -> None:
     for number, operation in enumerate(history.operations):
         if not _is_pair(operation.value):
-            raise UsageError(f"{history.place(number)}: the value is {show(operation.value)}, expected [key value]")
+            raise UsageError(f"{history.location(number)}: the value is {show(operation.value)}, expected [key value]")
         operation.key, operation.value = operation.value
         if operation.outcome == "ok" and _is_pair(operation.result):
             operation.result = operation.result[1]

@@ -66,7 +66,7 @@ class Strict(Scenario):
         replies: list[ReplyError | None] = []
         strict = self.monitor(sid).strict(self.master(sid))
         assert strict is not None
-        self.world.strict.recovery_requested(self.world.address(server)[0])
+        self.world.strict.allow_recovery(self.world.address(server)[0])
         strict.recover(*self.world.address(server), True, replies.append)
         return replies
 

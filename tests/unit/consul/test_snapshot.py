@@ -50,7 +50,9 @@ def test_finishing_a_restore_overwrites_no_acknowledged_write(servers: VirtualSe
     servers.put("kv/a", "newer")
     assert value(servers, "a") == b"newer"
     servers.send(1, "PUT", "/v1/snapshot", file)
-    servers.until(lambda: servers.stores[2].front.shards.services[0].machine.store.current[b"a"].value == b"saved", "a")
+    servers.until(
+        lambda: servers.stores[2].server.shards.services[0].machine.store.current[b"a"].value == b"saved", "a"
+    )
     assert phase(servers) == COMMITTED
     if fault == "killed":
         servers.world.kill(1, powered=True, reason="the test")

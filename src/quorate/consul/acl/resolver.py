@@ -138,8 +138,8 @@ class AclResolver:
         """Return the authorizer of the request's client. Raises HttpError for an unknown token."""
         if not self.enabled:
             return ALLOW_ALL
-        given = token_of(request)
-        return self.resolve(given) if given else self.anonymous
+        secret = token_of(request)
+        return self.resolve(secret) if secret else self.anonymous
 
     def resolve(self, secret: str) -> Authorizer:
         """Return the authorizer of a token. Raises HttpError for an unknown token."""

@@ -18,24 +18,24 @@ _NAME: Final = re.compile("[a-z0-9]([a-z0-9_-]{0,254}[a-z0-9])?")
 _INVALID_NAME: Final = "has an invalid name. Only alphanumeric characters, '-' and '_' are allowed"
 
 
-def parse_grants(given: Fields, holder: str) -> JsonObject:
+def parse_grants(fields: Fields, holder: str) -> JsonObject:
     """Return the ``GRANTS`` of a request. ``holder`` is "token" or "role". Raises HttpError.
 
     Policies and roles are (ID, name) pairs for ``resolve_links``, and either part may be empty.
     """
     services: dict[str, set[str]] = {}
-    for identity in given.objects("ServiceIdentities"):
+    for identity in fields.objects("ServiceIdentities"):
         name, datacenters = identity.text("ServiceName"), set(identity.texts("Datacenters"))
         if not name:
             raise HttpError(500, f"Service identity is missing the service name field on this {holder}")
-        if datacenters and given.flag("Local"):
+        if datacenters and fields.flag("Local"):
             raise HttpError(500, f'Service identity "{name}" cannot specify a list of datacenters on a local token')
         if not _NAME.fullmatch(name):
             raise HttpError(500, f'Service identity "{name}" {_INVALID_NAME}')
         # An empty set stands for all datacenters.
         before = services.get(name, datacenters)
         services[name] = before | datacenters if before and datacenters else set()
-    nodes = [(identity.text("NodeName"), identity.text("Datacenter")) for identity in given.objects("NodeIdentities")]
+    nodes = [(identity.text("NodeName"), identity.text("Datacenter")) for identity in fields.objects("NodeIdentities")]
     for name, datacenter in nodes:
         if not name or not datacenter:
             missing = "datacenter" if name else "node name"
@@ -43,7 +43,7 @@ def parse_grants(given: Fields, holder: str) -> JsonObject:
         if not _NAME.fullmatch(name):
             raise HttpError(500, f"Node identity {_INVALID_NAME}")
     return {
-        **{kind: [(link.text("ID"), link.text("Name")) for link in given.objects(kind)] for kind in GRANTS[:2]},
+        **{kind: [(link.text("ID"), link.text("Name")) for link in fields.objects(kind)] for kind in GRANTS[:2]},
         "ServiceIdentities": [
             {"ServiceName": name, **({"Datacenters": sorted(services[name])} if services[name] else {})}
             for name in sorted(services)

@@ -163,8 +163,8 @@ class _PolicyEndpoints(_Endpoints):
         return self._delete(rest) if request.method == "DELETE" else self._update(rest, request.body)
 
     def _update(self, id_: str, body: bytes) -> Pending:
-        given, policy = _parse_policy(body)
-        if given not in ("", id_):
+        body_id, policy = _parse_policy(body)
+        if body_id not in ("", id_):
             raise HttpError(400, "Bad request: Policy ID in URL and payload do not match")
         if id_ in self._tokens.static_policies:
             raise (
@@ -245,16 +245,16 @@ class _RoleEndpoints(_Endpoints):
     def _set(self, known: str, body: bytes) -> Pending:
         """Update the role with the ID ``known``, or create one if that is empty."""
         error_prefix = "Bad request: Role decoding failed"
-        given = Fields(decode(body, error_prefix, dict), error_prefix)
-        given.only(_ROLE)
-        id_, name, description = known or self._new_id(), given.text("Name"), given.text("Description")
-        if given.text("ID") not in ("", known):
+        fields = Fields(decode(body, error_prefix, dict), error_prefix)
+        fields.only(_ROLE)
+        id_, name, description = known or self._new_id(), fields.text("Name"), fields.text("Description")
+        if fields.text("ID") not in ("", known):
             raise HttpError(400, "Bad request: Role ID in URL and payload do not match")
         if not name:
             raise HttpError(500, "Invalid Role: no Name is set")
         if not _NAME.fullmatch(name):
             raise HttpError(500, "Invalid Role: invalid Name. Only alphanumeric characters, '-' and '_' are allowed")
-        grants = parse_grants(given, "role")
+        grants = parse_grants(fields, "role")
 
         def edit(policies: ObjectsById, roles: ObjectsById, tokens: ObjectsById, index: int) -> None:
             if known and known not in roles:
@@ -306,29 +306,29 @@ class _TokenEndpoints(_Endpoints):
     def create(self, request: Request, rest: str) -> Pending:
         """Handle ``PUT /v1/acl/token``."""
         request.authorizer.require("acl", write=True)
-        given = _parse_token(request.body)
-        return self._create(given, parse_grants(given, "token"), given.flag("Local"), given.text("Description"))
+        fields = _parse_token(request.body)
+        return self._create(fields, parse_grants(fields, "token"), fields.flag("Local"), fields.text("Description"))
 
     def bootstrap(self, request: Request, rest: str) -> Pending:
         """Handle ``PUT /v1/acl/bootstrap``: create the first management token, unless the configuration has one."""
         if self._tokens.static_tokens:
             raise HttpError(403, BOOTSTRAPPED.format(1))
-        given = Fields({}, "")
+        fields = Fields({}, "")
         if request.body:
             error_prefix = "Bad request: Request decoding failed"
             secret = Fields(decode(request.body, error_prefix, dict), error_prefix).text("BootstrapSecret")
-            given = Fields({"SecretID": secret}, error_prefix)
+            fields = Fields({"SecretID": secret}, error_prefix)
         grants = {"Policies": [(GLOBAL_MANAGEMENT_ID, "")], "Roles": []}
-        created = self._create(given, grants, False, "Bootstrap Token (Global Management)", bootstrap=True)
+        created = self._create(fields, grants, False, "Bootstrap Token (Global Management)", bootstrap=True)
         pending = Pending(created.cancel)
         refused = BOOTSTRAPPED.partition("{")[0].encode()
         created.attach(lambda one: pending.respond(Response(403, one.body) if one.body.startswith(refused) else one))
         return pending
 
     def _create(
-        self, given: Fields, grants: JsonObject, local: bool, description: str, bootstrap: bool = False
+        self, fields: Fields, grants: JsonObject, local: bool, description: str, bootstrap: bool = False
     ) -> Pending:
-        id_, secret = given.text("AccessorID") or self._new_id(), given.text("SecretID") or self._new_id()
+        id_, secret = fields.text("AccessorID") or self._new_id(), fields.text("SecretID") or self._new_id()
         if not _is_id(id_):
             raise HttpError(500, f"Failed acl token lookup by accessor: failed acl token lookup: {_NO_ID}")
         if not _is_id(secret):
@@ -370,9 +370,9 @@ class _TokenEndpoints(_Endpoints):
             )
         if request.method == "GET":
             return self._read(request, lambda: self._token_json(id_, self._secret_for(request, id_)))
-        given = _parse_token(request.body)
+        fields = _parse_token(request.body)
         if not clone:
-            return self._update(id_, given, request)
+            return self._update(id_, fields, request)
         found = self._tokens.tokens.get(id_)
         if clone != "clone" or found is None:
             raise acl_not_found()
@@ -380,18 +380,18 @@ class _TokenEndpoints(_Endpoints):
             raise HttpError(500, "Cannot clone a legacy ACL with this endpoint")
         shown = grants_json(found, self._tokens.policies, self._tokens.roles)
         return self._create(
-            given,
+            fields,
             parse_grants(Fields(shown, ""), "token"),
             found["Local"],
-            given.text("Description") or found["Description"],
+            fields.text("Description") or found["Description"],
         )
 
-    def _update(self, id_: str, given: Fields, request: Request) -> Pending:
-        if given.text("AccessorID") not in ("", id_):
+    def _update(self, id_: str, fields: Fields, request: Request) -> Pending:
+        if fields.text("AccessorID") not in ("", id_):
             raise HttpError(400, "Bad request: Token Accessor ID in URL and payload do not match")
         if id_ in self._tokens.static_tokens:
             raise denied(_STATIC)
-        grants, secret = parse_grants(given, "token"), given.text("SecretID")
+        grants, secret = parse_grants(fields, "token"), fields.text("SecretID")
 
         def edit(policies: ObjectsById, roles: ObjectsById, tokens: ObjectsById, index: int) -> None:
             before = tokens.get(id_)
@@ -399,10 +399,10 @@ class _TokenEndpoints(_Endpoints):
                 raise EditRejectedError(f'Cannot find token "{id_}"')
             if secret not in ("", HIDDEN, secret_of(before)):
                 raise EditRejectedError("Changing a tokens SecretID is not permitted")
-            if given.flag("Local") != before["Local"]:
+            if fields.flag("Local") != before["Local"]:
                 raise EditRejectedError(f"cannot toggle local mode of {id_}")
             linked = resolve_links(grants, {**self._tokens.static_policies, **policies}, roles)
-            changed = {"Description": given.text("Description"), **linked, "ModifyIndex": index}
+            changed = {"Description": fields.text("Description"), **linked, "ModifyIndex": index}
             # As in Consul, an update turns a legacy token into a current one.
             tokens[id_] = {name: value for name, value in before.items() if name not in ("Type", "Rules")} | changed
 
@@ -465,12 +465,12 @@ class _LegacyEndpoints(_Endpoints):
     def set(self, request: Request, rest: str) -> Pending:
         """Handle ``PUT /v1/acl/create`` and ``PUT /v1/acl/update``. Both create a token that does not exist."""
         request.authorizer.require("acl", write=True)
-        given = Fields(decode(request.body, DECODE_FAILED, dict) if request.body else {}, DECODE_FAILED)
-        given.only(("id", "name", "type", "rules", *_ECHOED_FIELDS))
-        if not given.text("ID") and request.path.endswith("/update"):
+        fields = Fields(decode(request.body, DECODE_FAILED, dict) if request.body else {}, DECODE_FAILED)
+        fields.only(("id", "name", "type", "rules", *_ECHOED_FIELDS))
+        if not fields.text("ID") and request.path.endswith("/update"):
             raise HttpError(400, "ACL ID must be set")
-        kind = given.text("Type") or "client"
-        return self._set(given.text("ID") or self._new_id(), given.text("Name"), kind, given.text("Rules"))
+        kind = fields.text("Type") or "client"
+        return self._set(fields.text("ID") or self._new_id(), fields.text("Name"), kind, fields.text("Rules"))
 
     def _set(self, secret: str, name: str, kind: str, rules: str) -> Pending:
         if kind not in ("client", "management"):
@@ -600,9 +600,9 @@ def _policy_summary(policy: JsonObject) -> JsonObject:
 def _parse_policy(body: bytes) -> tuple[str, JsonObject]:
     """Return the policy's ID (empty if not given) and its other fields. Raises HttpError."""
     error_prefix = "Bad request: Policy decoding failed"
-    given = Fields(decode(body, error_prefix, dict), error_prefix)
-    given.only(_POLICY)
-    name, rules = given.text("Name"), given.text("Rules")
+    fields = Fields(decode(body, error_prefix, dict), error_prefix)
+    fields.only(_POLICY)
+    name, rules = fields.text("Name"), fields.text("Rules")
     if not name:
         raise HttpError(500, "Invalid Policy: no Name is set")
     if not _NAME.fullmatch(name):
@@ -611,10 +611,10 @@ def _parse_policy(body: bytes) -> tuple[str, JsonObject]:
         parse(rules)
     except ValueError as error:
         raise HttpError(500, f"Failed to parse ACL rules: {error}") from None
-    datacenters = given.texts("Datacenters") or None
-    return given.text("ID"), {
+    datacenters = fields.texts("Datacenters") or None
+    return fields.text("ID"), {
         "Name": name,
-        "Description": given.text("Description"),
+        "Description": fields.text("Description"),
         "Rules": rules,
         "Datacenters": datacenters,
     }
@@ -623,9 +623,9 @@ def _parse_policy(body: bytes) -> tuple[str, JsonObject]:
 def _parse_token(body: bytes) -> Fields:
     """Decode and validate a token. Raises HttpError."""
     error_prefix = "Bad request: Token decoding failed"
-    given = Fields(decode(body, error_prefix, dict), error_prefix)
-    given.only(_TOKEN)
-    other = next((name for name in _UNSUPPORTED_FIELDS if given.value(name) not in (None, "", "0s", 0, [])), None)
+    fields = Fields(decode(body, error_prefix, dict), error_prefix)
+    fields.only(_TOKEN)
+    other = next((name for name in _UNSUPPORTED_FIELDS if fields.value(name) not in (None, "", "0s", 0, [])), None)
     if other is not None:
         raise HttpError(500, f"Invalid Token: {other} is not supported, expected policies, roles or identities")
-    return given
+    return fields

@@ -82,16 +82,16 @@ class TokenStore:
         """Apply ``edit`` to the stored record with a compare-and-set. A ``bootstrap`` succeeds only once."""
 
         def change(before: Node | None) -> Node:
-            place = before or Node(ACL_RECORD)
-            policies, roles, tokens = dict(_part(place, "policies")), dict(_part(place, "roles")), _tokens_in(place)
+            record = before or Node(ACL_RECORD)
+            policies, roles, tokens = dict(_part(record, "policies")), dict(_part(record, "roles")), _tokens_in(record)
             indexes = [one["ModifyIndex"] for one in (*policies.values(), *roles.values(), *tokens.values())]
-            index = max([place.modified, *indexes]) + 1
-            if bootstrap and _BOOTSTRAP_INDEX in place.extra:
-                raise EditRejectedError(BOOTSTRAPPED.format(place.extra[_BOOTSTRAP_INDEX]))
+            index = max([record.modified, *indexes]) + 1
+            if bootstrap and _BOOTSTRAP_INDEX in record.extra:
+                raise EditRejectedError(BOOTSTRAPPED.format(record.extra[_BOOTSTRAP_INDEX]))
             edit(policies, roles, tokens, index)
             marks = {_BOOTSTRAP_INDEX: index} if bootstrap else {}
-            return place._replace(
-                extra={**place.extra, **marks, "policies": policies, "roles": roles, "tokens": tokens}
+            return record._replace(
+                extra={**record.extra, **marks, "policies": policies, "roles": roles, "tokens": tokens}
             )
 
         self._backend.registry.change_node(ACL_RECORD, change, done)
@@ -101,8 +101,8 @@ class TokenStore:
 
         The write may fail, so this is called again and again.
         """
-        place = self._backend.catalog.nodes().get(ACL_RECORD)
-        if self.static_tokens and not self._closing and (place is None or _BOOTSTRAP_INDEX not in place.extra):
+        record = self._backend.catalog.nodes().get(ACL_RECORD)
+        if self.static_tokens and not self._closing and (record is None or _BOOTSTRAP_INDEX not in record.extra):
             self._closing = True
             self.change(lambda *_: None, self._closed, bootstrap=True)
 
@@ -127,9 +127,9 @@ class TokenStore:
             self._reload()
 
     def _reload(self) -> None:
-        place = self._backend.catalog.nodes().get(ACL_RECORD)
-        tokens, self.roles = _tokens_in(place), _part(place, "roles")
-        self.policies = policies = {**self.static_policies, **_part(place, "policies")}
+        record = self._backend.catalog.nodes().get(ACL_RECORD)
+        tokens, self.roles = _tokens_in(record), _part(record, "roles")
+        self.policies = policies = {**self.static_policies, **_part(record, "policies")}
         self.tokens = {**self.static_tokens, **tokens}
         before, self._authorizers = self._authorizers, {}
         for id_, token in tokens.items():
@@ -184,12 +184,12 @@ def _token(id_: str, name: str, policy: str) -> JsonObject:
     return {"AccessorID": id_, "Description": name, "Policies": [policy], "Local": False, **created}
 
 
-def _tokens_in(place: Node | None) -> ObjectsById:
+def _tokens_in(record: Node | None) -> ObjectsById:
     """Return a copy of the stored tokens. The anonymous token always exists."""
     anonymous = {**_token(ANONYMOUS_ID, "Anonymous Token", ""), "Policies": [], "SecretID": _ANONYMOUS_SECRET}
-    return {ANONYMOUS_ID: anonymous, **_part(place, "tokens")}
+    return {ANONYMOUS_ID: anonymous, **_part(record, "tokens")}
 
 
-def _part(place: Node | None, name: str) -> ObjectsById:
-    found = None if place is None else place.extra.get(name)
+def _part(record: Node | None, name: str) -> ObjectsById:
+    found = None if record is None else record.extra.get(name)
     return found if isinstance(found, dict) else {}

@@ -75,12 +75,12 @@ class CheckEndpoints:
 
     def update(self, request: Request, rest: str) -> Pending:
         """Handle ``PUT /v1/agent/check/update/<id>``."""
-        given = Fields(decode(request.body, DECODE_FAILED, dict), DECODE_FAILED)
-        given.only(("status", "output"))
-        status = given.text("Status")
+        fields = Fields(decode(request.body, DECODE_FAILED, dict), DECODE_FAILED)
+        fields.only(("status", "output"))
+        status = fields.text("Status")
         if status not in STATUSES:
             raise HttpError(400, f"Invalid check status: '{status}'")
-        return self._heartbeat(request, rest, status, given.text("Output"))
+        return self._heartbeat(request, rest, status, fields.text("Output"))
 
     def _heartbeat(self, request: Request, id_: str, status: str, output: str) -> Pending:
         state = self._state_of(request)

@@ -58,13 +58,13 @@ class EventEndpoints:
         }
 
         def edit(recipients: dict[str, Any], before: Node | None) -> Node:
-            place = before or Node(EVENTS)
-            events = _events(place)
+            record = before or Node(EVENTS)
+            events = _events(record)
             later = max((number for one in events if isinstance(number := one.get("LTime"), int)), default=1) + 1
             events = [*events, {**event, "LTime": later, _RECIPIENTS: recipients}][-KEPT_MAX:]
             while len(events) > 1 and len(encode_json(events)) > KEPT_BYTES_MAX:
                 del events[: len(events) // 4 + 1]
-            return place._replace(extra={"events": events})
+            return record._replace(extra={"events": events})
 
         def store() -> Pending:
             backend, recipients = self._backend, self._recipients(node, service, tag)
@@ -102,8 +102,8 @@ class EventEndpoints:
             return "nodes" not in recipients or caller in recipients["nodes"]
 
         def reader() -> QueryResult:
-            place = self._backend.catalog.nodes().get(EVENTS)
-            found = [_shown(one) for one in _events(place) if is_recipient(one)]
+            record = self._backend.catalog.nodes().get(EVENTS)
+            found = [_shown(one) for one in _events(record) if is_recipient(one)]
             found = acl_filter.events(request.authorizer, [one for one in found if not name or one["Name"] == name])
             index = _index_of(found[-1]) if found else 1
             return index, lambda: self._backend.response(index, encode_json(found), ())
@@ -136,6 +136,6 @@ def _index_of(event: dict[str, Any]) -> int:
     return high ^ low or 1
 
 
-def _events(place: Node | None) -> list[dict[str, Any]]:
-    found = None if place is None else place.extra.get("events")
+def _events(record: Node | None) -> list[dict[str, Any]]:
+    found = None if record is None else record.extra.get("events")
     return [event for event in found if isinstance(event, dict)] if isinstance(found, list) else []

@@ -26,7 +26,7 @@ class StoreStatus:
 
     def leader(self) -> str:
         """Return the address of the first shard's leader, or an empty string."""
-        leader = self._backend.front.shards.services[0].leader
+        leader = self._backend.server.shards.services[0].leader
         return self._backend.members().get(f"node-{leader}", {}).get("peer", "")
 
     def describe_agent(self, request: Request) -> dict[str, Any]:

@@ -174,13 +174,13 @@ class CatalogBackend:
             # Each proxy appends its client's address. Entries before that of the first untrusted one may be forged.
             forwarded = request.headers.get("x-forwarded-for", "").replace(",", " ").split()
             while forwarded and any(ip_address(host) in network for network in self._trusted_proxies):
-                given = forwarded.pop()
-                if not is_address(given):
+                forwarded_host = forwarded.pop()
+                if not is_address(forwarded_host):
                     raise HttpError(400, f"Invalid X-Forwarded-For from the proxy {host}: expected IP addresses")
-                if names_this_machine(given) and not _is_loopback(host):
+                if names_this_machine(forwarded_host) and not _is_loopback(host):
                     # The client is on the proxy's host.
                     break
-                host = canonical_host(given)
+                host = canonical_host(forwarded_host)
         own = canonical_host(self.host)
         return own if _is_loopback(host) and not _is_loopback(own) else host
 

@@ -85,16 +85,16 @@ class CatalogEndpoints:
         """Handle ``GET /v1/catalog/service/<name>``."""
         backend = self._backend
         service = backend.service_name(require_name(rest, "service name"))
-        wanted_tags, meta = tags(request), node_meta(request)
+        required_tags, meta = tags(request), node_meta(request)
         predicate = filter_of(request, selectors.CATALOG_SERVICE)
-        plain = not wanted_tags and not meta and predicate is None and service != CONSUL_SERVICE
+        plain = not required_tags and not meta and predicate is None and service != CONSUL_SERVICE
         key = ("catalog", service)
 
         def entries() -> list[JsonObject]:
             found = [
                 catalog_service_json(instance, node, backend.datacenter)
                 for instance in backend.instances(service)
-                if has_tags(instance, wanted_tags) and has_meta(node := backend.node_of(instance), meta)
+                if has_tags(instance, required_tags) and has_meta(node := backend.node_of(instance), meta)
             ]
             return found if predicate is None else [entry for entry in found if predicate(entry)]
 
@@ -154,36 +154,38 @@ class CatalogEndpoints:
 
     def register(self, request: Request, rest: str) -> Response | Pending:
         """Handle ``PUT /v1/catalog/register``."""
-        given = parse_register(request.body, self._backend.datacenter)
-        _check_name(given.node.name)
-        known = self._backend.catalog.nodes().get(given.node.name)
-        if known is not None and (given.skip_node or given.node.id == known.id):
-            return self._register(request, given)
+        registration = parse_register(request.body, self._backend.datacenter)
+        _check_name(registration.node.name)
+        known = self._backend.catalog.nodes().get(registration.node.name)
+        if known is not None and (registration.skip_node or registration.node.id == known.id):
+            return self._register(request, registration)
         # Another member may have just registered this ID, or this name with another spelling.
-        return sync_first(self._backend, lambda request, rest: self._register(request, given))(request, rest)
+        return sync_first(self._backend, lambda request, rest: self._register(request, registration))(request, rest)
 
-    def _register(self, request: Request, given: RegisterRequest) -> Pending:
-        backend, new = self._backend, given.node
+    def _register(self, request: Request, registration: RegisterRequest) -> Pending:
+        backend, new = self._backend, registration.node
         holder = backend.node(new.name)
         renamed = None
-        if new.id and (holder is None or (not given.skip_node and (holder.name, holder.id) != (new.name, new.id))):
+        if new.id and (
+            holder is None or (not registration.skip_node and (holder.name, holder.id) != (new.name, new.id))
+        ):
             renamed = next((node for node in backend.nodes().values() if node.id == new.id), None)
         if holder is not None and holder.name != new.name and renamed != holder:
-            given = given.on_node(holder.name)
-        self._check_acls(request.authorizer, given)
+            registration = registration.on_node(holder.name)
+        self._check_acls(request.authorizer, registration)
         if renamed is not None:
             request.authorizer.require("node", renamed.name, write=True)
-        if not given.skip_node and (error := name_conflict(new, holder, renamed is not None)):
+        if not registration.skip_node and (error := name_conflict(new, holder, renamed is not None)):
             raise HttpError(500, error)
-        self._check_services(given)
+        self._check_services(registration)
 
         def edit(before: Node | None) -> Node | None:
-            if not given.skip_node and (error := name_conflict(new, before, False)):
+            if not registration.skip_node and (error := name_conflict(new, before, False)):
                 raise EditRejectedError(error)
-            if before is None and holder is not None and holder.version < 0 and given.skip_node:
+            if before is None and holder is not None and holder.version < 0 and registration.skip_node:
                 # The node exists without a record, and needs one only for checks.
-                return given.node_edit(holder._replace(checks=())) if given.node_checks else None
-            return given.node_edit(before)
+                return registration.node_edit(holder._replace(checks=())) if registration.node_checks else None
+            return registration.node_edit(before)
 
         def start(done: Done) -> None:
             recorded: list[str] = []
@@ -197,13 +199,13 @@ class CatalogEndpoints:
                 if error:
                     done(error)
                 else:
-                    backend.registry.change_node(given.node.name, edit_and_note, node_done)
+                    backend.registry.change_node(registration.node.name, edit_and_note, node_done)
 
             def node_done(error: str) -> None:
                 if error:
                     done(error)
                 else:
-                    self._write_instances(request.authorizer, given, instances_done)
+                    self._write_instances(request.authorizer, registration, instances_done)
 
             def instances_done(error: str) -> None:
                 if error:
@@ -219,53 +221,55 @@ class CatalogEndpoints:
 
         return backend.write(start, lambda: json_response(True))
 
-    def _check_acls(self, authorizer: Authorizer, given: RegisterRequest) -> None:
+    def _check_acls(self, authorizer: Authorizer, registration: RegisterRequest) -> None:
         """Check the ACLs. Write access to a service allows registering it on an existing, unchanged node."""
         if not authorizer.restricted:
             return
-        name, instance = given.node.name, given.instance
+        name, instance = registration.node.name, registration.instance
         node = self._backend.node(name)
-        if (node is None or given.node_edit(node) is not node) and not authorizer.allows("node", name, write=True):
+        if (node is None or registration.node_edit(node) is not node) and not authorizer.allows(
+            "node", name, write=True
+        ):
             # Another member may have just registered the node, so the request is retried after a sync.
             raise NotFoundError(*DENIED)
         if instance is not None:
             authorizer.require("service", instance.service, write=True)
-        for id_ in (*given.service_checks, *([] if instance is None else [instance.id])):
+        for id_ in (*registration.service_checks, *([] if instance is None else [instance.id])):
             known = self._instance_on_node(name, id_)
             if known is not None:
                 authorizer.require("service", known.service, write=True)
-        for checks in given.service_checks.values():
+        for checks in registration.service_checks.values():
             for check in checks:
                 if node is not None and node.check(check.id) is not None:
                     authorizer.require("node", name, write=True)
                 for holder in self._backend.with_check(name, check.id):
                     authorizer.require("service", holder.service, write=True)
 
-    def _check_services(self, given: RegisterRequest) -> None:
+    def _check_services(self, registration: RegisterRequest) -> None:
         """Verify that each service check belongs to the service in this request or to an existing one."""
-        for id_ in given.service_checks:
-            if (given.instance is None or given.instance.id != id_) and self._instance_on_node(
-                given.node.name, id_
+        for id_ in registration.service_checks:
+            if (registration.instance is None or registration.instance.id != id_) and self._instance_on_node(
+                registration.node.name, id_
             ) is None:
                 raise NotFoundError(
-                    500, f'failed inserting check: Missing service registration on node "{given.node.name}"'
+                    500, f'failed inserting check: Missing service registration on node "{registration.node.name}"'
                 )
 
     def _instance_on_node(self, node: str, id_: str) -> Instance | None:
         return next((found for found in self._backend.catalog.with_id(id_) if found.node == node), None)
 
-    def _write_instances(self, authorizer: Authorizer, given: RegisterRequest, done: Done) -> None:
+    def _write_instances(self, authorizer: Authorizer, registration: RegisterRequest, done: Done) -> None:
         """Write the service and the checks of other services, and remove a service that had the ID, in this order."""
-        keys: list[Key] = [] if given.instance is None else [given.instance.key]
-        for id_ in given.service_checks:
-            found = self._instance_on_node(given.node.name, id_)
+        keys: list[Key] = [] if registration.instance is None else [registration.instance.key]
+        for id_ in registration.service_checks:
+            found = self._instance_on_node(registration.node.name, id_)
             if found is not None and all(key.id != id_ for key in keys):
                 keys.append(found.key)
-        new = given.instance
+        new = registration.instance
         replaced = [
             old.key
             for old in (() if new is None else self._backend.catalog.with_id(new.id))
-            if (old.node, old.source) == (given.node.name, SOURCE)
+            if (old.node, old.source) == (registration.node.name, SOURCE)
             and old.key not in keys
             and authorizer.allows("service", old.service, write=True)
         ]
@@ -276,7 +280,7 @@ class CatalogEndpoints:
                 done(error)
             elif keys:
                 key = keys.pop(0)
-                self._backend.registry.change(key, lambda before: given.instance_edit(key, before), resume)
+                self._backend.registry.change(key, lambda before: registration.instance_edit(key, before), resume)
             else:
                 self._backend.registry.change(replaced.pop(), lambda before: None, resume)
 

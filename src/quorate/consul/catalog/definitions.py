@@ -143,9 +143,9 @@ def decode_definition(body: bytes) -> Fields:
 def _resolve_aliases(values: dict[str, Any]) -> Fields:
     found = {_ALIASES.get(name.lower(), name): value for name, value in values.items()}
     for name in ("Check", "Checks"):
-        given = next((key for key in found if key.lower() == name.lower()), None)
-        if given is not None:
-            inner = found[given]
+        spelling = next((key for key in found if key.lower() == name.lower()), None)
+        if spelling is not None:
+            inner = found[spelling]
             items = inner if isinstance(inner, list) else [inner]
             renamed = [
                 {_ALIASES.get(key.lower(), key): value for key, value in item.items()}
@@ -153,60 +153,60 @@ def _resolve_aliases(values: dict[str, Any]) -> Fields:
                 else item
                 for item in items
             ]
-            found[given] = renamed if isinstance(inner, list) else renamed[0]
+            found[spelling] = renamed if isinstance(inner, list) else renamed[0]
     return Fields(found, DECODE_FAILED)
 
 
 # ---- services
 
 
-def parse_service(given: Fields) -> Instance:
+def parse_service(fields: Fields) -> Instance:
     """Return the instance for a service definition. The caller sets its node. Raises HttpError."""
-    given.only(_SERVICE)
-    check_scope_fields(given)
-    name = given.text("Name")
+    fields.only(_SERVICE)
+    check_scope_fields(fields)
+    name = fields.text("Name")
     if not name:
         raise HttpError(400, "Missing service name")
-    id_ = given.text("ID") or name
-    address = given.text("Address")
+    id_ = fields.text("ID") or name
+    address = fields.text("Address")
     if _is_unspecified(address):
         raise HttpError(400, "Invalid service address")
-    meta = given.mapping("Meta", str)
+    meta = fields.mapping("Meta", str)
     _check_meta(meta)
-    checks = _checks(given, name, id_)
+    checks = _checks(fields, name, id_)
     consul: dict[str, Any] = {}
-    if given.flag("EnableTagOverride"):
+    if fields.flag("EnableTagOverride"):
         consul["EnableTagOverride"] = True
-    tagged = tagged_addresses(given)
+    tagged = tagged_addresses(fields)
     if is_address(address):
         # An agent adds these.
         for network in ("lan", "wan"):
-            place = {"Address": address, "Port": given.integer("Port")}
-            tagged.setdefault(f"{network}_ipv{ip_address(address).version}", place)
+            endpoint = {"Address": address, "Port": fields.integer("Port")}
+            tagged.setdefault(f"{network}_ipv{ip_address(address).version}", endpoint)
     if tagged:
         consul["TaggedAddresses"] = tagged
-    consul |= passthrough_fields(given)
-    _check_proxy(given)
+    consul |= passthrough_fields(fields)
+    _check_proxy(fields)
     return Instance(
         name,
         id_,
         address=address,
-        port=given.integer("Port"),
-        tags=tuple(given.texts("Tags")),
+        port=fields.integer("Port"),
+        tags=tuple(fields.texts("Tags")),
         meta=meta,
-        weights=weights(given),
+        weights=weights(fields),
         checks=checks,
         source=SOURCE,
         extra={SOURCE: consul} if consul else {},
     )
 
 
-def passthrough_fields(given: Fields) -> dict[str, Any]:
+def passthrough_fields(fields: Fields) -> dict[str, Any]:
     """Return the ``PASSTHROUGH_FIELDS`` that are set. Raises HttpError for a wrong type."""
-    found = {name: value for name in PASSTHROUGH_FIELDS if (value := given.value(name))}
+    found = {name: value for name in PASSTHROUGH_FIELDS if (value := fields.value(name))}
     for name, value in found.items():
         if not isinstance(value, PASSTHROUGH_FIELDS[name]):
-            raise given.type_error(name, PASSTHROUGH_FIELDS[name].__name__)
+            raise fields.type_error(name, PASSTHROUGH_FIELDS[name].__name__)
     if found and has_sidecar(found):
         warn_ignored("Connect.SidecarService", "Quorate has no service mesh, and registers no sidecar proxy")
     return found
@@ -218,9 +218,9 @@ def has_sidecar(fields: Mapping[str, Any]) -> bool:
     return connect.value("SidecarService") is not None or connect.value("sidecar_service") is not None
 
 
-def weights(given: Fields) -> tuple[int, int]:
+def weights(fields: Fields) -> tuple[int, int]:
     """Return the passing and warning weights. Raises HttpError."""
-    found = given.object("Weights")
+    found = fields.object("Weights")
     if found is None:
         return 1, 1
     passing, warning = found.integer("Passing"), found.integer("Warning")
@@ -239,11 +239,11 @@ def _is_unspecified(address: str) -> bool:
         return False
 
 
-def tagged_addresses(given: Fields) -> dict[str, dict[str, Any]]:
+def tagged_addresses(fields: Fields) -> dict[str, dict[str, Any]]:
     """Return the service's tagged addresses. Raises HttpError."""
     found = {}
-    for tag, place in given.mapping("TaggedAddresses", dict).items():
-        inner = Fields(place, DECODE_FAILED)
+    for tag, endpoint in fields.mapping("TaggedAddresses", dict).items():
+        inner = Fields(endpoint, DECODE_FAILED)
         found[tag] = {"Address": inner.text("Address"), "Port": inner.integer("Port")}
     return found
 
@@ -266,23 +266,23 @@ def _check_meta(meta: dict[str, str]) -> None:
             raise HttpError(400, f"{pair}Value is too long (limit: {META_VALUE_MAX} characters)")
 
 
-def _check_proxy(given: Fields) -> None:
-    if given.text("Kind") != "connect-proxy":
+def _check_proxy(fields: Fields) -> None:
+    if fields.text("Kind") != "connect-proxy":
         return
-    proxy = given.object("Proxy")
+    proxy = fields.object("Proxy")
     errors = []
     if proxy is None or not proxy.text("DestinationServiceName"):
         errors.append("Proxy.DestinationServiceName must be non-empty for Connect proxy services")
-    if not given.integer("Port"):
+    if not fields.integer("Port"):
         errors.append("Port must be set for a Connect proxy")
     if errors:
         summary = f"{len(errors)} error{'s' if len(errors) > 1 else ''} occurred:"
         raise HttpError(400, "\n\t* ".join([summary, *errors]) + "\n\n")
 
 
-def _checks(given: Fields, service: str, id_: str) -> tuple[Check, ...]:
-    single = given.object("Check")
-    definitions = given.objects("Checks")
+def _checks(fields: Fields, service: str, id_: str) -> tuple[Check, ...]:
+    single = fields.object("Check")
+    definitions = fields.objects("Checks")
     if single is not None:
         single.only(_SERVICE_CHECK)
     if single is not None and any(single.value(name) for name in _SERVICE_CHECK):
@@ -299,27 +299,27 @@ def _checks(given: Fields, service: str, id_: str) -> tuple[Check, ...]:
 # ---- checks
 
 
-def parse_agent_check(given: Fields) -> tuple[Check, str]:
+def parse_agent_check(fields: Fields) -> tuple[Check, str]:
     """Return a check and its service's ID, which is empty for a node check. Raises HttpError."""
-    given.only(_CHECK | {"id", "token"})
-    name = given.text("Name")
+    fields.only(_CHECK | {"id", "token"})
+    name = fields.text("Name")
     if not name:
         raise HttpError(400, "Missing check name")
-    return check(given, given.text("ID") or name, name, "Bad check status"), given.text("ServiceID")
+    return check(fields, fields.text("ID") or name, name, "Bad check status"), fields.text("ServiceID")
 
 
-def check(given: Fields, id_: str, name: str, bad_status: str) -> Check:
+def check(fields: Fields, id_: str, name: str, bad_status: str) -> Check:
     """Return the check for a check definition. Raises HttpError, with the text ``bad_status`` for a wrong status."""
-    ttl, interval, timeout = given.duration("TTL"), given.duration("Interval"), given.duration("Timeout")
-    status = given.text("Status") or CRITICAL
+    ttl, interval, timeout = fields.duration("TTL"), fields.duration("Interval"), fields.duration("Timeout")
+    status = fields.text("Status") or CRITICAL
     if status not in STATUSES:
         raise HttpError(400, bad_status)
-    args = given.texts("Args") or given.texts("ScriptArgs")
-    url, authorization = split_credentials(given.text(HTTP))
+    args = fields.texts("Args") or fields.texts("ScriptArgs")
+    url, authorization = split_credentials(fields.text(HTTP))
     # Of several targets, Consul runs the first in this order.
     targets = {
         HTTP: url,
-        **{kind: _with_host(given.text(kind)) for kind in (TCP, GRPC, H2PING)},
+        **{kind: _with_host(fields.text(kind)) for kind in (TCP, GRPC, H2PING)},
         SCRIPT: " ".join(args),
     }
     kind = next((kind for kind, target in targets.items() if target), TTL)
@@ -328,13 +328,13 @@ def check(given: Fields, id_: str, name: str, bad_status: str) -> Check:
     if interval > 0 and ttl > 0:
         raise HttpError(400, "Invalid check: Interval and TTL cannot both be specified")
     for other in ("DockerContainerID", "UDP", "OSService"):
-        if given.text(other):
+        if fields.text(other):
             raise HttpError(400, f"Invalid check: {other} is not supported, expected {_KINDS}")
     for other in ("Shell", "ProxyHTTP", "ProxyGRPC"):
-        if given.text(other):
+        if fields.text(other):
             warn_ignored(f"a check's {other}", "it belongs to Docker checks or to the service mesh")
-    check_scope_fields(given)
-    if given.text("AliasNode") or given.text("AliasService"):
+    check_scope_fields(fields)
+    if fields.text("AliasNode") or fields.text("AliasService"):
         if interval > 0 or ttl > 0:
             raise HttpError(
                 400, f"Invalid check: {'Interval' if interval > 0 else 'TTL'} cannot be set for Alias checks"
@@ -343,12 +343,12 @@ def check(given: Fields, id_: str, name: str, bad_status: str) -> Check:
     is_periodic = kind not in (TTL, ALIAS)
     if kind == TTL and ttl <= 0:
         raise HttpError(400, "Invalid check: TTL must be > 0 for TTL checks")
-    remove_after = given.duration("DeregisterCriticalServiceAfter") // 1_000_000
+    remove_after = fields.duration("DeregisterCriticalServiceAfter") // 1_000_000
     return Check(
         id_,
         name,
         status,
-        notes=given.text("Notes"),
+        notes=fields.text("Notes"),
         kind=kind,
         target=targets.get(kind, ""),
         ttl_ms=-(-ttl // 1_000_000) if kind == TTL else 0,
@@ -357,9 +357,9 @@ def check(given: Fields, id_: str, name: str, bad_status: str) -> Check:
         if is_periodic
         else 0,
         remove_after_ms=max(remove_after, REMOVE_AFTER_MIN_MS) if remove_after > 0 else NEVER,
-        passing_after=max(given.integer("SuccessBeforePassing"), 0),
-        critical_after=max(given.integer("FailuresBeforeCritical"), 0),
-        definition=_run_settings(given, kind, args, authorization),
+        passing_after=max(fields.integer("SuccessBeforePassing"), 0),
+        critical_after=max(fields.integer("FailuresBeforeCritical"), 0),
+        definition=_run_settings(fields, kind, args, authorization),
     )
 
 
@@ -368,32 +368,32 @@ def _with_host(target: str) -> str:
     return f"localhost{target}" if target.startswith(":") else target
 
 
-def _run_settings(given: Fields, kind: str, args: list[str], authorization: str) -> dict[str, Any]:
+def _run_settings(fields: Fields, kind: str, args: list[str], authorization: str) -> dict[str, Any]:
     """Return the settings for ``Check.definition`` that the request gives. Raises HttpError.
 
     ``authorization`` is the header for the credentials in the URL. They are kept out of the target, which is shown.
     """
-    limit, warning_after = given.integer("OutputMaxSize"), max(given.integer("FailuresBeforeWarning"), 0)
+    limit, warning_after = fields.integer("OutputMaxSize"), max(fields.integer("FailuresBeforeWarning"), 0)
     if limit < 0:
         raise HttpError(400, "Invalid check: MaxOutputMaxSize must be positive")
-    if warning_after > max(given.integer("FailuresBeforeCritical"), 0):
+    if warning_after > max(fields.integer("FailuresBeforeCritical"), 0):
         raise HttpError(400, "Invalid check: FailuresBeforeWarning can't be higher than FailuresBeforeCritical")
     how: dict[str, Any] = {"output_max": min(limit, OUTPUT_MAX), "warning_after": warning_after}
     if kind == SCRIPT:
         how["args"] = args
     elif kind == ALIAS:
-        how |= {"alias_node": given.text("AliasNode"), "alias_service": given.text("AliasService")}
+        how |= {"alias_node": fields.text("AliasNode"), "alias_service": fields.text("AliasService")}
     elif kind != TTL:
-        how |= {"skip_verify": given.flag("TLSSkipVerify"), "server_name": given.text("TLSServerName")}
+        how |= {"skip_verify": fields.flag("TLSSkipVerify"), "server_name": fields.text("TLSServerName")}
     if kind == HTTP:
-        header = given.mapping("Header", list)
+        header = fields.mapping("Header", list)
         if not all(isinstance(value, str) for values in header.values() for value in values):
-            raise given.type_error("Header", "map[string][]string")
+            raise fields.type_error("Header", "map[string][]string")
         if authorization and not any(name.lower() == "authorization" for name in header):
             header["Authorization"] = [authorization]
-        how |= {"method": given.text("Method"), "header": header, "body": given.text("Body")}
-        how["disable_redirects"] = given.flag("DisableRedirects")
+        how |= {"method": fields.text("Method"), "header": header, "body": fields.text("Body")}
+        how["disable_redirects"] = fields.flag("DisableRedirects")
     elif kind in (TCP, GRPC, H2PING):
         flag = f"{kind.upper()}UseTLS"
-        how["tls"] = given.flag(flag) or (kind == H2PING and given.value(flag) is None)
+        how["tls"] = fields.flag(flag) or (kind == H2PING and fields.value(flag) is None)
     return {name: value for name, value in how.items() if value}

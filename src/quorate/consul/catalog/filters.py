@@ -262,8 +262,8 @@ def _positive(
         return lambda found: regex.search(found or "")
     if operator != "==" or not isinstance(kind, str):
         return None
-    wanted = _number(value, name) if kind == NUMBER else _flag(value, name)
-    return lambda found: (found or 0) == wanted
+    operand = _number(value, name) if kind == NUMBER else _flag(value, name)
+    return lambda found: (found or 0) == operand
 
 
 def _number(value: str, name: str) -> int:

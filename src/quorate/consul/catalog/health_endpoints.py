@@ -37,10 +37,10 @@ class HealthEndpoints:
         name = require_name(rest, "service name")
         backend = self._backend
         service, passing = backend.service_name(name), _passing(request)
-        wanted_tags, meta = tags(request), node_meta(request)
+        required_tags, meta = tags(request), node_meta(request)
         predicate = filter_of(request, selectors.INSTANCE)
-        if wanted_tags or meta or predicate is not None or service == CONSUL_SERVICE:
-            return self._filtered_query(request, service, passing, wanted_tags, meta, predicate)
+        if required_tags or meta or predicate is not None or service == CONSUL_SERVICE:
+            return self._filtered_query(request, service, passing, required_tags, meta, predicate)
         shared = self._shared_queries.get((service, passing))
         if shared is None:
             if len(self._shared_queries) >= _QUERIES_MAX:
@@ -71,7 +71,7 @@ class HealthEndpoints:
         request: Request,
         service: str,
         passing: bool,
-        wanted_tags: list[str],
+        required_tags: list[str],
         meta: list[tuple[str, str]],
         predicate: Predicate | None,
     ) -> Pending:
@@ -81,7 +81,7 @@ class HealthEndpoints:
             found = [
                 health_json(instance, node, backend.datacenter)
                 for instance in backend.instances(backend.service_name(service))
-                if has_tags(instance, wanted_tags) and has_meta(node := backend.node_of(instance), meta)
+                if has_tags(instance, required_tags) and has_meta(node := backend.node_of(instance), meta)
             ]
             if passing:
                 found = [entry for entry in found if is_passing(entry["Checks"])]

@@ -62,8 +62,8 @@ def _weights(instance: Instance) -> JsonObject:
 
 
 def _proxy(extra: JsonObject) -> JsonObject:
-    given: JsonObject = extra.get("Proxy") or {}
-    return given | {name: value for name, value in _PROXY.items() if name not in given}
+    proxy: JsonObject = extra.get("Proxy") or {}
+    return proxy | {name: value for name, value in _PROXY.items() if name not in proxy}
 
 
 def agent_service_json(instance: Instance) -> JsonObject:

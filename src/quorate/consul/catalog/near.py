@@ -15,14 +15,14 @@ def nearest_first(backend: CatalogBackend, request: Request, near: str, entries:
 
     ``near`` is a node's name, "_agent" for the caller's node, or "_ip" for the node with the caller's address.
     """
-    field, wanted = "Node", backend.node_of_request(request) if near == "_agent" else near
+    field, origin = "Node", backend.node_of_request(request) if near == "_agent" else near
     if near == "_ip":
         forwarded = request.headers.get("x-forwarded-for", "").partition(",")[0].strip()
-        field, wanted = "Address", forwarded or backend.client_host(request)
+        field, origin = "Address", forwarded or backend.client_host(request)
 
     def is_far(entry: JsonObject) -> bool:
         node = entry["Node"] if isinstance(entry["Node"], dict) else entry
-        return str(node.get(field)).lower() != wanted.lower()
+        return str(node.get(field)).lower() != origin.lower()
 
     return sorted(entries, key=is_far)
 

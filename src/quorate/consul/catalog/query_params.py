@@ -13,12 +13,12 @@ def tags(request: Request) -> list[str]:
     return [value.lower() for name, value in request.query if name == "tag"]
 
 
-def has_tags(instance: Instance, wanted: Sequence[str]) -> bool:
-    """Return whether the instance has all ``wanted`` tags, ignoring case as Consul does."""
-    if not wanted:
+def has_tags(instance: Instance, required_tags: Sequence[str]) -> bool:
+    """Return whether the instance has all ``required_tags`` tags, ignoring case as Consul does."""
+    if not required_tags:
         return True
     found = {tag.lower() for tag in instance.tags}
-    return all(tag in found for tag in wanted)
+    return all(tag in found for tag in required_tags)
 
 
 def node_meta(request: Request) -> list[tuple[str, str]]:
@@ -27,9 +27,9 @@ def node_meta(request: Request) -> list[tuple[str, str]]:
     return [(key, value) for key, _, value in pairs]
 
 
-def has_meta(node: Node | None, wanted: Iterable[tuple[str, str]]) -> bool:
-    """Return whether the node has all ``wanted`` metadata."""
-    return all(node is not None and node.meta.get(key) == value for key, value in wanted)
+def has_meta(node: Node | None, required_meta: Iterable[tuple[str, str]]) -> bool:
+    """Return whether the node has all ``required_meta`` metadata."""
+    return all(node is not None and node.meta.get(key) == value for key, value in required_meta)
 
 
 def filter_of(request: Request, kind: Kind) -> Predicate | None:

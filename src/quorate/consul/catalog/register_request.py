@@ -145,28 +145,28 @@ def name_conflict(new: Node, holder: Node | None, renaming: bool) -> str:
 
 def parse_register(body: bytes, datacenter: str) -> RegisterRequest:
     """Parse a registration. Raises HttpError."""
-    given = Fields(decode(body, DECODE_FAILED, dict), DECODE_FAILED)
-    given.only(_BODY)
-    check_scope_fields(given)
-    if given.value("Locality"):
+    fields = Fields(decode(body, DECODE_FAILED, dict), DECODE_FAILED)
+    fields.only(_BODY)
+    check_scope_fields(fields)
+    if fields.value("Locality"):
         warn_ignored("a node's Locality", "only the service mesh uses it")
-    _check_datacenter(given, datacenter)
-    name, address, skip = given.text("Node"), given.text("Address"), given.flag("SkipNodeUpdate")
+    _check_datacenter(fields, datacenter)
+    name, address, skip = fields.text("Node"), fields.text("Address"), fields.flag("SkipNodeUpdate")
     if not name:
         raise HttpError(500, "Must provide node")
     if not address and not skip:
         raise HttpError(500, "Must provide address if SkipNodeUpdate is not set")
     node = Node(
         name,
-        parse_node_id(given.text("ID")),
+        parse_node_id(fields.text("ID")),
         address,
-        given.mapping("TaggedAddresses", str),
-        given.mapping("NodeMeta", str),
+        fields.mapping("TaggedAddresses", str),
+        fields.mapping("NodeMeta", str),
     )
-    service = given.object("Service")
+    service = fields.object("Service")
     instance = None if service is None else parse_instance(service, node)
-    checks = given.objects("Checks")
-    single = given.object("Check")
+    checks = fields.objects("Checks")
+    single = fields.object("Check")
     node_checks: list[Check] = []
     service_checks: dict[str, tuple[Check, ...]] = {}
     for definition in [*checks, *([] if single is None else [single])]:
@@ -180,8 +180,8 @@ def parse_register(body: bytes, datacenter: str) -> RegisterRequest:
     return RegisterRequest(node, skip, instance, tuple(node_checks), service_checks)
 
 
-def _check_datacenter(given: Fields, datacenter: str) -> None:
-    if given.text("Datacenter") not in ("", datacenter):
+def _check_datacenter(fields: Fields, datacenter: str) -> None:
+    if fields.text("Datacenter") not in ("", datacenter):
         raise HttpError(500, "No path to datacenter")
 
 
@@ -197,47 +197,47 @@ def parse_node_id(text: str) -> str:
         raise HttpError(500, "Bad node ID: uuid is improperly formatted") from None
 
 
-def parse_instance(given: Fields, node: Node) -> Instance:
+def parse_instance(fields: Fields, node: Node) -> Instance:
     """Return a service on ``node``, without checks. Raises HttpError."""
-    given.only(_SERVICE)
-    check_scope_fields(given)
-    name, id_ = given.text("Service"), given.text("ID")
+    fields.only(_SERVICE)
+    check_scope_fields(fields)
+    name, id_ = fields.text("Service"), fields.text("ID")
     if not name:
         raise HttpError(500, "Must provide service name with ID" if id_ else "Must provide service name")
-    address = given.text("Address")
-    extra = passthrough_fields(given)
-    if given.flag("EnableTagOverride"):
+    address = fields.text("Address")
+    extra = passthrough_fields(fields)
+    if fields.flag("EnableTagOverride"):
         extra["EnableTagOverride"] = True
-    if tagged := tagged_addresses(given):
+    if tagged := tagged_addresses(fields):
         extra["TaggedAddresses"] = tagged
-    chosen = given.object("Weights")
+    chosen = fields.object("Weights")
     return Instance(
         name,
         id_ or name,
         node.name,
         address,
-        given.integer("Port"),
-        tuple(given.texts("Tags")),
-        given.mapping("Meta", str),
-        weights(given) if chosen is not None and chosen.integer("Passing") else (1, 1),
+        fields.integer("Port"),
+        tuple(fields.texts("Tags")),
+        fields.mapping("Meta", str),
+        weights(fields) if chosen is not None and chosen.integer("Passing") else (1, 1),
         source=SOURCE,
         extra={SOURCE: extra} if extra else {},
     )
 
 
-def parse_check(given: Fields) -> tuple[Check, str]:
+def parse_check(fields: Fields) -> tuple[Check, str]:
     """Return a check and its service's ID, which is empty for a node check."""
-    given.only(_CHECK)
-    check_scope_fields(given)
-    if given.integer("ExposedPort"):
+    fields.only(_CHECK)
+    check_scope_fields(fields)
+    if fields.integer("ExposedPort"):
         warn_ignored("a check's ExposedPort", "only the service mesh uses it")
-    name = given.text("Name")
-    id_ = given.text("CheckID") or name
+    name = fields.text("Name")
+    id_ = fields.text("CheckID") or name
     if not id_:
         raise HttpError(500, "failed inserting check: Must provide a name or an ID of the check")
-    definition = given.mapping("Definition", object)
+    definition = fields.mapping("Definition", object)
     stored: dict[str, Any] = {"shown": definition} if definition else {}
-    kind = given.text("Type") or next(
+    kind = fields.text("Type") or next(
         (_TYPES[key.lower()] for key, value in definition.items() if value and key.lower() in _TYPES), ""
     )
     if kind:
@@ -245,20 +245,20 @@ def parse_check(given: Fields) -> tuple[Check, str]:
     check = Check(
         id_,
         name,
-        given.text("Status") or CRITICAL,
-        given.text("Output"),
-        given.text("Notes"),
+        fields.text("Status") or CRITICAL,
+        fields.text("Output"),
+        fields.text("Notes"),
         definition=stored,
     )
-    return check, given.text("ServiceID")
+    return check, fields.text("ServiceID")
 
 
 def parse_deregister(body: bytes, datacenter: str) -> tuple[str, str, str]:
     """Return the node, service ID and check ID of a deregistration. Raises HttpError."""
-    given = Fields(decode(body, DECODE_FAILED, dict), DECODE_FAILED)
-    given.only(("node", "serviceid", "checkid", "datacenter", "address", "namespace", "partition", "token"))
-    _check_datacenter(given, datacenter)
-    check_scope_fields(given)
-    if not given.text("Node"):
+    fields = Fields(decode(body, DECODE_FAILED, dict), DECODE_FAILED)
+    fields.only(("node", "serviceid", "checkid", "datacenter", "address", "namespace", "partition", "token"))
+    _check_datacenter(fields, datacenter)
+    check_scope_fields(fields)
+    if not fields.text("Node"):
         raise HttpError(500, "Must provide node")
-    return given.text("Node"), given.text("ServiceID"), given.text("CheckID")
+    return fields.text("Node"), fields.text("ServiceID"), fields.text("CheckID")

@@ -136,13 +136,13 @@ def _apply_policies(settings: Settings) -> None:
     """Warn about each key that has no effect, and raise ConfigError for one that is refused."""
     for name, value in settings.values.items():
         key = KEYS[name]
-        given = value.value
-        if isinstance(given, hcl.Block):
+        configured = value.value
+        if isinstance(configured, hcl.Block):
             # ``enabled = false`` turns a whole block off.
-            given = given.entries and not any(entry[:2] == ("enabled", False) for entry in given.entries)
+            configured = configured.entries and not any(entry[:2] == ("enabled", False) for entry in configured.entries)
         elif name.startswith("ports."):
-            given = given > 0
-        if not key.reason or (not given if key.in_effect is None else given == key.in_effect):
+            configured = configured > 0
+        if not key.reason or (not configured if key.in_effect is None else configured == key.in_effect):
             continue
         if key.refused:
             raise value.error(f"not supported: {key.reason}")
@@ -338,7 +338,7 @@ def _tls(settings: Settings, protocol: str) -> TlsConfig:
         min_version=_TLS_VERSIONS[_choice(settings, keys("tls_min_version"), _TLS_VERSIONS, "tls12")],
     )
     authority, identity = tls.ca_file or tls.ca_path, tls.cert_file and tls.key_file
-    for wanted, names, present, missing in (
+    for enabled, names, present, missing in (
         (tls.cert_file or tls.key_file, keys("cert_file") + keys("key_file"), identity, "both cert_file and key_file"),
         (tls.verify_incoming, incoming, authority and identity, "ca_file or ca_path, and cert_file and key_file"),
         (
@@ -348,7 +348,7 @@ def _tls(settings: Settings, protocol: str) -> TlsConfig:
             "ca_file or ca_path",
         ),
     ):
-        if wanted and not present and (value := settings.find(*names)):
+        if enabled and not present and (value := settings.find(*names)):
             raise value.error(f"TLS requires {missing}")
     return tls
 

@@ -124,8 +124,8 @@ def _plain(name: str, field: Value) -> Any:
         return {"Passing": 1, "Warning": 1} | _json(typed_fields(field, {"passing": INT, "warning": INT}))
     if name == "connect":
         # The catalog records only that the service is in the mesh, so that lookups in the mesh fail with an error.
-        given = typed_fields(field, {"native": BOOL, "sidecar_service": BLOCK})
-        return {"SidecarService": {}} if "sidecar_service" in given else _json(given)
+        connect = typed_fields(field, {"native": BOOL, "sidecar_service": BLOCK})
+        return {"SidecarService": {}} if "sidecar_service" in connect else _json(connect)
     if name == "locality":
         return _json(typed_fields(field, {"region": STRING, "zone": STRING}))
     if name == "tagged_addresses":

@@ -117,8 +117,8 @@ def _evaluate(stages: list[list[str]], everything: Sequence[Interface]) -> str:
 def _pipeline(found: list[Interface], stages: list[list[str]]) -> str:
     for stage in stages[:-1]:
         match stage:
-            case ["include" | "exclude" as verb, selector, wanted]:
-                found = [item for item in found if _matches(item, selector, wanted) == (verb == "include")]
+            case ["include" | "exclude" as verb, selector, criterion]:
+                found = [item for item in found if _matches(item, selector, criterion) == (verb == "include")]
             case ["sort", order] if _ORDERS.keys() >= {name.strip("+- ") for name in order.split(",")}:
                 for name in reversed(order.replace(" ", "").split(",")):
                     found = sorted(found, key=_ORDERS[name.lstrip("+-")], reverse=name.startswith("-"))
@@ -134,20 +134,20 @@ def _pipeline(found: list[Interface], stages: list[list[str]]) -> str:
     raise _unsupported(stages[-1])
 
 
-def _matches(item: Interface, selector: str, wanted: str) -> bool:
-    choices = wanted.lower().split("|")
+def _matches(item: Interface, selector: str, criterion: str) -> bool:
+    choices = criterion.lower().split("|")
     flags = {"up": item.up, "loopback": item.address.ip.is_loopback, "forwardable": item.forwardable}
     if selector == "name":
-        return bool(re.search(wanted, item.name))
+        return bool(re.search(criterion, item.name))
     if selector == "network":
         return any(item.address.ip in ip_network(network, strict=False) for network in choices)
-    if (selector, wanted) == ("rfc", "1918"):
+    if (selector, criterion) == ("rfc", "1918"):
         return _matches(item, "network", "10.0.0.0/8|172.16.0.0/12|192.168.0.0/16")
     if selector == "type":
         return "ip" in choices or f"ipv{item.address.version}" in choices
     if selector in ("flag", "flags") and flags.keys() >= set(choices):
         return all(flags[choice] for choice in choices)
-    raise _unsupported([selector, wanted])
+    raise _unsupported([selector, criterion])
 
 
 def _join(found: Sequence[Interface], separator: str = " ") -> str:

@@ -186,24 +186,24 @@ def from_arguments(argv: Sequence[str]) -> Settings:
     """Read the flags of ``consul agent`` and the files that they name. Raises ConfigError."""
     booleans = {"dev", *(name for name, key in flags.SETTINGS.items() if KEYS[key].kind == BOOL)}
     known = {"dev", "config-file", "config-dir", "config-format", "hcl", *flags.SETTINGS}
-    given, rest = flags.parse(argv, known, booleans)
+    parsed_flags, rest = flags.parse(argv, known, booleans)
     if rest:
-        after = f" after -{given[-1][0]}" if given else ""
+        after = f" after -{parsed_flags[-1][0]}" if parsed_flags else ""
         raise ConfigError(f"unexpected argument{after}, expected a flag (a boolean is written -flag=false)")
     settings = Settings()
-    settings.dev = bool(dict(given).get("dev"))
-    values = [_flag_value(name, value) for name, value in given if name in flags.SETTINGS]
+    settings.dev = bool(dict(parsed_flags).get("dev"))
+    values = [_flag_value(name, value) for name, value in parsed_flags if name in flags.SETTINGS]
     # The items of lists come before those of the files, and all other flags override the files.
     for value in values:
         if isinstance(value.value, list):
             settings.add(value)
-    for name, path in given:
+    for name, path in parsed_flags:
         if name in ("config-file", "config-dir"):
-            settings.add_path(str(path), str(dict(given).get("config-format", "")))
+            settings.add_path(str(path), str(dict(parsed_flags).get("config-format", "")))
     for value in values:
         if not isinstance(value.value, list):
             settings.add(value)
-    for name, text in given:
+    for name, text in parsed_flags:
         if name == "hcl":
             settings.add_text(str(text), "-hcl", is_json=False)
     return settings

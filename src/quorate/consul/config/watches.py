@@ -42,55 +42,55 @@ def watch(block: Value, datacenter: str) -> WatchConfig:
         raise (named or block._replace(key=f"{block.key}.type")).error(reason)
     path, required, optional = _TYPES[kind]
     fields = typed_fields(block, _COMMON | optional | ({required: STRING} if required else {}), ("args", "tag"))
-    given = {name: field.value for name, field in fields.items() if field.value}
-    if required and required not in given:
+    settings = {name: field.value for name, field in fields.items() if field.value}
+    if required and required not in settings:
         raise block.error(f"a watch of type {kind} requires {required}")
-    if given.get("datacenter", datacenter).lower() != datacenter:
+    if settings.get("datacenter", datacenter).lower() != datacenter:
         raise fields["datacenter"].error(f"expected {datacenter}: {ONE_DATACENTER}")
     if kind == "checks":
-        if "service" in given and "state" in given:
+        if "service" in settings and "state" in settings:
             raise block.error("expected service or state, found both")
-        if given.get("state", "any") not in _STATES:
+        if settings.get("state", "any") not in _STATES:
             raise fields["state"].error(f"expected one of {', '.join(_STATES)}")
-        path += f"checks/{given['service']}" if "service" in given else f"state/{given.get('state', 'any')}"
-    flags = {"stale": "stale" in given, "passing": "passingonly" in given, "recurse": kind == "keyprefix"}
+        path += f"checks/{settings['service']}" if "service" in settings else f"state/{settings.get('state', 'any')}"
+    flags = {"stale": "stale" in settings, "passing": "passingonly" in settings, "recurse": kind == "keyprefix"}
     query = [
         *((name, "") for name, is_set in flags.items() if is_set),
-        *(("tag", tag.value) for tag in given.get("tag", ())),
-        *([("name", given["name"])] if "name" in given else []),
+        *(("tag", tag.value) for tag in settings.get("tag", ())),
+        *([("name", settings["name"])] if "name" in settings else []),
     ]
-    path += given.get(required, "").removeprefix("/")
+    path += settings.get(required, "").removeprefix("/")
     source = f"{block.source}:{block.line}"
-    return WatchConfig(kind, path, tuple(query), given.get("token", ""), _handler(block, given, fields), source)
+    return WatchConfig(kind, path, tuple(query), settings.get("token", ""), _handler(block, settings, fields), source)
 
 
-def _handler(block: Value, given: Mapping[str, Any], fields: Mapping[str, Value]) -> tuple[str, ...] | HttpHandler:
-    kind = given.get("handler_type", "script")
+def _handler(block: Value, settings: Mapping[str, Any], fields: Mapping[str, Value]) -> tuple[str, ...] | HttpHandler:
+    kind = settings.get("handler_type", "script")
     if kind not in ("script", "http"):
         raise fields["handler_type"].error("expected script or http")
-    present = [name for name in ("args", "handler", "http_handler_config") if name in given]
-    if len(present) != 1 or (kind == "http") != ("http_handler_config" in given):
+    present = [name for name in ("args", "handler", "http_handler_config") if name in settings]
+    if len(present) != 1 or (kind == "http") != ("http_handler_config" in settings):
         raise block.error('expected one handler: args, or handler_type = "http" with http_handler_config')
-    if "args" in given:
-        return tuple(item.value for item in given["args"])
-    if "handler" in given:
-        return os.environ.get("SHELL") or "/bin/sh", "-c", given["handler"]
+    if "args" in settings:
+        return tuple(item.value for item in settings["args"])
+    if "handler" in settings:
+        return os.environ.get("SHELL") or "/bin/sh", "-c", settings["handler"]
     return _http_handler(fields["http_handler_config"])
 
 
 def _http_handler(block: Value) -> HttpHandler:
     fields = typed_fields(block, _HTTP)
-    given = {name: field.value for name, field in fields.items() if field.value}
-    if not re.match(r"(?i)https?://[^/]", given.get("path", "")):
+    settings = {name: field.value for name, field in fields.items() if field.value}
+    if not re.match(r"(?i)https?://[^/]", settings.get("path", "")):
         raise block.error("expected a path that starts with http:// or https://")
     headers = fields["header"].children() if "header" in fields else {}
     handler = HttpHandler(
-        given["path"],
-        given.get("method", "POST"),
+        settings["path"],
+        settings.get("method", "POST"),
         {name: [item.value for item in values.typed(STRINGS).value] for name, values in headers.items()},
-        "tls_skip_verify" in given,
+        "tls_skip_verify" in settings,
     )
-    if "timeout" not in given:
+    if "timeout" not in settings:
         return handler
     if fields["timeout"].seconds() <= 0:
         raise fields["timeout"].error("expected more than 0 seconds")

@@ -55,7 +55,7 @@ class DnsEndpoint:
         result = self._server.look_up(settings, lookup, request.authorizer)
         if result is None:
             raise HttpError(400, "Invalid DNS request: expected a query in wire format")
-        return Response(200, pack_frames([result.response, *result.wanted]), "application/octet-stream")
+        return Response(200, pack_frames([result.response, *result.recursor_queries]), "application/octet-stream")
 
 
 @lru_cache(64)

@@ -70,8 +70,8 @@ class DnsFrontend:
         def on_result(resolved: Callable[[list[bytes]], None] | None, result: LookupResult | None) -> None:
             if not ours and (result is None or code_of(result.response) == REFUSED):
                 self._recurse(settings, settings.recursors, query, tcp, relay)
-            elif result is not None and resolved is not None and result.wanted and settings.recursors:
-                self._resolve(settings, result.wanted, resolved)
+            elif result is not None and resolved is not None and result.recursor_queries and settings.recursors:
+                self._resolve(settings, result.recursor_queries, resolved)
             else:
                 finish(None if result is None else result.response)
 
@@ -173,7 +173,7 @@ class RemoteCatalog:
             return None
         self._failing = False
         try:
-            message, *wanted = protocol.unpack_frames(response.body, 1)
+            message, *recursor_queries = protocol.unpack_frames(response.body, 1)
         except ValueError:
             return None
-        return LookupResult(message, wanted) if len(message) >= protocol.HEADER_SIZE else None
+        return LookupResult(message, recursor_queries) if len(message) >= protocol.HEADER_SIZE else None

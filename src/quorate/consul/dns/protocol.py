@@ -27,7 +27,7 @@ class Lookup(NamedTuple):
     query: bytes
     tcp: bool
     resolved: Sequence[bytes] = ()
-    """The recursors' responses to ``LookupResult.wanted``."""
+    """The recursors' responses to ``LookupResult.recursor_queries``."""
     agent: str = ""
     """The node of the agent that received the query, or empty."""
 
@@ -36,7 +36,7 @@ class LookupResult(NamedTuple):
     """A response in wire format. It has the code REFUSED if the name is not the catalog's."""
 
     response: bytes
-    wanted: Sequence[bytes] = ()
+    recursor_queries: Sequence[bytes] = ()
     """Queries for the host names in the response. With their responses, a second lookup adds the addresses."""
 
 

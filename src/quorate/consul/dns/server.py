@@ -85,12 +85,14 @@ class DnsServer:
             announced = min(max(UDP_SIZE_MAX, message.payload if message.edns >= 0 else 0), _DATAGRAM_MAX)
             resolution = _Resolution(self._backend, self._queries, settings, authorizer, lookup)
             wire = resolution.fill(response, MESSAGE_SIZE_MAX if lookup.tcp else announced)
-            return LookupResult(wire, [dns.message.make_query(name, A, id=0).to_wire() for name in resolution.wanted])
+            return LookupResult(
+                wire, [dns.message.make_query(name, A, id=0).to_wire() for name in resolution.external_names]
+            )
         return LookupResult(_wire(response))
 
 
 class _Resolution:
-    """The work for one query. ``wanted`` collects the host names that only a recursor can resolve."""
+    """The work for one query. ``external_names`` collects the host names that only a recursor can resolve."""
 
     def __init__(
         self,
@@ -100,7 +102,7 @@ class _Resolution:
         authorizer: Authorizer,
         lookup: Lookup,
     ) -> None:
-        self.wanted: dict[dns.name.Name, None] = {}
+        self.external_names: dict[dns.name.Name, None] = {}
         self._backend = backend
         self._queries = queries
         self._settings = settings
@@ -289,8 +291,8 @@ class _Resolution:
         elif host in self._resolved:
             section = [one for one in self._resolved[host].answer if one.rdclass == IN]
             records = (_Record(one.name, one.rdtype, data.to_text(), one.ttl) for one in section for data in one)
-        elif len(self.wanted) < TARGETS_MAX:
-            self.wanted[host] = None
+        elif len(self.external_names) < TARGETS_MAX:
+            self.external_names[host] = None
         kinds = (CNAME, kind) if kind in (A, AAAA) else (CNAME, A, AAAA)
         return tuple(islice((record for record in records if record.kind in kinds), _RESOLVED_MAX))
 

@@ -17,17 +17,17 @@ class Fields:
     ``error_prefix`` starts each error text, and ``type_name`` is the name of the Go struct in it.
     """
 
-    __slots__ = ("_error_prefix", "_given", "_type_name", "_values")
+    __slots__ = ("_error_prefix", "_original", "_type_name", "_values")
 
     def __init__(self, values: dict[str, Any], error_prefix: str, type_name: str = "") -> None:
-        self._given = values
+        self._original = values
         self._values = {name.lower(): value for name, value in values.items()}
         self._error_prefix = error_prefix
         self._type_name = type_name
 
     def only(self, names: Collection[str]) -> None:
         """Raise HttpError if the object has a field that is not in ``names``, which are in lower case."""
-        for name in self._given:
+        for name in self._original:
             if name.lower() not in names:
                 raise HttpError(400, f'{self._error_prefix}: json: unknown field "{name}"')
 
@@ -114,14 +114,14 @@ class Fields:
             raise self.type_error(name, "[]string")
         return value
 
-    def type_error(self, name: str, wanted: str) -> HttpError:
-        """Return Go's error for a field that does not have the Go type ``wanted``."""
+    def type_error(self, name: str, go_type: str) -> HttpError:
+        """Return Go's error for a field that does not have the Go type ``go_type``."""
         found = self.value(name)
         kind = _KINDS.get(type(found), "value")
-        shown = f"{kind} {found}" if kind == "number" and wanted == "uint64" else kind
+        shown = f"{kind} {found}" if kind == "number" and go_type == "uint64" else kind
         field = f"{self._type_name}.{name}"
         return HttpError(
-            400, f"{self._error_prefix}: json: cannot unmarshal {shown} into Go struct field {field} of type {wanted}"
+            400, f"{self._error_prefix}: json: cannot unmarshal {shown} into Go struct field {field} of type {go_type}"
         )
 
 

@@ -48,10 +48,10 @@ def no_endpoint(path: str, served: Iterable[str]) -> HttpError:
     return error if missing else HttpError(404, str(error))
 
 
-def check_scope_fields(given: Fields) -> None:
+def check_scope_fields(fields: Fields) -> None:
     """Raise HttpError if the object names a namespace, partition or peer: its data would not be separate."""
     for name in SCOPE_FIELDS:
-        if given.text(name) not in ("", "default"):
+        if fields.text(name) not in ("", "default"):
             raise HttpError(400, f'Bad request: {name} is not supported, expected "default" or no value')
 
 

@@ -33,28 +33,28 @@ class KvBackend:
     def __init__(
         self,
         env: Environment,
-        front: KvServer,
+        server: KvServer,
         forwarder: Forwarder,
         node: str,
         datacenter: str = DEFAULT_DATACENTER,
     ) -> None:
         self.datacenter = datacenter
         self.env = env
-        self.front = front
+        self.server = server
         self.node = node
         self._forwarder = forwarder
-        self.resolver = IntentResolver(env, front, forwarder, node)
-        front.settle = self.resolver.settle
+        self.resolver = IntentResolver(env, server, forwarder, node)
+        server.settle = self.resolver.settle
 
     def members(self) -> dict[str, dict[str, str]]:
         """Return the members' addresses by Consul node name."""
-        return {f"node-{member['id']}": member for member in self.front.describe()["members"]}
+        return {f"node-{member['id']}": member for member in self.server.describe()["members"]}
 
     def shards(self, start: bytes, end: bytes) -> list[KvService]:
         """Return the shards that overlap the key range."""
         return [
             service
-            for service in self.front.shards.services
+            for service in self.server.shards.services
             if (not end or service.start < end) and (not service.end or start < service.end)
         ]
 
@@ -130,7 +130,7 @@ class KvBackend:
             now = self.env.now()
             until = held_until or now + HOLD_TIMEOUT
             if fresh:
-                self.front.backlog.run(reader)
+                self.server.backlog.run(reader)
             elif now < until:
                 self.env.call_at(now + RETRY_DELAY, lambda: self._read(service, body, callback, until))
             else:
@@ -165,7 +165,7 @@ class KvBackend:
         def ended(results: list[Result | HttpError]) -> None:
             callback(next((result for result in results if isinstance(result, HttpError)), True))
 
-        gather(self.front.shards.services, lambda service, one: self.command(service, kind, body, one), ended)
+        gather(self.server.shards.services, lambda service, one: self.command(service, kind, body, one), ended)
 
     def keep_alive(self, lease: int, callback: Callable[[bool | HttpError], None]) -> None:
         """Renew a lease in every shard. ``callback`` receives whether it exists in all of them."""
@@ -177,7 +177,7 @@ class KvBackend:
             done = all(status == wire.DONE for status, _ in responses)
             callback(not any(gone for _, gone in responses) if done else HttpError(500, NO_LEADER))
 
-        gather(self.front.shards.services, start, ended)
+        gather(self.server.shards.services, start, ended)
 
 
 def gather(
@@ -203,7 +203,7 @@ class KeyQuery(BlockingQuery):
     def __init__(
         self, backend: KvBackend, request: Request, start: bytes, end: bytes, reader: Callable[[], QueryResult]
     ) -> None:
-        super().__init__(backend.env, request, reader, None if end == start + b"\0" else backend.front.backlog)
+        super().__init__(backend.env, request, reader, None if end == start + b"\0" else backend.server.backlog)
         self._backend = backend
         self._range = start, end
         self._services = backend.shards(start, end)

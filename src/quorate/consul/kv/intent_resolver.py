@@ -28,9 +28,9 @@ Attempt = Callable[[Callback[Result]], None]
 class IntentResolver:
     """Finishes the transactions whose intents block a request. ``by`` is this member's name."""
 
-    def __init__(self, env: Environment, front: KvServer, forwarder: Forwarder, by: str) -> None:
+    def __init__(self, env: Environment, server: KvServer, forwarder: Forwarder, by: str) -> None:
         self._env = env
-        self._front = front
+        self._server = server
         self._forwarder = forwarder
         self.by = by
 
@@ -89,7 +89,7 @@ class IntentResolver:
         elif isinstance(step, Submit) and step.own and again is not None:
             again(done)
         elif isinstance(step, Submit):
-            shards = self._front.shards
+            shards = self._server.shards
             service = shards.of_group(step.group) if step.group else shards.of_key(step.key)
             assert service is not None, f"group {step.group}, which reported an intent"
             command = commands.pack_command(step.kind, step.body)
@@ -99,7 +99,7 @@ class IntentResolver:
             self._env.call_at(self._env.now() + int(step.seconds * 1e9), lambda: done(None))
 
     def _read_key(self, key: bytes, done: Callable[[object], None]) -> None:
-        service = self._front.shards.of_key(key)
+        service = self._server.shards.of_key(key)
 
         def ready(fresh: bool) -> None:
             done(service.machine.store.current.get(key) if fresh else HttpError(500, NO_LEADER))

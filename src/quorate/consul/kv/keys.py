@@ -65,7 +65,7 @@ class KvEndpoint:
         return KeyQuery(self._backend, request, key, key + b"\0", reader).start()
 
     def _key(self, key: bytes, raw: bool) -> QueryResult:
-        service = self._backend.front.shards.of_key(key)
+        service = self._backend.server.shards.of_key(key)
         machine = service.machine
         item = machine.store.current.get(key)
         if item is None or key.startswith(commands.RESERVED):
@@ -157,7 +157,7 @@ class KvEndpoint:
                 raise HttpError(500, f'invalid session "{session}"')
             return json_response(result.status != commands.CONFLICT)
 
-        service = self._backend.front.shards.of_key(key)
+        service = self._backend.server.shards.of_key(key)
         body = commands.commit_body(conditions, [write])
         return respond_later(partial(self._backend.command, service, commands.COMMIT, body), respond)
 

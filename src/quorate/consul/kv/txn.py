@@ -77,7 +77,7 @@ def run(
         _, keys, ranges = validation.check(commands.pack_command(commands.SEQUENCE, body))
     except RemoteProtocolError as error:
         raise HttpError(400, str(error)) from None
-    service = backend.front.shards.of_keys(keys, ranges)
+    service = backend.server.shards.of_keys(keys, ranges)
     if service is None:
         raise HttpError(400, "the keys are in several shards, expected one shard per transaction")
 
@@ -103,14 +103,14 @@ def _allowed(operation: KeyOperation, authorizer: Authorizer) -> bool:
     return (verb in READS and not verb.startswith("check-")) or authorizer.allows("key", key, write=changes)
 
 
-def parse(position: int, given: Fields, value_max: int) -> KeyOperation:
+def parse(position: int, fields: Fields, value_max: int) -> KeyOperation:
     """Parse an operation. ``value_max`` is the size limit of a value, in bytes. Raises HttpError."""
-    given.only(_FIELDS)
-    verb, name, session = given.text("Verb"), given.text("Key"), given.text("Session")
+    fields.only(_FIELDS)
+    verb, name, session = fields.text("Verb"), fields.text("Key"), fields.text("Session")
     key, lease = name.encode(), lease_of(session)
-    index, flags = given.unsigned("Index"), given.unsigned("Flags")
+    index, flags = fields.unsigned("Index"), fields.unsigned("Flags")
     try:
-        value = b64decode(given.text("Value"), validate=True)
+        value = b64decode(fields.text("Value"), validate=True)
     except ValueError:
         raise HttpError(400, f"{PARSE_FAILED}: illegal base64 data in the value of key {json.dumps(name)}") from None
     if len(value) > value_max:

@@ -92,8 +92,10 @@ class AgentEndpoints:
 
     def _heartbeat(self, request: Request, body: dict[str, Any], agent_port: bool) -> Response | Pending:
         member, process, membership = _member(body.get("member")), _text(body.get("process")), self.membership
-        if (given := _text(body.get("datacenter"))) != (own := self._backend.datacenter):
-            raise HttpError(CONFLICT, f"Member '{member.name}' part of wrong datacenter '{given}', expected '{own}'")
+        if (datacenter := _text(body.get("datacenter"))) != (own := self._backend.datacenter):
+            raise HttpError(
+                CONFLICT, f"Member '{member.name}' part of wrong datacenter '{datacenter}', expected '{own}'"
+            )
         known, secret = body.get("cluster"), _text(body.get("secret"))
 
         def respond(accepted: bool) -> Response:

@@ -320,11 +320,11 @@ class ServerPool:
         self.current, self.healthy = server, healthy
 
     def _update_servers(self) -> None:
-        wanted = dict.fromkeys((*self._seeds, *self.known))
+        addresses = dict.fromkeys((*self._seeds, *self.known))
         for address, server in list(self._servers.items()):
-            if address not in wanted and server is not self.current and not server.joins:
+            if address not in addresses and server is not self.current and not server.joins:
                 self._close(self._servers.pop(address))
-        for address in wanted:
+        for address in addresses:
             self._add(address)
 
     def _add(self, address: str) -> None:

@@ -58,14 +58,14 @@ class LocalTransport:
         self._router = router
 
     def send(self, request: Request, callback: Callback) -> Cancel:
-        wanted = True
+        active = True
 
         def deliver(response: Response) -> None:
-            self._env.call_soon(lambda: callback(response) if wanted else None)
+            self._env.call_soon(lambda: callback(response) if active else None)
 
         def cancel() -> None:
-            nonlocal wanted
-            wanted = False
+            nonlocal active
+            active = False
             if not isinstance(result, Response):
                 result.cancel()
 

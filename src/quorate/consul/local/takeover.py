@@ -50,8 +50,8 @@ def read_consul_data(disk: Disk) -> dict[str, Any]:
 
 
 def _fields(stored: dict[str, Any], without: tuple[str, ...], **renamed: str) -> Fields:
-    given = {name: value for name, value in stored.items() if value and name not in without}
-    return decode_definition(json.dumps(given | renamed).encode())
+    kept = {name: value for name, value in stored.items() if value and name not in without}
+    return decode_definition(json.dumps(kept | renamed).encode())
 
 
 def _service(stored: Any) -> _Entries:

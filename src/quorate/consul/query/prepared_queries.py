@@ -105,8 +105,8 @@ class QueryEndpoints:
 
     def _known(self) -> dict[str, JsonObject]:
         """Return the stored queries by ID."""
-        place = self._backend.catalog.nodes().get(QUERIES)
-        return {} if place is None else _queries_in(place)
+        record = self._backend.catalog.nodes().get(QUERIES)
+        return {} if record is None else _queries_in(record)
 
     def _create(self, request: Request) -> Pending:
         query = _parse(request.body)
@@ -124,18 +124,18 @@ class QueryEndpoints:
 
         def edit(session_error: str, before: Node | None) -> Node:
             """Apply the change. ``session_error`` is the result of the session lookup."""
-            place = before or Node(QUERIES)
-            if changed and id_ not in _queries_in(place):
+            record = before or Node(QUERIES)
+            if changed and id_ not in _queries_in(record):
                 raise EditRejectedError(_CANNOT_MODIFY.format(id_))
-            others = {known: found for known, found in _queries_in(place).items() if known != id_}
+            others = {known: found for known, found in _queries_in(record).items() if known != id_}
             if query is None:
-                return place._replace(extra={"queries": others})
+                return record._replace(extra={"queries": others})
             if query["Name"] and any(found["Name"].lower() == query["Name"].lower() for found in others.values()):
                 raise EditRejectedError(f"name '{query['Name']}' aliases an existing query name")
             if session_error:
                 raise EditRejectedError(session_error)
-            index = max((found["ModifyIndex"] for found in others.values()), default=place.modified) + 1
-            old = _queries_in(place).get(id_, {"CreateIndex": index, "ModifyIndex": index})
+            index = max((found["ModifyIndex"] for found in others.values()), default=record.modified) + 1
+            old = _queries_in(record).get(id_, {"CreateIndex": index, "ModifyIndex": index})
             same = {**query, "ID": id_, "CreateIndex": old["CreateIndex"], "ModifyIndex": old["ModifyIndex"]}
             new = same if same == old else {**same, "ModifyIndex": max(index, old["ModifyIndex"])}
             queries = {**others, id_: new}
@@ -148,7 +148,7 @@ class QueryEndpoints:
                 raise EditRejectedError(
                     f"the queries without a Name would total {size} bytes, expected at most {_UNNAMED_MAX}"
                 )
-            return place._replace(extra={"queries": queries})
+            return record._replace(extra={"queries": queries})
 
         def start(done: Done) -> None:
             def change(session_error: str) -> None:
@@ -172,9 +172,9 @@ class QueryEndpoints:
         """Delete the queries in ``over`` that are still bound to the given sessions."""
 
         def edit(before: Node | None) -> Node:
-            place = before or Node(QUERIES)
-            left = {id_: query for id_, query in _queries_in(place).items() if over.get(id_) != query["Session"]}
-            return place._replace(extra={"queries": left})
+            record = before or Node(QUERIES)
+            left = {id_: query for id_, query in _queries_in(record).items() if over.get(id_) != query["Session"]}
+            return record._replace(extra={"queries": left})
 
         self._backend.registry.change_node(QUERIES, edit, lambda error: None)
 
@@ -272,8 +272,8 @@ class QueryEndpoints:
         return response
 
 
-def _queries_in(place: Node) -> dict[str, JsonObject]:
-    found = place.extra.get("queries")
+def _queries_in(record: Node) -> dict[str, JsonObject]:
+    found = record.extra.get("queries")
     return found if isinstance(found, dict) else {}
 
 
@@ -326,11 +326,11 @@ def _without_empty_tags(entry: JsonObject) -> JsonObject:
 
 def _parse(body: bytes) -> JsonObject:
     """Decode a query definition. Raises HttpError."""
-    given = Fields(decode(body, DECODE_FAILED, dict), DECODE_FAILED)
-    given.only(_FIELDS)
+    fields = Fields(decode(body, DECODE_FAILED, dict), DECODE_FAILED)
+    fields.only(_FIELDS)
     nothing = Fields({}, DECODE_FAILED)
-    template, service = given.object("Template") or nothing, given.object("Service") or nothing
-    failover, dns = service.object("Failover") or nothing, given.object("DNS") or nothing
+    template, service = fields.object("Template") or nothing, fields.object("Service") or nothing
+    failover, dns = service.object("Failover") or nothing, fields.object("DNS") or nothing
     service.only(_SERVICE_FIELDS)
     failover.only(_FAILOVER_FIELDS)
     template.only(_TEMPLATE_FIELDS)
@@ -342,10 +342,10 @@ def _parse(body: bytes) -> JsonObject:
         if failover.value(name):
             warn_ignored(f"a prepared query's Failover.{name}", "Quorate has only one datacenter")
     return {
-        "ID": given.text("ID"),
-        "Name": given.text("Name"),
-        "Session": given.text("Session"),
-        "Token": given.text("Token"),
+        "ID": fields.text("ID"),
+        "Name": fields.text("Name"),
+        "Session": fields.text("Session"),
+        "Token": fields.text("Token"),
         "Template": {
             "Type": template.text("Type"),
             "Regexp": template.text("Regexp"),
@@ -366,8 +366,8 @@ def _parse(body: bytes) -> JsonObject:
     }
 
 
-def _texts(given: Fields, name: str) -> list[str] | None:
-    return given.texts(name) if given.value(name) is not None else None
+def _texts(fields: Fields, name: str) -> list[str] | None:
+    return fields.texts(name) if fields.value(name) is not None else None
 
 
 def _check(query: JsonObject) -> None:

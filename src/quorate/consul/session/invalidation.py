@@ -68,7 +68,7 @@ class SessionInvalidator:
             self._check(nodes)
 
     def _read_leases(self) -> None:
-        machines = [service.machine for service in self._store.front.shards.services]
+        machines = [service.machine for service in self._store.server.shards.services]
         revisions = [machine.lease_revision for machine in machines]
         if revisions != self._revisions:
             # A restored snapshot creates a session again, with a new binding.
@@ -105,7 +105,7 @@ class SessionInvalidator:
             self._ending.difference_update(suspects)
 
         if failed:
-            gather(self._store.front.shards.services, partial(self._revoke, failed), ended)
+            gather(self._store.server.shards.services, partial(self._revoke, failed), ended)
         else:
             ended(None)
 

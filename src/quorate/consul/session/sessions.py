@@ -71,26 +71,26 @@ class SessionEndpoints:
 
     def create(self, request: Request, rest: str) -> Pending:
         """Handle ``PUT /v1/session/create``."""
-        wanted = Fields(decode(request.body, DECODE_FAILED, dict) if request.body else {}, DECODE_FAILED)
-        check_scope_fields(wanted)
-        behavior = wanted.text("Behavior") or "release"
+        fields = Fields(decode(request.body, DECODE_FAILED, dict) if request.body else {}, DECODE_FAILED)
+        check_scope_fields(fields)
+        behavior = fields.text("Behavior") or "release"
         catalog = self._catalog
         caller = self._backend.node if catalog is None else catalog.node_of_request(request)
-        node = wanted.text("Node", caller)
+        node = fields.text("Node", caller)
         meta = {
-            "Name": wanted.text("Name"),
+            "Name": fields.text("Name"),
             "Node": node,
-            "LockDelay": _lock_delay(wanted),
+            "LockDelay": _lock_delay(fields),
             "Behavior": behavior,
-            "TTL": wanted.text("TTL"),
-            **_checks(wanted),
+            "TTL": fields.text("TTL"),
+            **_checks(fields),
         }
         if not node:
             raise HttpError(500, "Must provide Node")
         request.authorizer.require("session", node, write=True)
         if behavior not in BEHAVIORS:
             raise HttpError(500, f"Invalid Behavior setting '{behavior}'")
-        ttl = self._ttl(wanted.text("TTL"))
+        ttl = self._ttl(fields.text("TTL"))
         checks = checks_of(meta)
         other_checks = [check for check in checks if check != SERF_HEALTH]
         is_member = node in self._backend.members()
@@ -167,14 +167,14 @@ class SessionEndpoints:
     def _end_agentless(self, catalog: CatalogBackend, node: str, done: Callable[[str], None]) -> None:
         """End the sessions of a node without an agent. It has no record whose removal ``invalidation`` could see."""
 
-        def is_wanted(meta: Mapping[str, Any]) -> bool:
+        def is_selected(meta: Mapping[str, Any]) -> bool:
             # A server's agent may have registered its node again, and created a session that is bound to the record.
             binding = binding_of(meta)
             is_bound = binding is not None and binding.created
             return str(meta.get("Node")).lower() == node.lower() and not is_bound
 
         def revoke(service: KvService, one: Callable[[object], None], fresh: bool) -> None:
-            leases = [id_ for id_, lease in service.machine.leases.items() if is_wanted(session_meta(lease) or {})]
+            leases = [id_ for id_, lease in service.machine.leases.items() if is_selected(session_meta(lease) or {})]
             if fresh and leases:
                 self._backend.command(service, commands.REVOKE_LEASES, commands.numbers_body(leases), one)
             else:
@@ -187,7 +187,7 @@ class SessionEndpoints:
             done(next((str(result) for result in results if isinstance(result, HttpError)), ""))
 
         if is_agentless(catalog, node):
-            gather(self._backend.front.shards.services, start, ended)
+            gather(self._backend.server.shards.services, start, ended)
         else:
             done("")
 
@@ -197,7 +197,7 @@ class SessionEndpoints:
         self._require_write(request.authorizer, lease)
 
         def respond(exists: bool) -> Response:
-            found = self._backend.front.shards.services[0].machine.leases.get(lease)
+            found = self._backend.server.shards.services[0].machine.leases.get(lease)
             if not exists or found is None or session_meta(found) is None:
                 raise HttpError(404, f"Session id '{rest}' not found")
             return json_response([session_json(found)])
@@ -211,7 +211,7 @@ class SessionEndpoints:
         """
         if authorizer.allows_prefix("session", write=True):
             return
-        lease = self._backend.front.shards.services[0].machine.leases.get(number)
+        lease = self._backend.server.shards.services[0].machine.leases.get(number)
         meta = None if lease is None else session_meta(lease)
         if meta is None or not authorizer.allows("session", str(meta.get("Node")), write=True):
             raise denied()
@@ -220,8 +220,8 @@ class SessionEndpoints:
 
     def info(self, request: Request, rest: str) -> Pending:
         """Handle ``GET /v1/session/info/<id>``."""
-        wanted = known_lease_of(_require_id(rest))
-        return self._show(request, lambda lease: lease.id == wanted)
+        lease_id = known_lease_of(_require_id(rest))
+        return self._show(request, lambda lease: lease.id == lease_id)
 
     def node(self, request: Request, rest: str) -> Pending:
         """Handle ``GET /v1/session/node/<name>``."""
@@ -231,21 +231,21 @@ class SessionEndpoints:
         # Each waiting query reads all sessions after a change, so it avoids decoding those of other nodes.
         encoded = json.dumps(name).encode() if rest.isascii() else b""
 
-        def wanted(lease: StoredLease) -> bool:
+        def is_on_node(lease: StoredLease) -> bool:
             return encoded in lease.meta.lower() and str((session_meta(lease) or {}).get("Node")).lower() == name
 
-        return self._show(request, wanted)
+        return self._show(request, is_on_node)
 
     def list(self, request: Request, rest: str) -> Pending:
         """Handle ``GET /v1/session/list``."""
         return self._show(request, lambda lease: True)
 
-    def _show(self, request: Request, wanted: Callable[[StoredLease], bool]) -> Pending:
-        service = self._backend.front.shards.services[0]
+    def _show(self, request: Request, predicate: Callable[[StoredLease], bool]) -> Pending:
+        service = self._backend.server.shards.services[0]
         authorizer = request.authorizer
 
         def shown(lease: StoredLease) -> bool:
-            return wanted(lease) and (
+            return predicate(lease) and (
                 not authorizer.restricted or authorizer.allows("session", str((session_meta(lease) or {}).get("Node")))
             )
 
@@ -285,35 +285,35 @@ def _require_id(session: str) -> str:
     return session
 
 
-def _checks(wanted: Fields) -> dict[str, Any]:
+def _checks(fields: Fields) -> dict[str, Any]:
     """Return the session's check fields. Raises HttpError.
 
     As in Consul, ``serfHealth`` applies unless ``NodeChecks`` is given or the older field ``Checks`` is empty.
     """
-    older = wanted.texts("Checks")
-    default = [] if wanted.has("Checks") and not older else [SERF_HEALTH]
-    node = wanted.texts("NodeChecks") if wanted.has("NodeChecks") else default
-    service = wanted.value("ServiceChecks")
+    older = fields.texts("Checks")
+    default = [] if fields.has("Checks") and not older else [SERF_HEALTH]
+    node = fields.texts("NodeChecks") if fields.has("NodeChecks") else default
+    service = fields.value("ServiceChecks")
     if service is not None and not (isinstance(service, list) and all(isinstance(item, dict) for item in service)):
-        raise wanted.type_error("ServiceChecks", "[]structs.ServiceCheck")
+        raise fields.type_error("ServiceChecks", "[]structs.ServiceCheck")
     if service is not None:
-        service = [{"ID": item.text("ID"), "Namespace": ""} for item in wanted.objects("ServiceChecks")]
+        service = [{"ID": item.text("ID"), "Namespace": ""} for item in fields.objects("ServiceChecks")]
     found = {"NodeChecks": node, "ServiceChecks": service}
     return found if older in ([], [SERF_HEALTH]) else {**found, "Checks": older}
 
 
-def _lock_delay(wanted: Fields) -> int:
+def _lock_delay(fields: Fields) -> int:
     """Return the lock delay in nanoseconds. As in Consul, a value below 1000 means seconds."""
-    given = wanted.value("LockDelay")
-    if given is None:
+    value = fields.value("LockDelay")
+    if value is None:
         return _DELAY_DEFAULT
-    if isinstance(given, str):
+    if isinstance(value, str):
         try:
-            delay = parse_duration(given)
+            delay = parse_duration(value)
         except ValueError as error:
             raise HttpError(400, f"{DECODE_FAILED}: {error}") from None
-    elif type(given) in (int, float) and abs(given) < 1 << 63:
-        delay = int(given)
+    elif type(value) in (int, float) and abs(value) < 1 << 63:
+        delay = int(value)
     else:
-        raise wanted.type_error("LockDelay", "time.Duration")
+        raise fields.type_error("LockDelay", "time.Duration")
     return max(delay * 10**9 if delay < 1000 else delay, 0)

@@ -97,7 +97,7 @@ class SnapshotEndpoint:
         """Return the current state, whose records are immutable, or None if a restore is changing it."""
         if self._restorer.replacing:
             return None
-        catalog, machines = self._catalog.catalog, [one.machine for one in self._store.front.shards.services]
+        catalog, machines = self._catalog.catalog, [one.machine for one in self._store.server.shards.services]
         stores = [machine.store for machine in machines]
         items = (item for store in stores for item in store.range(b"", b"", store.revision, 0)[0])
         return archive.Snapshot(

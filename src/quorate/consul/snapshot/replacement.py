@@ -32,7 +32,7 @@ _Record = TypeVar("_Record", Instance, Node)
 
 def sync(store: KvBackend, catalog: CatalogBackend) -> list[Call]:
     """Return the calls that bring this member's shards and catalog up to date."""
-    shards = [partial(_sync, service.read) for service in store.front.shards.services]
+    shards = [partial(_sync, service.read) for service in store.server.shards.services]
     return [*shards, partial(_sync, partial(catalog.registry.sync_read, quorum=True))]
 
 
@@ -68,7 +68,7 @@ class Replacement:
             yield None
         deleting = {lease.id for lease in snapshot.sessions if lease.behaviour == commands.DELETE_LOCKED}
         items = [item for item in snapshot.items if item.holder in sessions or item.holder not in deleting]
-        for service in self._store.front.shards.services:
+        for service in self._store.server.shards.services:
             # Sessions end in the usual way, so their lock delays protect the keys that they held.
             ended = [lease.id for lease in sessions_of(service.machine.leases.values()) if lease.id not in sessions]
             yield [self._command(service, commands.REVOKE_LEASES, commands.numbers_body(ended))]

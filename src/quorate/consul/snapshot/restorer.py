@@ -122,7 +122,7 @@ class Restorer:
         except HttpError as error:
             raise HttpError(500, f"nothing was restored: {error}") from None
         # The cluster that saved the snapshot may have issued many fencing tokens since.
-        revisions = [service.machine.store.revision for service in self._store.front.shards.services]
+        revisions = [service.machine.store.revision for service in self._store.server.shards.services]
         committed = staging._replace(phase=COMMITTED, floor=max(snapshot.revision + SKIPPED, *revisions))
         try:
             yield [self._advance(staging, committed)]

@@ -56,16 +56,16 @@ class CatalogOperation(NamedTuple):
         )
 
 
-def parse(position: int, kind: str, given: Fields) -> CatalogOperation:
+def parse(position: int, kind: str, envelope: Fields) -> CatalogOperation:
     """Parse an operation of one of the ``KINDS``. Raises HttpError if its JSON is invalid."""
-    given.only({"verb", kind.lower(), *(["node"] if kind == "Service" else [])})
-    fields = given.object(kind) or Fields({}, "")
-    node = (given if kind == "Service" else fields).text("Node")
+    envelope.only({"verb", kind.lower(), *(["node"] if kind == "Service" else [])})
+    fields = envelope.object(kind) or Fields({}, "")
+    node = (envelope if kind == "Service" else fields).text("Node")
     name = fields.text({"Node": "ID", "Service": "Service", "Check": "Name"}[kind])
     id_ = fields.text("CheckID" if kind == "Check" else "ID") or name
     service = name if kind == "Service" else fields.text("ServiceID")
     operation = CatalogOperation(
-        position, kind, given.text("Verb"), node, id_, fields.unsigned("ModifyIndex"), None, service
+        position, kind, envelope.text("Verb"), node, id_, fields.unsigned("ModifyIndex"), None, service
     )
     if operation.verb == "get":
         return operation
@@ -261,17 +261,22 @@ class CatalogTxn:
             if node is not None:
                 self._remove_node(node)
             return
-        wanted = operation.value
-        assert isinstance(wanted, Node)
-        if node is not None and wanted.id and node.id not in ("", wanted.id) and (node.agent or same_id is not None):
+        new_node = operation.value
+        assert isinstance(new_node, Node)
+        if (
+            node is not None
+            and new_node.id
+            and node.id not in ("", new_node.id)
+            and (node.agent or same_id is not None)
+        ):
             raise _FailedError(
-                f'Error while renaming Node ID: "{wanted.id}": '
+                f'Error while renaming Node ID: "{new_node.id}": '
                 f"Node name {node.name} is reserved by node {node.id} with name {node.name}"
             )
         if same_id is not None and same_id is not node:
             self._require_owner(same_id)
             self._remove_node(same_id)
-        self._get(operation, self._put(node, RegisterRequest(wanted, False, None, (), {}).node_edit(node)))
+        self._get(operation, self._put(node, RegisterRequest(new_node, False, None, (), {}).node_edit(node)))
 
     def _run_service(self, operation: CatalogOperation) -> None:
         node = self._node(operation.node)
@@ -290,13 +295,13 @@ class CatalogTxn:
         if node is None:
             raise _FailedError("Missing node registration")
         assert isinstance(operation.value, Instance)
-        wanted = operation.value._replace(node=node.name)
-        if found is not None and found.key != wanted.key:
+        new_instance = operation.value._replace(node=node.name)
+        if found is not None and found.key != new_instance.key:
             # The service has a new name, which is part of the record's key.
             self.instances[found.key] = None
-            wanted = wanted._replace(checks=found.checks)
+            new_instance = new_instance._replace(checks=found.checks)
             found = None
-        after = RegisterRequest(node, True, wanted, (), {}).instance_edit(wanted.key, found)
+        after = RegisterRequest(node, True, new_instance, (), {}).instance_edit(new_instance.key, found)
         assert after is not None
         self._get(operation, self._put(found, after))
 

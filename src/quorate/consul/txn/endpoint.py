@@ -69,14 +69,14 @@ class TxnEndpoint:
         supported = [*(["KV"] if self._store else []), *(catalog_txn.KINDS if self._catalog else [])]
         for at, operation in enumerate(operations):
             where = f"{kv_txn.PARSE_FAILED}: operation {at}"
-            given = {name.lower(): part for name, part in of_kind(operation, where, dict).items() if part is not None}
-            kinds = [kind for kind in supported if kind.lower() in given]
-            if len(kinds) < len(given):
+            parts = {name.lower(): part for name, part in of_kind(operation, where, dict).items() if part is not None}
+            kinds = [kind for kind in supported if kind.lower() in parts]
+            if len(kinds) < len(parts):
                 raise HttpError(400, f"{where}: only {', '.join(supported)} operations are supported on this node")
             if len(kinds) > 1:
                 raise HttpError(400, f"{where}: found {' and '.join(kinds)}, expected one of them")
             for kind in kinds:
-                fields = Fields(of_kind(given[kind.lower()], where, dict), kv_txn.PARSE_FAILED, f"{kind}TxnOp.{kind}")
+                fields = Fields(of_kind(parts[kind.lower()], where, dict), kv_txn.PARSE_FAILED, f"{kind}TxnOp.{kind}")
                 position = len(keys) + len(records)
                 if kind == "KV":
                     keys.append(kv_txn.parse(position, fields, self._value_max))

@@ -22,15 +22,15 @@ NodeListener = Callable[[str, Node | None, Node | None], None]
 class Watch:
     """A one-time watch, as returned by ``Catalog.watch``."""
 
-    __slots__ = ("_changed", "_place")
+    __slots__ = ("_changed", "_siblings")
 
-    def __init__(self, place: "dict[Watch, None]", changed: Callable[[], None]) -> None:
-        self._place = place
+    def __init__(self, siblings: "dict[Watch, None]", changed: Callable[[], None]) -> None:
+        self._siblings = siblings
         self._changed = changed
 
     def cancel(self) -> None:
         """Cancel the watch. This does nothing once it has fired."""
-        self._place.pop(self, None)
+        self._siblings.pop(self, None)
 
     def fire(self) -> None:
         """Call the watch's callback."""
@@ -146,10 +146,10 @@ class Catalog:
         defer any read of the catalog.
         """
         # A service that does not exist has the catalog's index.
-        place = service if service in self._services else None
-        watches = self._watches.setdefault(place, {})
+        scope = service if service in self._services else None
+        watches = self._watches.setdefault(scope, {})
         watch = Watch(watches, changed)
-        if (self.index if place is None else self.index_of(place)) > index:
+        if (self.index if scope is None else self.index_of(scope)) > index:
             watch.fire()
         else:
             watches[watch] = None
@@ -231,11 +231,11 @@ class Catalog:
         if service is None:
             service = self._services[key.service] = Service(key.service)
         by_node, by_id = self._by_node.setdefault(key.node, {}), self._by_id.setdefault(key.id, {})
-        for place in (self._all, service.by_key, by_node, by_id):
+        for lookup in (self._all, service.by_key, by_node, by_id):
             if after is not None:
-                place[key] = after
+                lookup[key] = after
             else:
-                place.pop(key, None)
+                lookup.pop(key, None)
         if not by_node:
             del self._by_node[key.node]
         if not by_id:

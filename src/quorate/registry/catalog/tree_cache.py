@@ -58,7 +58,7 @@ class _Round:
         self.nodes: dict[str, tuple[bytes, Stat] | None] = {}
         """The results by absolute path; None for a deleted znode."""
         self.passes = 0
-        self.requested: set[str] = set()
+        self.read_paths: set[str] = set()
         """The paths of the current pass."""
         self.denied = False
         """True if an ACL denied a required read."""
@@ -178,7 +178,7 @@ class TreeCache:
     def behind(self, path: str) -> bool:
         """Return whether the last delivered state of this absolute path may be outdated until a round ends."""
         round = self._round
-        return path in self._changed or (round is not None and (path in round.requested or path in round.nodes))
+        return path in self._changed or (round is not None and (path in round.read_paths or path in round.nodes))
 
     def after(self, done: Callable[[bool], None]) -> None:
         """Call ``done(True)`` once all events so far are delivered, or ``done(False)`` on a connection loss."""
@@ -211,21 +211,21 @@ class TreeCache:
 
     def _begin_pass(self, round: _Round) -> None:
         round.passes += 1
-        round.requested.clear()
+        round.read_paths.clear()
         self._ending += self._waiting
         changed, self._changed, self._waiting = self._changed, {}, []
         for path, known in changed.items():
             if known is None:
                 self._read(round, path)
             else:
-                round.requested.add(path)
+                round.read_paths.add(path)
                 round.nodes[path] = known
         self._send_reads(round)
 
     def _read(self, round: _Round, path: str) -> None:
-        if path in round.requested:
+        if path in round.read_paths:
             return
-        round.requested.add(path)
+        round.read_paths.add(path)
         recursive = round.whole and round.passes == 1
 
         def found(reply: Reply) -> None:
@@ -287,7 +287,7 @@ class TreeCache:
         """
         if round.passes == 1:
             return bool(self._changed)
-        return any(path in round.requested or path.rpartition("/")[0] in round.requested for path in self._changed)
+        return any(path in round.read_paths or path.rpartition("/")[0] in round.read_paths for path in self._changed)
 
     def _fail_round(self) -> None:
         """End the round without a complete batch. The next round reads everything."""

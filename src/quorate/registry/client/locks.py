@@ -113,9 +113,9 @@ class Lock:
             task.cancel()
         self.lost.clear()
         sent = asyncio.get_running_loop().time()
-        wanted = {"Name": self.name, "TTL": f"{self._ttl:g}s", "Behavior": self._behavior}
+        definition = {"Name": self.name, "TTL": f"{self._ttl:g}s", "Behavior": self._behavior}
         try:
-            response = await self._request("PUT", "/v1/session/create", body=wanted)
+            response = await self._request("PUT", "/v1/session/create", body=definition)
         except RequestRejectedError as error:
             if "TTL" not in str(error):
                 raise

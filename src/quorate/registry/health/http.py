@@ -93,9 +93,9 @@ class HttpCheck:
         if self.is_unreachable(url):
             self._callback(CRITICAL, f"{self._title}: redirected to a loopback address, which only an agent can reach")
             return
-        given = {name.lower() for name, value in self._headers if value}
+        configured = {name.lower() for name, value in self._headers if value}
         defaults = [("Host", parts.netloc), *_DEFAULT_HEADERS, ("Authorization", authorization)]
-        missing = {name.lower(): (name, value) for name, value in defaults if value and name.lower() not in given}
+        missing = {name.lower(): (name, value) for name, value in defaults if value and name.lower() not in configured}
         headers = [*missing.values(), *[header for header in self._headers if header[0].lower() not in missing]]
         target = quote((parts.path or "/") + (f"?{parts.query}" if parts.query else ""), safe=punctuation)
         env = self._secured() if parts.scheme == "https" else self._env

@@ -106,7 +106,7 @@ class _Timeout(NamedTuple):
 
 class _Decision(NamedTuple):
     state: str
-    requested_at: int
+    vote_started_at: int
     """The time at which the votes were requested."""
 
 
@@ -380,7 +380,7 @@ class HealthMonitor:
         check = before.check(timeout.check) if before is not None else None
         if before is None or check is None or timeout.state(before, check) != decision.state:
             return before
-        if self._env.now() - decision.requested_at > _VOTE_LIFETIME or (
+        if self._env.now() - decision.vote_started_at > _VOTE_LIFETIME or (
             timeout.kind == _EXPIRY and not self._ttl_elapsed(timeout, check)
         ):
             return before

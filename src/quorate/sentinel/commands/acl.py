@@ -114,10 +114,10 @@ def generate_password(client: Client, arguments: list[bytes]) -> CommandResult:
         return subcommand_error(client.request)
     bits = _PASSWORD_BITS
     if arguments:
-        requested = parse_integer(arguments[0])
-        if requested is None:
+        number = parse_integer(arguments[0])
+        if number is None:
             return NOT_AN_INTEGER
-        bits = requested
+        bits = number
     if not 0 < bits <= _PASSWORD_BITS_MAX:
         return ReplyError(
             "ERR ACL GENPASS argument must be the number of bits for the output password, a positive number up to 4096"
@@ -135,10 +135,10 @@ def log(client: Client, arguments: list[bytes]) -> CommandResult:
         if arguments[0].lower() == b"reset":
             users.acl_log.clear()
             return "OK"
-        requested = parse_integer(arguments[0])
-        if requested is None:
+        number = parse_integer(arguments[0])
+        if number is None:
             return NOT_AN_INTEGER
-        count = max(0, requested)
+        count = max(0, number)
     now = client.server.env.now()
     return [denial.describe(now) for denial in list(users.acl_log)[:count]]
 

@@ -108,8 +108,12 @@ def list_clients(client: Client, arguments: list[bytes]) -> CommandResult:
         return _lines(list(connected.values()))
     option = arguments[0].lower()
     if option == b"type" and len(arguments) == 2:
-        wanted = _of_kind(arguments[1])
-        return wanted if isinstance(wanted, ReplyError) else _lines([one for one in connected.values() if wanted(one)])
+        predicate = _of_kind(arguments[1])
+        return (
+            predicate
+            if isinstance(predicate, ReplyError)
+            else _lines([one for one in connected.values() if predicate(one)])
+        )
     if option == b"id" and len(arguments) > 1:
         numbers = [parse_integer(word) for word in arguments[1:]]
         if None in numbers:

@@ -166,9 +166,9 @@ _ALL = {"all", "default", "everything"}
 
 def info_text(server: SentinelServer, sections: Iterable[str]) -> str:
     """Return the text of INFO for the lower-case ``sections``, or for all sections if there are none."""
-    wanted = set(sections) or _ALL
+    selected = set(sections) or _ALL
     return "\r\n".join(
         f"# {name}\r\n" + "".join(f"{key}:{value}\r\n" for key, value in lines(server).items())
         for name, lines in SECTIONS.items()
-        if wanted & {*_ALL, name.lower()}
+        if selected & {*_ALL, name.lower()}
     )

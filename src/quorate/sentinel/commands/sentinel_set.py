@@ -118,11 +118,11 @@ def _values(monitor: Monitor) -> dict[str, str]:
 
 
 def config_get(monitor: Monitor, patterns: Iterable[str]) -> dict[str, str]:
-    wanted = [GlobPattern(pattern.encode("utf-8", "surrogateescape"), ignore_case=True) for pattern in patterns]
+    globs = [GlobPattern(pattern.encode("utf-8", "surrogateescape"), ignore_case=True) for pattern in patterns]
     return {
         name: value
         for name, value in _values(monitor).items()
-        if any(pattern.matches(name.encode()) for pattern in wanted)
+        if any(pattern.matches(name.encode()) for pattern in globs)
     }
 
 

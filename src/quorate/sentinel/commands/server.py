@@ -25,10 +25,10 @@ def ping(client: Client, arguments: list[bytes]) -> CommandResult:
 def hello(client: Client, arguments: list[bytes]) -> CommandResult:
     protocol = client.protocol
     if arguments:
-        requested = parse_integer(arguments[0])
-        if requested is None:
+        version = parse_integer(arguments[0])
+        if version is None:
             return ReplyError("ERR Protocol version is not an integer or out of range")
-        protocol = requested
+        protocol = version
         if protocol not in (2, 3):
             return ReplyError("NOPROTO unsupported protocol version")
     name: bytes | None = None

@@ -15,19 +15,19 @@ def _text(word: bytes) -> str:
 
 def track(client: Client, arguments: list[bytes]) -> CommandResult:
     """Handle CLIENT TRACKING."""
-    requested = Tracking()
+    tracking = Tracking()
     words = iter(arguments[1:])
     for word in words:
         option = word.decode("utf-8", "replace").lower()
         if option in ("bcast", "optin", "optout", "noloop"):
-            requested.modes.add(option)
+            tracking.modes.add(option)
             continue
         value = next(words, None) if option in ("redirect", "prefix") else None
         if value is None:
             return SYNTAX_ERROR
         if option == "prefix":
-            requested.prefixes.append(value)
-        elif requested.redirect:
+            tracking.prefixes.append(value)
+        elif tracking.redirect:
             return ReplyError("ERR A client can only redirect to a single other client")
         else:
             number = parse_integer(value)
@@ -35,24 +35,24 @@ def track(client: Client, arguments: list[bytes]) -> CommandResult:
                 return NOT_AN_INTEGER
             if number not in client.server.connected:
                 return ReplyError("ERR The client ID you want redirect to does not exist")
-            requested.redirect = number
+            tracking.redirect = number
     switch = arguments[0].lower()
     if switch == b"off":
         client.tracking = None
         return "OK"
     if switch != b"on":
         return SYNTAX_ERROR
-    _check_conflicts(requested, client.tracking)
+    _check_conflicts(tracking, client.tracking)
     if client.tracking is not None:
-        requested.prefixes = client.tracking.prefixes + requested.prefixes
-    client.tracking = requested
+        tracking.prefixes = client.tracking.prefixes + tracking.prefixes
+    client.tracking = tracking
     return "OK"
 
 
-def _check_conflicts(requested: Tracking, before: Tracking | None) -> None:
+def _check_conflicts(tracking: Tracking, before: Tracking | None) -> None:
     """Raise CommandError if the options conflict."""
-    modes = requested.modes
-    if requested.prefixes and "bcast" not in modes:
+    modes = tracking.modes
+    if tracking.prefixes and "bcast" not in modes:
         raise CommandError("ERR PREFIX option requires BCAST mode to be enabled")
     if before is not None and ("bcast" in modes) != ("bcast" in before.modes):
         raise CommandError(
@@ -68,10 +68,10 @@ def _check_conflicts(requested: Tracking, before: Tracking | None) -> None:
             "ERR You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, and then re-enabling it "
             "with a different mode."
         )
-    for number, prefix in enumerate(requested.prefixes):
+    for number, prefix in enumerate(tracking.prefixes):
         for others, kind in (
             (before.prefixes if before else [], "an existing"),
-            (requested.prefixes[number + 1 :], "another provided"),
+            (tracking.prefixes[number + 1 :], "another provided"),
         ):
             for other in others:
                 if prefix.startswith(other) or other.startswith(prefix):

@@ -97,20 +97,20 @@ class ConfigFile:
         touched = {name for name, master in masters.items() if self._written.get(name) != master}
         touched |= self._written.keys() - masters.keys() | {""}
         lines: list[_Line | None] = [*self._own]
-        places = {}
+        line_indexes = {}
         for index, line in enumerate(self._own):
             if line.key is not None and (line.key[1] in touched or not self._written):
-                places[line.words] = index
+                line_indexes[line.words] = index
                 lines[index] = None
         changed = []
         for line, is_default in _required_lines(
             config, self._level, [masters[name] for name in masters if name in touched]
         ):
-            place = places.get(line.words)
-            if place is None:
+            line_index = line_indexes.get(line.words)
+            if line_index is None:
                 changed.append((line, is_default))
             else:
-                lines[place] = self._own[place]
+                lines[line_index] = self._own[line_index]
         free: dict[_Key | None, list[int]] = {}
         for index in reversed(range(len(lines))):
             if lines[index] is None:

@@ -50,7 +50,7 @@ class HeartbeatListener(SdownListener, Protocol):
     def hello(self, payload: bytes) -> None:
         """Process a hello message."""
 
-    def info(self, instance: Instance, data: bytes, info_requested_at: int) -> None:
+    def info(self, instance: Instance, data: bytes, info_sent_at: int) -> None:
         """Process an INFO reply, given the time of its request."""
 
     def link_changed(self, link: InstanceLink) -> None:
@@ -287,13 +287,13 @@ class Heartbeat:
         Returns:
             False if the request could not be sent.
         """
-        link, info_requested_at = instance.link, self._env.now()
+        link, info_sent_at = instance.link, self._env.now()
 
         def on_reply(reply: Value) -> None:
             received = isinstance(reply, bytes) and not link.ended
             if isinstance(reply, bytes) and received:
                 # After a switch, the link belongs to another record of the same server.
-                self._listener.info(link.users[0], reply, info_requested_at)
+                self._listener.info(link.users[0], reply, info_sent_at)
             elif isinstance(reply, str) and reply.startswith("BUSY"):
                 self.request_info_in(instance, INFO_PERIOD_FAST)
             if done is not None:

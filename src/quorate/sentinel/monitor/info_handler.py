@@ -73,13 +73,13 @@ class InfoHandler:
         self._machines = machines
         self._guard = DataGuard(services.events, services.persistence, services.resolver, partial(InfoProbe, services))
 
-    def received(self, instance: Instance, data: bytes, info_requested_at: int) -> None:
+    def received(self, instance: Instance, data: bytes, info_sent_at: int) -> None:
         """Process an INFO reply."""
         text = data.decode("utf-8", "surrogateescape")
         info = ParsedInfo(text)
         now = self._env.now()
         instance.info, instance.report = text, info
-        instance.info_at, instance.info_requested_at = now, info_requested_at
+        instance.info_at, instance.info_sent_at = now, info_sent_at
         instance.version = info.version
         instance.replid, instance.offset = info.replid, info.offset
         instance.branched_from, instance.branched_at = info.replid2 if info.branched_at > 0 else "", info.branched_at

@@ -66,7 +66,7 @@ class Instance:
         "flags",
         "info",
         "info_at",
-        "info_requested_at",
+        "info_sent_at",
         "is_sentinel",
         "kind",
         "link",
@@ -108,7 +108,7 @@ class Instance:
         """The last INFO from this address that showed a server of this master, and not a possible stranger."""
         self.info_at = 0
         """The time at which the last INFO reply arrived."""
-        self.info_requested_at = 0
+        self.info_sent_at = 0
         """The time at which that INFO was requested. It can be much earlier after a network partition."""
         self.role_reported = MASTER if kind == MASTER else SLAVE
         """The role in the last INFO: ``master`` or ``slave``."""

@@ -258,8 +258,8 @@ class Monitor:
         """Process a hello from a subscription or from PUBLISH. Other payloads are ignored."""
         self._hello_handler.process(payload)
 
-    def info(self, instance: Instance, data: bytes, info_requested_at: int) -> None:
-        self._info_handler.received(instance, data, info_requested_at)
+    def info(self, instance: Instance, data: bytes, info_sent_at: int) -> None:
+        self._info_handler.received(instance, data, info_sent_at)
         if strict := self.strict(master_of(instance)):
             strict.wake()
 

@@ -165,8 +165,8 @@ class Switchover:
 
     def _pause_limit_ms(self) -> int:
         master = self._master
-        wanted = max(master.down_after_ms // 2, 0 if master.coordinated else REPLY_TIMEOUT_MS)
-        return min(PAUSE_MAX_MS, wanted, master.config.failover_timeout_ms)
+        pause_ms = max(master.down_after_ms // 2, 0 if master.coordinated else REPLY_TIMEOUT_MS)
+        return min(PAUSE_MAX_MS, pause_ms, master.config.failover_timeout_ms)
 
     def _deadline(self) -> int:
         return self._master.failover_state_changed_at + self._pause_limit_ms() * MILLISECOND

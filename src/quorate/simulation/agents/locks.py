@@ -23,11 +23,11 @@ _WRITE: Final = re.compile(rb"write-(\d+)")
 class _Session:
     """A session whose creation was acknowledged."""
 
-    def __init__(self, sid: int, id_: str, requested_at: int, created_at: int) -> None:
+    def __init__(self, sid: int, id_: str, sent_at: int, created_at: int) -> None:
         self.sid = sid
         self.id = id_
         self.lease = lease_of(id_)
-        self.requested_at = requested_at
+        self.sent_at = sent_at
         self.created_at = created_at
         self.locked = False
         """True from the acknowledgement of the lock until the client starts to release it."""
@@ -75,13 +75,13 @@ class Locks:
     # ---- the lock
 
     def _create(self, sid: int) -> None:
-        requested_at = self._world.scheduler.now
+        sent_at = self._world.scheduler.now
 
         def responded(response: Response | None) -> None:
             if response is None or response.status != 200:
                 self._world.scheduler.after(SECOND, self._create, sid)
                 return
-            session = _Session(sid, json.loads(response.body)["ID"], requested_at, self._world.scheduler.now)
+            session = _Session(sid, json.loads(response.body)["ID"], sent_at, self._world.scheduler.now)
             session.index = self._world.newest[1]
             self._sessions.append(session)
             self._acquire(session)
@@ -124,7 +124,7 @@ class Locks:
         self._put(session.sid, f"session/destroy/{session.id}", None, responded, think=0)
 
     def _may_end(self, session: _Session) -> bool:
-        return session.destroyed or self._liveness.failed_at[session.sid] >= session.requested_at
+        return session.destroyed or self._liveness.failed_at[session.sid] >= session.sent_at
 
     def poll(self) -> None:
         """Check that sessions end when their node fails, and only then."""

@@ -137,11 +137,11 @@ class Process(store.HostIncarnation):
         env, sid = self.env, self.sid
         addresses = {one: f"{address_of(one)}:{_FORWARDING_PORT}" for one in self.world.servers}
         members = [{"id": one, "client": address} for one, address in addresses.items()]
-        front, shard = KvServer(env, lambda: {"id": sid, "members": members}), self.world.service(sid, 1)
+        server, shard = KvServer(env, lambda: {"id": sid, "members": members}), self.world.service(sid, 1)
         assert shard is not None
-        front.serve([shard])
-        env.listen("", _FORWARDING_PORT, front.accept)
-        return KvBackend(env, front, Forwarder(env, lambda: addresses), f"node-{sid}")
+        server.serve([shard])
+        env.listen("", _FORWARDING_PORT, server.accept)
+        return KvBackend(env, server, Forwarder(env, lambda: addresses), f"node-{sid}")
 
 
 class World(store.World):

@@ -70,9 +70,9 @@ class BaseNemesis:
         self._active = True
 
     def start(self) -> None:
-        given = self._options["schedule"]
-        if given is not None:
-            for fault in given:
+        schedule = self._options["schedule"]
+        if schedule is not None:
+            for fault in schedule:
                 self._target.scheduler.at(fault[0], self._replay, fault)
             return
         for kind in self._options["enabled"]:

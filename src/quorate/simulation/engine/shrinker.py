@@ -23,7 +23,7 @@ def failure_kind(failure: str) -> str:
 def shrink(
     simulation: Simulation,
     result: Result,
-    given: Mapping[str, object] | None,
+    options: Mapping[str, object] | None,
     *,
     time_budget: float = 0.0,
     runs_max: int = RUNS_MAX,
@@ -34,7 +34,7 @@ def shrink(
     Args:
         simulation: the simulation to run.
         result: the failed run.
-        given: the options of that run, or None for the seed's own.
+        options: the options of that run, or None for the seed's own.
         time_budget: the time limit in seconds; 0 for none.
         runs_max: the maximum number of runs to try.
         progress: called with a line of text after each successful reduction.
@@ -42,7 +42,7 @@ def shrink(
     Returns:
         The smallest failing run found, which may be ``result`` itself, and the options that reproduce it.
     """
-    return _Shrinker(simulation, result, given, time_budget, runs_max, progress).smallest()
+    return _Shrinker(simulation, result, options, time_budget, runs_max, progress).smallest()
 
 
 def differences(before: Mapping[str, Any], after: Mapping[str, Any]) -> list[str]:
@@ -62,7 +62,7 @@ class _Shrinker:
         self,
         simulation: Simulation,
         result: Result,
-        given: Mapping[str, object] | None,
+        options: Mapping[str, object] | None,
         time_budget: float,
         runs_max: int,
         progress: Callable[[str], None],
@@ -70,7 +70,7 @@ class _Shrinker:
         self._simulation = simulation
         self._seed = result.seed
         self._kind = failure_kind(result.failure)
-        self._options: dict[str, Any] = dict(simulation.options(result.seed) if given is None else given)
+        self._options: dict[str, Any] = dict(simulation.options(result.seed) if options is None else options)
         """The options that reproduce the smallest run exactly."""
         self._failing: list[tuple[Result, dict[str, Any]]] = [(result, self._options)]
         """The failing runs with their options. The last one is the smallest."""

@@ -138,6 +138,6 @@ def _damaged(stream: RandomStream, records: bytes) -> bytes:
 
 def _resealed(batch: bytes, changes: dict[int, int]) -> bytes:
     """Return the batch with changed header fields and a matching checksum."""
-    fields = [changes.get(place, field) for place, field in enumerate(HEADER.unpack_from(batch))]
+    fields = [changes.get(index, field) for index, field in enumerate(HEADER.unpack_from(batch))]
     checked = HEADER.pack(*fields)[CRC_FROM:] + batch[HEADER_SIZE:]
     return batch[: MAGIC_AT + 1] + crc32c(checked).to_bytes(4) + checked

@@ -151,8 +151,8 @@ class Consumer:
 
     def _restart(self) -> None:
         """Restart from the committed offsets, and check that none of them was lost."""
-        wanted = {"name": TOPIC, "partition_indexes": list(range(len(self._readers)))}
-        request = {"groups": [{"group_id": self._group, "topics": [wanted]}], "require_stable": True}
+        topic = {"name": TOPIC, "partition_indexes": list(range(len(self._readers)))}
+        request = {"groups": [{"group_id": self._group, "topics": [topic]}], "require_stable": True}
 
         def callback(response: Message | None) -> None:
             group = None if response is None else response["groups"][0]

@@ -179,7 +179,7 @@ class Run(run.Run[World]):
         self._on_random_node(self._read)
         scheduler.after(stream.around(self.options["duration"] // self.options["changes"]), self._change)
 
-    def _set_registered(self, key: Key, wanted: bool) -> None:
+    def _set_registered(self, key: Key, registered: bool) -> None:
         """Register or deregister the instance, and retry while the outcome is unknown."""
         scheduler = self.world.scheduler
         again = scheduler.now + _RETRY_INTERVAL
@@ -188,13 +188,13 @@ class Run(run.Run[World]):
         def done(problem: str) -> None:
             if self._open.get(key) == began and problem in ("", UNKNOWN):
                 del self._open[key]
-                self._present[key] = scheduler.now if wanted else -scheduler.now
+                self._present[key] = scheduler.now if registered else -scheduler.now
 
         def late() -> None:
             if self._open.get(key) == began:
-                self._set_registered(key, wanted)
+                self._set_registered(key, registered)
 
-        if wanted:
+        if registered:
             instance = Instance(*key, address="10.1.0.2", port=scheduler.now // SECOND + 1)
             self._on_random_node(lambda registry: registry.register(instance, done))
         else:
@@ -304,9 +304,9 @@ class Run(run.Run[World]):
                 for path, node in tree.items()
                 if path.startswith("/services/") and path.count("/") == 3
             }
-            wanted = {f"/services/{one.service}/{one.unique_id}": one.port for one in healthy.values()}
-            if {path: fields["port"] for path, fields in shown.items()} != wanted:
-                return f"Curator's clients see {sorted(shown)}, expected {sorted(wanted)}"
+            expected = {f"/services/{one.service}/{one.unique_id}": one.port for one in healthy.values()}
+            if {path: fields["port"] for path, fields in shown.items()} != expected:
+                return f"Curator's clients see {sorted(shown)}, expected {sorted(expected)}"
         return ""
 
     def _ttl_check(self) -> Check:

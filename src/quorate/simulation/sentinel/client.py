@@ -146,20 +146,20 @@ class Writer:
     def _write(self, master: RedisCall) -> None:
         self.count += 1
         key = f"{self._number}:{self.count}".encode()
-        wanted = 1 if self._stream.chance(0.7) else 0
+        min_replicas = 1 if self._stream.chance(0.7) else 0
         requests = [command("SET", key, "x" * self._stream.between(1, 20))]
-        if wanted:
-            requests.append(command("WAIT", wanted, self._world.options["wait"] // MILLISECOND))
+        if min_replicas:
+            requests.append(command("WAIT", min_replicas, self._world.options["wait"] // MILLISECOND))
         era = self._world.strict.era(master.address[0])
-        master.request(requests, lambda replies: self._written(master, key, wanted, era, replies))
+        master.request(requests, lambda replies: self._written(master, key, min_replicas, era, replies))
 
-    def _written(self, master: RedisCall, key: bytes, wanted: int, era: int, replies: list[Value] | None) -> None:
+    def _written(self, master: RedisCall, key: bytes, min_replicas: int, era: int, replies: list[Value] | None) -> None:
         if replies is None or isinstance(replies[0], ReplyError):
             master.close()
         else:
             self.acknowledged[key] = None
             world = self._world
-            if wanted and isinstance(replies[1], int) and replies[1] >= wanted:
+            if min_replicas and isinstance(replies[1], int) and replies[1] >= min_replicas:
                 self.promised[key] = None
                 world.strict.acknowledged(key, era)
                 world.trace.note(

@@ -477,8 +477,8 @@ class RedisServer:
     def _on_wait(self, session: RedisConnection, count: bytes, timeout_ms: bytes) -> Value:
         if self.master is not None:
             return ReplyError("ERR WAIT cannot be used with replica instances.")
-        offset, wanted = session.written, int(count)
-        if self._acknowledged(offset) >= wanted:
+        offset, min_replicas = session.written, int(count)
+        if self._acknowledged(offset) >= min_replicas:
             return self._acknowledged(offset)
         timer: Timer
 
@@ -488,7 +488,7 @@ class RedisServer:
             session.process_requests()
 
         def check_acknowledgements() -> None:
-            if self._acknowledged(offset) >= wanted:
+            if self._acknowledged(offset) >= min_replicas:
                 timer.cancel()
                 end()
 

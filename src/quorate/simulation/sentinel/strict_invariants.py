@@ -43,7 +43,7 @@ class StrictInvariants:
         """The order in which the groups have appeared."""
         self._newest = (0, 0)
         self._overrides = 0
-        self._requested: set[str] = set()
+        self._recovery_hosts: set[str] = set()
         """The IP addresses that SENTINEL RECOVER has named, and that have not become the master since."""
         self._members: set[str] = set()
         """The run ids of all members so far."""
@@ -54,8 +54,8 @@ class StrictInvariants:
         self._data: dict[RedisServer, dict[bytes, bytes]] = {}
         """The data of each server. A full resync replaces the dictionary."""
 
-    def recovery_requested(self, host: str) -> None:
-        self._requested.add(host)
+    def allow_recovery(self, host: str) -> None:
+        self._recovery_hosts.add(host)
 
     def server_of(self, member: SetMember | None) -> RedisServer | None:
         """Return the member's server, or None if that run has ended."""
@@ -81,9 +81,9 @@ class StrictInvariants:
     def _committed(self, value: InSyncSet, master: SetMember) -> None:
         changed, self.agreed = master != self.agreed.master, value
         host = self._world.addresses_by_name.get(master.host, master.host)
-        if changed and not value.replicas and host in self._requested:
+        if changed and not value.replicas and host in self._recovery_hosts:
             self._world.probe("overridden by SENTINEL RECOVER")
-            self._requested.remove(host)
+            self._recovery_hosts.remove(host)
             self._deposed = set(self._members)
             self._override()
         elif changed and master.runid in self.promoted_by_hand:

@@ -44,12 +44,12 @@ class _File(ConfigFile):
     """A sentinel.conf on a virtual disk."""
 
     def __init__(self, text: str) -> None:
-        self._given = text
+        self._initial_text = text
         super().__init__(_FILE)
         self.path = _FILE  # The paths of a virtual disk are relative.
 
     def _text(self, path: str) -> str:
-        return self._given
+        return self._initial_text
 
 
 class _CheckedMonitor(Monitor):
@@ -104,7 +104,7 @@ class SentinelIncarnation:
 
     def _run(self, client: Client, request: list[bytes]) -> CommandResult:
         if len(request) > 3 and request[1].upper() == b"RECOVER":
-            self.world.strict.recovery_requested(request[3].decode())
+            self.world.strict.allow_recovery(request[3].decode())
         return dispatch.run(client, request)
 
     def _save(self, done: SaveCallback) -> None:

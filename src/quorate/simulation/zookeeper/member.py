@@ -45,8 +45,8 @@ class MemberPromises:
     def holds(self, zxid: int) -> bool:
         """Return whether the member knows that the entry is durable."""
         entries = self.entries
-        place = bisect_right(entries, zxid) - 1
-        return self.synced >= zxid and place >= 0 and entries[place] == zxid
+        index = bisect_right(entries, zxid) - 1
+        return self.synced >= zxid and index >= 0 and entries[index] == zxid
 
     @property
     def written(self) -> int:

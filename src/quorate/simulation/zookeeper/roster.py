@@ -38,8 +38,8 @@ class Roster:
         self.machines = tuple(range(1, listed + options["spares"] + 1))
         order = stream.shuffled(self.machines)
         lines = [
-            server_line(sid, PeerType.PARTICIPANT if place < voters else PeerType.OBSERVER)
-            for place, sid in enumerate(order[:listed])
+            server_line(sid, PeerType.PARTICIPANT if index < voters else PeerType.OBSERVER)
+            for index, sid in enumerate(order[:listed])
         ]
         self.initial = Configuration(tuple(sorted(lines)))
         self.mover = stream.choice(self.machines)

@@ -72,7 +72,7 @@ class _Analysis:
             try:
                 self._transactions.append(self._transaction(number, operation))
             except UsageError as error:
-                raise UsageError(f"{history.place(number)}: {error}") from None
+                raise UsageError(f"{history.location(number)}: {error}") from None
 
     def findings(self) -> list[str]:
         orders = self._orders()
@@ -194,8 +194,8 @@ class _Analysis:
 
         for key, order in orders.items():
             writers = [self._writers.get((key, element)) for element in order]
-            for place in range(1, len(order)):
-                edge(writers[place - 1], writers[place], "ww", key, order[place - 1])
+            for index in range(1, len(order)):
+                edge(writers[index - 1], writers[index], "ww", key, order[index - 1])
             # An append that was never read follows all appends that were read.
             for _, late in unseen.get(key, ()):
                 if writers:
@@ -223,27 +223,27 @@ class _Analysis:
         )
         moments = [moment for moment, _ in ended]
         first = len(self._transactions)
-        for place, (_, number) in enumerate(ended):
-            graph[first + place] = {first + place + 1: _TIME} if place + 1 < len(ended) else {}
-            graph[number].setdefault(first + place, _TIME)
+        for index, (_, number) in enumerate(ended):
+            graph[first + index] = {first + index + 1: _TIME} if index + 1 < len(ended) else {}
+            graph[number].setdefault(first + index, _TIME)
         for transaction in self._transactions:
-            place = bisect_left(moments, transaction.operation.began) - 1
-            if transaction.committed and place >= 0:
-                graph[first + place][transaction.number] = _TIME
+            index = bisect_left(moments, transaction.operation.began) - 1
+            if transaction.committed and index >= 0:
+                graph[first + index][transaction.number] = _TIME
 
     def _describe_cycle(self, cycle: list[int], graph: Graph) -> str:
         """Describe a cycle in one sentence."""
         size = len(self._transactions)
         kinds: list[str] = []
         parts: list[str] = []
-        for place, node in enumerate(cycle):
+        for index, node in enumerate(cycle):
             if node >= size:
                 continue
-            following = cycle[(place + 1) % len(cycle)]
+            following = cycle[(index + 1) % len(cycle)]
             kind, key, element = graph[node][following]
             kinds.append(kind)
             if following >= size:
-                after = next(other for other in [*cycle[place + 1 :], *cycle] if other < size)
+                after = next(other for other in [*cycle[index + 1 :], *cycle] if other < size)
                 parts.append(f"{self._transactions[node]} ended before {self._transactions[after]} began")
             else:
                 text = _EDGE_TEXT[kind].format(

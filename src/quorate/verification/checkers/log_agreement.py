@@ -29,7 +29,7 @@ class LogAgreement:
         self._voters = frozenset(voters)
         self._log: list[tuple[int, bytes]] = [(0, b"")]
         """The single history: every entry that any member has applied, in order."""
-        self._places = {0: 0}
+        self._positions = {0: 0}
         """The index in the log of each zxid."""
         self._applied: dict[int, int] = {}
         """The index of the last entry in each member's state."""
@@ -46,30 +46,30 @@ class LogAgreement:
 
     def committed(self, zxid: int) -> bool:
         """Return whether any member has applied this entry."""
-        return zxid in self._places
+        return zxid in self._positions
 
     # ---- Entries
 
     def proposed(self, sid: int, zxid: int, payload: bytes) -> None:
         known = self._proposed.get(zxid)
-        if known is not None and not (len(self._voters) == 1 and zxid not in self._places):
+        if known is not None and not (len(self._voters) == 1 and zxid not in self._positions):
             raise LogInvariantError(f"zxids: member {sid} proposes {zxid:#x} a second time")
         self._proposed[zxid] = payload
 
     def applied(self, sid: int, zxid: int, payload: bytes) -> None:
         """Check that the member may apply this entry next."""
         log = self._log
-        place = self._applied.get(sid, 0) + 1
-        if place < len(log):
-            if log[place] != (zxid, payload):
-                what = "another payload" if log[place][0] == zxid else f"{log[place][0]:#x}"
+        position = self._applied.get(sid, 0) + 1
+        if position < len(log):
+            if log[position] != (zxid, payload):
+                what = "another payload" if log[position][0] == zxid else f"{log[position][0]:#x}"
                 raise LogInvariantError(
-                    f"agreement: member {sid} applies {zxid:#x} after {log[place - 1][0]:#x}, where others applied "
+                    f"agreement: member {sid} applies {zxid:#x} after {log[position - 1][0]:#x}, where others applied "
                     f"{what}"
                 )
         else:
             self._extend(sid, zxid, payload)
-        self._applied[sid] = place
+        self._applied[sid] = position
 
     def _extend(self, sid: int, zxid: int, payload: bytes) -> None:
         before = self._log[-1][0]
@@ -90,12 +90,12 @@ class LogAgreement:
             raise LogInvariantError(
                 f"durability: member {sid} applies {zxid:#x} first, when epoch {self._newest} began without it"
             )
-        self._places[zxid] = len(self._log)
+        self._positions[zxid] = len(self._log)
         self._log.append((zxid, payload))
 
     def acknowledged(self, zxid: int) -> None:
         """Check an entry whose operation was acknowledged to a client."""
-        if zxid not in self._places:
+        if zxid not in self._positions:
             raise LogInvariantError(f"durability: {zxid:#x} is acknowledged, but no member has applied it")
         self._acknowledged = max(self._acknowledged, zxid)
 
@@ -103,20 +103,20 @@ class LogAgreement:
 
     def restarted(self, sid: int, zxid: int) -> None:
         """Check a member that recovered a state that ends with ``zxid``."""
-        self._applied[sid] = self._place(sid, zxid, "recovers")
+        self._applied[sid] = self._position_of(sid, zxid, "recovers")
 
     def adopted(self, sid: int, zxid: int) -> None:
         """Check a member that installed another member's state, which ends with ``zxid``."""
-        self._applied[sid] = self._place(sid, zxid, "adopts")
+        self._applied[sid] = self._position_of(sid, zxid, "adopts")
 
-    def _place(self, sid: int, zxid: int, does: str) -> int:
-        place = self._places.get(zxid)
-        if place is None and not zxid & 0xFFFFFFFF:
+    def _position_of(self, sid: int, zxid: int, does: str) -> int:
+        position = self._positions.get(zxid)
+        if position is None and not zxid & 0xFFFFFFFF:
             # The zxid with counter 0 stands for all entries before its epoch.
-            place = max((place for other, place in self._places.items() if other < zxid), default=0)
-        if place is None:
+            position = max((position for other, position in self._positions.items() if other < zxid), default=0)
+        if position is None:
             raise LogInvariantError(f"agreement: member {sid} {does} a state as of {zxid:#x}, which no member applied")
-        return place
+        return position
 
     # ---- Roles
 
@@ -125,7 +125,7 @@ class LogAgreement:
         if epoch in self._leaders:
             raise LogInvariantError(f"leadership: members {self._leaders[epoch][0]} and {sid} both lead epoch {epoch}")
         missing = [
-            other for other, _ in self._log[self._place(sid, zxid, "leads from") + 1 :] if epoch_of(other) < epoch
+            other for other, _ in self._log[self._position_of(sid, zxid, "leads from") + 1 :] if epoch_of(other) < epoch
         ]
         if missing:
             raise LogInvariantError(
@@ -144,7 +144,7 @@ class LogAgreement:
             raise LogInvariantError(
                 f"leadership: learner {sid} says that {leader} leads epoch {epoch}, but {known[0]} does"
             )
-        if self._place(sid, zxid, "serves") < self._place(sid, known[1], "serves"):
+        if self._position_of(sid, zxid, "serves") < self._position_of(sid, known[1], "serves"):
             raise LogInvariantError(
                 f"durability: learner {sid} serves in epoch {epoch} from {zxid:#x}, before its initial history "
                 f"{known[1]:#x}"

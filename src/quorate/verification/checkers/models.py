@@ -134,7 +134,7 @@ class Model:
                 for call in self.calls(operation, code):
                     split.setdefault(self.key(operation), []).append(call)
             except UsageError as error:
-                raise UsageError(f"{history.place(number)}: {error}") from None
+                raise UsageError(f"{history.location(number)}: {error}") from None
         return list(split.items())
 
 

@@ -69,7 +69,7 @@ class Znode(Model):
                 for path, call in self._calls(operation):
                     split.setdefault(path, []).append(call)
             except UsageError as error:
-                raise UsageError(f"{history.place(number)}: {error}") from None
+                raise UsageError(f"{history.location(number)}: {error}") from None
         for operation in vague:
             for path, calls in split.items():
                 if _may_be(operation, path):

@@ -166,7 +166,7 @@ class _Parser:
         self.login_settings: dict[str, str] = {}
         """The authentication settings for clients and members."""
         self.dynamic_file: str | None = None
-        self.given_role: PeerType | None = None
+        self.configured_role: PeerType | None = None
         self.create_folders = True
         self.admin_host = WILDCARD
         self.admin_port = 8080
@@ -347,15 +347,15 @@ class _Parser:
 
     def set_four_letter_words(self, value: str) -> None:
         known = frozenset([word.decode() for word in FOUR_LETTER_WORDS])
-        requested = [word.strip() for word in value.split(",") if word.strip()]
-        if "*" in requested:
+        words = [word.strip() for word in value.split(",") if word.strip()]
+        if "*" in words:
             self.config.four_letter_words = known
             return
-        for word in requested:
+        for word in words:
             if word not in known:
                 self.warn(f"{self.at.key}: {word!r} is not a four-letter command and is left out")
         # Apache's own scripts depend on srvr, so it is always allowed.
-        self.config.four_letter_words = known.intersection(["srvr", *requested])
+        self.config.four_letter_words = known.intersection(["srvr", *words])
 
     def set_super_digest(self, value: str) -> None:
         if ":" not in value:
@@ -492,20 +492,22 @@ class _Parser:
                     " millisecond: use numbers whose last eight bits differ"
                 )
         myself = config.myself
-        if myself is not None and self.given_role not in (None, myself.peer_type):
-            self.note(f"peerType is {self.given_role}, but server.{myself.id} says {myself.peer_type}, which is used")
+        if myself is not None and self.configured_role not in (None, myself.peer_type):
+            self.note(
+                f"peerType is {self.configured_role}, but server.{myself.id} says {myself.peer_type}, which is used"
+            )
 
     def finish_my_id(self) -> None:
         config = self.config
         file = os.path.join(config.data_dir, "myid")
-        given = self.my_id
+        id_setting = self.my_id
         if self.exists(file):
             first = self.read(file)[:64].decode("latin-1").splitlines()[:1]
             self.at = Setting("myid", first[0].strip() if first else "", file, 1)
-            if given is not None and given.value and parse_int(given.value) != parse_int(self.at.value):
-                self.ignore(f"{file} exists and holds {self.at.value!r}", given)
-        elif given is not None and (given.value or not config.standalone):
-            self.at = given._replace(value=given.value or "1")
+            if id_setting is not None and id_setting.value and parse_int(id_setting.value) != parse_int(self.at.value):
+                self.ignore(f"{file} exists and holds {self.at.value!r}", id_setting)
+        elif id_setting is not None and (id_setting.value or not config.standalone):
+            self.at = id_setting._replace(value=id_setting.value or "1")
         elif not config.standalone:
             raise ConfigError("the file is missing; it must hold this server's number", file)
         else:
@@ -528,10 +530,10 @@ class _Parser:
 
     def finish_unlisted(self) -> None:
         """Find the line of a member that has not been added yet, or was removed."""
-        config, given = self.config, self.seen.get(UNLISTED_KEY)
-        if given is not None:
-            self.at = given
-            config.unlisted = self.checked(lambda: parse_server(UNLISTED_KEY, config.my_id, given.value))
+        config, setting = self.config, self.seen.get(UNLISTED_KEY)
+        if setting is not None:
+            self.at = setting
+            config.unlisted = self.checked(lambda: parse_server(UNLISTED_KEY, config.my_id, setting.value))
         else:
             lines = [stored.server(config.my_id) for stored in self.read_stored(self.file + NEXT_SUFFIX)]
             config.unlisted = next(iter(lines), None)
@@ -627,17 +629,17 @@ class _Parser:
                 if key in self.seen:
                     self.ignore("it applies only with SASL for clients", self.seen[key])
 
-    def port_with_tls(self, kind: "_TlsKeys", wanted: bool) -> TlsSettings | None:
+    def port_with_tls(self, kind: "_TlsKeys", enabled: bool) -> TlsSettings | None:
         settings = [
             setting for setting in self.tls_settings if setting.key in kind.supported or setting.key in kind.unsupported
         ]
         for setting in settings:
             self.at = setting
-            if not wanted:
+            if not enabled:
                 self.ignore(f"it applies only with {kind.needed}")
             elif setting.key in kind.unsupported:
                 self.set_unsupported(kind.unsupported[setting.key])
-        if not wanted:
+        if not enabled:
             return None
 
         def fail(key: str, message: str) -> NoReturn:

@@ -82,8 +82,8 @@ def encode_expired_response(read_only: bool | None) -> bytes:
     return encode_connect_response(0, 0, NO_PASSWORD, read_only)
 
 
-def negotiate_timeout(requested: int, minimum: int, maximum: int) -> int:
+def negotiate_timeout(client_timeout: int, minimum: int, maximum: int) -> int:
     """Return the requested session timeout in ms, clamped to the server's bounds."""
-    if requested < minimum:
+    if client_timeout < minimum:
         return minimum
-    return min(requested, maximum)
+    return min(client_timeout, maximum)

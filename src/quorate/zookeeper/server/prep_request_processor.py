@@ -284,7 +284,7 @@ class PrepRequestProcessor:
         op: int,
         path: str,
         data: bytes | None,
-        given_acl: Acl,
+        request_acl: Acl,
         flags: int,
         ttl: int,
     ) -> Create:
@@ -306,7 +306,7 @@ class PrepRequestProcessor:
         slash = path.rfind("/")
         if slash < 0 or "\0" in path:
             raise RequestError(Code.BAD_ARGUMENTS)
-        acl = given_acl
+        acl = request_acl
         if acl is not OPEN_ACL:
             self._check_expansion(request, [acl])
             acl = intern_acl(fix_acl(acl, request.identities, self._settings.logins.schemes))
@@ -339,7 +339,7 @@ class PrepRequestProcessor:
             owner = request.session
         cversion = parent.cversion + 1 if parent.cversion != _INT_MAX else -_INT_MAX - 1
         record = Create(op, path, data, acl, ephemeral, cversion, ttl)
-        if len(request.body) > self._small or (acl is not OPEN_ACL and _uses_auth_scheme(given_acl)):
+        if len(request.body) > self._small or (acl is not OPEN_ACL and _uses_auth_scheme(request_acl)):
             self._check_size(record)
         if self._undo is not None:
             self._save_for_undo(above)
@@ -384,11 +384,11 @@ class PrepRequestProcessor:
         self._deleted(path, change, above, parent, zxid)
         return Delete(Op.DELETE_CONTAINER, path)
 
-    def _set_acl(self, request: ServerRequest, zxid: int, path: str, given_acl: Acl, expected: int) -> SetAcl:
+    def _set_acl(self, request: ServerRequest, zxid: int, path: str, request_acl: Acl, expected: int) -> SetAcl:
         if not valid_path(path):
             raise RequestError(Code.BAD_ARGUMENTS)
-        self._check_expansion(request, [given_acl])
-        acl = fix_acl(given_acl, request.identities, self._settings.logins.schemes)
+        self._check_expansion(request, [request_acl])
+        acl = fix_acl(request_acl, request.identities, self._settings.logins.schemes)
         change = self._find(path)
         if change is None:
             raise RequestError(Code.NO_NODE)
@@ -396,7 +396,7 @@ class PrepRequestProcessor:
             self._require(change.acl, ADMIN, request)
         version = _next_version(change.aversion, expected)
         record = SetAcl(path, intern_acl(acl), version)
-        if len(request.body) > self._small or _uses_auth_scheme(given_acl):
+        if len(request.body) > self._small or _uses_auth_scheme(request_acl):
             self._check_size(record)
         change.acl = record.acl
         change.aversion = version

@@ -76,12 +76,12 @@ def _results(result: TxnResult, multi: Multi, request: bytes) -> bytes:
         return b"".join(results)
     results = []
     # Since 3.8.2, the result of create2 has the Stat. The transaction says create, which older members require.
-    requested = read_multi(request) if _CREATE2_PART in request else None
+    operations = read_multi(request) if _CREATE2_PART in request else None
     for index, (part, record) in enumerate(zip(parts, multi.parts, strict=True)):
         if isinstance(record, SetData):
             results += (_OF_SET_DATA, _stat(part))
         elif isinstance(record, Create):
-            if record.op == _CREATE and (requested is None or not requested[index].returns_stat):
+            if record.op == _CREATE and (operations is None or not operations[index].returns_stat):
                 results += (_OF_CREATE, pack_string(part.path))
             else:
                 results += (_OF_CREATE2, pack_string(part.path), _stat(part))

@@ -83,11 +83,11 @@ def _address(text: str) -> tuple[int, int] | None:
 def _address_matches(own: str, expression: str) -> bool:
     if len(expression) > _MAX_RANGE_LENGTH or len(own) > _MAX_RANGE_LENGTH:
         return False
-    wanted = _range(expression)
+    network = _range(expression)
     address = _address(own)
-    if wanted is None or address is None:
+    if network is None or address is None:
         return False
-    width, prefix, shift = wanted
+    width, prefix, shift = network
     return address[0] == width and address[1] >> shift == prefix
 
 

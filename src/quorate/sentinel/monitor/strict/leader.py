@@ -272,7 +272,7 @@ class Leader:
                 continue
             if not session.detached:
                 self._detach(session)
-            elif master.info_requested_at < session.ordered_at:
+            elif master.info_sent_at < session.ordered_at:
                 master.poll(session.ordered_at)  # The master's replication id must not be older than the server's.
             else:
                 address, info = session.instance.address, session.info
@@ -446,7 +446,7 @@ class Leader:
             elif caught_up and not old.detached:
                 old.configure(orders.DETACH)
             else:
-                new.poll(old.info_requested_at + 1)
+                new.poll(old.info_sent_at + 1)
 
     # ---- The first master, and SENTINEL RECOVER
 

@@ -99,7 +99,7 @@ class Session:
         """The earliest time for the next connection."""
         self.info = ParsedInfo("")
         """The last INFO. It outlasts the connection."""
-        self.info_requested_at = 0
+        self.info_sent_at = 0
         self.replied_at = 0
         """The time of the last INFO on a claimed connection."""
         self.refused = False
@@ -188,7 +188,7 @@ class Session:
             login, info, *settings = replies
             if isinstance(login, ReplyError):
                 raise requirements.NotSetUpError(f"the user {STRICT_USER} cannot log in with auth-pass ({login.code})")
-            self._record(info, requested_at)
+            self._record(info, sent_at)
             epoch, users = requirements.check_server(settings)
             queries = requirements.user_queries(users, self.instance.master_config.renamed_commands)
             self._send(queries, lambda replies: on_users(epoch, users, replies))
@@ -198,17 +198,17 @@ class Session:
             requirements.check_users(users, replies, restarted=not found[0])
             self.found = found
 
-        requested_at = self._env.now()
+        sent_at = self._env.now()
         login = ("AUTH", STRICT_USER, self.instance.master_config.auth_pass or "")
         self._send((login, ("INFO",), *requirements.SERVER_QUERIES), on_server)
 
-    def _record(self, reply: Value, requested_at: int) -> None:
+    def _record(self, reply: Value, sent_at: int) -> None:
         if not isinstance(reply, bytes):
             raise requirements.NotSetUpError(f"it rejected INFO ({reply!r})")
         info = ParsedInfo(reply.decode("utf-8", "surrogateescape"))
         if not info.runid:
             raise requirements.NotSetUpError("its INFO has no run_id")
-        self.info, self.info_requested_at = info, requested_at
+        self.info, self.info_sent_at = info, sent_at
         if self.claimed:
             self.replied_at = self._env.now()
 
@@ -236,7 +236,7 @@ class Session:
 
     def run(self, order: Order, done: Callable[[], None] | None = None) -> None:
         """Run ``order`` and INFO in one transaction. If all of it succeeds, update ``info`` and call ``done``."""
-        requested_at = self._env.now()
+        sent_at = self._env.now()
 
         def on_replies(replies: list[Value]) -> None:
             results = replies[-1] if isinstance(replies[-1], list) else []
@@ -246,7 +246,7 @@ class Session:
                     raise requirements.NotSetUpError(f"it rejected {words[0]} {words[1]} ({reply.code})")
             if len(results) != len(order) + 1:
                 raise requirements.NotSetUpError("it rejected MULTI or EXEC")
-            self._record(results[-1], requested_at)
+            self._record(results[-1], sent_at)
             self.busy = False
             if done is not None:
                 done()
@@ -256,6 +256,6 @@ class Session:
 
     def poll(self, since: int) -> None:
         """Request INFO, unless the last one was requested at ``since`` or later, or a reply is pending."""
-        if self.claimed and self.info_requested_at < since and self._pipeline and not self._pipeline.batches:
-            requested_at = self._env.now()
-            self._send((("INFO",),), lambda replies: self._record(replies[0], requested_at))
+        if self.claimed and self.info_sent_at < since and self._pipeline and not self._pipeline.batches:
+            sent_at = self._env.now()
+            self._send((("INFO",),), lambda replies: self._record(replies[0], sent_at))

@@ -37,7 +37,7 @@ def check(history: History, partitions: dict[Any, Partition], findings: Findings
             for name, found in records(operation):
                 if name not in assigned:
                     raise UsageError(
-                        f"{history.place(number)}: {process} polled {show(name)}, which it is not assigned to"
+                        f"{history.location(number)}: {process} polled {show(name)}, which it is not assigned to"
                     )
                 _advance(process, assigned[name], found, partitions[name], known[name], findings)
             if operation.value == "end":

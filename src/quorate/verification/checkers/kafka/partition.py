@@ -77,7 +77,7 @@ def partitions_of(history: History, findings: Findings, *, idempotent: bool) -> 
             try:
                 step(operation)
             except UsageError as error:
-                raise UsageError(f"{history.place(number)}: {error}") from None
+                raise UsageError(f"{history.location(number)}: {error}") from None
     return partitions
 
 
@@ -109,13 +109,15 @@ def _see(operation: Operation, partitions: dict[Any, Partition], findings: Findi
     if operation.outcome != "ok":
         return
     if operation.name == "send" and operation.result is not None:
-        _place(partitions[operation.key], operation.result, freeze(operation.value), process, findings, idempotent)
+        _record_offset(
+            partitions[operation.key], operation.result, freeze(operation.value), process, findings, idempotent
+        )
     elif operation.name == "poll":
         for name, found in records(operation):
             partition = partitions.setdefault(name, Partition(name))
             for offset, message in found:
                 _read(partition, message, process, findings)
-                _place(partition, offset, message, process, findings, idempotent)
+                _record_offset(partition, offset, message, process, findings, idempotent)
 
 
 def _read(partition: Partition, message: Any, consumer: str, findings: Findings) -> None:
@@ -131,7 +133,9 @@ def _read(partition: Partition, message: Any, consumer: str, findings: Findings)
         )
 
 
-def _place(partition: Partition, offset: int, message: Any, process: str, findings: Findings, idempotent: bool) -> None:
+def _record_offset(
+    partition: Partition, offset: int, message: Any, process: str, findings: Findings, idempotent: bool
+) -> None:
     """Record that ``process`` saw ``message`` at ``offset``."""
     there = partition.messages.setdefault(offset, message)
     if there != message:

@@ -43,12 +43,12 @@ def _writes_in_real_time(requests: list[Operation]) -> Iterator[str]:
     """Check that a write that was sent after another one was acknowledged is ordered after it."""
     done = by_end([op for op in requests if op.name in WRITES and zxid_of(op) >= 0])
     latest: Operation | None = None
-    place = 0
+    index = 0
     for op in sorted(done, key=lambda op: op.began):
-        while place < len(done) and done[place].finished < op.began:
-            if latest is None or zxid_of(done[place]) > zxid_of(latest):
-                latest = done[place]
-            place += 1
+        while index < len(done) and done[index].finished < op.began:
+            if latest is None or zxid_of(done[index]) > zxid_of(latest):
+                latest = done[index]
+            index += 1
         if latest is not None and zxid_of(op) <= zxid_of(latest):
             yield (
                 f"real time: {describe_op(op)} was sent after {describe_op(latest)} had been acknowledged, "
@@ -73,15 +73,15 @@ def _syncs(requests: list[Operation]) -> Iterator[str]:
     """
     writes = by_end([op for op in requests if op.name in WRITES and op.outcome == "ok" and zxid_of(op) >= 0])
     latest: dict[int, Operation] = {}
-    place = 0
+    index = 0
     syncs = [op for op in requests if op.name == "sync" and op.outcome == "ok" and zxid_of(op) >= 0]
     for op in sorted(syncs, key=lambda op: op.began):
-        while place < len(writes) and writes[place].finished < op.began:
-            write = writes[place]
+        while index < len(writes) and writes[index].finished < op.began:
+            write = writes[index]
             epoch = zxid_of(write) >> _EPOCH_BITS
             if epoch not in latest or zxid_of(write) > zxid_of(latest[epoch]):
                 latest[epoch] = write
-            place += 1
+            index += 1
         known = latest.get(zxid_of(op) >> _EPOCH_BITS)
         if known is not None and zxid_of(op) < zxid_of(known):
             yield (

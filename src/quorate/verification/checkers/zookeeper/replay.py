@@ -159,12 +159,12 @@ class Replay:
                     if shown["path"] != part.path or (part.path != path and not sequential):
                         self._find(f"writes: {describe_op(op)} created {part.path}, but returned {shown['path']}")
 
-    def _has_expected_name(self, requested: str, value: Mapping[str, Any], path: str) -> bool:
+    def _has_expected_name(self, request_path: str, value: Mapping[str, Any], path: str) -> bool:
         if not value.get("sequential"):
-            return path == requested
+            return path == request_path
         # The counter already includes this create.
         parent = self.tree.nodes.get(parent_of(path))
-        return parent is not None and path == sequential_name(requested, parent.creates - 1)
+        return parent is not None and path == sequential_name(request_path, parent.creates - 1)
 
     # ---- Reads
 
@@ -223,26 +223,26 @@ class Replay:
 
     def _match(self, history: History) -> None:
         """Check that a session's transactions in the log are its requests, in order and without duplicates."""
-        requested: dict[str, list[Operation]] = {}
+        by_process: dict[str, list[Operation]] = {}
         for op in history.operations:
             if op.name in WRITES and op.outcome != "fail":
-                requested.setdefault(op.process, []).append(op)
-        places = dict.fromkeys(requested, 0)
+                by_process.setdefault(op.process, []).append(op)
+        cursors = dict.fromkeys(by_process, 0)
         for zxid, txn in self._log:
             process = self._sessions.get(txn.session)
             if process is None or isinstance(txn.record, CreateSession | CloseSession | Error) or _failed(txn.record):
                 continue
-            operations = requested.get(process, [])
-            place = places.get(process, 0)
-            while place < len(operations):
-                op = operations[place]
-                place += 1
+            operations = by_process.get(process, [])
+            cursor = cursors.get(process, 0)
+            while cursor < len(operations):
+                op = operations[cursor]
+                cursor += 1
                 if _same(op, txn.record) and zxid_of(op) in (-1, zxid):
                     break
             else:
                 self._find(f"log: {_described(txn)} is not what {process} requested at that point, or is a duplicate")
                 return
-            places[process] = place
+            cursors[process] = cursor
 
     def _after_close(self, history: History) -> None:
         """Check that no request of a closed session succeeds."""

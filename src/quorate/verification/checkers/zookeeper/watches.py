@@ -62,9 +62,9 @@ class Changes:
         first = NEVER
         for kind in kinds:
             zxids = self._all.get((kind, path), ())
-            place = bisect_right(zxids, zxid)
-            if place < len(zxids):
-                first = min(first, zxids[place])
+            index = bisect_right(zxids, zxid)
+            if index < len(zxids):
+                first = min(first, zxids[index])
         return first
 
     def exists(self, path: str, zxid: int) -> bool:
@@ -73,8 +73,8 @@ class Changes:
 
     def _last(self, kind: str, path: str, zxid: int) -> int:
         zxids = self._all.get((kind, path), ())
-        place = bisect_right(zxids, zxid)
-        return zxids[place - 1] if place else -1
+        index = bisect_right(zxids, zxid)
+        return zxids[index - 1] if index else -1
 
 
 def _zxid(change: tuple[int, str, str]) -> int:
