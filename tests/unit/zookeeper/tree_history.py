@@ -113,7 +113,7 @@ def everything(tree: DataTree) -> tuple[object, ...]:
     return (
         nodes,
         dict(tree.sessions),
-        tree.ephemerals_by_session(),
+        {session: sorted(paths) for session, paths in tree.ephemerals.items()},
         set(tree.containers),
         set(tree.ttl_nodes),
         dict(tree.acls),

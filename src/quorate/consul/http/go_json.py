@@ -51,20 +51,18 @@ class Fields:
 
     def unsigned(self, name: str) -> int:
         """Return a uint64 field, or 0."""
-        value = self.value(name)
-        if value is None:
-            return 0
-        if type(value) is not int or not 0 <= value < 1 << 64:
-            raise self.type_error(name, "uint64")
-        return value
+        return self._integer(name, 0, 1 << 64, "uint64")
 
     def integer(self, name: str) -> int:
         """Return an int64 field, or 0."""
+        return self._integer(name, -(1 << 63), 1 << 63, "int")
+
+    def _integer(self, name: str, low: int, end: int, go_type: str) -> int:
         value = self.value(name)
         if value is None:
             return 0
-        if type(value) is not int or not -(1 << 63) <= value < 1 << 63:
-            raise self.type_error(name, "int")
+        if type(value) is not int or not low <= value < end:
+            raise self.type_error(name, go_type)
         return value
 
     def flag(self, name: str) -> bool:

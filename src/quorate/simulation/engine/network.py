@@ -26,6 +26,8 @@ KERNEL_BUFFER = 1 << 17
 LINGER_TIMEOUT = 30 * SECOND
 """A closing connection is aborted when its peer has read nothing for this long."""
 _SYN_RETRY = SECOND
+_RETRANSMISSION = 200 * MILLISECOND
+"""The typical delay until a lost packet is sent again."""
 
 
 class TraceFormatter(Protocol):
@@ -42,17 +44,15 @@ class NetworkConditions:
         slowdown: a factor on the delay.
         split: the probability that a write arrives in two pieces.
         loss: the probability that a packet is lost.
-        retransmission: the typical delay until a lost packet is sent again, in nanoseconds.
     """
 
-    __slots__ = ("delay", "loss", "retransmission", "slowdown", "split")
+    __slots__ = ("delay", "loss", "slowdown", "split")
 
-    def __init__(self, delay: int, split: float, loss: float, retransmission: int = 200 * MILLISECOND) -> None:
+    def __init__(self, delay: int, split: float, loss: float) -> None:
         self.delay = delay
         self.slowdown = 1
         self.split = split
         self.loss = loss
-        self.retransmission = retransmission
 
 
 class Network:
@@ -104,7 +104,7 @@ class Network:
         conditions = self.conditions
         delay = (MICROSECOND + self._stream.around(conditions.delay)) * conditions.slowdown
         if conditions.loss and self._stream.chance(conditions.loss):
-            delay += self._stream.around(conditions.retransmission)
+            delay += self._stream.around(_RETRANSMISSION)
         return delay
 
     def block(self, source: Machine, target: Machine) -> None:

@@ -463,7 +463,7 @@ class IncompleteSnapshotError(CorruptionError):
     """
 
 
-def load_snapshot_file(data: bytes | Iterable[bytes], name: str, max_record: int = MAX_RECORD) -> DataTree:
+def load_snapshot_file(data: bytes | Iterable[bytes], name: str) -> DataTree:
     """Load a snapshot file, given as bytes or in pieces. Its ``name`` gives the zxid and the compression.
 
     The result's ``snapshot_digest`` is the digest recorded in the file. Raises IncompleteSnapshotError for an
@@ -473,7 +473,7 @@ def load_snapshot_file(data: bytes | Iterable[bytes], name: str, max_record: int
     if match is None:
         raise CorruptionError(name, 0, "the name of a snapshot is snapshot.<zxid>, with .gz or .snappy if compressed")
     pieces = decompress(iter((data,)) if isinstance(data, bytes) else iter(data), match[2] or PLAIN, name)
-    return _load(pieces, name, int(match[1], 16), max_record)[0]
+    return _load(pieces, name, int(match[1], 16))[0]
 
 
 def load_unnamed_snapshot(data: bytes, shown: str) -> DataTree:
@@ -483,7 +483,7 @@ def load_unnamed_snapshot(data: bytes, shown: str) -> DataTree:
     """
     compression = next((extension for extension in (GZIP, SNAPPY) if has_magic(data, extension)), PLAIN)
     pieces = (data[at : at + CHUNK_BYTES] for at in range(0, len(data), CHUNK_BYTES))
-    tree, recorded = _load(decompress(pieces, compression, shown), shown, 0, MAX_RECORD)
+    tree, recorded = _load(decompress(pieces, compression, shown), shown, 0)
     # Releases before 3.9 do not record the zxid.
     tree.last_zxid = max(recorded, max(max(node.mzxid, node.pzxid) for node in tree.nodes.values()))
     return tree
@@ -495,9 +495,9 @@ def is_fuzzy(tree: DataTree) -> bool:
     return zxid > 0 and digest != tree.digest
 
 
-def _load(pieces: Iterator[bytes], name: str, zxid: int, max_record: int) -> tuple[DataTree, int]:
+def _load(pieces: Iterator[bytes], name: str, zxid: int) -> tuple[DataTree, int]:
     """Return the tree as of ``zxid`` from a file's decompressed contents, and the zxid recorded there, or 0."""
-    parser = SnapshotParser(max_record)
+    parser = SnapshotParser()
     check = 1
     header = end = b""
     for piece in pieces:

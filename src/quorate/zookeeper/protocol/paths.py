@@ -35,12 +35,6 @@ def valid_name(name: str) -> bool:
     return _INVALID_NAME.search(name) is None
 
 
-def split_path(path: str) -> tuple[str, str]:
-    """Return the parent's path and the name. The path must contain a slash. The root gives ``("/", "")``."""
-    slash = path.rindex("/")
-    return path[:slash] or "/", path[slash + 1 :]
-
-
 def parent_path(path: str) -> str:
     """Return the parent's path. The result is meaningless if the path has no slash."""
     return path[: path.rfind("/")] or "/"

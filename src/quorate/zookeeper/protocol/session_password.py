@@ -26,8 +26,3 @@ def session_password(session: int) -> bytes:
     third = (second * _MULTIPLIER + _INCREMENT) & _MASK
     fourth = (third * _MULTIPLIER + _INCREMENT) & _MASK
     return _FOUR_INTS.pack(first >> 16, second >> 16, third >> 16, fourth >> 16)
-
-
-def password_matches(session: int, password: bytes) -> bool:
-    """Return whether a client with ``password`` may resume ``session``. Session 0 can never be resumed."""
-    return session != 0 and password == session_password(session)

@@ -7,10 +7,10 @@ request.
 
 import logging
 from collections import Counter
-from ipaddress import ip_address
 from typing import NoReturn
 
 from quorate.common import properties
+from quorate.common.address import is_loopback
 from quorate.consensus.zab.configuration import (
     TEXT_MAX,
     Address,
@@ -119,14 +119,7 @@ def _number(text: str) -> int:
 def _exclusive_addresses(server: ServerSpec) -> set[Address]:
     """Return the addresses that no other server may have: all except wildcard and loopback addresses."""
     addresses = (*server.quorum_addresses, *server.election_addresses, server.client, server.secure)
-    return {address for address in addresses if address is not None and address.bind_host and not _loopback(address)}
-
-
-def _loopback(address: Address) -> bool:
-    try:
-        return ip_address(address.host).is_loopback
-    except ValueError:
-        return address.host == "localhost"
+    return {one for one in addresses if one is not None and one.bind_host and not is_loopback(one.host)}
 
 
 def _refuse(code: Code, reason: str) -> NoReturn:

@@ -554,17 +554,6 @@ class DataTree:
         """Return the characters of all paths plus the bytes of all data."""
         return self.data_size
 
-    def descendant_count(self, path: str) -> int:
-        """Return the number of nodes below ``path``. It takes time proportional to the size of the tree."""
-        if path == "/":
-            return len(self.nodes) - 1
-        prefix = path + "/"
-        return sum([other.startswith(prefix) for other in self.nodes])
-
-    def ephemerals_by_session(self) -> dict[int, list[str]]:
-        """Return the ephemeral paths by session, with both sorted."""
-        return {session: sorted(self.ephemerals[session]) for session in sorted(self.ephemerals)}
-
 
 def _failed_parts(parts: list[Record]) -> list[TxnResult]:
     """Return the results of a failed multi, which applies no part. In some old logs, not all parts are errors."""

@@ -14,7 +14,7 @@ from quorate.zookeeper.protocol.handshake import (
     encode_expired_response,
     negotiate_timeout,
 )
-from quorate.zookeeper.protocol.session_password import password_matches, session_password
+from quorate.zookeeper.protocol.session_password import session_password
 
 FROM_APACHE = [
     (0x100001C91150002, "7bb24134da68041afdac48e14c6d09f4"),
@@ -26,14 +26,6 @@ FROM_APACHE = [
 @pytest.mark.parametrize(("session", "password"), FROM_APACHE)
 def test_passwords_match_apache(session: int, password: str) -> None:
     assert session_password(session) == bytes.fromhex(password)
-    assert password_matches(session, bytes.fromhex(password))
-
-
-def test_password_matches_only_its_own_session() -> None:
-    password = session_password(0x100001C91150002)
-    assert not password_matches(0x100001C91150003, password)
-    assert not password_matches(0x100001C91150002, password[:15])
-    assert not password_matches(0, session_password(0))
 
 
 def test_negative_session_ids_have_passwords() -> None:

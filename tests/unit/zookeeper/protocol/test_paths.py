@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.zookeeper.protocol.paths import parent_path, split_path, valid_name, valid_path
+from quorate.zookeeper.protocol.paths import parent_path, valid_name, valid_path
 
 
 def java_rule(path: str) -> bool:
@@ -75,9 +75,6 @@ def test_valid_name_agrees_with_path_rule(name: str) -> None:
     assert valid_name(name) is ("/" not in name and java_rule("/parent/" + name))
 
 
-def test_split_path_and_parent_path() -> None:
-    assert split_path("/a/b") == ("/a", "b")
-    assert split_path("/a") == ("/", "a")
-    assert split_path("/") == ("/", "")
+def test_parent_path() -> None:
     assert parent_path("/a/b/c") == "/a/b"
     assert parent_path("/a") == "/"

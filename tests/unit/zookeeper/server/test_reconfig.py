@@ -31,7 +31,7 @@ def test_a_list_that_is_longer_than_any_configuration_is_not_parsed(name: str) -
 
 def test_the_work_is_linear_in_the_joining_servers(monkeypatch: pytest.MonkeyPatch) -> None:
     seen: list[object] = []
-    monkeypatch.setattr(reconfig, "_loopback", seen.append)
+    monkeypatch.setattr(reconfig, "is_loopback", seen.append)
     assert len(prepare(",".join([observer(sid, f"host{sid}") for sid in range(10, 110)])).servers) == 103
     assert len(seen) < 1000
 

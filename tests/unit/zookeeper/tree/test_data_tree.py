@@ -103,7 +103,6 @@ def test_owners() -> None:
     tree = history.tree
     assert (tree.containers, tree.ttl_nodes) == ({"/container"}, {"/ttl"})
     assert tree.ephemerals == {SESSION: {"/ephemeral"}, strange: {"/strange"}}
-    assert tree.ephemerals_by_session() == {strange: ["/strange"], SESSION: ["/ephemeral"]}
     check(tree)
     for path in ("/container", "/ttl", "/ephemeral", "/strange"):
         history.apply(Delete(Op.DELETE, path))
@@ -456,10 +455,3 @@ def test_digest_log() -> None:
         history.apply(SetData("/", b"", 1))
     assert [zxid for zxid, _ in history.tree.digest_log] == [128, 256]
     assert len({digest for _, digest in history.tree.digest_log}) == 2
-
-
-def test_descendants() -> None:
-    history = History()
-    for path in ("/a", "/a/b", "/a/b/c", "/ab"):
-        history.create(path)
-    assert [history.tree.descendant_count(path) for path in ("/", "/a", "/a/b", "/a/b/c", "/none")] == [7, 2, 1, 0, 0]
