@@ -1,5 +1,8 @@
 """The handlers of AUTH and ACL."""
 
+from logging import getLogger
+
+from quorate.errors import StorageError
 from quorate.sentinel.commands.replies import client_line
 from quorate.sentinel.protocol.resp import CommandError, ReplyError, Value, parse_integer
 from quorate.sentinel.server.acl import DEFAULT, RuleError, User
@@ -12,6 +15,8 @@ from quorate.sentinel.server.responses import (
     DeferredReply,
     subcommand_error,
 )
+
+log = getLogger(__name__)
 
 WRONG_PASSWORD = ReplyError("WRONGPASS invalid username-password pair or user is disabled.")
 _PASSWORD_BITS = 256
@@ -126,7 +131,7 @@ def generate_password(client: Client, arguments: list[bytes]) -> CommandResult:
     return client.server.process.secret((digits + 1) // 2).hex()[:digits].encode()
 
 
-def log(client: Client, arguments: list[bytes]) -> CommandResult:
+def show_log(client: Client, arguments: list[bytes]) -> CommandResult:
     users = client.server.users
     if len(arguments) > 1:
         return subcommand_error(client.request)
@@ -167,7 +172,13 @@ def save(client: Client, arguments: list[bytes]) -> CommandResult:
     if not server.config.aclfile:
         return _NO_ACL_FILE
     deferred = DeferredReply()
-    server.process.write_acl_file(server.users.text(), lambda error: deferred("OK" if error is None else _NOT_SAVED))
+
+    def saved(error: StorageError | None) -> None:
+        if error is not None:
+            log.warning("the ACL file %s could not be saved: %s", server.config.aclfile, error)
+        deferred("OK" if error is None else _NOT_SAVED)
+
+    server.process.write_acl_file(server.users.text(), saved)
     return deferred
 
 
@@ -199,7 +210,7 @@ HANDLERS = {
     "acl|help": show_help,
     "acl|list": list_users,
     "acl|load": load,
-    "acl|log": log,
+    "acl|log": show_log,
     "acl|save": save,
     "acl|setuser": set_user,
     "acl|users": user_names,

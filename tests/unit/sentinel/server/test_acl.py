@@ -177,3 +177,11 @@ def test_acl_file_with_comments_and_unicode_spaces() -> None:
     users.load(users.text())
     assert users.authenticate("u", "a\u00a0b".encode()) is not None
     assert "&c\u2028d" in users.by_name["u"].rules()
+
+
+def test_failed_acl_save_logs_the_file_and_the_reason(caplog: pytest.LogCaptureFixture) -> None:
+    (reply,) = Bench(SentinelConfig(aclfile="users.acl")).client().execute("acl save")
+    assert isinstance(reply, ReplyError)
+    assert "check the server logs" in reply
+    logged = [(record.levelname, record.getMessage()) for record in caplog.records]
+    assert ("WARNING", "the ACL file users.acl could not be saved: there is no ACL file") in logged
