@@ -311,7 +311,7 @@ BUGS: Final = Catalog(
         "older-ballot-accepted",
         "A member accepts entries of a ballot older than the promised one.",
         Patch(Acceptor, "accept", _accept_older),
-        faults=("late_words",),
+        faults=("delayed_leader_messages",),
         options={**_THREE, "clients": 6, "requests": 1000, "faults": 40, "disk_latency": 4 * MILLISECOND},
     ),
     _bug(
@@ -374,7 +374,7 @@ BUGS: Final = Catalog(
         "Log adoption truncates and appends in separate writes, so a crash can fall between them.",
         Patch(Journal, "_pack", _pack_in_pieces),
         without=("failing_read",),
-        faults=("crash_at_adoption", "crash", "late_words"),
+        faults=("crash_at_adoption", "crash", "delayed_leader_messages"),
         options={"sharing": 1, "requests": 1000, "faults": 40},
     ),
     _bug(
@@ -429,7 +429,7 @@ BUGS: Final = Catalog(
         "not-settled",
         "A member sends messages before its recovered state is durable.",
         Patch(Journal, "settle", _settled_at_once),
-        faults=("word_lost", "crash"),
+        faults=("lost_promise", "crash"),
     ),
     _bug(
         "members-of-own-log",

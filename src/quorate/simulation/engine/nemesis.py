@@ -42,14 +42,20 @@ ENABLED_SHARE: Final = 0.4
 _HOUR_MS: Final = 3_600_000
 
 _METHOD_NAMES: Final = {"liar": "byzantine", "late_answers": "delayed_replies"}
-"""The fault kinds whose methods have another name. A kind is fixed: it seeds a stream and is in saved schedules."""
+"""The fault kinds whose methods have another name."""
+_STREAM_LABELS: Final = {"lost_promise": "word_lost", "delayed_leader_messages": "late_words"}
+"""The fault kinds whose random streams have another label. A new label changes the runs of the recorded seeds."""
 
 FaultEvent = list[Any]
 
 
 def enabled(seed: int, faults: tuple[str, ...]) -> list[str]:
     """Return the fault kinds that the seed enables. Each is drawn independently."""
-    return [fault for fault in faults if RandomStream(seed, f"with {fault}").chance(ENABLED_SHARE)]
+    return [fault for fault in faults if _stream(seed, "with", fault).chance(ENABLED_SHARE)]
+
+
+def _stream(seed: int, purpose: str, kind: str) -> RandomStream:
+    return RandomStream(seed, f"{purpose} {_STREAM_LABELS.get(kind, kind)}")
 
 
 def _method_name(kind: str) -> str:
@@ -77,7 +83,7 @@ class BaseNemesis:
             return
         for kind in self._options["enabled"]:
             if hasattr(self, f"_draw_{_method_name(kind)}"):
-                self._next(kind, RandomStream(self._target.seed, f"fault {kind}"))
+                self._next(kind, _stream(self._target.seed, "fault", kind))
 
     def _next(self, kind: str, stream: RandomStream) -> None:
         mean = self._options["duration"] * self.typical_kinds // max(self._options["faults"], 1)

@@ -83,7 +83,7 @@ class Nemesis(nemesis.Nemesis):
 
         self._world.snipers[sid] = sniper
 
-    def _draw_word_lost(self, stream: RandomStream) -> list[int]:
+    def _draw_lost_promise(self, stream: RandomStream) -> list[int]:
         heartbeat = self._options["heartbeat"]
         return [
             stream.choice(sorted(self._world.started)),
@@ -92,7 +92,7 @@ class Nemesis(nemesis.Nemesis):
             self._downtime(stream),
         ]
 
-    def _word_lost(self, sid: int, operations: int, down: int, outage: int) -> None:
+    def _lost_promise(self, sid: int, operations: int, down: int, outage: int) -> None:
         """Try to make a member lose a promise or an acceptance that it has announced.
 
         The process dies while it writes the record. It restarts, finds the record in the page cache, and is slow to
@@ -198,11 +198,11 @@ class Nemesis(nemesis.Nemesis):
         if self._active:
             self._partition(some, others, 0, duration, 0)
 
-    def _draw_late_words(self, stream: RandomStream) -> list[Any]:
+    def _draw_delayed_leader_messages(self, stream: RandomStream) -> list[Any]:
         _, leader, others = self._pick_leader(stream)
         return [leader, others, self._options["election_timeout"] * stream.between(2, 5)]
 
-    def _late_words(self, leader: int, others: list[int], duration: int) -> None:
+    def _delayed_leader_messages(self, leader: int, others: list[int], duration: int) -> None:
         """Hold back the leader's messages to each follower until that follower sends a Promise to a new leader."""
         if not leader:
             return
