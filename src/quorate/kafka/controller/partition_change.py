@@ -15,6 +15,7 @@ They are those of ``PartitionChangeBuilder`` in Apache Kafka 4.4 (KIP-966):
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import KW_ONLY, dataclass
 from enum import IntEnum
 
 from quorate.kafka.metadata.image import NO_LEADER
@@ -32,6 +33,7 @@ class Election(IntEnum):
     """Like ONLINE, but elect a replica that may lack records rather than have no leader."""
 
 
+@dataclass(slots=True, eq=False)
 class ChangeRules:
     """The constraints on a change of one partition.
 
@@ -43,22 +45,12 @@ class ChangeRules:
         election: The kind of election.
     """
 
-    __slots__ = ("acceptable", "directory", "election", "elr", "min_isr")
-
-    def __init__(
-        self,
-        acceptable: Callable[[int], bool],
-        min_isr: int,
-        directory: Callable[[int], bytes],
-        *,
-        elr: bool = True,
-        election: Election = Election.ONLINE,
-    ) -> None:
-        self.acceptable = acceptable
-        self.min_isr = min_isr
-        self.directory = directory
-        self.elr = elr
-        self.election = election
+    acceptable: Callable[[int], bool]
+    min_isr: int
+    directory: Callable[[int], bytes]
+    _: KW_ONLY
+    elr: bool = True
+    election: Election = Election.ONLINE
 
 
 def change(

@@ -5,6 +5,7 @@ To add a checker other than linearizability, pass ``findings`` a function that r
 
 import time
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Any, Final
 
 from quorate.errors import UsageError
@@ -20,6 +21,7 @@ from quorate.verification.history import History
 from quorate.verification.values import ANY, show
 
 
+@dataclass(slots=True, eq=False)
 class Options:
     """The options of a check.
 
@@ -31,21 +33,11 @@ class Options:
         clock: The clock for the time limit.
     """
 
-    __slots__ = ("clock", "initial", "null_unknown", "reads", "time_limit")
-
-    def __init__(
-        self,
-        time_limit: float | None = None,
-        initial: Any = None,
-        reads: bool = False,
-        null_unknown: bool = False,
-        clock: Callable[[], float] = time.monotonic,
-    ) -> None:
-        self.time_limit = time_limit
-        self.initial = initial
-        self.reads = reads
-        self.null_unknown = null_unknown
-        self.clock = clock
+    time_limit: float | None = None
+    initial: Any = None
+    reads: bool = False
+    null_unknown: bool = False
+    clock: Callable[[], float] = time.monotonic
 
 
 class Report:

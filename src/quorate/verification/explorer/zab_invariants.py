@@ -11,6 +11,7 @@ LogOrder, JointQuorum and ReconfigIntegrity are our own. Apache's specifications
 """
 
 from collections.abc import Callable, Hashable, Iterable, Sequence
+from dataclasses import dataclass
 from itertools import pairwise
 
 from quorate.consensus.zab.configuration import Configuration
@@ -18,26 +19,18 @@ from quorate.consensus.zab.messages import ZabEntry, epoch_of
 from quorate.verification.explorer.zab_node import LEADING, Entries, NodeView
 
 
+@dataclass(slots=True, eq=False)
 class HistoryVariables:
     """The facts about past states that the invariants need."""
 
-    __slots__ = ("agreed", "configurations", "leaders", "proposed")
-
-    def __init__(
-        self,
-        configurations: tuple[Configuration, ...],
-        agreed: Entries = (),
-        leaders: tuple[tuple[int, int], ...] = (),
-        proposed: tuple[tuple[int, bytes, int], ...] = (),
-    ) -> None:
-        self.configurations = configurations
-        """Every configuration that was active on any member, sorted by version. The first is the initial one."""
-        self.agreed = agreed
-        """The longest history that any member has applied."""
-        self.leaders = leaders
-        """The sorted ``(epoch, sid)`` of every leader that a quorum acknowledged."""
-        self.proposed = proposed
-        """The ``(zxid, payload, sid)`` of every proposal, in order."""
+    configurations: tuple[Configuration, ...]
+    """Every configuration that was active on any member, sorted by version. The first is the initial one."""
+    agreed: Entries = ()
+    """The longest history that any member has applied."""
+    leaders: tuple[tuple[int, int], ...] = ()
+    """The sorted ``(epoch, sid)`` of every leader that a quorum acknowledged."""
+    proposed: tuple[tuple[int, bytes, int], ...] = ()
+    """The ``(zxid, payload, sid)`` of every proposal, in order."""
 
     def state(self) -> Hashable:
         return self.configurations, self.agreed, self.leaders, self.proposed

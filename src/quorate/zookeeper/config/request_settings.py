@@ -1,5 +1,7 @@
 """The settings that control request processing, from zoo.cfg and Apache's system properties."""
 
+from dataclasses import dataclass
+
 from quorate.zookeeper.config.sasl import NO_LOGINS, Logins
 
 MAX_BUFFER = 0xFFFFF
@@ -9,6 +11,7 @@ MULTI_READ_MAX_BYTES = 64 << 20
 CONTAINER_NEVER_USED_MS = 300_000
 
 
+@dataclass(slots=True, eq=False, repr=False, kw_only=True)
 class RequestSettings:
     """The settings that control request processing.
 
@@ -24,49 +27,16 @@ class RequestSettings:
         container_never_used_ms: The age at which a container that never had a child is removed; 0 means never.
     """
 
-    __slots__ = (
-        "container_never_used_ms",
-        "digest_enabled",
-        "enforce_quota",
-        "extended_types_enabled",
-        "local_sessions",
-        "logins",
-        "max_buffer",
-        "multi_read_max_bytes",
-        "multi_read_max_ops",
-        "skip_acl",
-        "super_digest",
-        "upgrade_local_sessions",
-        "x509_super_user",
-    )
-
-    def __init__(
-        self,
-        *,
-        super_digest: str | None = None,
-        extended_types_enabled: bool = False,
-        enforce_quota: bool = False,
-        digest_enabled: bool = True,
-        max_buffer: int = MAX_BUFFER,
-        skip_acl: bool = False,
-        logins: Logins = NO_LOGINS,
-        x509_super_user: str | None = None,
-        local_sessions: bool = False,
-        upgrade_local_sessions: bool = False,
-        multi_read_max_ops: int = MULTI_READ_MAX_OPS,
-        multi_read_max_bytes: int = MULTI_READ_MAX_BYTES,
-        container_never_used_ms: int = CONTAINER_NEVER_USED_MS,
-    ) -> None:
-        self.super_digest = super_digest
-        self.extended_types_enabled = extended_types_enabled
-        self.enforce_quota = enforce_quota
-        self.digest_enabled = digest_enabled
-        self.max_buffer = max_buffer
-        self.skip_acl = skip_acl
-        self.logins = logins
-        self.x509_super_user = x509_super_user
-        self.local_sessions = local_sessions
-        self.upgrade_local_sessions = upgrade_local_sessions
-        self.multi_read_max_ops = multi_read_max_ops
-        self.multi_read_max_bytes = multi_read_max_bytes
-        self.container_never_used_ms = container_never_used_ms
+    super_digest: str | None = None
+    extended_types_enabled: bool = False
+    enforce_quota: bool = False
+    digest_enabled: bool = True
+    max_buffer: int = MAX_BUFFER
+    skip_acl: bool = False
+    logins: Logins = NO_LOGINS
+    x509_super_user: str | None = None
+    local_sessions: bool = False
+    upgrade_local_sessions: bool = False
+    multi_read_max_ops: int = MULTI_READ_MAX_OPS
+    multi_read_max_bytes: int = MULTI_READ_MAX_BYTES
+    container_never_used_ms: int = CONTAINER_NEVER_USED_MS

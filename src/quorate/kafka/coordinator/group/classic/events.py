@@ -1,51 +1,27 @@
 """The inputs and outputs of a classic group."""
 
 from collections.abc import Callable
+from dataclasses import KW_ONLY, dataclass
 
 from quorate.kafka.coordinator.group.classic.members import Protocols
 from quorate.kafka.protocol import ErrorCode, Message
 
 
+@dataclass(slots=True, eq=False)
 class JoinRequest:
     """A JoinGroup request. The group returns the opaque ``request`` with the response. Timeouts are in milliseconds."""
 
-    __slots__ = (
-        "client_id",
-        "host",
-        "instance_id",
-        "member_id",
-        "protocol_type",
-        "protocols",
-        "rebalance_timeout",
-        "request",
-        "session_timeout",
-        "version",
-    )
-
-    def __init__(
-        self,
-        request: object,
-        version: int,
-        *,
-        member_id: str,
-        instance_id: str | None,
-        client_id: str,
-        host: str,
-        session_timeout: int,
-        rebalance_timeout: int,
-        protocol_type: str,
-        protocols: Protocols,
-    ) -> None:
-        self.request = request
-        self.version = version
-        self.member_id = member_id
-        self.instance_id = instance_id
-        self.client_id = client_id
-        self.host = host
-        self.session_timeout = session_timeout
-        self.rebalance_timeout = rebalance_timeout
-        self.protocol_type = protocol_type
-        self.protocols = protocols
+    request: object
+    version: int
+    _: KW_ONLY
+    member_id: str
+    instance_id: str | None
+    client_id: str
+    host: str
+    session_timeout: int
+    rebalance_timeout: int
+    protocol_type: str
+    protocols: Protocols
 
 
 class SendResponse:

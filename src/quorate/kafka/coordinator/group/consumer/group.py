@@ -13,6 +13,7 @@ when they are committed. Until then the group is *busy*, and the next request wa
 
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import KW_ONLY, dataclass
 from random import Random
 from uuid import UUID
 
@@ -57,57 +58,26 @@ class GroupChanges:
         return bool(self.members or self.targets) or self.epoch is not None or self.assignment_epoch is not None
 
 
+@dataclass(slots=True, eq=False)
 class MemberHeartbeat:
     """A ConsumerGroupHeartbeat request. A field that is None is unchanged since the last heartbeat."""
 
-    __slots__ = (
-        "acls",
-        "assignor",
-        "classic",
-        "client_id",
-        "epoch",
-        "host",
-        "instance_id",
-        "member_id",
-        "owned",
-        "rack",
-        "rebalance_timeout",
-        "regex",
-        "topics",
-    )
-
-    def __init__(
-        self,
-        member_id: str,
-        epoch: int,
-        *,
-        instance_id: str | None,
-        client_id: str,
-        host: str,
-        rack: str | None,
-        rebalance_timeout: int | None,
-        topics: tuple[str, ...] | None,
-        regex: str | None,
-        assignor: str | None,
-        owned: PartitionSet | None,
-        classic: ClassicMemberMetadata | None = None,
-        acls: MemberAcls | None = None,
-    ) -> None:
-        self.member_id = member_id
-        self.epoch = epoch
-        self.instance_id = instance_id
-        self.client_id = client_id
-        self.host = host
-        self.rack = rack
-        self.rebalance_timeout = rebalance_timeout
-        self.topics = topics
-        self.regex = regex
-        self.assignor = assignor
-        self.owned = owned
-        self.classic = classic
-        """Set if this stands for a JoinGroup. ``epoch`` is then 0 if the member has no id yet."""
-        self.acls = acls
-        """None if the broker has no authorizer."""
+    member_id: str
+    epoch: int
+    _: KW_ONLY
+    instance_id: str | None
+    client_id: str
+    host: str
+    rack: str | None
+    rebalance_timeout: int | None
+    topics: tuple[str, ...] | None
+    regex: str | None
+    assignor: str | None
+    owned: PartitionSet | None
+    classic: ClassicMemberMetadata | None = None
+    """Set if this stands for a JoinGroup. ``epoch`` is then 0 if the member has no id yet."""
+    acls: MemberAcls | None = None
+    """None if the broker has no authorizer."""
 
     @property
     def is_full(self) -> bool:

@@ -6,6 +6,7 @@ that other members have released. So no partition has two owners, and unaffected
 """
 
 from collections.abc import Callable
+from dataclasses import KW_ONLY, dataclass
 from typing import Any, NamedTuple
 
 from quorate.kafka.coordinator.group.consumer.assignors import PartitionSet, TopicIdPartition
@@ -27,66 +28,31 @@ class ClassicMemberMetadata(NamedTuple):
     protocols: tuple[tuple[str, bytes], ...]
 
 
+@dataclass(slots=True, eq=False)
 class ConsumerGroupMember:
     """An immutable member of a consumer group. ``replace`` returns a changed copy."""
 
-    __slots__ = (
-        "assigned",
-        "assignor",
-        "classic",
-        "client_id",
-        "epoch",
-        "host",
-        "id",
-        "instance_id",
-        "previous_epoch",
-        "rack",
-        "rebalance_timeout",
-        "regex",
-        "revoking",
-        "state",
-        "topics",
-    )
-
-    def __init__(
-        self,
-        id: str,
-        *,
-        epoch: int = 0,
-        previous_epoch: int = -1,
-        state: int = STABLE,
-        assigned: PartitionSet = NO_PARTITIONS,
-        revoking: PartitionSet = NO_PARTITIONS,
-        instance_id: str | None = None,
-        rack: str | None = None,
-        client_id: str = "",
-        host: str = "",
-        topics: tuple[str, ...] = (),
-        regex: str | None = None,
-        rebalance_timeout: int = -1,
-        assignor: str | None = None,
-        classic: ClassicMemberMetadata | None = None,
-    ) -> None:
-        self.id = id
-        self.epoch = epoch
-        """The epoch of its current assignment, 0 when it joins. ``previous_epoch`` covers a lost response."""
-        self.previous_epoch = previous_epoch
-        self.state = state
-        self.assigned = assigned
-        self.revoking = revoking
-        """The partitions that it still owns and must revoke."""
-        self.instance_id = instance_id
-        self.rack = rack
-        self.client_id = client_id
-        self.host = host
-        self.topics = topics
-        self.regex = regex
-        """The member also subscribes to the topics whose names match this expression."""
-        self.rebalance_timeout = rebalance_timeout
-        """Milliseconds within which it must revoke partitions."""
-        self.assignor = assignor
-        self.classic = classic
-        """None for a member that uses the consumer protocol."""
+    id: str
+    _: KW_ONLY
+    epoch: int = 0
+    """The epoch of its current assignment, 0 when it joins. ``previous_epoch`` covers a lost response."""
+    previous_epoch: int = -1
+    state: int = STABLE
+    assigned: PartitionSet = NO_PARTITIONS
+    revoking: PartitionSet = NO_PARTITIONS
+    """The partitions that it still owns and must revoke."""
+    instance_id: str | None = None
+    rack: str | None = None
+    client_id: str = ""
+    host: str = ""
+    topics: tuple[str, ...] = ()
+    regex: str | None = None
+    """The member also subscribes to the topics whose names match this expression."""
+    rebalance_timeout: int = -1
+    """Milliseconds within which it must revoke partitions."""
+    assignor: str | None = None
+    classic: ClassicMemberMetadata | None = None
+    """None for a member that uses the consumer protocol."""
 
     def replace(self, **changes: Any) -> "ConsumerGroupMember":
         values = {name: getattr(self, name) for name in self.__slots__}
