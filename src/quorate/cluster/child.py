@@ -29,29 +29,6 @@ class RoleProbe(NamedTuple):
 class Child:
     """A supervised process and its state."""
 
-    __slots__ = (
-        "address",
-        "after",
-        "backoff",
-        "command",
-        "deaths",
-        "heard_at",
-        "line",
-        "log",
-        "name",
-        "no_clock_advance_reason",
-        "off",
-        "page",
-        "ports",
-        "probe_at",
-        "process",
-        "reported_role",
-        "restart_at",
-        "role",
-        "role_probe",
-        "served",
-    )
-
     def __init__(
         self,
         name: str,

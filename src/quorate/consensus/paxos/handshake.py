@@ -59,20 +59,6 @@ class HandshakeError(RemoteProtocolError):
 class Handshake:
     """One side of a handshake. ``begin`` and ``feed`` return the bytes to send; ``done`` is set on success."""
 
-    __slots__ = (
-        "_cluster",
-        "_hello",
-        "_keys",
-        "_nonce",
-        "_own_sid",
-        "_peer_hello",
-        "_received",
-        "_size",
-        "_step",
-        "done",
-        "sid",
-    )
-
     def __init__(self, cluster: int, sid: int, expected: int, nonce: bytes, keys: Sequence[bytes]) -> None:
         """Create the state of one side.
 

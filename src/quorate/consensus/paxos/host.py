@@ -42,27 +42,6 @@ _SEGMENTS = 3
 class HostSettings:
     """The settings of a host. Times are in nanoseconds. See ``PaxosSettings`` for the quorum and timing arguments."""
 
-    __slots__ = (
-        "_overrides",
-        "accept_quorum",
-        "clock_error",
-        "cluster",
-        "eager",
-        "eager_first",
-        "election_timeout",
-        "folder",
-        "groups",
-        "heartbeat",
-        "keys",
-        "lease",
-        "limits",
-        "listen",
-        "members",
-        "preallocate",
-        "segment",
-        "sid",
-    )
-
     def __init__(
         self,
         sid: int,

@@ -22,18 +22,6 @@ def default_heartbeat(election_timeout: int, lease: int) -> int:
 class PaxosSettings:
     """The settings of one member of a group. Times are in nanoseconds."""
 
-    __slots__ = (
-        "accept_quorum",
-        "clock_error",
-        "eager",
-        "eager_first",
-        "election_timeout",
-        "heartbeat",
-        "lease",
-        "members",
-        "sid",
-    )
-
     def __init__(
         self,
         sid: int,

@@ -202,22 +202,6 @@ class ElectionLinks:
 class _ElectionLink(BaseHandler):
     """One connection: the initial message, the login, then notifications. It is a ``common.environment.Handler``."""
 
-    __slots__ = (
-        "_admitted",
-        "_announced",
-        "_buffer",
-        "_connection",
-        "_limiter",
-        "_links",
-        "_login",
-        "_sid",
-        "_timer",
-        "_unanswered",
-        "dialled",
-        "peer",
-        "since",
-    )
-
     def __init__(self, links: ElectionLinks, dialled: int | None) -> None:
         self._links = links
         self._connection: Connection | None = None

@@ -127,19 +127,6 @@ def _encode(request: Request) -> bytes:
 class _Channel(BaseHandler):
     """One connection, which carries one request at a time."""
 
-    __slots__ = (
-        "_backlog",
-        "_buffer",
-        "_callback",
-        "_connection",
-        "_env",
-        "_idle",
-        "_keep",
-        "_length",
-        "_response",
-        "_unsent",
-    )
-
     def __init__(self, env: Environment, backlog: Backlog, idle: "dict[_Channel, int]") -> None:
         self._env = env
         self._backlog = backlog

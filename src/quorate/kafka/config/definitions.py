@@ -66,24 +66,6 @@ class ConfigKey:
             comes with the factor that converts its hours or minutes to milliseconds.
     """
 
-    __slots__ = (
-        "any_case",
-        "choices",
-        "default",
-        "default_text",
-        "exception",
-        "internal",
-        "list",
-        "maximum",
-        "minimum",
-        "name",
-        "non_empty",
-        "replicas",
-        "synonyms",
-        "type",
-        "update",
-    )
-
     def __init__(self, line: str) -> None:
         """Parse a line of a table.
 

@@ -58,34 +58,6 @@ class ServerConfig:
             (``controller.quorum.bootstrap.servers``).
     """
 
-    __slots__ = (
-        "broker",
-        "cluster_id",
-        "controller",
-        "controller_listener",
-        "controller_listeners",
-        "controller_protocol",
-        "file",
-        "ignores_case",
-        "inter_broker_listener",
-        "listeners",
-        "locate",
-        "log_dirs",
-        "metadata_dir",
-        "metrics",
-        "new_cluster_id",
-        "node_id",
-        "rack",
-        "resolve",
-        "salvage",
-        "scram_users",
-        "security",
-        "trust_batch_headers",
-        "values",
-        "voters",
-        "warnings",
-    )
-
     def __init__(
         self,
         node_id: int,

@@ -46,21 +46,6 @@ class Volume:
     ``failed(reason)`` is called once when the disk fails. ``error`` is what every log returns from then on.
     """
 
-    __slots__ = (
-        "_appenders",
-        "_cached",
-        "_failed",
-        "_held",
-        "disk",
-        "env",
-        "error",
-        "indexes",
-        "on_start_offset_change",
-        "on_truncation",
-        "producer_expiration_ms",
-        "tails",
-    )
-
     def __init__(self, env: Environment, disk: LogDisk, failed: Callable[[str], None]) -> None:
         self.env = env
         self.disk = disk

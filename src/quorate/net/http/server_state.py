@@ -32,27 +32,6 @@ class ServerState:
         max_connections: The connection limit. No single address can use all of it.
     """
 
-    __slots__ = (
-        "_date",
-        "_second",
-        "_unhandled",
-        "_unhandled_bytes",
-        "_watchdog",
-        "backlog",
-        "connections",
-        "environment",
-        "heads",
-        "idle",
-        "limiter",
-        "max_body",
-        "max_connections",
-        "max_unhandled",
-        "on_oversize",
-        "router",
-        "slicer",
-        "waiting",
-    )
-
     def __init__(
         self,
         environment: Environment,

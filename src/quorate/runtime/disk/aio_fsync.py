@@ -33,20 +33,6 @@ _C_ZERO: Final = ctypes.c_long(0)
 class KernelSync:
     """An AIO context for syncs, each identified by a ``tag``. ``wakeup`` becomes readable when some have completed."""
 
-    __slots__ = (
-        "_context",
-        "_destroy",
-        "_events",
-        "_getevents",
-        "_iocb",
-        "_iocbs",
-        "_prepared",
-        "_submit",
-        "_syscall",
-        "in_flight",
-        "wakeup",
-    )
-
     def __init__(self, calls: tuple[int, int, int, int], wakeup: syscalls.Wakeup) -> None:
         setup, self._destroy, self._getevents, self._submit = map(ctypes.c_long, calls)
         # PyDLL keeps the GIL: the calls are short, and releasing it would cost more.

@@ -9,22 +9,6 @@ from quorate.sentinel.protocol.resp import CommandError
 class DebugParameters:
     """The current timer values. They last for the lifetime of the process, and are never saved."""
 
-    __slots__ = (
-        "ask_period",
-        "default_down_after",
-        "default_failover_timeout",
-        "election_timeout",
-        "info_period",
-        "min_link_reconnect_period",
-        "ping_period",
-        "publish_period",
-        "script_max_runtime",
-        "script_retry_delay",
-        "slave_reconf_timeout",
-        "tilt_period",
-        "tilt_trigger",
-    )
-
     def __init__(self) -> None:
         self.info_period = 10_000
         """The INFO period of masters and healthy replicas. It is one second during a failure or failover."""

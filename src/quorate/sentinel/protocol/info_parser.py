@@ -8,37 +8,6 @@ NO_OFFSET = 1
 class ParsedInfo:
     """The fields of one INFO reply. A missing field has the value that Redis Sentinel assumes."""
 
-    __slots__ = (
-        "announced",
-        "branched_at",
-        "config_file",
-        "failing_over",
-        "from_snapshot",
-        "has_input",
-        "has_keys",
-        "histories",
-        "intact",
-        "link_down",
-        "link_down_ms",
-        "link_up",
-        "link_was_up",
-        "loading",
-        "master_host",
-        "master_port",
-        "never_replicated",
-        "offset",
-        "priority",
-        "replicas",
-        "replid",
-        "replid2",
-        "role",
-        "runid",
-        "started_empty",
-        "synced",
-        "uptime_s",
-        "version",
-    )
-
     def __init__(self, text: str) -> None:
         fields: dict[str, str] = {}
         self.replicas: list[tuple[str, int]] = []

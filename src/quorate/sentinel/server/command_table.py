@@ -372,21 +372,6 @@ def _arguments(text: str, at: int = 0) -> tuple[list[Argument], int]:
 class Command:
     """A command, or a subcommand with the name ``container|name``."""
 
-    __slots__ = (
-        "arguments",
-        "arity",
-        "categories",
-        "complexity",
-        "flags",
-        "group",
-        "listed",
-        "name",
-        "since",
-        "subcommands",
-        "summary",
-        "tips",
-    )
-
     def __init__(self, row: str) -> None:
         name, arity, flags, categories, since, complexity, arguments, self.summary = re.split("  +", row)
         self.name = name.rstrip("'")

@@ -46,19 +46,6 @@ class ServerProcess:
 class ServerStats:
     """The counters of INFO's Stats section."""
 
-    __slots__ = (
-        "commands",
-        "connections",
-        "errors",
-        "input",
-        "output",
-        "rates",
-        "reads",
-        "rejected",
-        "since",
-        "writes",
-    )
-
     def __init__(self, now: int) -> None:
         self.connections = 0
         self.rejected = 0

@@ -83,21 +83,6 @@ class RunSummary:
         recovery: the recovery time, in virtual nanoseconds.
     """
 
-    __slots__ = (
-        "commits",
-        "cpu",
-        "crash",
-        "digest",
-        "events",
-        "failure",
-        "operations",
-        "options",
-        "probes",
-        "recovery",
-        "seed",
-        "virtual",
-    )
-
     def __init__(self, response: Mapping[str, Any]) -> None:
         self.seed: int = response["seed"]
         self.failure: str = response.get("failure", "")

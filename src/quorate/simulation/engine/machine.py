@@ -55,26 +55,6 @@ class Machine:
         batching: the probability that ``call_soon`` callbacks are delayed until after other events.
     """
 
-    __slots__ = (
-        "_backlog",
-        "_ready",
-        "_ready_due",
-        "_timers",
-        "address",
-        "batching",
-        "clock",
-        "effects_left",
-        "environment",
-        "name",
-        "network",
-        "observer",
-        "paused_until",
-        "powered",
-        "scheduler",
-        "stream",
-        "wall_offset_ms",
-    )
-
     def __init__(
         self,
         name: str,

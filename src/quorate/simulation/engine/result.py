@@ -19,21 +19,6 @@ class Result:
         recovery: the virtual nanoseconds from the end of the faults until the system worked again.
     """
 
-    __slots__ = (
-        "commits",
-        "digest",
-        "events",
-        "failure",
-        "lanes",
-        "operations",
-        "options",
-        "probes",
-        "recovery",
-        "seed",
-        "trace",
-        "virtual",
-    )
-
     def __init__(self, seed: int, options: Mapping[str, object]) -> None:
         self.seed = seed
         self.options = options

@@ -26,22 +26,6 @@ class SnapshotWriter:
     After each slice, it pauses ``pause`` times as long as the slice took. With 0, it only yields to other events.
     """
 
-    __slots__ = (
-        "_chunks",
-        "_disk",
-        "_done",
-        "_ended",
-        "_env",
-        "_offset",
-        "_pause",
-        "_scheduled",
-        "_synced",
-        "_turn_bytes",
-        "_unwritten",
-        "cancelled",
-        "path",
-    )
-
     def __init__(
         self, disk: Disk, env: Environment, path: str, chunks: Iterator[bytes], turn_bytes: int, pause: int, done: Done
     ) -> None:

@@ -60,18 +60,6 @@ class StoreSettings:
         data_folder: The prefix of other file names in messages.
     """
 
-    __slots__ = (
-        "compression",
-        "data_folder",
-        "log_folder",
-        "log_size",
-        "preallocate",
-        "snap_count",
-        "snap_size",
-        "snapshot_turn",
-        "trust_empty_snapshot",
-    )
-
     def __init__(
         self,
         *,

@@ -10,27 +10,6 @@ from quorate.kafka.metadata.image import GROUP, MetadataImage
 class GroupSettings:
     """The settings of the group coordinator. Times are in milliseconds."""
 
-    __slots__ = (
-        "_get",
-        "assignors",
-        "codec",
-        "commit_timeout",
-        "consumer_protocol",
-        "expiry_interval",
-        "initial_rebalance_delay",
-        "load_buffer",
-        "max_consumers",
-        "max_metadata",
-        "max_session_timeout",
-        "max_size",
-        "migration",
-        "min_session_timeout",
-        "partitions",
-        "replication_factor",
-        "retention",
-        "segment_bytes",
-    )
-
     def __init__(self, get: Callable[[str], Any]) -> None:
         """Read the settings with ``get`` (``ServerConfig.get``), which takes Kafka's name of a setting."""
         self._get = get

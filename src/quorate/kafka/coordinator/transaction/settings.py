@@ -7,20 +7,6 @@ from typing import Any
 class TransactionSettings:
     """The settings of the transaction coordinator. Times are in milliseconds."""
 
-    __slots__ = (
-        "commit_timeout",
-        "expiration",
-        "expiration_interval",
-        "load_buffer",
-        "max_timeout",
-        "min_isr",
-        "partitions",
-        "replication_factor",
-        "segment_bytes",
-        "timeout_interval",
-        "verify",
-    )
-
     def __init__(self, get: Callable[[str], Any]) -> None:
         """Read the settings with ``get`` (``ServerConfig.get``), which takes Kafka's name of a setting."""
         self.max_timeout: int = get("transaction.max.timeout.ms")

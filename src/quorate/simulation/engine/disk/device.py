@@ -87,27 +87,6 @@ class VirtualDisk:
             call :meth:`crash`. If it does so before the operation, that operation is the one in progress.
     """
 
-    __slots__ = (
-        "_background",
-        "_batch",
-        "_error",
-        "_in_progress",
-        "_incarnation",
-        "_mean",
-        "_next",
-        "_post",
-        "_remaining",
-        "_scheduler",
-        "_stream",
-        "_to_sync",
-        "_wait_id",
-        "_waiting",
-        "files",
-        "latency",
-        "on_step",
-        "slowdown",
-    )
-
     def __init__(self, scheduler: Scheduler, stream: RandomStream, files: VirtualFiles, latency: int) -> None:
         self.files = files
         self.latency = latency
