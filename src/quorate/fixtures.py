@@ -68,7 +68,7 @@ def _spec(request: pytest.FixtureRequest, service: str) -> "Spec":
     for marker in request.node.iter_markers("quorate"):
         if marker.args:
             raise UsageError("the marker quorate takes only keywords, such as quorate(kafka=Kafka(nodes=1))")
-        specs = {name: spec_of(name, given) for name, given in marker.kwargs.items()}
+        specs = {name: spec_of(name, argument) for name, argument in marker.kwargs.items()}
         if service in specs:
             return specs[service]
     nodes = request.config.getini("quorate_nodes")

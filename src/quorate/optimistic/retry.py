@@ -50,17 +50,17 @@ class Metrics:
     Attributes:
         calls: Calls of the wrapped functions, not counting retries.
         conflicts: Attempts that failed with a conflict.
-        given_up: Calls that raised ``RetriesExhaustedError``.
+        exhausted: Calls that raised ``RetriesExhaustedError``.
         successes: ``successes[n]`` counts the calls that succeeded at attempt n. The last entry includes all later
             attempts.
     """
 
-    __slots__ = ("calls", "conflicts", "given_up", "successes")
+    __slots__ = ("calls", "conflicts", "exhausted", "successes")
 
     def __init__(self) -> None:
         self.calls = 0
         self.conflicts = 0
-        self.given_up = 0
+        self.exhausted = 0
         self.successes = [0] * (ATTEMPTS_SHOWN + 1)
 
     def succeeded(self, attempts: int) -> None:
@@ -203,7 +203,7 @@ class Retry:
         elapsed = self._clock() - began
         late = self._deadline is not None and elapsed >= self._deadline
         if late or (self._attempts is not None and attempt >= self._attempts):
-            self.metrics.given_up += 1
+            self.metrics.exhausted += 1
             raise RetriesExhaustedError(_name(function), attempt, elapsed) from error
         pause = self._chance() * min(self._first_pause * (1 << min(attempt - 1, _DOUBLINGS)), self._longest_pause)
         if self._deadline is not None:

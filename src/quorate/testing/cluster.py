@@ -63,17 +63,17 @@ class Cluster:
             UsageError: No service was chosen, or an argument is invalid.
         """
         # An ensemble that is given replaces the registry's own, so it comes later.
-        wanted = {"kv": kv, "registry": registry, "zookeeper": zookeeper, "sentinel": sentinel, "kafka": kafka}
-        specs = [spec_of(name, given) for name, given in wanted.items() if given]
+        arguments = {"kv": kv, "registry": registry, "zookeeper": zookeeper, "sentinel": sentinel, "kafka": kafka}
+        specs = [spec_of(name, argument) for name, argument in arguments.items() if argument]
         if not specs:
             raise UsageError(
-                f"the cluster has no service; expected one of {', '.join(wanted)}, such as Cluster(zookeeper=3)"
+                f"the cluster has no service; expected one of {', '.join(arguments)}, such as Cluster(zookeeper=3)"
             )
         if kv and registry and specs[0] != Kv(specs[1].nodes):
             raise UsageError("the registry's members serve the store too; configure both with registry alone")
         self._specs = {name: part for spec in specs for name, part in spec.services.items()}
         self._security = _security_file(self._specs)
-        self._given_data_dir = None if data_dir is None else os.fspath(data_dir)
+        self._kept_data_dir = None if data_dir is None else os.fspath(data_dir)
         self._log_level = log_level
         self._parts: ServiceSet | None = None
         self._process: subprocess.Popen[bytes] | None = None
@@ -87,7 +87,7 @@ class Cluster:
         """
         if self.running:
             raise ClusterError("the cluster is already running")
-        self.data_dir = self._given_data_dir or tempfile.mkdtemp(prefix="quorate-testing-")
+        self.data_dir = self._kept_data_dir or tempfile.mkdtemp(prefix="quorate-testing-")
         command = [sys.executable, "-m", "quorate", "up", "--with-parent", "--faults", "--data-dir", self.data_dir]
         command += ["--log-level", self._log_level, *_options(self._specs)]
         with tempfile.TemporaryFile() as output, tempfile.NamedTemporaryFile("w", encoding="utf-8") as security:
@@ -181,7 +181,7 @@ class Cluster:
         """Stop all processes, and remove the temporary directory."""
         _RUNNING.discard(self)
         if self._parts is not None:
-            if self._given_data_dir is None:
+            if self._kept_data_dir is None:
                 # The data is discarded, and a clean shutdown would wait for members that a fault has removed.
                 with suppress(ClusterError):
                     for name in self.logs():
@@ -198,7 +198,7 @@ class Cluster:
                 process.wait()
             assert process.stdout is not None
             process.stdout.close()
-        if self._given_data_dir is None and self.data_dir:
+        if self._kept_data_dir is None and self.data_dir:
             shutil.rmtree(self.data_dir, ignore_errors=True)
 
     def __enter__(self) -> "Cluster":

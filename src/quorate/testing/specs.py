@@ -164,14 +164,14 @@ def text_of(value: object, booleans: tuple[str, str] = ("false", "true")) -> str
     return booleans[value] if isinstance(value, bool) else str(value)
 
 
-def spec_of(name: str, given: object) -> Spec:
+def spec_of(name: str, argument: object) -> Spec:
     """Return the specification for an argument of ``Cluster``, which may be a count. Raises UsageError."""
     kind = SPECS.get(name)
     if kind is None:
         raise UsageError(f"there is no service {name!r}, expected one of {', '.join(SPECS)}")
-    if type(given) is int:
-        return kind(given)
-    if type(given) is not kind:
-        raise UsageError(f"{name} is a {type(given).__name__}, expected a number of members or {kind.__name__}(...)")
-    assert isinstance(given, Spec)
-    return given
+    if type(argument) is int:
+        return kind(argument)
+    if type(argument) is not kind:
+        raise UsageError(f"{name} is a {type(argument).__name__}, expected a number of members or {kind.__name__}(...)")
+    assert isinstance(argument, Spec)
+    return argument

@@ -152,9 +152,9 @@ class RegistryService(_Consul):
         )
         port = self.leader.ports["http"] if instances else 0
 
-        def remove(place: tuple[str, str]) -> None:
-            for _ in range(instances[place]):
-                self._request("PUT", "/v1/catalog/deregister", {"Node": place[0], "ServiceID": place[1]}, port)
+        def remove(instance: tuple[str, str]) -> None:
+            for _ in range(instances[instance]):
+                self._request("PUT", "/v1/catalog/deregister", {"Node": instance[0], "ServiceID": instance[1]}, port)
 
         with ThreadPoolExecutor(_CONCURRENCY) as threads:
             list(threads.map(remove, instances))

@@ -278,9 +278,9 @@ class Transaction(BaseTransaction):
         if participant is None and session is not None:
             participant, session, part = await self.coordinator.executor.run(txn.identify(session))
         if part is not None:
-            return part.given
-        given = None if session is None else what
-        return (await self.coordinator.executor.run(txn.begin(participant, session, given, modes))).given
+            return part.handle
+        connection = None if session is None else what
+        return (await self.coordinator.executor.run(txn.begin(participant, session, connection, modes))).handle
 
     @property
     def kv(self) -> "AsyncKv":

@@ -416,10 +416,10 @@ class TransactionState:
         self,
         participant: Participant,
         session: Session | None,
-        given: Any = None,
+        connection: Any = None,
         modes: BranchOptions = DEFAULT_OPTIONS,
     ) -> Flow[EnlistedBranch]:
-        """Start the participant's branch. ``given`` is the caller's connection, which may be wrapped.
+        """Start the participant's branch. ``connection`` is the caller's own, which may be wrapped.
 
         Raises:
             UsageError: The participant does not support ``modes``.
@@ -431,7 +431,7 @@ class TransactionState:
             found = yield from with_timeout(self.left(), self._begin(part, session, modes))
         except StepTimeoutError as error:
             raise AbortedError(self.gtid.text, f"{participant.name}: {error}") from error
-        part.given = found if given is None else given
+        part.handle = found if connection is None else connection
         self.parts.append(part)
         if part.reads:
             self._readers.append(part)

@@ -27,4 +27,4 @@ class EventSavepoint:
 
 
 def _producers(txn: TransactionState) -> Iterator[tuple[str, Any]]:
-    return ((part.name, part.given) for part in txn.parts if part.participant.buffers)
+    return ((part.name, part.handle) for part in txn.parts if part.participant.buffers)

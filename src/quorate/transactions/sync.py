@@ -287,7 +287,7 @@ class Transaction(BaseTransaction):
 
                 self._enlisted = EnlistedResources(self)
             return self._enlisted.enlist(what, resource)
-        return self._take(what, resource, modes).given
+        return self._take(what, resource, modes).handle
 
     def take(self, connection: Any, resource: Any) -> Session:
         """Enlist a driver's connection, and return its session. The errors are those of ``enlist``."""
@@ -303,8 +303,8 @@ class Transaction(BaseTransaction):
             participant, session, part = self.coordinator.executor.run(txn.identify(session))
         if part is not None:
             return part
-        given = None if session is None else what
-        return self.coordinator.executor.run(txn.begin(participant, session, given, modes))
+        connection = None if session is None else what
+        return self.coordinator.executor.run(txn.begin(participant, session, connection, modes))
 
     @property
     def kv(self) -> "SyncKv":

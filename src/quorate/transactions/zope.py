@@ -138,14 +138,14 @@ class DataManager:
                 "Django's connections take part in a transaction of the coordinator's own, not in one of Zope's"
             )
         known = len(self._tx._txn.parts)
-        given = self._tx.enlist(what, resource, isolation=isolation, read_only=read_only)
+        handle = self._tx.enlist(what, resource, isolation=isolation, read_only=read_only)
         for part in self._tx._txn.parts[known:]:
             # Rolling back to a savepoint from before the enlistment undoes all of this participant's work.
             if self._savepoints and not part.participant.buffers:
                 undo = self._mark(part)
                 for savepoint in self._savepoints:
                     savepoint.undo.append(undo)
-        return given
+        return handle
 
     def on_commit(self, hook: Callable[[], Any]) -> None:
         """Register a hook, which runs after the other data managers have finished.

@@ -77,7 +77,7 @@ def assert_retried(policy: Retry) -> None:
     metrics = policy.metrics
     assert metrics.calls == sum(metrics.successes) == WORKERS * EACH
     assert metrics.conflicts > 0, "no conflict occurred, so retries were not exercised"
-    assert metrics.given_up == 0
+    assert metrics.exhausted == 0
 
 
 def test_psycopg_serialization_failures_are_retried(postgres: Postgres) -> None:

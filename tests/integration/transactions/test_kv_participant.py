@@ -532,7 +532,7 @@ def test_outcome_is_queried_after_a_lost_one_phase_response(
     ) as co:
         tx = co.transaction()
         participant = co.engine.participants["inventory"]
-        co.executor.run(tx._txn.begin(participant, None)).given.put("n", b"new")
+        co.executor.run(tx._txn.begin(participant, None)).handle.put("n", b"new")
         if done:
             tx.commit()
         else:

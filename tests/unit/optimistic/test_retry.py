@@ -76,7 +76,7 @@ def test_conflicts_are_retried_with_exponential_backoff() -> None:
     assert time.pauses == [0.005, 0.01, 0.02, 0.025, 0.025]
     assert seen == [(number, ConflictError, pause) for number, pause in enumerate(time.pauses, 1)]
     metrics = retry_.metrics
-    assert (metrics.calls, metrics.conflicts, metrics.given_up, metrics.successes[6]) == (1, 5, 0, 1)
+    assert (metrics.calls, metrics.conflicts, metrics.exhausted, metrics.successes[6]) == (1, 5, 0, 1)
     assert metrics.retries_per_success() == 5
 
 
@@ -90,7 +90,7 @@ def test_deadline_raises_with_last_conflict_as_cause() -> None:
         retry_.call(Conflicting(100))
     assert isinstance(caught.value.__cause__, ConflictError)
     assert time.pauses == pytest.approx([0.3, 0.3, 0.3, 0.1])
-    assert retry_.metrics.given_up == 1
+    assert retry_.metrics.exhausted == 1
 
 
 def test_attempt_limit_is_enforced() -> None:

@@ -214,16 +214,16 @@ class Connections:
         names = None if topics is None else [{"name": name} for name in topics]
         message = {"topics": names, "allow_auto_topic_creation": False}
         untried = list(dict.fromkeys((self._responsive, *self.brokers.values(), *self._bootstrap)))
-        requested: dict[asyncio.Task[Message], str] = {}
+        in_flight: dict[asyncio.Task[Message], str] = {}
         failures = []
         try:
-            while untried or requested:
+            while untried or in_flight:
                 if untried:
                     address = untried.pop(0)
-                    requested[asyncio.create_task(self.request(address, Api.METADATA, message))] = address
-                done, _ = await asyncio.wait(requested, timeout=_NEXT_BROKER_S, return_when=asyncio.FIRST_COMPLETED)
+                    in_flight[asyncio.create_task(self.request(address, Api.METADATA, message))] = address
+                done, _ = await asyncio.wait(in_flight, timeout=_NEXT_BROKER_S, return_when=asyncio.FIRST_COMPLETED)
                 for task in done:
-                    address = requested.pop(task)
+                    address = in_flight.pop(task)
                     if isinstance(task.exception(), RetriableError):
                         failures.append(str(task.exception()))
                         continue
@@ -232,7 +232,7 @@ class Connections:
                     self.brokers = {row["node_id"]: address_of(row) for row in response["brokers"]} or self.brokers
                     return response
         finally:
-            for task in requested:
+            for task in in_flight:
                 if not task.cancel():
                     task.exception()
         # Without any earlier response, the address or the security settings are probably wrong: do not retry.

@@ -69,8 +69,8 @@ class Consumer:
         ends = await self._offsets(topics.LATEST)
         starts = await self._offsets(topics.EARLIEST if timestamp is None else max(timestamp, 0))
         for partition, start in sorted(starts.items()):
-            wanted = offset.get(partition, 0) if isinstance(offset, Mapping) else offset or 0
-            first = ends[partition] if start < 0 else max(start, wanted)
+            seek_offset = offset.get(partition, 0) if isinstance(offset, Mapping) else offset or 0
+            first = ends[partition] if start < 0 else max(start, seek_offset)
             self._cursors.append(_Cursor(partition, first, ends[partition], timestamp))
 
     async def existing(self) -> AsyncGenerator[list[Record], None]:

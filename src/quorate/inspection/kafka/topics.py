@@ -96,8 +96,8 @@ async def list_offsets(
     """
     found: dict[TopicPartition, int] = {}
 
-    async def query(address: str, wanted: dict[str, list[Message]]) -> None:
-        rows = [{"name": name, "partitions": each} for name, each in wanted.items()]
+    async def query(address: str, by_topic: dict[str, list[Message]]) -> None:
+        rows = [{"name": name, "partitions": each} for name, each in by_topic.items()]
         message = {"replica_id": -1, "isolation_level": int(committed), "topics": rows}
         response = await connections.request(address, Api.LIST_OFFSETS, message)
         results = [(row["name"], each) for row in response["topics"] for each in row["partitions"]]
@@ -120,7 +120,7 @@ async def list_offsets(
                 raise
             row = {"partition_index": partition, "timestamp": timestamp}
             by_leader.setdefault(address, {}).setdefault(name, []).append(row)
-        await gather(query(address, wanted) for address, wanted in by_leader.items())
+        await gather(query(address, by_topic) for address, by_topic in by_leader.items())
 
     if partitions and partial:
         with suppress(UnreachableError):

@@ -412,7 +412,7 @@ class Client:
             conflicts += 1
             loop = asyncio.get_running_loop()
             if loop.time() >= deadline:
-                metrics.given_up += 1
+                metrics.timed_out += 1
                 raise DeadlineExceededError("transaction", seconds, False, f"{conflicts} attempts failed") from None
             turn = 0
             if conflicts >= _CONFLICTS_BEFORE_TURN:

@@ -29,14 +29,14 @@ class TransactMetrics:
         committed: Transactions that succeeded.
         conflicts: Attempts that failed with a conflict.
         turns: Turns that the leader granted after repeated conflicts.
-        given_up: Transactions that reached their deadline while retrying.
+        timed_out: Transactions that reached their deadline while retrying.
     """
 
     attempts: int = 0
     committed: int = 0
     conflicts: int = 0
     turns: int = 0
-    given_up: int = 0
+    timed_out: int = 0
 
 
 class Requests:

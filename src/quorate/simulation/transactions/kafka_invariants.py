@@ -35,7 +35,7 @@ class KafkaInvariants:
 
     Attributes:
         sent: the work of each transaction that has enlisted Kafka.
-        given_up: the transactions whose entries have become LOST or UNKNOWN.
+        abandoned: the transactions whose entries have become LOST or UNKNOWN.
         alerts: the transactions for which a heuristic or unknown outcome of Kafka was reported.
     """
 
@@ -44,7 +44,7 @@ class KafkaInvariants:
         self._record = record
         self.cluster = SimKafka(world, self._check_tracked)
         self.sent: dict[str, Sent] = {}
-        self.given_up: dict[str, Status] = {}
+        self.abandoned: dict[str, Status] = {}
         self.alerts: set[str] = set()
         self._committed: set[str] = set()
         self._entries: dict[str, IdEntry] = {}
@@ -71,7 +71,7 @@ class KafkaInvariants:
             if entry.status is Status.REPUBLISHING and before is not None and before.status is Status.OPEN:
                 self._check_new_id(before, entry)
             if entry.status in (Status.LOST, Status.UNKNOWN) and before is not None and before.is_unfinished:
-                self._check_given_up(before, entry.status)
+                self._check_abandoned(before, entry.status)
 
     def _check_inputs(self, gtid: str) -> None:
         for index, offsets in self.sent[gtid].inputs.items():
@@ -91,11 +91,11 @@ class KafkaInvariants:
         if entry.producer.transactional_id == before.producer.transactional_id:
             self._world.report_violation(f"{entry.gtid}: its events are published again with the same id")
 
-    def _check_given_up(self, entry: IdEntry, status: Status) -> None:
+    def _check_abandoned(self, entry: IdEntry, status: Status) -> None:
         """Check that a branch is lost only if it was too large, and unknown only if the evidence is destroyed."""
         gtid, cluster = entry.gtid.text, self.cluster
         sent = self.sent[gtid]
-        self.given_up[gtid] = status
+        self.abandoned[gtid] = status
         self._repeatable.update(sent.inputs)
         assert entry.producer is not None
         name = entry.producer.transactional_id
@@ -114,13 +114,13 @@ class KafkaInvariants:
 
     def is_unknown(self, gtid: str) -> bool:
         """Return True if only an operator can finish the transaction."""
-        return self.given_up.get(gtid) is Status.UNKNOWN
+        return self.abandoned.get(gtid) is Status.UNKNOWN
 
     def left(self) -> list[str]:
         """Return what has not ended yet: Kafka transactions, entries, requests, and the reports of losses."""
         left = self.cluster.left()
         left += [f"entry {name} of {entry.gtid}" for name, entry in self._entries.items() if entry.is_unfinished]
-        unreported = [self._record(gtid) for gtid in self.given_up if gtid not in self.alerts]
+        unreported = [self._record(gtid) for gtid in self.abandoned if gtid not in self.alerts]
         left += [f"the report of {record.gtid}" for record in unreported if record is not None and not record.done]
         return left + ["a request"] * self.cluster.in_flight
 
@@ -153,10 +153,10 @@ class KafkaInvariants:
             violation(f"{gtid}: its events are published, but it is not committed; the application got {reported!r}")
         elif published and published != sorted(sent.values):
             violation(f"{gtid}: {len(published)} events are published, expected each of {len(sent.values)} once")
-        elif published and self.given_up.get(gtid) is Status.LOST:
+        elif published and self.abandoned.get(gtid) is Status.LOST:
             violation(f"{gtid}: its events are published, but recorded as lost")
         elif sent.values and not published and (committed or reported == "committed"):
             record = self._record(gtid)
             kept = record is not None and (NAME in record.heuristic or not record.done)
-            if not (kept and gtid in self.given_up and gtid in self.alerts):
+            if not (kept and gtid in self.abandoned and gtid in self.alerts):
                 violation(f"{gtid}: it is committed, but its events are missing and that is not reported: {record}")

@@ -277,7 +277,7 @@ class CoordinatorProcess:
         for participant, what in outcomes.items():
             if participant == KAFKA and world.kafka is not None:
                 world.kafka.alerts.add(gtid)
-                justified = gtid in world.kafka.given_up
+                justified = gtid in world.kafka.abandoned
             else:
                 justified = world.ended_outside_protocol(gtid)
             if not justified:

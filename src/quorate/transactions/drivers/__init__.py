@@ -34,12 +34,12 @@ In order: SQLAlchemy's pool; the package ``databases``; asyncpg's pool and DBUti
 _UNWRAP_DEPTH_MAX = 8
 
 
-def session_for(given: Any) -> Session:
+def session_for(outermost: Any) -> Session:
     """Return the session of a connection, which may be wrapped, as those of some pools are.
 
     Raises UsageError if no connection of a known driver is found.
     """
-    connection = given
+    connection = outermost
     for _ in range(_UNWRAP_DEPTH_MAX):
         for kind in type(connection).__mro__:
             module = kind.__module__.partition(".")[0]
@@ -50,9 +50,11 @@ def session_for(given: Any) -> Session:
             break
         connection = getattr(connection, name)
         if connection is None:
-            raise UsageError(f"{_name_of(given)} has no connection any more: it was closed, or given back to its pool")
+            raise UsageError(
+                f"{_name_of(outermost)} has no connection any more: it was closed, or given back to its pool"
+            )
     raise UsageError(
-        f"{_name_of(given)} is not a connection that can be enlisted; the supported drivers are psycopg 3, asyncpg, "
+        f"{_name_of(outermost)} is not a connection that can be enlisted; the supported drivers are psycopg 3, asyncpg, "
         "PyMySQL, "
         "mysqlclient, aiomysql and asyncmy"
     )

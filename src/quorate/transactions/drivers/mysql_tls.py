@@ -41,7 +41,7 @@ def resolve(parameters: Mapping[str, Any]) -> tuple[dict[str, Any], str]:
     mode = _mode(chosen.pop("ssl_mode", None), "ssl_mode")
     if mode == "DISABLED" or chosen.get("ssl_disabled"):
         return {**chosen, "ssl_disabled": True}, "DISABLED"
-    given, modes = _read(chosen.get("read_default_file"), chosen.get("read_default_group"))
+    ssl_options, modes = _read(chosen.get("read_default_file"), chosen.get("read_default_group"))
     own = chosen.pop("ssl", None)
     single = {key: value for name, key in _ARGUMENTS.items() if (value := chosen.pop(name, None))}
     verifies = chosen.pop("ssl_verify_cert", None)
@@ -57,15 +57,15 @@ def resolve(parameters: Mapping[str, Any]) -> tuple[dict[str, Any], str]:
         return {**chosen, "ssl_disabled": True}, mode
     if single or own is True or mode not in ("", "DISABLED", "PREFERRED"):
         # This requires TLS, and verifies the certificate if there is a CA.
-        given["check_hostname"] = False
+        ssl_options["check_hostname"] = False
     if single and verifies is False:
-        given["verify_mode"] = False
+        ssl_options["verify_mode"] = False
     if isinstance(own, Mapping):
         # PyMySQL checks the host name against a CA in ``ssl``. Only an argument may turn that off.
         if own and not single and not parameters.get("ssl_mode"):
-            given.pop("check_hostname", None)
-        given |= own
-    return {**chosen, "ssl": given | single}, mode
+            ssl_options.pop("check_hostname", None)
+        ssl_options |= own
+    return {**chosen, "ssl": ssl_options | single}, mode
 
 
 def enforce(context: ssl.SSLContext, mode: str) -> None:

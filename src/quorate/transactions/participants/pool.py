@@ -87,11 +87,11 @@ class Pool:
     def _new(self) -> Flow[Session]:
         if self._closed:
             raise ConnectionBrokenError(f"{self.name} is closed")
-        given_up = False
+        abandoned = False
 
         def connect() -> Any:
             created = self._connect()
-            if given_up:
+            if abandoned:
                 # The flow has already timed out.
                 created.close()
             return created
@@ -99,7 +99,7 @@ class Pool:
         try:
             created: Session = yield from call(f"{self.name}: connect", connect, blocks=self._blocks)
         except BaseException:
-            given_up = True
+            abandoned = True
             raise
         if self._resets:
             cast(OwnSession, created).is_own = True

@@ -58,16 +58,16 @@ class EnlistedBranch:
     """A branch and its participant.
 
     Attributes:
-        given: The object that ``enlist`` returns for it.
+        handle: The object that ``enlist`` returns for it.
         guards: True if it wrote nothing, but its locks may guard what the other branches wrote.
         reads: True if it was declared read-only. It is rolled back after the other branches have ended.
         ended_before: True if it had already ended when the decision reached it.
     """
 
-    __slots__ = ("branch", "ended_before", "given", "guards", "participant", "reads")
+    __slots__ = ("branch", "ended_before", "guards", "handle", "participant", "reads")
 
-    def __init__(self, branch: Branch, participant: Participant, given: Any = None) -> None:
-        self.given = given
+    def __init__(self, branch: Branch, participant: Participant) -> None:
+        self.handle: Any = None
         self.guards = False
         self.reads = False
         self.ended_before = False
@@ -269,11 +269,11 @@ def _reserve(gtid: Gtid, parts: Sequence[EnlistedBranch], log: DecisionLog, by: 
         if slots is not None:
             servers.setdefault(slots, []).append(part)
     for slots in sorted(servers, key=lambda slots: str(slots.server)):
-        wanted = servers[slots]
-        if not slots.acquire_at_once(len(wanted)):
-            name = wanted[0].name
+        on_server = servers[slots]
+        if not slots.acquire_at_once(len(on_server)):
+            name = on_server[0].name
             try:
-                waiting = slots.acquire(f"{name}: wait for a slot", len(wanted))
+                waiting = slots.acquire(f"{name}: wait for a slot", len(on_server))
                 yield from with_timeout(gtid.deadline - (yield from now()), waiting)
             except StepTimeoutError as error:
                 message = (
@@ -282,7 +282,7 @@ def _reserve(gtid: Gtid, parts: Sequence[EnlistedBranch], log: DecisionLog, by: 
                 )
                 yield from abort_transaction(gtid, parts, log, by, message, parts)
                 raise AbortedError(gtid.text, message) from error
-        for part in wanted:
+        for part in on_server:
             part.participant.reserved(part.branch, slots)
 
 

@@ -218,7 +218,7 @@ class TransactionScope:
         _, _, part = txn.find(participant, None)
         if part is None:
             part = self.wait(self.coordinator.executor.run(txn.begin(participant, None)))
-        return part.given
+        return part.handle
 
     def prepare(self) -> None:
         """Handle SQLAlchemy's prepare of one connection. Raises AbortedError."""

@@ -422,10 +422,10 @@ class Client:
             return _code(response["groups"][0]) or _partition_code(response["groups"][0])
 
         for group, topics in _by_group_and_topic(offsets).items():
-            wanted = [
+            topic_rows = [
                 {"name": topic, "partition_indexes": [one.partition for one in rows]} for topic, rows in topics.items()
             ]
-            message = {"groups": [{"group_id": group.id, "topics": wanted}]}
+            message = {"groups": [{"group_id": group.id, "topics": topic_rows}]}
             send = partial(self._to_coordinator, _GROUP, group.id, Api.OFFSET_FETCH, 8, message, code_of)
             for topic in (yield from _retrying(send, until))["groups"][0]["topics"]:
                 for row in topic["partitions"]:
