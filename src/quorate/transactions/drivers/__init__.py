@@ -54,9 +54,8 @@ def session_for(outermost: Any) -> Session:
                 f"{_name_of(outermost)} has no connection any more: it was closed, or given back to its pool"
             )
     raise UsageError(
-        f"{_name_of(outermost)} is not a connection that can be enlisted; the supported drivers are psycopg 3, asyncpg, "
-        "PyMySQL, "
-        "mysqlclient, aiomysql and asyncmy"
+        f"{_name_of(outermost)} is not a connection that can be enlisted; the supported drivers are psycopg 3, "
+        "asyncpg, PyMySQL, mysqlclient, aiomysql and asyncmy"
     )
 
 

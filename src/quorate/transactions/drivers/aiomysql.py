@@ -8,10 +8,9 @@ from typing import Any
 import pymysql
 from pymysql.constants import CLIENT, CR
 
-from quorate.transactions.drivers import descriptor_of, shut_down
+from quorate.transactions.drivers import descriptor_of
 from quorate.transactions.drivers import session as sessions
-from quorate.transactions.drivers.guard import MYSQL_ENDINGS, allow, refuse
-from quorate.transactions.drivers.pymysql import packet, resetting, translated, unopened
+from quorate.transactions.drivers.pymysql import BaseMySQLSession, packet, resetting, translated, unopened
 from quorate.transactions.drivers.session import StatementResult
 from quorate.transactions.errors import ConnectionBrokenError
 
@@ -22,16 +21,13 @@ _SETTINGS = ("_charset", "_encoding", "cursorclass")
 """The attributes of an aiomysql connection that applications may change."""
 
 
-class AiomysqlSession:
+class AiomysqlSession(BaseMySQLSession):
     """The ``Session`` of an aiomysql or asyncmy connection."""
 
-    kind = sessions.MYSQL
     blocks = False
 
     def __init__(self, connection: Any) -> None:
-        self.connection = connection
-        self._attached = False
-        self._disconnected = False
+        super().__init__(connection)
         self._in_flight = False
         """True while a response is pending or was never read."""
         self.is_own = False
@@ -77,14 +73,6 @@ class AiomysqlSession:
         self._in_flight = False
         return StatementResult("", rows)
 
-    def attach(self, why: str) -> None:
-        self._attached = True
-        refuse(self.connection, MYSQL_ENDINGS, why)
-
-    def detach(self) -> None:
-        self._attached = False
-        allow(self.connection, MYSQL_ENDINGS)
-
     def reset(self) -> None:
         for name, value in self._as_opened.items():
             setattr(self.connection, name, value)
@@ -103,10 +91,6 @@ class AiomysqlSession:
                     await connection._read_query_result()
         except Exception as error:
             raise ConnectionBrokenError(str(error)) from error
-
-    def disconnect(self) -> None:
-        self._disconnected = True
-        shut_down(self.fileno())
 
     def fileno(self) -> int:
         # aiomysql has a stream writer, and asyncmy a transport.

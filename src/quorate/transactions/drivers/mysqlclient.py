@@ -7,9 +7,7 @@ import MySQLdb.cursors
 from MySQLdb.constants import CLIENT
 
 from quorate.transactions.drivers import session as sessions
-from quorate.transactions.drivers import shut_down
-from quorate.transactions.drivers.guard import MYSQL_ENDINGS, allow, refuse
-from quorate.transactions.drivers.pymysql import translated
+from quorate.transactions.drivers.pymysql import BaseMySQLSession, translated
 from quorate.transactions.drivers.session import Script, StatementResult
 from quorate.transactions.errors import ConnectionBrokenError
 
@@ -17,16 +15,13 @@ _SEVERAL_ON, _SEVERAL_OFF = 0, 1
 """The server options that allow and forbid several statements in one packet."""
 
 
-class MysqlclientSession:
+class MysqlclientSession(BaseMySQLSession):
     """The ``Session`` of a mysqlclient connection."""
 
-    kind = sessions.MYSQL
     blocks = True
 
     def __init__(self, connection: Any) -> None:
-        self.connection = connection
-        self._attached = False
-        self._disconnected = False
+        super().__init__(connection)
         self._in_flight = False
         """True while a response is pending or was never read."""
 
@@ -61,18 +56,6 @@ class MysqlclientSession:
             raise found from error
         self._in_flight = False
         return StatementResult("", rows)
-
-    def attach(self, why: str) -> None:
-        self._attached = True
-        refuse(self.connection, MYSQL_ENDINGS, why)
-
-    def detach(self) -> None:
-        self._attached = False
-        allow(self.connection, MYSQL_ENDINGS)
-
-    def disconnect(self) -> None:
-        self._disconnected = True
-        shut_down(self.fileno())
 
     def fileno(self) -> int:
         return int(self.connection.fileno()) if self.connection.open else -1

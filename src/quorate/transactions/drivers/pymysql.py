@@ -3,6 +3,7 @@
 import configparser
 import socket
 import ssl
+from abc import ABC, abstractmethod
 from collections.abc import Iterator, Mapping, Sequence
 from struct import Struct
 from typing import Any
@@ -33,16 +34,39 @@ _SETTINGS = ("charset", "collation", "encoding", "cursorclass")
 """The attributes of a connection that applications may change."""
 
 
-class PyMySQLSession:
-    """The ``Session`` of a PyMySQL connection."""
+class BaseMySQLSession(ABC):
+    """The part of a ``Session`` that is the same for all drivers of MariaDB and MySQL."""
 
     kind = sessions.MYSQL
-    blocks = False
 
     def __init__(self, connection: Any) -> None:
         self.connection = connection
         self._attached = False
         self._disconnected = False
+
+    def attach(self, why: str) -> None:
+        self._attached = True
+        refuse(self.connection, MYSQL_ENDINGS, why)
+
+    def detach(self) -> None:
+        self._attached = False
+        allow(self.connection, MYSQL_ENDINGS)
+
+    def disconnect(self) -> None:
+        self._disconnected = True
+        shut_down(self.fileno())
+
+    @abstractmethod
+    def fileno(self) -> int: ...
+
+
+class PyMySQLSession(BaseMySQLSession):
+    """The ``Session`` of a PyMySQL connection."""
+
+    blocks = False
+
+    def __init__(self, connection: Any) -> None:
+        super().__init__(connection)
         self.is_own = False
         self._is_used = False
         """True if the session must be reset with the next statement."""
@@ -91,22 +115,10 @@ class PyMySQLSession:
         self._in_flight = request(self.connection, statement, first)
         return self._in_flight
 
-    def attach(self, why: str) -> None:
-        self._attached = True
-        refuse(self.connection, MYSQL_ENDINGS, why)
-
-    def detach(self) -> None:
-        self._attached = False
-        allow(self.connection, MYSQL_ENDINGS)
-
     def reset(self) -> None:
         for name, value in self._as_opened.items():
             setattr(self.connection, name, value)
         self._is_used = True
-
-    def disconnect(self) -> None:
-        self._disconnected = True
-        shut_down(self.fileno())
 
     def fileno(self) -> int:
         sock = getattr(self.connection, "_sock", None)
