@@ -116,20 +116,13 @@ class Result:
 
     __slots__ = ("conflicts", "items", "lockers", "numbers", "revision", "status")
 
-    def __init__(
-        self,
-        status: int,
-        revision: int,
-        numbers: Sequence[int] = (),
-        items: Sequence[list[StoredItem]] = (),
-        conflicts: Sequence[KeyConflict] = (),
-    ) -> None:
+    def __init__(self, status: int, revision: int) -> None:
         self.lockers: list[Locker] = []
         self.status = status
         self.revision = revision
-        self.numbers = list(numbers)
-        self.items = list(items)
-        self.conflicts = list(conflicts)
+        self.numbers: list[int] = []
+        self.items: list[list[StoredItem]] = []
+        self.conflicts: list[KeyConflict] = []
 
 
 def pack_done_one(revision: int, number: int) -> bytes:

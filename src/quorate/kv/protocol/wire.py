@@ -56,7 +56,7 @@ from typing import Final
 
 from quorate.errors import RemoteProtocolError
 from quorate.kv.protocol.commands import COMMAND_MAX, KEY_MAX
-from quorate.kv.protocol.items import StoredItem, pack_item, unpack_item
+from quorate.kv.protocol.items import StoredItem, unpack_item
 
 MAGIC: Final = b"QKV"
 VERSION: Final = 3
@@ -155,10 +155,6 @@ def unpack_key(body: bytes, at: int) -> tuple[bytes, int]:
     if size > KEY_MAX or size > len(body) - at:
         raise RemoteProtocolError(f"a key of {size} bytes where {len(body) - at} are left; the limit is {KEY_MAX}")
     return body[at : at + size], at + size
-
-
-def pack_items(items: list[StoredItem]) -> bytes:
-    return b"".join([pack_item(item) for item in items])
 
 
 def unpack_items(body: bytes, at: int, count: int) -> tuple[list[StoredItem], int]:

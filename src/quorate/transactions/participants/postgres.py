@@ -48,7 +48,6 @@ from quorate.transactions.participants.postgres_setup import INCARNATION, Postgr
 from quorate.transactions.protocol.flow import Flow, now, sleep
 from quorate.transactions.protocol.participant import Blocking, Branch, Outcome, Prepared, Vote, Waiter
 
-GID_MAX = 199
 _NO_SUCH_OBJECT = "42704"
 _NOT_ALLOWED = "42501"
 _NO_SUCH_STATEMENT = "26000"

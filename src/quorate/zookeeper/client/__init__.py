@@ -7,5 +7,6 @@ Its ``Client`` takes callbacks and runs in any environment. Programs use ``aio.A
 from quorate.zookeeper.client.connection import Client
 from quorate.zookeeper.client.requests import Reply, Request, Stat, WatchedEvent
 from quorate.zookeeper.client.session import UnsentError
+from quorate.zookeeper.protocol.constants import Code, Event, KeeperState
 
-__all__ = ["Client", "Reply", "Request", "Stat", "UnsentError", "WatchedEvent"]
+__all__ = ["Client", "Code", "Event", "KeeperState", "Reply", "Request", "Stat", "UnsentError", "WatchedEvent"]
