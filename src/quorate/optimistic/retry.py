@@ -31,6 +31,9 @@ _DOUBLINGS = 30
 class RetriesExhaustedError(QuorateError):
     """Every attempt conflicted until the deadline or the attempt limit. ``__cause__`` is the last conflict.
 
+    Args:
+        what: The name of the function, for the message.
+
     Attributes:
         attempts: The number of attempts.
         elapsed: The time since the start of the call, in seconds.
@@ -130,7 +133,12 @@ class Retry:
     def call(
         self, function: Callable[Parameters, Value], *arguments: Parameters.args, **named: Parameters.kwargs
     ) -> Value:
-        """Call a function with the given arguments until it completes without a conflict.
+        """Call a function until it completes without a conflict.
+
+        Args:
+            function: The function, which is called once for each attempt.
+            *arguments: Its positional arguments.
+            **named: Its keyword arguments.
 
         Returns:
             The function's result. If that is awaitable, so is the result of this method, and conflicts that are raised
@@ -166,7 +174,13 @@ class Retry:
     async def acall(
         self, function: Callable[Parameters, Awaitable[Value]], *arguments: Parameters.args, **named: Parameters.kwargs
     ) -> Value:
-        """Await an async function until it completes without a conflict. See ``call``."""
+        """Await an async function until it completes without a conflict. The errors are those of ``call``.
+
+        Args:
+            function: The async function, which is called once for each attempt.
+            *arguments: Its positional arguments.
+            **named: Its keyword arguments.
+        """
         self.metrics.calls += 1
         again = functools.partial(function, *arguments, **named)
         value: Value = await self._awaited(function, again, 1, self._clock())

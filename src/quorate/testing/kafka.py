@@ -53,7 +53,14 @@ class KafkaService(HostsService):
         replication_factor: int | None = None,
         config: Mapping[str, str | int | float | bool] | None = None,
     ) -> None:
-        """Create a topic, and return once the brokers know it. The defaults are those of the brokers."""
+        """Create a topic, and return once the brokers know it.
+
+        Args:
+            name: The topic's name.
+            partitions: The number of partitions, or None for the brokers' default.
+            replication_factor: The number of replicas of each partition, or None for the brokers' default.
+            config: Topic settings, such as ``retention.ms``.
+        """
         settings = {key: text_of(value) for key, value in (config or {}).items()}
         self._run(lambda client: client.create_topic(name, partitions, replication_factor, settings))
 
@@ -67,8 +74,14 @@ class KafkaService(HostsService):
     ) -> list[Record]:
         """Write one record for each value, and return them with their offsets once they are acknowledged.
 
-        A missing topic is created. Text is encoded as UTF-8, and the value None is a tombstone. The records of one call
-        go to one partition, which the key selects as in Kafka's Java producer.
+        Text is encoded as UTF-8. The records of one call go to one partition.
+
+        Args:
+            topic: The topic's name. A missing topic is created.
+            *values: The records' values. None is a tombstone.
+            key: The key of every record. It selects the partition as in Kafka's Java producer.
+            headers: The headers of every record.
+            partition: The partition, which overrides the key's.
         """
         pairs = [(name, _encoded(value)) for name, value in (headers or {}).items()]
         records = [NewRecord(_encoded(value), _encoded(key), pairs, partition) for value in values]
@@ -112,6 +125,11 @@ class KafkaService(HostsService):
         """Wait until a consumer group has committed its offsets beyond all records that the topic has now.
 
         The group need not exist yet. Transaction markers and aborted records do not count as lag.
+
+        Args:
+            group: The group's id.
+            topic: The topic's name.
+            timeout: The time limit, in seconds.
 
         Raises:
             TimeoutError: The group is still behind after ``timeout`` seconds.

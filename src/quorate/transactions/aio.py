@@ -208,6 +208,11 @@ class Transaction(BaseTransaction):
     """A distributed transaction, created by ``Coordinator.transaction``.
 
     Leaving the ``async with`` block commits it. Leaving the block with an exception rolls it back.
+
+    Args:
+        coordinator: The coordinator that created it.
+        gtid: The global transaction id, which includes the deadline.
+        early: If true, a commit returns as soon as the decision is durable.
     """
 
     coordinator: Coordinator

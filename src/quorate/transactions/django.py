@@ -66,7 +66,14 @@ def participant(alias: str = "default", name: str = "", kind: str = "mariadb") -
 
 
 class AtomicBlock:
-    """The outermost atomic block of one connection, which lasts as long as the transaction."""
+    """The outermost atomic block of one connection, which lasts as long as the transaction.
+
+    Args:
+        tx: The transaction in which the connection is enlisted.
+        wrapper: Django's connection.
+        resource: The participant, or its name, that the connection belongs to. With None, the coordinator identifies
+            it.
+    """
 
     def __init__(self, tx: BlockingTransactionApi, wrapper: Any, resource: Any) -> None:
         self.wrapper = wrapper
@@ -145,7 +152,15 @@ class AtomicBlock:
 
 
 def enlist(tx: BlockingTransactionApi, blocks: list[AtomicBlock], what: Any, resource: Any) -> Any:
-    """Enlist a Django connection and return it. Its atomic block is appended to the transaction's ``blocks``."""
+    """Enlist a Django connection and return it. Applications call ``Transaction.enlist`` instead.
+
+    Args:
+        tx: The transaction.
+        blocks: The transaction's atomic blocks, to which the connection's is appended.
+        what: Django's connection, such as ``connections["default"]``.
+        resource: The participant, or its name, that the connection belongs to. With None, the coordinator identifies
+            it.
+    """
     if not isinstance(what, BaseDatabaseWrapper | ConnectionProxy):
         raise UsageError(
             f"{type(what).__qualname__} cannot be enlisted; expected a Django connection, such as "

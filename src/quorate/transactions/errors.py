@@ -46,6 +46,9 @@ class HeuristicOutcomeError(TransactionError):
 
     This is XA's heuristic outcome.
 
+    Args:
+        gtid: The global transaction id.
+
     Attributes:
         decision: "commit" or "abort".
         others: The actual outcome of each deviating branch, by participant.

@@ -106,6 +106,12 @@ def join(
 class DataManager:
     """A Zope ``IDataManager`` that wraps a coordinator's transaction. Create it with ``join``.
 
+    Args:
+        coordinator: The coordinator that creates the transaction.
+        manager: Zope's transaction manager.
+        timeout: The time limit in seconds, or None for the coordinator's.
+        acknowledge: "applied" or "decided", or None for the coordinator's setting.
+
     Attributes:
         joined: True while it takes part. After an abort, ``join`` creates a new data manager.
     """

@@ -26,9 +26,16 @@ class ClusterInfo:
 
 @dataclass(frozen=True)
 class Partition:
-    """A partition. ``leader`` is None if it has none, and the offsets are None if the leader did not report them.
+    """A partition.
 
-    ``end_offset`` is the high watermark: the offset after the last record that consumers can read.
+    Attributes:
+        id: The partition's number.
+        leader: The id of its leader, or None if it has none.
+        replicas: The ids of the brokers that have a replica.
+        isr: The ids of the in-sync replicas.
+        start_offset: The first offset, or None if the leader did not report it.
+        end_offset: The high watermark, which is the offset after the last record that consumers can read, or None if
+            the leader did not report it.
     """
 
     id: int
@@ -85,7 +92,17 @@ class NewRecord:
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """A record in a topic. A value of None is a tombstone."""
+    """A record in a topic.
+
+    Attributes:
+        topic: The topic's name.
+        partition: The partition's number.
+        offset: The record's offset in that partition.
+        timestamp: The record's time, in milliseconds since the Unix epoch.
+        key: The key, or None.
+        value: The value. None is a tombstone.
+        headers: Pairs of a name and a value.
+    """
 
     topic: str
     partition: int

@@ -47,9 +47,15 @@ _EVENTS_MAX = 10_000
 
 
 class Lease:
-    """A lease: its keys exist for as long as the client keeps it alive.
+    """A lease, as returned by ``Client.lease``. Its keys exist for as long as the client keeps it alive.
 
     Use it with ``async with`` to revoke it at the end of the block.
+
+    Args:
+        client: The client that renews the lease.
+        group: The Paxos group of the lease's shard.
+        id_: The lease id.
+        ttl: The time to live, in seconds.
 
     Attributes:
         id: The lease id.
@@ -277,7 +283,13 @@ class Client:
     async def delete(
         self, key: Key, *, version: int | None = None, revision: int | None = None, timeout: float | None = None
     ) -> bool:
-        """Delete a key. The arguments and errors are those of ``put``.
+        """Delete a key. The errors are those of ``put``.
+
+        Args:
+            key: The key, 1 to 4,096 bytes. Text is encoded as UTF-8.
+            version: Delete only if the key has this version.
+            revision: Delete only if the key was last modified at this revision.
+            timeout: The time limit in seconds, or None for the client's default.
 
         Returns:
             True if the key existed.

@@ -35,6 +35,11 @@ class ConflictError(KvError):
 class DeadlineExceededError(KvError):
     """The call did not complete within its time limit.
 
+    Args:
+        operation: The name of the call, for the message.
+        seconds: The call's time limit.
+        reason: The cause of the delay, if it is known.
+
     Attributes:
         maybe_done: True if the write may have been applied, or may still be.
     """
@@ -50,6 +55,11 @@ class LockedError(DeadlineExceededError):
     """The keys stayed locked until the deadline, so nothing was written.
 
     The transactions that hold the locks are undecided, or their decisions could not be read.
+
+    Args:
+        operation: The name of the call, for the message.
+        seconds: The call's time limit.
+        lockers: The intents that lock the keys.
 
     Attributes:
         transactions: The ids of those transactions.

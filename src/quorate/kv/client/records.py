@@ -170,7 +170,13 @@ def value_is(key: Key, value: bytes) -> Condition:
 
 
 def put(key: Key, value: bytes, *, lease: int = 0) -> Write:
-    """Return a write that sets the key, and attaches it to the lease with the id ``lease`` unless that is 0."""
+    """Return a write that sets the key.
+
+    Args:
+        key: The key, 1 to 4,096 bytes. Text is encoded as UTF-8.
+        value: The value, at most 1 MiB.
+        lease: The id of the lease to attach the key to, or 0 for none.
+    """
     return Write(commands.PUT, key_bytes(key), value_bytes(value), lease=lease, options=commands.KEEP_FLAGS)
 
 

@@ -91,7 +91,7 @@ class Lease:
 class Client:
     """A blocking client of the key-value store. Use it with ``with``, or call ``close``.
 
-    The arguments, results and errors of the constructor and of all methods are those of ``aio.Client``.
+    See ``aio.Client`` for the arguments, results and errors of the constructor and of all methods.
     """
 
     def __init__(

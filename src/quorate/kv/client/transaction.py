@@ -27,8 +27,12 @@ class AsyncTransaction:
     def __init__(self, requests: Requests, deadline: float, seconds: float, local: bool = False) -> None:
         """Create a transaction.
 
-        With ``local``, the first read need not be linearizable, because the commit validates all reads even if nothing
-        is written.
+        Args:
+            requests: The client's internals.
+            deadline: The end of the time limit, in loop time.
+            seconds: The time limit, for error messages.
+            local: If true, the first read need not be linearizable, because the commit validates all reads even if
+                nothing is written.
         """
         self.revision = 0
         """The revision at which the transaction reads, or 0 before the first read."""
@@ -109,7 +113,12 @@ class AsyncTransaction:
         return found
 
     async def put(self, key: Key, value: bytes, *, lease: int = 0) -> None:
-        """Set the key when the transaction commits. ``lease`` is a lease id, or 0 for none.
+        """Set the key when the transaction commits.
+
+        Args:
+            key: The key, 1 to 4,096 bytes. Text is encoded as UTF-8.
+            value: The value, at most 1 MiB.
+            lease: The id of the lease to attach the key to, or 0 for none.
 
         Raises:
             UsageError: The key is in another shard, or the key or the value has an invalid size.

@@ -132,8 +132,14 @@ class Client:
     ) -> str:
         """Register an instance that stays until ``deregister`` is called, and return its ID.
 
-        ``check`` is a Consul check definition that the members run, such as ``{"HTTP": url, "Interval": "5s"}``. The
-        other arguments are those of ``register``.
+        Args:
+            service: The service name.
+            port: The instance's port.
+            address: The instance's address. The default is this host's address as the members see it.
+            id: An ID that is unique on this host. The default has the form ``web-80``.
+            tags: The instance's tags.
+            meta: The instance's metadata.
+            check: A Consul check definition that the members run, such as ``{"HTTP": url, "Interval": "5s"}``.
         """
         definition = definition_of(service, port, address, id, tags, meta) | ({"Check": dict(check)} if check else {})
         require_registry(await self._request("PUT", "/v1/agent/service/register", body=definition))
@@ -243,7 +249,16 @@ class Client:
 def definition_of(
     service: str, port: int, address: str, id_: str, tags: Sequence[str], meta: Mapping[str, str] | None
 ) -> dict[str, Any]:
-    """Return the body for ``/v1/agent/service/register``. Raises UsageError if ``service`` is empty."""
+    """Return the body for ``/v1/agent/service/register``. Raises UsageError if ``service`` is empty.
+
+    Args:
+        service: The service name.
+        port: The instance's port, or 0.
+        address: The instance's address, or "" for the host's.
+        id_: The instance's ID, or "" to derive it from the name and the port.
+        tags: The instance's tags.
+        meta: The instance's metadata.
+    """
     if not service:
         raise UsageError("the service name must not be empty")
     return {

@@ -31,6 +31,13 @@ _PAUSE_SECONDS: Final = 1.0
 class Lock:
     """An exclusive lock, as returned by ``Client.lock``.
 
+    Args:
+        transport: The client's connection to the members.
+        name: The lock's name, which is a key prefix.
+        ttl: The time to live of the lock's session, in seconds.
+        seconds: The time limit of a request.
+        value: The value that ``holders`` returns for this client, or "" for the host name and PID.
+
     Attributes:
         name: The lock's name.
         lost: An event that is set when another client may soon hold the lock. ``release`` does not set it.

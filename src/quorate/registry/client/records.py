@@ -13,8 +13,16 @@ STATUSES = (CRITICAL, WARNING, PASSING)
 class ServiceInstance:
     """One instance of a service.
 
-    ``address`` is never empty: it is the host's address if the instance was registered without one. ``status`` and
-    ``output`` are those of the worst check.
+    Attributes:
+        service: The service name.
+        id: The instance's ID.
+        address: The instance's address, or its host's if it was registered without one. It is never empty.
+        port: The instance's port.
+        status: The status of its worst check.
+        tags: The instance's tags.
+        meta: The instance's metadata.
+        node: The name of its node.
+        output: The output of its worst check.
     """
 
     service: str

@@ -20,7 +20,11 @@ _HEARTBEATS_PER_TTL: Final = 3
 class Registration:
     """A registered instance, as returned by ``Client.register``. ``id`` is its service ID.
 
-    ``definition`` is the body for ``/v1/agent/service/register``, with a TTL check.
+    Args:
+        transport: The client's connection to the members.
+        definition: The body for ``/v1/agent/service/register``, with a TTL check.
+        ttl: The time to live of that check, in seconds.
+        seconds: The time limit of a request.
     """
 
     def __init__(self, transport: Transport, definition: Mapping[str, Any], ttl: float, seconds: float) -> None:

@@ -32,7 +32,16 @@ class _State(NamedTuple):
 
 
 class Semaphore(Lock):
-    """A lock with ``limit`` slots, of which this client holds one."""
+    """A lock with ``limit`` slots, of which this client holds one.
+
+    Args:
+        transport: The client's connection to the members.
+        name: The lock's name, which is a key prefix.
+        limit: The number of clients that may hold the lock at once.
+        ttl: The time to live of the lock's session, in seconds.
+        seconds: The time limit of a request.
+        value: The value that ``holders`` returns for this client, or "" for the host name and PID.
+    """
 
     _behavior = "delete"
 

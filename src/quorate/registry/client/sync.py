@@ -75,7 +75,7 @@ class Lock:
 
 
 class Client:
-    """The blocking client. ``aio.Client`` documents the arguments and errors of each call."""
+    """The blocking client. See ``aio.Client`` for the arguments and errors of each call."""
 
     def __init__(
         self,
@@ -114,7 +114,7 @@ class Client:
         ttl: float = 10.0,
         deregister_after: float = 0.0,
     ) -> Registration:
-        """Register a healthy instance, and send its heartbeats until it is deregistered."""
+        """Register a healthy instance, and send heartbeats until it is deregistered. See ``aio.Client.register``."""
         registered = self._inner.register(
             service,
             port=port,
@@ -138,7 +138,7 @@ class Client:
         meta: Mapping[str, str] | None = None,
         check: Mapping[str, Any] | None = None,
     ) -> str:
-        """Register an instance that stays until ``deregister`` is called, and return its ID."""
+        """Register an instance that stays until it is deregistered, and return its ID. See ``aio.Client.define``."""
         return self.run(
             self._inner.define(service, port=port, address=address, id=id, tags=tags, meta=meta, check=check)
         )
@@ -169,7 +169,7 @@ class Client:
                 self.run(_close(states))
 
     def lock(self, name: str, *, limit: int = 1, value: str = "", ttl: float = 15.0, wait: float | None = None) -> Lock:
-        """Acquire a lock, waiting up to ``wait`` seconds."""
+        """Acquire a lock, waiting up to ``wait`` seconds. See ``aio.Client.lock``."""
         return Lock(self, self.run(self._inner.lock(name, limit=limit, value=value, ttl=ttl, wait=wait)))
 
     def holders(self, name: str) -> Sequence[str]:

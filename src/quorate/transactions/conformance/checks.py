@@ -27,7 +27,13 @@ _POLL_SECONDS = 0.02
 
 
 class BrokenRuleError(AssertionError):
-    """A participant violates a rule. ``rule`` is its name, and the message gives the finding and the rule's reason."""
+    """A participant violates a rule.
+
+    Args:
+        rule: The rule's name, which is also an attribute.
+        found: The participant's actual behaviour, for the message.
+        why: The reason for the rule, for the message.
+    """
 
     def __init__(self, rule: str, found: str, why: str) -> None:
         self.rule = rule

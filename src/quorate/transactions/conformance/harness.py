@@ -34,7 +34,13 @@ class Harness:
         raise NotImplementedError
 
     def work(self, participant: Any, branch: Branch, key: str) -> Any:
-        """Write something under ``key`` in the branch. Begin the branch first if necessary."""
+        """Write something under ``key`` in the branch. Begin the branch first if necessary.
+
+        Args:
+            participant: The participant under test.
+            branch: The branch that the write belongs to.
+            key: The key that identifies the write.
+        """
         raise NotImplementedError
 
     def seen(self, key: str) -> Any:

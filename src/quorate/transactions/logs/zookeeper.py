@@ -248,7 +248,13 @@ class ZooKeeperLog:
         yield from self._all_there("forget", [delete(self._path(gtid)) for gtid in gtids])
 
     def claim_sweep(self, by: str, now: float, every: float) -> Flow[bool]:
-        """Return True if this coordinator may sweep now. If the response is lost, this sweep is skipped."""
+        """Return True if this coordinator may sweep now. If the response is lost, this sweep is skipped.
+
+        Args:
+            by: The coordinator's name.
+            now: The time, in seconds since the Unix epoch.
+            every: The minimum time between two sweeps, in seconds.
+        """
         path = self.root + "/sweep"
         (found,) = yield from self._synced("last sweep", get(path))
         if isinstance(found, Rejection):

@@ -95,7 +95,12 @@ class _Writes:
         self.write_set.create(path, value, acl)
 
     def set(self, path: str, value: bytes, *, version: int | None = None) -> None:
-        """Set a znode's data at the commit. With ``version``, the transaction aborts unless the znode has it.
+        """Set a znode's data at the commit.
+
+        Args:
+            path: The absolute path.
+            value: The znode's new data.
+            version: Unless it is None, the transaction aborts if the znode has another version.
 
         Raises:
             UsageError: An argument is invalid, or ``version`` is given for a znode that this transaction has written.

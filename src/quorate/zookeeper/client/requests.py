@@ -48,7 +48,21 @@ _STATES = {int(state): state for state in KeeperState}
 
 
 class Stat(NamedTuple):
-    """The metadata of a znode. Times are in milliseconds since the Unix epoch."""
+    """The metadata of a znode. Times are in milliseconds since the Unix epoch.
+
+    Attributes:
+        czxid: The zxid of its creation.
+        mzxid: The zxid of the last change of its data.
+        ctime: The time of its creation.
+        mtime: The time of the last change of its data.
+        version: The number of changes of its data.
+        cversion: The number of changes of its list of children.
+        aversion: The number of changes of its ACL.
+        ephemeral_owner: The id of the session that owns an ephemeral znode, or 0.
+        data_length: The size of its data, in bytes.
+        num_children: The number of its children.
+        pzxid: The zxid of the last change of its list of children.
+    """
 
     czxid: int
     mzxid: int
@@ -64,7 +78,13 @@ class Stat(NamedTuple):
 
 
 class WatchedEvent(NamedTuple):
-    """A triggered watch, or a change of the session's state, which has type Event.NONE and no path."""
+    """A triggered watch, or a change of the session's state.
+
+    Attributes:
+        type: The ``Event``. It is Event.NONE for a change of the session's state.
+        state: The session's ``KeeperState``.
+        path: The znode's path, or "" for a change of the session's state.
+    """
 
     type: int
     state: int
@@ -75,7 +95,7 @@ class Reply(NamedTuple):
     """The outcome of a request.
 
     Attributes:
-        code: 0 on success, or the error (``constants.Code``) if the request was rejected. Code.CONNECTION_LOSS means
+        code: 0 on success, or the error (``Code``) if the request was rejected. Code.CONNECTION_LOSS means
             that the connection broke before the reply, so the request may or may not have been executed.
         zxid: The zxid in the reply's header, or -1 if there was no reply.
         value: The result; see the module docstring. For a failed multi it is the code of each operation, and ``code``
@@ -93,7 +113,15 @@ class Reply(NamedTuple):
 
 
 class Request:
-    """An encoded request. If ``watch`` is true, it sets a one-time watch, or a persistent one for add_watch."""
+    """An encoded request.
+
+    Args:
+        op: The operation's code.
+        path: The znode's path.
+        body: The encoded request, without its header.
+        watch: If true, it sets a one-time watch, or a persistent one for add_watch.
+        recursive: If true, the watch also covers all descendants of the path.
+    """
 
     __slots__ = ("body", "op", "path", "recursive", "watch")
 
@@ -103,7 +131,6 @@ class Request:
         self.body = body
         self.watch = watch
         self.recursive = recursive
-        """True if the watch also covers all descendants of the path."""
 
     def reply(self, frame: bytes) -> Reply:
         """Decode the reply in ``frame``. Raises RemoteProtocolError or struct.error."""
@@ -159,7 +186,13 @@ def delete(path: str, version: int = -1) -> Request:
 
 
 def set_data(path: str, data: bytes, version: int = -1) -> Request:
-    """Replace a znode's data, if it has this version. Version -1 matches any version."""
+    """Replace a znode's data.
+
+    Args:
+        path: The znode's path.
+        data: The new data.
+        version: The version that the znode must have, or -1 for any.
+    """
     return Request(Op.SET_DATA, path, pack_string(path) + pack_buffer(data) + INT.pack(version))
 
 
