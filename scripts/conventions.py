@@ -8,10 +8,17 @@ import re
 import sys
 from collections import defaultdict
 from collections.abc import Iterator
+from dataclasses import dataclass
+from itertools import pairwise
 from pathlib import Path
 
 PACKAGE = Path("src/quorate")
+API_REFERENCE = Path("docs/api")
+DIRECTIVE = re.compile(r"^::: (\S+)((?:\n +.*)*)", re.MULTILINE)
+"""Matches a directive of mkdocstrings: a dotted name, and its options."""
 MODULES_MAX = 25
+UNDESCRIBED_PARAMETERS_MAX = 2
+"""A callable of the API reference with more parameters describes each one."""
 COMMANDS = PACKAGE / "cli/commands"
 """This folder has one module for each subcommand, however many there are."""
 
@@ -45,6 +52,8 @@ RETIRED_WORDS = {
 """Words that no identifier may contain, each with the usual replacement."""
 STANDARD_TERMS = re.compile(r"look_?up|udp_answer_limit|ask_period|ASK_PERIOD", re.IGNORECASE)
 """Terms of the field or of an original that contain a retired word."""
+VAGUE_NAMES = ("requested", "place", "places", "front", "given", "wanted")
+"""Words that may be part of an identifier, but not all of it."""
 RETIRED_PROSE = re.compile(r"\b(whoever|nobody|somebody|anybody|patience|dear)\b", re.IGNORECASE)
 POSSESSIVE_GROUP = re.compile(r"\)[*+?]\+")
 """Python before 3.11.5, such as Debian 12's, matches these wrongly (gh-106052). Atomic groups work."""
@@ -84,6 +93,8 @@ MOUNT_TABLE = PACKAGE / "common/mounts.py"
 """This module names a file in /proc, but does no I/O, and is only used in containers."""
 
 Problem = tuple[Path, int, str]
+Function = ast.FunctionDef | ast.AsyncFunctionDef
+ClassOrFunction = ast.ClassDef | Function
 
 
 def identifiers(tree: ast.AST) -> Iterator[tuple[str, int]]:
@@ -101,6 +112,8 @@ def identifiers(tree: ast.AST) -> Iterator[tuple[str, int]]:
 
 def check_names(path: Path, tree: ast.AST) -> Iterator[Problem]:
     for name, line in dict(identifiers(tree)).items():
+        if name.strip("_").lower() in VAGUE_NAMES:
+            yield path, line, f"{name} is a vague name; expected a noun that says what the value is"
         for word in re.findall(r"[A-Z]?[a-z]+|[A-Z]+(?![a-z])", STANDARD_TERMS.sub("", name)):
             if word.lower() in RETIRED_WORDS:
                 yield path, line, f"{name} has a retired word; expected a term such as {RETIRED_WORDS[word.lower()]!r}"
@@ -152,6 +165,127 @@ def check_portability(path: Path, tree: ast.AST) -> Iterator[Problem]:
             yield path, node.lineno, f"{name} is not portable; use or extend {PLATFORM_MODULE.name}"
 
 
+@dataclass(frozen=True)
+class Definition:
+    """A module, class or function, and the module that defines it."""
+
+    module: str
+    node: ast.Module | ClassOrFunction
+
+
+class Sources:
+    """Resolves names across the parsed modules, without importing them."""
+
+    def __init__(self, trees: dict[Path, ast.Module]) -> None:
+        self.paths = {".".join(path.with_suffix("").parts[1:]).removesuffix(".__init__"): path for path in trees}
+        self.modules = {name: Definition(name, trees[path]) for name, path in self.paths.items()}
+
+    def find(self, name: str) -> Definition | None:
+        """Return the definition with this full dotted name, following imports."""
+        if name in self.modules or "." not in name:
+            return self.modules.get(name)
+        parent, _, last = name.rpartition(".")
+        owner = self.find(parent)
+        if owner is None:
+            return None
+        if found := self.members(owner).get(last):
+            return found
+        for node in ast.walk(owner.node):
+            if isinstance(node, ast.ImportFrom):
+                for alias in node.names:
+                    if (alias.asname or alias.name) == last:
+                        return self.find(f"{node.module}.{alias.name}")
+        return None
+
+    def members(self, owner: Definition) -> dict[str, Definition]:
+        """Return the classes and functions that a module or class defines or inherits."""
+        members: dict[str, Definition] = {}
+        for base in reversed(owner.node.bases) if isinstance(owner.node, ast.ClassDef) else ():
+            if parent := self.find(f"{owner.module}.{ast.unparse(base).partition('[')[0]}"):
+                members |= self.members(parent)
+        for node in owner.node.body:
+            if isinstance(node, ClassOrFunction):
+                members[node.name] = Definition(owner.module, node)
+        return members
+
+    def public_members(self, owner: Definition) -> list[Definition]:
+        """Return the members that mkdocstrings renders: public or in ``__all__``, and with a docstring."""
+        members = [member for name, member in self.members(owner).items() if not name.startswith("_")]
+        for node in owner.node.body:
+            if isinstance(node, ast.Assign) and ast.unparse(node.targets[0]) == "__all__":
+                exported = (self.find(f"{owner.module}.{name}") for name in ast.literal_eval(node.value))
+                members = [member for member in exported if member and not isinstance(member.node, ast.Module)]
+        return [member for member in members if ast.get_docstring(member.node)]
+
+    def api(self) -> set[Definition]:
+        """Return the definitions that the ``:::`` directives of the API reference select."""
+        pending: list[Definition | None] = []
+        public: set[Definition] = set()
+        for page in API_REFERENCE.glob("*.md"):
+            for name, options in DIRECTIVE.findall(page.read_text(encoding="utf-8")):
+                if selection := re.search(r"\bmembers: \[(.*?)\]", options, re.DOTALL):
+                    public.update(filter(None, [self.find(name)]))
+                    pending += [self.find(f"{name}.{member.strip()}") for member in selection[1].split(",")]
+                else:
+                    pending.append(self.find(name))
+        while pending:
+            if definition := pending.pop():
+                public.add(definition)
+                if not isinstance(definition.node, Function):
+                    pending += self.public_members(definition)
+        return public
+
+    def parameters(self, definition: Definition) -> list[str]:
+        """Return the parameters of a function or of a class's constructor, without ``self`` and ``cls``."""
+        node = definition.node
+        if isinstance(node, Function):
+            names = [each.arg for each in ast.walk(node.args) if isinstance(each, ast.arg)]
+            return [name for name in names if name not in ("self", "cls")]
+        if constructor := self.members(definition).get("__init__"):
+            return self.parameters(constructor)
+        markers = node.decorator_list + node.bases if isinstance(node, ast.ClassDef) else []
+        if any(ast.unparse(marker).startswith(("dataclass", "NamedTuple")) for marker in markers):
+            return [ast.unparse(field.target) for field in node.body if isinstance(field, ast.AnnAssign)]
+        return []
+
+
+def section_names(node: ast.Module | ClassOrFunction, title: str) -> list[str]:
+    """Return the names that a section of the docstring, such as ``Args:``, describes."""
+    section = re.search(rf"^{title}:((?:\n +.*|\n(?=\n))*)", ast.get_docstring(node) or "", re.MULTILINE)
+    entries = re.findall(r"^    ([*\w][*\w, ]*):", section[1], re.MULTILINE) if section else []
+    return re.findall(r"\w+", " ".join(entries))
+
+
+def check_stale_parameters(sources: Sources) -> Iterator[Problem]:
+    """An ``Args:`` section names only parameters that exist."""
+    for module, path in sources.paths.items():
+        for node in ast.walk(sources.modules[module].node):
+            if isinstance(node, ClassOrFunction):
+                for name in section_names(node, "Args"):
+                    if name not in sources.parameters(Definition(module, node)):
+                        yield path, node.lineno, f"{node.name} has no parameter {name}, but Args: describes it"
+
+
+def check_public_parameters(sources: Sources) -> Iterator[Problem]:
+    """A callable of the API reference describes its parameters, or refers to its asyncio twin."""
+    for definition in sources.api():
+        node = definition.node
+        if isinstance(node, ast.Module) or len(sources.parameters(definition)) <= UNDESCRIBED_PARAMETERS_MAX:
+            continue
+        if re.search(rf"See\s``(aio\.|Async)(\w+\.)?{node.name}``", ast.get_docstring(node) or ""):
+            continue
+        described = section_names(node, "Args")
+        if isinstance(node, ast.ClassDef):
+            described += section_names(node, "Attributes")
+            for field, following in pairwise(node.body):
+                if isinstance(field, ast.AnnAssign) and isinstance(following, ast.Expr):
+                    described.append(ast.unparse(field.target))  # The field has a docstring of its own.
+            if constructor := sources.members(definition).get("__init__"):
+                described += section_names(constructor.node, "Args")
+        if missing := ", ".join(name for name in sources.parameters(definition) if name not in described):
+            yield sources.paths[definition.module], node.lineno, f"{node.name} is public; expected Args: for {missing}"
+
+
 def is_core(path: Path) -> bool:
     package, *rest = path.relative_to(PACKAGE).parts
     if package == "transactions":
@@ -162,9 +296,10 @@ def is_core(path: Path) -> bool:
 def check_package() -> Iterator[Problem]:
     classes = defaultdict[tuple[str, str], list[tuple[Path, int]]](list)
     modules = defaultdict[Path, int](int)
+    trees: dict[Path, ast.Module] = {}
     for path in sorted(PACKAGE.rglob("*.py")):
         source = path.read_text(encoding="utf-8")
-        tree = ast.parse(source)
+        tree = trees[path] = ast.parse(source)
         yield from check_names(path, tree)
         yield from check_prose(path, source, tree)
         yield from check_patterns(path, source)
@@ -177,10 +312,13 @@ def check_package() -> Iterator[Problem]:
         for node in tree.body if path.name not in TWIN_MODULES else ():
             if isinstance(node, ast.ClassDef) and not node.name.startswith("_"):
                 classes["quorate" if node.name in AMBIGUOUS_CLASSES else package, node.name].append((path, node.lineno))
-    for (package, name), places in classes.items():
-        if len(places) > 1 and not (package == "simulation" and name in PER_SIMULATION):
-            for path, line in places:
-                yield path, line, f"{package} has {len(places)} classes named {name}, expected one"
+    sources = Sources(trees)
+    yield from check_stale_parameters(sources)
+    yield from check_public_parameters(sources)
+    for (package, name), definitions in classes.items():
+        if len(definitions) > 1 and not (package == "simulation" and name in PER_SIMULATION):
+            for path, line in definitions:
+                yield path, line, f"{package} has {len(definitions)} classes named {name}, expected one"
     for folder, count in modules.items():
         if count > MODULES_MAX and folder != COMMANDS:
             yield folder, 0, f"the folder has {count} modules, expected at most {MODULES_MAX}"

@@ -10,6 +10,9 @@ from scripts import conventions
     ("files", "message"),
     [
         ({"kv/a.py": "def f(told): ..."}, "told has a retired word"),
+        ({"kv/a.py": "self._wanted = 1"}, "_wanted is a vague name"),
+        ({"kv/a.py": 'def f(a):\n    """Do.\n\n    Args:\n        b: B.\n    """'}, "f has no parameter b"),
+        ({"kv/a.py": 'class C:\n    """A.\n\n    Args:\n        b: B.\n    """'}, "C has no parameter b"),
         ({"kv/a.py": '"""Of keys."""'}, "a docstring must begin by saying"),
         ({"kv/a.py": "# nobody leads"}, "'nobody' is a retired word"),
         ({"kv/a.py": "def f():\n    import random"}, "only the types Random and UUID"),
@@ -37,3 +40,31 @@ def test_a_violation_is_reported(
         path.write_text(source)
     assert conventions.main([]) == 1
     assert message in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(
+    ("options", "docstring", "missing"),
+    [
+        ("", "Put.", "a, b, c"),
+        ("", "Put.\n\nArgs:\n    a: A,\n        b: not an entry.\n    *c: C.", "b"),
+        ("", "Put.\n\nArgs:\n    a: A.\n    b: B.\n    *c: C.", ""),
+        ("", "Put. See ``aio.Client.put``.", ""),
+        ("", "Put. See ``aio.Client.get``.", "a, b, c"),
+        ("\n    options:\n      members: [other]", "Put.", ""),
+    ],
+)
+def test_a_method_in_the_api_reference_describes_its_parameters(
+    options: str, docstring: str, missing: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    base = f"class Base:\n    def put(self, a, b, *c):\n        {docstring!r}\n"
+    files = {
+        conventions.API_REFERENCE / "kv.md": f"::: quorate.kv{options}\n",
+        conventions.PACKAGE / "kv/__init__.py": "from quorate.kv.a import Client\n__all__ = ['Client']",
+        conventions.PACKAGE / "kv/a.py": base + "class Client(Base):\n    'A client.'",
+    }
+    for path, text in files.items():
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(text)
+    expected = [f"put is public; expected Args: for {missing}"] if missing else []
+    assert [text for _, _, text in conventions.check_package()] == expected
