@@ -24,7 +24,7 @@ from tests.support.zookeeper_wire import RawClient, create_body
 from quorate.cli.main import main
 from quorate.cluster.services import SERVICES
 from quorate.errors import UsageError
-from quorate.testing import Cluster, ClusterError, ZooKeeper
+from quorate.testing import Cluster, ClusterError, Kv, ZooKeeper
 from quorate.testing.parts import SERVICE_TYPES
 from quorate.zookeeper.protocol.constants import EPHEMERAL, PERSISTENT_WITH_TTL, Op
 
@@ -333,6 +333,14 @@ def test_advance_is_unsupported_for_redis_and_sentinel() -> None:
             ClusterError, match="the clock cannot be advanced for sentinel: sentinels keep no client data"
         ):
             cluster.sentinel.advance(1)
+
+
+def test_a_store_without_zookeeper_names_its_leader() -> None:
+    """Its members must not run a registry, which would wait for the ensemble and report that there is no leader."""
+    with Cluster(kv=Kv(token="secret")) as cluster:
+        url, peer = f"http://{cluster.kv.consul}/v1", cluster.kv[1].ports["peer"]
+        assert httpx.get(f"{url}/status/leader").json() == f"127.0.0.1:{peer}"
+        assert [httpx.put(f"{url}/kv/key?token={token}").status_code for token in ("secret", "")] == [200, 403]
 
 
 def test_asyncio() -> None:

@@ -45,9 +45,11 @@ def _files(layout: MemberLayout) -> dict[str, str]:
     }
     if options.bind != options.host:
         values |= {f"kv.listen.{name}": f"{options.bind}:{layout.ports[name]}" for name in ("client", "http")}
-    if "eureka" in layout.ports:
-        values["registry.eureka.listen"] = f"{options.bind}:{layout.ports['eureka']}"
-    if ensemble := layout.platform.get("zookeeper"):
+    # A registry without its ensemble would make Consul's API report that the store has no leader.
+    if "zookeeper" in layout.started:
+        if "eureka" in layout.ports:
+            values["registry.eureka.listen"] = f"{options.bind}:{layout.ports['eureka']}"
+        ensemble = layout.platform["zookeeper"]
         values["registry.ensemble"] = ",".join(f"{options.local_host}:{ports['client']}" for ports in ensemble)
         for name, members in layout.platform.items():
             # The page does not log in to other services.
@@ -83,9 +85,11 @@ def _security_settings(layout: MemberLayout) -> dict[str, str]:
         settings["tls.client_certificates"] = "required" if security.mutual else "none"
     if security.password:
         settings |= {"acl.default_policy": "deny", "acl.tokens.initial_management": security.password}
+    if "zookeeper" not in layout.started:
+        return settings
     if password := layout.security("zookeeper").password:
         settings["registry.credentials"] = f"sasl:{ADMIN}:{password}"
-    elif security.password and layout.platform.get("zookeeper"):
+    elif security.password:
         # Tokens can only be created if the registry's znodes are protected.
         settings["registry.credentials"] = f"registry:{security.password}"
     return settings
