@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 import psutil
 from kazoo.client import KazooClient
-from tests.support.consul import Consul
+from tests.support.consul_agents import Consul
 from tests.support.eureka import Eureka
 from tests.support.registry_nodes import RegistryNodes
 

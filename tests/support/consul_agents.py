@@ -144,6 +144,45 @@ class Agent(ServerProcess):
         return self
 
 
+class Consul(Agent):
+    """A single real Consul server named ``node-1``, which runs inside ``with``. The arguments are ``Agent``'s."""
+
+    def __init__(
+        self,
+        folder: Path,
+        host: str = "127.0.0.1",
+        prefix: Sequence[str] = (),
+        settings: Mapping[str, Any] | None = None,
+        token: str = "",
+    ) -> None:
+        defaults = {
+            "node_name": "node-1",
+            "ports": {"grpc": free_ports(1)[0]},
+            "log_level": "warn",
+            # A short minimum lets tests see sessions expire.
+            "session_ttl_min": consul.SESSION_TTL_MIN,
+        }
+        settings = {**defaults, **(settings or {})}
+        super().__init__(
+            CONSUL, folder, "-server", "-bootstrap", host=host, prefix=prefix, settings=settings, token=token
+        )
+
+    def __enter__(self) -> Self:
+        self.start()
+        try:
+            # Consul accepts writes once it has a leader, and sessions once its node is in the catalog.
+            return self._wait_for("/v1/catalog/nodes", lambda reply: reply.status == 200 and reply.json)
+        except BaseException:
+            self.close()
+            raise
+
+    def __exit__(self, *error: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        self.stop()
+
+
 class Agents:
     """Starts agents of one kind in subfolders of ``folder``, and kills them at the end of its block.
 

@@ -1,6 +1,5 @@
 """A key-value store cluster with one process per member, started as a user would start it."""
 
-import http.client
 import json
 import signal
 import socket
@@ -14,6 +13,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any
 
+from tests.support.kv_status import agreed_leader, group_status
 from tests.support.namespaces import Network
 from tests.support.processes import free_ports, wait_until
 
@@ -81,7 +81,6 @@ class KvCluster:
         self.ports = {sid: ports[3 * sid - 3 : 3 * sid] for sid in range(1, members + spare + 1)}
         """The peer, client and HTTP ports of each member."""
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
-        self._leader = 0
         if started:
             for sid in range(1, members + 1):
                 self.start(sid)
@@ -199,30 +198,11 @@ class KvCluster:
 
     def status(self, sid: int, group: int = 1) -> dict[str, Any] | None:
         """Return the status of one of the member's groups, or None if the member does not respond."""
-        connection = http.client.HTTPConnection(self.http(sid), timeout=2.0)
-        try:
-            connection.request("GET", "/quorate/v1/status")
-            found: dict[str, Any] = json.loads(connection.getresponse().read())["groups"][group - 1]
-        except (OSError, http.client.HTTPException):
-            return None
-        finally:
-            connection.close()
-        return found
+        return group_status(self.http(sid), group)
 
     def steady(self) -> int:
         """Wait until all running members agree on the leader, and return its ID."""
-
-        def agreed() -> bool:
-            found = [self.status(sid) for sid in self.processes]
-            states = [status for status in found if status is not None]
-            leaders = {status["leader"] for status in states}
-            if len(states) < len(self.processes) or len(leaders) != 1 or not leaders <= self.processes.keys():
-                return False
-            (self._leader,) = leaders
-            return [status["leading"] for status in states].count(True) == 1
-
-        wait_until(agreed, TIMEOUT_S, "all members agree on the leader")
-        return self._leader
+        return agreed_leader({sid: self.http(sid) for sid in self.processes})
 
     def leader(self) -> int:
         """Return the ID of the first shard's leader."""

@@ -1,4 +1,4 @@
-"""Registry members that run in the test process, on an ensemble from ``tests.support.ensembles``."""
+"""Registry members that run in the test process, on an ensemble that the test starts."""
 
 import asyncio
 from collections.abc import Callable, Coroutine, Sequence
@@ -6,7 +6,7 @@ from functools import partial
 from itertools import count
 from typing import Any
 
-from tests.support.ensembles import Ensemble
+from tests.support.clusters import servers_of
 from tests.support.processes import free_ports
 
 from quorate.net.http.server import HttpServer
@@ -69,12 +69,12 @@ def member(
     return registry
 
 
-def run(ensemble: Ensemble, main: Callable[[Registry, Registry], Coroutine[Any, Any, None]], curator: str = "") -> None:
+def run(ensemble: str, main: Callable[[Registry, Registry], Coroutine[Any, Any, None]], curator: str = "") -> None:
     """Run ``main`` with two members that are up to date, and remove their instances afterwards."""
 
     async def scenario() -> None:
         environment = AsyncioEnvironment(asyncio.get_running_loop())
-        servers = [(member.host, member.client_port) for member in ensemble.members]
+        servers = servers_of(ensemble)
         registries = [member(environment, servers, name, curator) for name in ("m1", "m2")]
         for registry in registries:
             await fresh(registry)

@@ -1,10 +1,8 @@
 """Registry nodes that run as processes, on an ensemble from ``tests.support.ensembles``."""
 
-import contextlib
 import json
 import sys
 import urllib.request
-from collections.abc import Iterator
 from pathlib import Path
 from types import TracebackType
 from typing import Any
@@ -13,19 +11,6 @@ from tests.support.ensembles import OURS, Ensemble
 from tests.support.processes import ServerProcess, free_ports, wait_until
 
 START_SECONDS = 30
-WITH_STORE = """[node]
-id = 1
-data_dir = "{folder}"
-
-[[kv.members]]
-id = 1
-peer = "127.0.0.1:{peer}"
-client = "127.0.0.1:{client}"
-http = "127.0.0.1:{http}"
-
-[registry]
-ensemble = "{ensemble}"
-"""
 
 
 class RegistryNode:
@@ -76,41 +61,6 @@ def rejected_request_lines(process: ServerProcess) -> list[str]:
     """Return the log lines about requests that another member rejected. Timeouts on a busy machine do not count."""
     lines = process.output().splitlines()
     return [line for line in lines if "does not respond to /quorate" in line and "time" not in line.rpartition("/")[2]]
-
-
-@contextlib.contextmanager
-def node_with_store(folder: Path, extra: str = "", token: str = "") -> Iterator[str]:
-    """Run one node that serves a store and the registry on a one-server ensemble, and yield its address.
-
-    Args:
-        folder: the folder for the configuration, data and logs.
-        extra: additional lines for node.toml.
-        token: the ACL token for the readiness check.
-    """
-    peer, client, port = free_ports(3)
-    with Ensemble([OURS], folder / "ensemble") as ensemble:
-        file = folder / "node.toml"
-        file.write_text(
-            WITH_STORE.format(folder=folder / "data", peer=peer, client=client, http=port, ensemble=ensemble.addresses)
-            + extra
-        )
-        node = ServerProcess([sys.executable, "-m", "quorate", "serve", str(file)], folder / "log")
-        node.start()
-
-        def works() -> bool:
-            assert node.alive, node.output()[-2000:]
-            with contextlib.suppress(OSError):
-                for method, path in (("PUT", "kv/works"), ("DELETE", "kv/works"), ("GET", "catalog/services")):
-                    request = urllib.request.Request(f"http://127.0.0.1:{port}/v1/{path}?token={token}", method=method)
-                    urllib.request.urlopen(request, timeout=30).close()
-                return True
-            return False
-
-        try:
-            wait_until(works, 60, f"port {port} serves both")
-            yield f"127.0.0.1:{port}"
-        finally:
-            node.stop()
 
 
 class RegistryNodes:

@@ -12,8 +12,9 @@ from quorate.transactions.participants.kv import STORE
 from quorate.transactions.protocol.records import Decision, DecisionRecord
 
 SPACE = "test"
-SHARDS = 'shards = ["", "m", "quorate/", "x"]'
+SHARD_STARTS = '["", "m", "quorate/", "x"]'
 """Shard boundaries that give the decision records their own shard, number 3."""
+SHARDS = f"shards = {SHARD_STARTS}"
 
 
 class Steps:

@@ -7,14 +7,15 @@ from pathlib import Path
 import pytest
 from kazoo.client import KazooClient
 from kazoo.security import make_digest_acl
+from tests.support.clusters import running_ensemble
 from tests.support.commands import ESCAPES, TIMEOUT_S, Commands
-from tests.support.ensembles import OURS, THEIRS, Ensemble
+from tests.support.ensembles import OURS, THEIRS
 
 
 @pytest.fixture(scope="module", params=[OURS, THEIRS])
 def address(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    with Ensemble([request.param], tmp_path_factory.mktemp("znodes")) as ensemble:
-        yield ensemble.members[0].address
+    with running_ensemble(request.param, tmp_path_factory.mktemp("znodes")) as ensemble:
+        yield ensemble
 
 
 @pytest.fixture

@@ -11,7 +11,8 @@ from kazoo.client import KazooClient
 from kazoo.security import make_digest_acl
 from tests.support import ensembles, kafka, redis
 from tests.support.console import PAGES, Ui, console_of, get, shown
-from tests.support.consul import Consul, why_no_consul
+from tests.support.consul import why_no_consul
+from tests.support.consul_agents import Consul
 from tests.support.processes import wait_until
 from tests.support.up import Up
 

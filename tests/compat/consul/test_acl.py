@@ -14,7 +14,8 @@ from typing import Any
 from unittest.mock import ANY, MagicMock
 
 import pytest
-from tests.support.consul import Consul, why_no_consul
+from tests.support.consul import why_no_consul
+from tests.support.consul_agents import Consul
 from tests.support.ensembles import OURS, Ensemble
 from tests.support.processes import ServerProcess, free_ports, wait_until
 

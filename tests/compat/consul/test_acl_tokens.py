@@ -15,9 +15,13 @@ import pytest
 from kazoo.client import KazooClient
 from kazoo.exceptions import NoAuthError
 from tests.support import consul
+from tests.support.clusters import running_cluster
+from tests.support.consul_agents import Consul
 from tests.support.ensembles import THEIRS_IN_SOAK
 from tests.support.processes import wait_until
-from tests.support.registry_nodes import RegistryNodes, node_with_store
+from tests.support.registry_nodes import RegistryNodes
+
+from quorate.testing import Registry
 
 TIMEOUT = 60
 ROOT = "30a5b1f0-0000-4000-8000-000000000001"
@@ -184,7 +188,7 @@ def nodes(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
 @pytest.mark.skipif(bool(consul.why_no_consul()), reason=consul.why_no_consul())
 def test_responses_match_consul(nodes: RegistryNodes, tmp_path: Path) -> None:
     ours = list(Server(nodes.http[0]).responses())
-    with consul.Consul(tmp_path / "consul", settings=SETTINGS, token=ROOT) as real:
+    with Consul(tmp_path / "consul", settings=SETTINGS, token=ROOT) as real:
         theirs = list(Server(real.http).responses())
     different = [f"ours {mine}\nreal {other}" for mine, other in zip(ours, theirs, strict=True) if mine != other]
     assert not different, "\n".join(different)
@@ -292,9 +296,9 @@ def test_legacy_rules_are_prefixes(nodes: RegistryNodes) -> None:
     )
 
 
-def test_kv_api_enforces_managed_tokens(tmp_path: Path) -> None:
-    with node_with_store(tmp_path, NODE_SETTINGS, ROOT) as address:
-        server = Server(address)
+def test_kv_api_enforces_managed_tokens() -> None:
+    with running_cluster(registry=Registry(token=ROOT)) as cluster:
+        server = Server(cluster.registry.consul)
         server.create("acl/policy", {"Name": "a", "Rules": 'key "a" { policy = "write" }'})
         token = server.create("acl/token", {"Policies": [{"Name": "a"}]})
         secret = token["SecretID"]

@@ -16,13 +16,16 @@ from typing import Any, NamedTuple
 
 import pytest
 from tests.support import consul
+from tests.support.clusters import running_cluster
+from tests.support.consul_agents import Consul
 from tests.support.processes import wait_until
-from tests.support.registry_nodes import RegistryNodes, node_with_store
+from tests.support.registry_nodes import RegistryNodes
+
+from quorate.testing import Registry
 
 TIMEOUT = 120
 ROOT = "30a5b1f0-0000-4000-8000-000000000001"
 SETTINGS = {"acl": {"enabled": True, "default_policy": "deny", "tokens": {"master": ROOT, "agent": ROOT}}}
-NODE_SETTINGS = f'credentials = "registry:secret"\n[acl.tokens]\ninitial_management = "{ROOT}"\n'
 QUERIES = (
     *("kv/a/1", "kv/a/2", "kv/a/?recurse", "kv/b/?recurse", "kv/a/?keys", "kv/?keys&separator=/", "kv/a/1?stale"),
     *("session/list", "session/node/{me}", "session/node/n2", "session/info/{s1}"),
@@ -222,9 +225,9 @@ class Observer:
 
 
 @pytest.fixture
-def ours(tmp_path: Path) -> Iterator[str]:
-    with node_with_store(tmp_path, NODE_SETTINGS, ROOT) as address:
-        yield address
+def ours() -> Iterator[str]:
+    with running_cluster(registry=Registry(token=ROOT)) as cluster:
+        yield cluster.registry.consul
 
 
 def test_the_same_queries_wake_as_in_consul(ours: str, tmp_path: Path) -> None:
@@ -232,7 +235,7 @@ def test_the_same_queries_wake_as_in_consul(ours: str, tmp_path: Path) -> None:
         pytest.skip(reason)
     # Coordinates would change at random times.
     settings = {**SETTINGS, "disable_coordinates": True, "limits": {"http_max_conns_per_client": 10_000}}
-    with consul.Consul(tmp_path / "consul", settings=settings, token=ROOT) as original:
+    with Consul(tmp_path / "consul", settings=settings, token=ROOT) as original:
         with closing(Connection(original.http, timeout=TIMEOUT)) as first:
             # The agent's first sync changes its node.
             wait_until(lambda: first.call("GET", "catalog/nodes").content[0]["Meta"], TIMEOUT, "the agent has synced")

@@ -13,7 +13,8 @@ from typing import Any
 from urllib.parse import quote
 
 import pytest
-from tests.support.consul import Consul, why_no_consul
+from tests.support.consul import why_no_consul
+from tests.support.consul_agents import Consul
 from tests.support.ensembles import THEIRS_IN_SOAK
 from tests.support.registry_nodes import RegistryNodes
 

@@ -13,7 +13,8 @@ import dns.message
 import dns.query
 import dns.rcode
 import pytest
-from tests.support.consul import Consul, why_no_consul
+from tests.support.consul import why_no_consul
+from tests.support.consul_agents import Consul
 from tests.support.ensembles import THEIRS_IN_SOAK
 from tests.support.processes import free_ports
 from tests.support.registry_nodes import RegistryNodes
@@ -118,7 +119,7 @@ def ports(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
                 response = connection.getresponse()
                 assert (response.status, response.read()[:5]) == (200, b'{"ID"')
             connection.close()
-        yield port, consul.dns
+        yield port, consul.ports["dns"]
 
 
 def resolve(port: int, name: str, kind: str, payload: int = 0, tcp: bool = False) -> dns.message.Message:

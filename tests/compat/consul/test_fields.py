@@ -16,13 +16,15 @@ from typing import Any, NamedTuple
 from urllib.parse import unquote
 
 import pytest
-from tests.support.consul import Consul, why_no_consul
+from tests.support.clusters import running_cluster
+from tests.support.consul import why_no_consul
+from tests.support.consul_agents import Consul
 from tests.support.processes import ROOT, wait_until
-from tests.support.registry_nodes import node_with_store
 
 from quorate.consul.catalog import definitions, register_request
 from quorate.consul.kv.json import SESSION_FIELDS
 from quorate.consul.query import prepared_queries
+from quorate.testing import Member, Registry
 
 pytestmark = pytest.mark.skipif(bool(why_no_consul()), reason=why_no_consul())
 
@@ -165,24 +167,24 @@ def service() -> Iterator[Service]:
 
 
 @pytest.fixture(scope="module")
-def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return tmp_path_factory.mktemp("fields")
+def member() -> Iterator[Member]:
+    with running_cluster(registry=Registry(config={"registry.enable_script_checks": True})) as cluster:
+        yield cluster.registry[1]
+        assert "Traceback" not in Path(cluster.registry[1].log).read_text()
 
 
 @pytest.fixture(scope="module")
-def servers(folder: Path, service: Service) -> Iterator[tuple[Server, Server]]:
+def servers(
+    member: Member, service: Service, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[tuple[Server, Server]]:
     """Yield Quorate and Consul, which run the checks in RUNS."""
-    with (
-        node_with_store(folder, "enable_script_checks = true\n") as address,
-        Consul(folder / "consul", settings={"enable_script_checks": True}) as consul,
-    ):
-        both = Server("ours", address), Server("theirs", consul.http)
+    with Consul(tmp_path_factory.mktemp("fields") / "consul", settings={"enable_script_checks": True}) as consul:
+        both = Server("ours", f"127.0.0.1:{member.ports['http']}"), Server("theirs", consul.http)
         for name, run in RUNS.items():
             for server in both[:1] if run.newer else both:
                 check = {**EVERY_RUN, **filled(run, server, service)}
                 server.call("PUT", "agent/service/register", {"Name": name, "Check": check})
         yield both
-    assert "Traceback" not in (folder / "log").read_text()
 
 
 def filled(run: Run, server: Server, service: Service) -> dict[str, Any]:
@@ -191,7 +193,7 @@ def filled(run: Run, server: Server, service: Service) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("name", RUNS)
-def test_check_runs_as_in_consul(name: str, servers: tuple[Server, Server], service: Service, folder: Path) -> None:
+def test_check_runs_as_in_consul(name: str, servers: tuple[Server, Server], service: Service, member: Member) -> None:
     run = RUNS[name]
 
     def output_of(server: Server) -> str:
@@ -208,7 +210,7 @@ def test_check_runs_as_in_consul(name: str, servers: tuple[Server, Server], serv
 
     outputs = {output_of(server) for server in (servers[:1] if run.newer else servers)}
     if "password" in name:
-        assert PASSWORD not in output_of(servers[0]) + (folder / "log").read_text()
+        assert PASSWORD not in output_of(servers[0]) + Path(member.log).read_text()
     elif name not in OTHER_TEXT:
         assert len(outputs) == 1, outputs
 
@@ -355,12 +357,12 @@ def test_unsafe_and_unknown_fields_are_refused(kind: str, servers: tuple[Server,
 
 
 @pytest.mark.parametrize("kind", LOGGED)
-def test_fields_without_effect_are_logged(kind: str, servers: tuple[Server, Server], folder: Path) -> None:
+def test_fields_without_effect_are_logged(kind: str, servers: tuple[Server, Server], member: Member) -> None:
     for name, value in LOGGED[kind].items():
         assert define(servers[0], kind, {name: value}) == 200
 
         def is_logged(name: str = name) -> bool:
-            return any(name in line and "has no effect" in line for line in (folder / "log").read_text().splitlines())
+            return any(name in line and "has no effect" in line for line in Path(member.log).read_text().splitlines())
 
         wait_until(is_logged, TIMEOUT, f"{name} is logged")
 

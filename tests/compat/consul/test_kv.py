@@ -20,8 +20,11 @@ from typing import Any
 
 import pytest
 from tests.support import soaking
-from tests.support.consul import SESSION_TTL_MIN, Consul, why_no_consul
-from tests.support.kv_cluster import KvCluster
+from tests.support.clusters import http_addresses, running_cluster
+from tests.support.consul import SESSION_TTL_MIN, why_no_consul
+from tests.support.consul_agents import Consul
+
+from quorate.testing import Kv
 
 Request = tuple[str, str, str]
 """The method, path and body.
@@ -48,10 +51,10 @@ def addresses(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, s
     if reason := why_no_consul():
         pytest.skip(reason)
     with (
-        KvCluster(tmp_path_factory.mktemp("ours"), settings=f'consul.session_ttl_min = "{SESSION_TTL_MIN}"') as cluster,
+        running_cluster(kv=Kv(3, config={"consul.session_ttl_min": SESSION_TTL_MIN})) as cluster,
         Consul(tmp_path_factory.mktemp("theirs") / "consul") as consul,
     ):
-        yield cluster.http(1), consul.http
+        yield http_addresses(cluster.kv)[0], consul.http
 
 
 class ScriptRun:

@@ -11,29 +11,31 @@ from pathlib import Path
 
 import consul
 import pytest
-from tests.support.consul import Consul, program, why_no_consul
-from tests.support.kv_cluster import KvCluster
+from tests.support.clusters import http_addresses, running_cluster, steady_leader
+from tests.support.consul import program, why_no_consul
+from tests.support.consul_agents import Consul
 from tests.support.processes import wait_until
 
 from quorate.registry.client.aio import Client as AsyncClient
 from quorate.registry.client.errors import LockTimeoutError, RequestRejectedError
 from quorate.registry.client.sync import Client
+from quorate.testing import Kv, KvService
 
 TIMEOUT = 30.0
 NEEDS_CONSUL = pytest.mark.skipif(bool(why_no_consul()), reason=why_no_consul() or "-")
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvCluster]:
-    with KvCluster(tmp_path_factory.mktemp("lock"), settings="consul.session_ttl_min = '1s'") as running:
-        yield running
+def cluster() -> Iterator[KvService]:
+    with running_cluster(kv=Kv(3, config={"consul.session_ttl_min": "1s"})) as running:
+        yield running.kv
 
 
 @pytest.fixture(scope="module", params=["ours", pytest.param("consul", marks=NEEDS_CONSUL)])
 def addresses(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     if request.param == "ours":
-        cluster: KvCluster = request.getfixturevalue("cluster")
-        yield ",".join(cluster.http(sid) for sid in (1, 2, 3))
+        cluster: KvService = request.getfixturevalue("cluster")
+        yield cluster.consul
     else:
         with Consul(tmp_path_factory.mktemp("real") / "consul") as running:
             yield running.http
@@ -230,13 +232,13 @@ def test_lost_lock_terminates_the_command(addresses: str) -> None:
     assert wait_for_exit(running) == (1, "", "quorate: lock lost was lost, and the command was terminated\n")
 
 
-def test_lock_survives_the_death_of_a_member(cluster: KvCluster) -> None:
+def test_lock_survives_the_death_of_a_member(cluster: KvService) -> None:
     """The client fails over to another member and keeps its lock through the leader election."""
-    addresses = ",".join(cluster.http(sid) for sid in (1, 2, 3))
+    addresses = cluster.consul
 
     async def hold() -> None:
         async with AsyncClient(addresses) as client, await client.lock("moved", ttl=10.0) as lock:
-            cluster.kill(1)
+            cluster[1].kill()
             await asyncio.sleep(11.0)
             assert not lock.lost.is_set()
             with pytest.raises(LockTimeoutError):
@@ -245,26 +247,27 @@ def test_lock_survives_the_death_of_a_member(cluster: KvCluster) -> None:
     try:
         asyncio.run(hold())
     finally:
-        cluster.start(1)
-        cluster.steady()
+        cluster[1].start()
+        steady_leader(cluster)
 
 
-def test_disconnected_holder_reports_its_lock_as_lost(cluster: KvCluster) -> None:
+def test_disconnected_holder_reports_its_lock_as_lost(cluster: KvService) -> None:
     """A disconnected holder reports its lock as lost before the store grants it to another client."""
 
     async def hold() -> None:
-        async with AsyncClient(cluster.http(2), timeout=3.0) as client, AsyncClient(cluster.http(3)) as other:
+        _, second, third = http_addresses(cluster)
+        async with AsyncClient(second, timeout=3.0) as client, AsyncClient(third) as other:
             lock = await client.lock("cut", ttl=6.0)
-            cluster.signal(2, signal.SIGSTOP)
+            cluster[2].pause()
             try:
                 await asyncio.wait_for(lock.lost.wait(), TIMEOUT)
                 with pytest.raises(LockTimeoutError):
                     await other.lock("cut", wait=1.0)
             finally:
-                cluster.signal(2, signal.SIGCONT)
+                cluster[2].resume()
 
     asyncio.run(hold())
-    cluster.steady()
+    steady_leader(cluster)
 
 
 @NEEDS_CONSUL

@@ -15,7 +15,8 @@ from pathlib import Path
 
 import pytest
 from tests.support import soaking
-from tests.support.consul import Consul, why_no_consul
+from tests.support.consul import why_no_consul
+from tests.support.consul_agents import Consul
 from tests.support.kv_cluster import KvCluster
 from tests.support.namespaces import Network, network_or_skip
 from tests.support.patroni import LOOP_WAIT, SCOPE, TIMEOUT, PatroniCluster, Writers, why_no_patroni

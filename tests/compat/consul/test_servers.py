@@ -21,10 +21,10 @@ from typing import Any
 import pytest
 import trustme
 from tests.support import consul
+from tests.support.clusters import running_cluster
 from tests.support.consul_agents import QUORATE, TIMEOUT_S, Agent, Agents, Reply
 from tests.support.ensembles import OURS, THEIRS, Ensemble
 from tests.support.processes import wait_until
-from tests.support.registry_nodes import node_with_store
 
 from quorate.consul.server.multiplexer import Channel
 
@@ -390,9 +390,9 @@ def test_a_server_uses_an_external_ensemble(agents: Agents, tmp_path: Path, kind
         assert_has(server, written)
 
 
-def test_a_member_of_quorate_serve_lists_its_peers(tmp_path: Path) -> None:
-    with node_with_store(tmp_path) as http:
-        url = f"http://{http}/v1/operator/raft/configuration?stale"
+def test_a_member_of_quorate_serve_lists_its_peers() -> None:
+    with running_cluster(registry=1) as cluster:
+        url = f"http://{cluster.registry.consul}/v1/operator/raft/configuration?stale"
 
         def peers() -> list[tuple[str, bool]]:
             with urllib.request.urlopen(url, timeout=TIMEOUT_S) as response:

@@ -7,9 +7,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from tests.support.consul import Consul, why_no_consul
+from tests.support.clusters import running_cluster
+from tests.support.consul import why_no_consul
+from tests.support.consul_agents import Consul
 from tests.support.processes import wait_until
-from tests.support.registry_nodes import node_with_store
 
 UNKNOWN_ID = "11111111-1111-1111-1111-111111111111"
 WEB = {"Service": {"Service": "web"}}
@@ -78,8 +79,8 @@ class Server:
 @pytest.mark.skipif(bool(why_no_consul()), reason=why_no_consul())
 def test_queries_are_deleted_with_their_session_as_in_consul(tmp_path: Path) -> None:
     responses = []
-    with node_with_store(tmp_path) as ours, Consul(tmp_path / "consul") as theirs:
-        for address in (ours, theirs.http):
+    with running_cluster(registry=1) as ours, Consul(tmp_path / "consul") as theirs:
+        for address in (ours.registry.consul, theirs.http):
             server = Server(address)
             responses.append(server.responses())
             server.close()

@@ -6,7 +6,6 @@ import json
 import os
 import random
 import subprocess
-import sys
 from base64 import b64encode
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, suppress
@@ -15,16 +14,15 @@ from typing import Any
 
 import pytest
 from tests.support import consul
-from tests.support.consul_agents import QUORATE, Agents, Reply
-from tests.support.ensembles import OURS, Ensemble
-from tests.support.processes import ServerProcess, free_ports, wait_until
-from tests.support.registry_nodes import node_with_store
+from tests.support.clusters import http_addresses, running_cluster, zookeeper_spec
+from tests.support.consul_agents import QUORATE, Agents, Consul, Reply
+from tests.support.processes import wait_until
 
 from quorate.consul.http.limits import SNAPSHOT_MAX
+from quorate.testing import Member, Registry
 
 TIMEOUT = 120
 ROOT = "30a5b1f0-0000-4000-8000-000000000001"
-NODE_SETTINGS = f'credentials = "registry:secret"\n[acl.tokens]\ninitial_management = "{ROOT}"\n'
 STATE = ("kv/?recurse", "session/list", "catalog/node/n1", "health/service/web", "query", "acl/tokens", "acl/policies")
 
 pytestmark = pytest.mark.skipif(bool(consul.why_no_consul()), reason="Consul is not installed")
@@ -97,39 +95,23 @@ def fill(address: str) -> str:
 
 
 @pytest.fixture
-def members(tmp_path: Path) -> Iterator[dict[str, ServerProcess]]:
+def members() -> Iterator[dict[str, Member]]:
     """Three members by their HTTP address."""
-    ports = {sid: free_ports(3) for sid in (1, 2, 3)}
-    table = "".join(
-        f'[[kv.members]]\nid = {sid}\npeer = "127.0.0.1:{peer}"\nclient = "127.0.0.1:{client}"\n'
-        f'http = "127.0.0.1:{web}"\n'
-        for sid, (peer, client, web) in ports.items()
-    )
-    with Ensemble([OURS], tmp_path / "ensemble") as ensemble, ExitStack() as stack:
-        found = {}
-        for sid, (_, _, web) in ports.items():
-            file = tmp_path / f"{sid}.toml"
-            file.write_text(
-                f'[node]\nid = {sid}\ndata_dir = "data{sid}"\n[kv]\nshards = ["", "m"]\n{table}'
-                f'[registry]\nensemble = "{ensemble.addresses}"\n{NODE_SETTINGS}'
-            )
-            process = ServerProcess([sys.executable, "-m", "quorate", "serve", str(file)], tmp_path / f"{sid}.log")
-            process.start()
-            stack.callback(process.kill)
-            found[f"127.0.0.1:{web}"] = process
+    spec = Registry(3, token=ROOT, config={"shards": '["", "m"]'})
+    with running_cluster(registry=spec, zookeeper=zookeeper_spec()) as cluster:
+        found = dict(zip(http_addresses(cluster.registry), cluster.registry, strict=True))
         for address in found:
             state(address)
         yield found
 
 
 @pytest.fixture
-def single(tmp_path: Path) -> Iterator[str]:
-    (tmp_path / "single").mkdir()
-    with node_with_store(tmp_path / "single", NODE_SETTINGS, ROOT) as address:
-        yield address
+def single() -> Iterator[str]:
+    with running_cluster(registry=Registry(token=ROOT)) as cluster:
+        yield cluster.registry.consul
 
 
-def test_restore_replaces_the_state(members: dict[str, ServerProcess], single: str, tmp_path: Path) -> None:
+def test_restore_replaces_the_state(members: dict[str, Member], single: str, tmp_path: Path) -> None:
     first, second, third = members
     secret, file = fill(first), tmp_path / "backup.snap"
     for number in range(30):
@@ -171,7 +153,7 @@ def test_restore_replaces_the_state(members: dict[str, ServerProcess], single: s
 
 
 @pytest.mark.soak  # It waits for the member's session to expire. tests/unit/consul/test_snapshot.py has a fast variant.
-def test_another_member_finishes_the_restore_of_a_dead_one(members: dict[str, ServerProcess], tmp_path: Path) -> None:
+def test_another_member_finishes_the_restore_of_a_dead_one(members: dict[str, Member], tmp_path: Path) -> None:
     first, second, _ = members
     for batch in range(10):
         nodes = [{"Node": f"n{batch}-{number}", "Address": "10.0.0.1"} for number in range(10)]
@@ -208,7 +190,7 @@ def test_refused_restores_change_nothing(single: str, tmp_path: Path) -> None:
     before = state(single)
     for command in ("save", "restore"):
         assert "403 (Permission denied)" in cli(single, command, file, token=secret).stderr
-    with consul.Consul(tmp_path / "consul") as original:
+    with Consul(tmp_path / "consul") as original:
         succeed(original.http, "save", foreign)
         assert "unsupported snapshot version" in cli(original.http, "restore", file).stderr
     assert "written by Consul" in cli(single, "restore", foreign).stderr
@@ -228,11 +210,11 @@ def test_a_snapshot_needs_acl_write(single: str, tmp_path: Path) -> None:
             assert ("403" in ended.stderr, ended.returncode == 0) == (policy == "read", policy == "write"), ended.stderr
 
 
-def test_secrets_are_not_restored_to_open_znodes(single: str, tmp_path: Path) -> None:
+def test_secrets_are_not_restored_to_open_znodes(single: str) -> None:
     call(single, "PUT", "acl/token", {})
     file = call(single, "GET", "snapshot").body
-    with node_with_store(tmp_path) as unprotected:
-        reply = send(unprotected, "PUT", "snapshot", file)
+    with running_cluster(registry=1) as unprotected:
+        reply = send(unprotected.registry.consul, "PUT", "snapshot", file)
     assert (reply.status, b"set the registry's credentials" in reply.body) == (400, True)
 
 

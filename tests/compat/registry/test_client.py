@@ -11,8 +11,9 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import pytest
-from tests.support.consul import Consul, why_no_consul
-from tests.support.kv_cluster import KvCluster
+from tests.support.clusters import running_cluster
+from tests.support.consul import why_no_consul
+from tests.support.consul_agents import Consul
 from tests.support.processes import in_a_child, wait_until
 from tests.support.registry_nodes import RegistryNodes
 from tests.support.snippets import DOCS, snippet
@@ -149,7 +150,7 @@ def test_client_works_after_fork(nodes: RegistryNodes) -> None:
         assert len(client.instances("forked")) == 1
 
 
-def test_client_errors(nodes: RegistryNodes, tmp_path: Path) -> None:
+def test_client_errors(nodes: RegistryNodes) -> None:
     with Client("127.0.0.1:1", timeout=0.5) as client, pytest.raises(UnreachableError, match=r"127.0.0.1:1: .*refused"):
         client.services()
     with pytest.raises(UsageError, match="'nowhere' is not the address of a member, expected host:port"):
@@ -162,18 +163,17 @@ def test_client_errors(nodes: RegistryNodes, tmp_path: Path) -> None:
     with Client(nodes.http) as client, pytest.raises(UsageError, match=r"'a/\.\.' is not a valid lock name"):
         client.lock("a/..")
     with (
-        KvCluster(tmp_path, 1) as cluster,
-        Client(cluster.http(1)) as client,
+        running_cluster(kv=1) as cluster,
+        Client(cluster.kv.consul) as client,
         pytest.raises(RequestRejectedError, match=r"no service registry: .* \[registry\]"),
     ):
         client.register("x")
 
 
-def test_documentation_example(nodes: RegistryNodes, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_documentation_example(capsys: pytest.CaptureFixture[str]) -> None:
     program = snippet("registry.md", "registry.register")
-    settings = f'[registry]\nensemble = "{nodes.ensemble.addresses}"'
-    with KvCluster(tmp_path, 1, settings=settings) as cluster:
-        exec(program.replace("127.0.0.1:31161,127.0.0.1:31162", cluster.http(1)), {})
+    with running_cluster(registry=1) as cluster:
+        exec(program.replace("127.0.0.1:31161,127.0.0.1:31162", cluster.registry.consul), {})
     output = capsys.readouterr().out
     assert output == "[('web-80', '10.0.0.5', 80)]\nonly one program at a time is here\n"
     assert "".join(f"    {line}\n" for line in output.splitlines()) in (DOCS / "registry.md").read_text()

@@ -24,7 +24,7 @@ import sqlalchemy
 import transaction
 from sqlalchemy.orm import Session
 from tests.support.bank import START, TRANSACTION_TIMEOUT, Bank, until
-from tests.support.kv_cluster import KvCluster
+from tests.support.clusters import running_cluster
 from transaction.interfaces import IRetryDataManager, ISavepointDataManager, TransactionFailedError
 from transaction.tests import savepointsample, test__manager, test_savepoint
 from zope.interface.verify import verifyObject
@@ -641,10 +641,9 @@ def test_participant_without_savepoint_support(coordinator: blocking.Coordinator
     transaction.abort()
 
 
-def test_savepoint_rollback_covers_store_keys(bank: Bank, tmp_path: Path) -> None:
-    (tmp_path / "kv").mkdir()
-    with KvCluster(tmp_path / "kv", 1) as cluster:
-        address = cluster.addresses[0]
+def test_savepoint_rollback_covers_store_keys(bank: Bank) -> None:
+    with running_cluster(kv=1) as cluster:
+        address = cluster.kv.hosts
         with blocking.Coordinator(address, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as made:
             with transaction.manager:
                 dm = join(made)

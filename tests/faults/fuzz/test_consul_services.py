@@ -10,7 +10,7 @@ import dns.message
 import pytest
 from tests.faults.fuzz.json_bodies import BODIES, READS, mutate_json
 from tests.support import soaking
-from tests.support.registry_nodes import RegistryNodes
+from tests.support.clusters import running_cluster
 
 from quorate.consul.acl.resolver import ALLOW_ALL
 from quorate.consul.dns.names import question
@@ -22,9 +22,9 @@ SEED = soaking.seed("QUORATE_FUZZ_SEED")
 
 
 @pytest.fixture(scope="module")
-def connection(tmp_path_factory: pytest.TempPathFactory) -> Iterator[http.client.HTTPConnection]:
-    with RegistryNodes(tmp_path_factory.mktemp("registry")) as nodes:
-        yield http.client.HTTPConnection(nodes.http[0], timeout=60)
+def connection() -> Iterator[http.client.HTTPConnection]:
+    with running_cluster(registry=1) as cluster:
+        yield http.client.HTTPConnection(cluster.registry.consul, timeout=60)
 
 
 def send(connection: http.client.HTTPConnection, method: str, path: str, body: str = "") -> tuple[int, bytes]:

@@ -9,7 +9,7 @@ from xml.etree import ElementTree
 import pytest
 from tests.faults.fuzz.json_bodies import INSTANCE, mutate_json
 from tests.support import soaking
-from tests.support.registry_nodes import RegistryNodes
+from tests.support.clusters import running_cluster
 
 SEED = soaking.seed("QUORATE_FUZZ_SEED")
 CALL = {"appName": "FUZZ", "id": "i", "lastDirtyTimestamp": 5, "status": "UP", "overriddenStatus": "UP"}
@@ -18,9 +18,9 @@ LARGE = 600_000
 
 
 @pytest.fixture(scope="module")
-def connection(tmp_path_factory: pytest.TempPathFactory) -> Iterator[http.client.HTTPConnection]:
-    with RegistryNodes(tmp_path_factory.mktemp("registry")) as nodes:
-        yield http.client.HTTPConnection(nodes.http[0], timeout=60)
+def connection() -> Iterator[http.client.HTTPConnection]:
+    with running_cluster(registry=1) as cluster:
+        yield http.client.HTTPConnection(cluster.registry.consul, timeout=60)
 
 
 def send(

@@ -15,13 +15,14 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 from tests.support.bank import INNODB_SECONDS, Bank, until
 from tests.support.bank_fixtures import only_mariadb
+from tests.support.clusters import running_cluster
 from tests.support.console import PAGES, Ui, get
 from tests.support.console import shown as console_page
-from tests.support.kv_cluster import KvCluster
 from tests.support.processes import ROOT, free_ports
 
 from quorate.cli.commands.txn import needs_operator
 from quorate.cli.main import main
+from quorate.testing import KvService
 from quorate.transactions.gtid import parse
 from quorate.transactions.protocol.flow import gather
 from quorate.transactions.protocol.recovery import SweepReport
@@ -468,17 +469,15 @@ def test_missing_log_is_not_created(cli: TxnCli) -> None:
 
 
 @pytest.fixture
-def store(tmp_path: Path) -> Iterator[KvCluster]:
-    folder = tmp_path / "store"
-    folder.mkdir()
-    with KvCluster(folder, 1) as cluster:
-        yield cluster
+def store() -> Iterator[KvService]:
+    with running_cluster(kv=1) as running:
+        yield running.kv
 
 
 def test_decision_log_in_the_store(
-    bank: Bank, store: KvCluster, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    bank: Bank, store: KvService, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    cli = TxnCli(bank, tmp_path, capsys, decisions=",".join(store.addresses))
+    cli = TxnCli(bank, tmp_path, capsys, decisions=store.hosts)
     gtid = cli.crash_transaction("before", "orders: commit", timeout=600)
     undecided = cli.crash_transaction("before", "log: decide", account=2, timeout=600)
     monkeypatch.setenv("QUORATE_TXN", str(cli.file))
@@ -492,7 +491,7 @@ def test_decision_log_in_the_store(
     }  # fmt: skip
     assert cli.json("resolve", gtid, "--commit")[0] == 0
     bank.check(moved=AMOUNT)
-    store.close()
+    store[1].stop()
     status, found = cli.json("list")
     assert status == 1
     assert found["log_error"]

@@ -3,8 +3,9 @@
 import asyncio
 from pathlib import Path
 
+from tests.support.clusters import running_ensemble
 from tests.support.consul_api import ConsulApi, index_of, ports
-from tests.support.ensembles import OURS, Ensemble
+from tests.support.ensembles import OURS
 from tests.support.registry import run
 
 from quorate.registry.registry import Registry
@@ -37,5 +38,5 @@ def test_change_wakes_all_blocking_queries(tmp_path: Path) -> None:
             later[0].cancel()
             seen = responses[0]
 
-    with Ensemble([OURS], tmp_path) as ensemble:
+    with running_ensemble(OURS, tmp_path) as ensemble:
         run(ensemble, main)

@@ -4,20 +4,21 @@ import asyncio
 from collections.abc import Iterator
 
 import pytest
+from tests.support.clusters import running_ensemble
 from tests.support.consul_api import WEB, ConsulApi
-from tests.support.ensembles import OURS, Ensemble
+from tests.support.ensembles import OURS
 from tests.support.registry import fresh, run
 
 from quorate.registry.registry import Registry
 
 
 @pytest.fixture(scope="module")
-def ensemble(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ensemble]:
-    with Ensemble([OURS], tmp_path_factory.mktemp("ensemble")) as members:
-        yield members
+def ensemble(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    with running_ensemble(OURS, tmp_path_factory.mktemp("ensemble")) as address:
+        yield address
 
 
-def test_two_hosts_can_use_the_same_service_id(ensemble: Ensemble) -> None:
+def test_two_hosts_can_use_the_same_service_id(ensemble: str) -> None:
     async def main(one: Registry, two: Registry) -> None:
         first, second = ConsulApi(one), ConsulApi(two)
 

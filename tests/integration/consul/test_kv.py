@@ -14,30 +14,32 @@ from pathlib import Path
 
 import consul
 import pytest
+from tests.support.clusters import http_addresses, running_cluster
 from tests.support.consul import program as consul_program
 from tests.support.consul import why_no_consul
 from tests.support.go import CONSUL_TEMPLATE, build_go_program
-from tests.support.kv_cluster import KvCluster
 from tests.support.processes import wait_until
+
+from quorate.testing import KvService
 
 Consuls = list[consul.Consul]
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvCluster]:
-    with KvCluster(tmp_path_factory.mktemp("consul")) as running:
-        yield running
+def cluster() -> Iterator[KvService]:
+    with running_cluster(kv=3) as running:
+        yield running.kv
 
 
 @pytest.fixture
-def members(cluster: KvCluster) -> Consuls:
-    found = [consul.Consul(port=cluster.ports[sid][2]) for sid in (1, 2, 3)]
+def members(cluster: KvService) -> Consuls:
+    found = [consul.Consul(port=member.ports["http"]) for member in cluster]
     found[0].kv.delete("", recurse=True)
     return found
 
 
-def send_request(cluster: KvCluster, method: str, path: str, body: bytes = b"") -> tuple[int, str, dict[str, str]]:
-    request = urllib.request.Request(f"http://{cluster.http(1)}{path}", data=body or None, method=method)
+def send_request(cluster: KvService, method: str, path: str, body: bytes = b"") -> tuple[int, str, dict[str, str]]:
+    request = urllib.request.Request(f"http://{http_addresses(cluster)[0]}{path}", data=body or None, method=method)
     try:
         with urllib.request.urlopen(request) as response:
             return response.status, response.read().decode("latin-1"), dict(response.headers)
@@ -135,10 +137,10 @@ def test_blocking_query_waits_for_a_change(members: Consuls) -> None:
     assert two.kv.get("missing", index=index, wait="30s")[1]["Value"] == b"there"
 
 
-def test_many_concurrent_blocking_queries(cluster: KvCluster, members: Consuls) -> None:
+def test_many_concurrent_blocking_queries(cluster: KvService, members: Consuls) -> None:
     """Each query has its own connection. A few machines that run consul-template open hundreds."""
     index, _ = members[0].kv.get("many")
-    waiting = [http.client.HTTPConnection(cluster.http(1), timeout=60) for _ in range(300)]
+    waiting = [http.client.HTTPConnection(http_addresses(cluster)[0], timeout=60) for _ in range(300)]
     try:
         for connection in waiting:
             connection.request("GET", f"/v1/kv/many?index={index}&wait=60s")
@@ -197,20 +199,20 @@ def test_transactions(members: Consuls) -> None:
         ),
     ],
 )
-def test_errors_match_consul(cluster: KvCluster, method: str, path: str, status: int, text: str) -> None:
+def test_errors_match_consul(cluster: KvService, method: str, path: str, status: int, text: str) -> None:
     found, body, _ = send_request(cluster, method, path, b"x" if method == "PUT" else b"")
     assert (found, body) == (status, text)
 
 
-def test_status_and_agent_endpoints(cluster: KvCluster, members: Consuls) -> None:
+def test_status_and_agent_endpoints(cluster: KvService, members: Consuls) -> None:
     peers = members[0].status.peers()
-    assert peers == sorted(f"127.0.0.1:{cluster.ports[sid][0]}" for sid in (1, 2, 3))
+    assert peers == sorted(f"127.0.0.1:{member.ports['peer']}" for member in cluster)
     assert members[1].status.leader() in peers
     config = members[2].agent.self()["Config"]
     assert (config["Datacenter"], config["NodeName"], config["Server"]) == ("dc1", "node-3", True)
 
 
-def test_missing_key_has_an_index_and_values_are_encoded_as_documented(cluster: KvCluster) -> None:
+def test_missing_key_has_an_index_and_values_are_encoded_as_documented(cluster: KvService) -> None:
     status, body, headers = send_request(cluster, "GET", "/v1/kv/missing")
     assert (status, body) == (404, "")
     assert int(headers["X-Consul-Index"]) >= 1
@@ -223,16 +225,14 @@ def test_missing_key_has_an_index_and_values_are_encoded_as_documented(cluster: 
 
 
 @pytest.mark.compat
-def test_go_client(cluster: KvCluster) -> None:
+def test_go_client(cluster: KvService) -> None:
     """Run Consul's Go client library against all members.
 
     The program covers keys, transactions, blocking queries, locks, semaphores, ephemeral keys, and the requests of the
     Terraform and Vault backends.
     """
     program = build_go_program("consulgo", ["go", "install", "."], Path(__file__).with_name("consulgo"))
-    ended = subprocess.run(
-        [program, *[cluster.http(sid) for sid in (1, 2, 3)]], capture_output=True, text=True, timeout=90, check=False
-    )
+    ended = subprocess.run([program, *http_addresses(cluster)], capture_output=True, text=True, timeout=90, check=False)
     assert (ended.stderr, ended.returncode) == ("", 0)
     assert ended.stdout.split() == [
         "keys",
@@ -284,12 +284,12 @@ def test_consul_template_rerenders_when_a_key_changes(members: Consuls, tmp_path
 
 
 @pytest.mark.compat
-def test_consul_cli(cluster: KvCluster, members: Consuls, tmp_path: Path) -> None:
+def test_consul_cli(cluster: KvService, members: Consuls, tmp_path: Path) -> None:
     if reason := why_no_consul():
         pytest.skip(reason)
 
     def consul_command(*words: str, input_: str = "") -> str:
-        address = {"CONSUL_HTTP_ADDR": cluster.http(2)}
+        address = {"CONSUL_HTTP_ADDR": http_addresses(cluster)[1]}
         ended = subprocess.run(
             [consul_program(), *words],
             env={**os.environ, **address},

@@ -12,10 +12,11 @@ from pathlib import Path
 
 import consul
 import pytest
+from tests.support.clusters import running_cluster
 from tests.support.ensembles import THEIRS_IN_SOAK
 from tests.support.go import CONSUL_TEMPLATE, build_go_program
 from tests.support.processes import ROOT, wait_until
-from tests.support.registry_nodes import RegistryNodes, node_with_store
+from tests.support.registry_nodes import RegistryNodes
 
 PYTHON_CONSUL = ROOT / ".deps" / "python-consul"
 
@@ -72,10 +73,10 @@ def test_python_consul(nodes: RegistryNodes) -> None:
     assert (ended.stderr, ended.returncode) == ("", 0)
 
 
-def test_lock_is_released_when_its_service_check_fails(tmp_path: Path) -> None:
+def test_lock_is_released_when_its_service_check_fails() -> None:
     """One address serves the store and the registry, so a session can depend on a service's check."""
-    with node_with_store(tmp_path) as address:
-        agent = consul.Consul(port=int(address.rpartition(":")[2]))
+    with running_cluster(registry=1) as cluster:
+        agent = consul.Consul(**cluster.registry.py_consul_config())
         agent.agent.service.register("worker", check=consul.Check.ttl("600s"))
         with pytest.raises(consul.ConsulException, match="Check 'service:worker' is in critical state"):
             agent.session.create(checks=["serfHealth", "service:worker"], lock_delay=0)

@@ -3,7 +3,8 @@
 import json
 from pathlib import Path
 
-from tests.support.ensembles import OURS, Ensemble
+from tests.support.clusters import running_ensemble
+from tests.support.ensembles import OURS
 from tests.support.registry import call, run
 
 from quorate.consul.acl.resolver import HIDDEN, AclResolver, Authorizer
@@ -53,5 +54,5 @@ def test_request_permissions_follow_every_change_of_the_token(tmp_path: Path) ->
         assert await call(store.change, store_without_secret) == ""
         assert access.find_managed(HIDDEN) is None
 
-    with Ensemble([OURS], tmp_path) as ensemble:
+    with running_ensemble(OURS, tmp_path) as ensemble:
         run(ensemble, main)

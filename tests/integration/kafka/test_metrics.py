@@ -7,8 +7,10 @@ from collections.abc import Iterator
 import confluent_kafka
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
-from tests.support.kafka import OURS, Cluster, Node
-from tests.support.processes import free_ports, wait_until
+from tests.support.clusters import running_cluster
+from tests.support.processes import wait_until
+
+from quorate.testing import Kafka, KafkaService, Member
 
 TOPIC, GROUP = "fruit", "shop"
 RECORDS = 50
@@ -19,18 +21,17 @@ TIMEOUT_S = 60
 class Served:
     """Three brokers on which some records were produced to, and consumed from, a single-partition topic."""
 
-    def __init__(self, cluster: Cluster, ports: dict[int, int]) -> None:
+    def __init__(self, cluster: KafkaService) -> None:
         self.cluster = cluster
-        self._ports = ports
 
-    def url(self, node: Node) -> str:
-        return f"http://{node.host}:{self._ports[node.number]}/metrics"
+    def url(self, node: Member) -> str:
+        return f"http://127.0.0.1:{node.ports['metrics']}/metrics"
 
     def values(self, name: str, **labels: str) -> list[float]:
         """Return the values of the samples with this name and exactly these labels, from all running nodes."""
         found = []
-        for node in self.cluster.nodes:
-            if node.process.alive:
+        for node in self.cluster:
+            if node.pid:
                 with urllib.request.urlopen(self.url(node)) as response:
                     families = text_string_to_metric_families(response.read().decode())
                 samples = [sample for family in families for sample in family.samples]
@@ -42,20 +43,17 @@ class Served:
 
 
 @pytest.fixture(scope="module")
-def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Served]:
-    settings = {"min.insync.replicas": "2", "offsets.topic.num.partitions": "1"}
-    cluster = Cluster(OURS, tmp_path_factory.mktemp("kafka"), 3, settings)
-    ports = dict(zip((node.number for node in cluster.nodes), free_ports(3), strict=True))
-    for node in cluster.nodes:
-        with node.config.open("a") as file:
-            file.write(f"quorate.metrics.address={node.host}:{ports[node.number]}\n")
-    with cluster:
-        producer = confluent_kafka.Producer({"bootstrap.servers": cluster.bootstrap})
+def served() -> Iterator[Served]:
+    with running_cluster(
+        kafka=Kafka(3, config={"min.insync.replicas": 2, "offsets.topic.num.partitions": 1})
+    ) as running:
+        cluster = running.kafka
+        cluster.create_topic(TOPIC)
+        producer = confluent_kafka.Producer({"bootstrap.servers": cluster.hosts})
         for _ in range(RECORDS):
             producer.produce(TOPIC, b"x" * SIZE)
         assert producer.flush(TIMEOUT_S) == 0
-        cluster.wait_for_topic(TOPIC)
-        settings = {"bootstrap.servers": cluster.bootstrap, "group.id": GROUP, "auto.offset.reset": "earliest"}
+        settings = {"bootstrap.servers": cluster.hosts, "group.id": GROUP, "auto.offset.reset": "earliest"}
         consumer = confluent_kafka.Consumer({**settings, "enable.auto.commit": False})
         consumer.subscribe([TOPIC])
         try:
@@ -63,7 +61,7 @@ def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Served]:
             while read < RECORDS:
                 read += len(consumer.consume(RECORDS, TIMEOUT_S))
             consumer.commit(asynchronous=False)
-            yield Served(cluster, ports)
+            yield Served(cluster)
         finally:
             consumer.close()
 
@@ -108,7 +106,7 @@ def test_broker_failure_shows_in_other_brokers_metrics(served: Served) -> None:
     assert served.sum("kafka_controller_kafkacontroller_activecontrollercount") == 1
     assert served.sum("kafka_server_replicamanager_partitioncount") == 6
     wait_until(lambda: served.sum(under_replicated) == 0, TIMEOUT_S, "all replicas are in sync")
-    node = served.cluster.nodes[0]
+    node = served.cluster.members[0]
     node.kill()
     wait_until(lambda: served.sum(under_replicated) == 2, TIMEOUT_S, "two partitions are under-replicated")
     wait_until(lambda: served.values(fenced) == [1, 1], TIMEOUT_S, "both controllers report the fenced broker")
@@ -116,14 +114,13 @@ def test_broker_failure_shows_in_other_brokers_metrics(served: Served) -> None:
     assert served.sum("kafka_server_replicamanager_atminisrpartitioncount") == 2
     assert served.sum("kafka_controller_kafkacontroller_offlinepartitionscount") == 0
     node.start()
-    served.cluster.serving()
     wait_until(lambda: served.sum(under_replicated) == 0, TIMEOUT_S, "the broker has caught up")
     assert served.sum("kafka_server_replicamanager_isrexpands_total") >= 2
     assert served.sum("kafka_controller_controllerstats_uncleanleaderelections_total") == 0
 
 
 def test_other_paths_and_methods_are_rejected(served: Served) -> None:
-    url = served.url(served.cluster.nodes[1])
+    url = served.url(served.cluster.members[1])
     for request, status in (
         (urllib.request.Request(f"{url}/more"), 404),
         (urllib.request.Request(url, b"x", method="POST"), 405),

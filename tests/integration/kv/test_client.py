@@ -14,7 +14,9 @@ from pathlib import Path
 
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
+from tests.support.clusters import http_addresses, running_cluster, steady_leader, store_client
 from tests.support.kv_cluster import KEY, TIMEOUT_S, KvCluster
+from tests.support.kv_status import group_status
 from tests.support.processes import ServerProcess, in_a_child, wait_until
 
 from quorate.errors import UsageError
@@ -38,17 +40,18 @@ from quorate.kv.client.aio import Client as AsyncClient
 from quorate.kv.client.sync import Client, Transaction
 from quorate.kv.client.transaction import AsyncTransaction
 from quorate.kv.protocol.commands import DELETE_RANGE, Write
+from quorate.testing import Kv, KvService
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvCluster]:
-    with KvCluster(tmp_path_factory.mktemp("kv"), settings="history = 200") as running:
-        yield running
+def cluster() -> Iterator[KvService]:
+    with running_cluster(kv=Kv(3, config={"history": 200})) as running:
+        yield running.kv
 
 
 @pytest.fixture
-def kv(cluster: KvCluster) -> Iterator[Client]:
-    with cluster.client() as client:
+def kv(cluster: KvService) -> Iterator[Client]:
+    with store_client(cluster) as client:
         for item in client.list():
             client.delete(item.key)
         yield client
@@ -122,7 +125,7 @@ def test_reading_compacted_revision_raises(kv: Client) -> None:
         next(kv.watch(after=item.modified))
 
 
-def test_manual_compaction(cluster: KvCluster, kv: Client) -> None:
+def test_manual_compaction(cluster: KvService, kv: Client) -> None:
     kv.put("k", b"1")
     kv.put("k", b"2")
     item = kv.get("k")
@@ -141,19 +144,19 @@ def test_manual_compaction(cluster: KvCluster, kv: Client) -> None:
     assert (status, err) == (1, "quorate: compact: the store has no such revision\n")
 
 
-def test_members_expose_prometheus_metrics(cluster: KvCluster, kv: Client) -> None:
+def test_members_expose_prometheus_metrics(cluster: KvService, kv: Client) -> None:
     kv.put("k", b"1")
-    leader = cluster.steady()
+    leader = steady_leader(cluster)
 
     def applied() -> set[int | None]:
-        return {(cluster.status(sid) or {}).get("applied") for sid in cluster.processes}
+        return {(group_status(address) or {}).get("applied") for address in http_addresses(cluster)}
 
     wait_until(
         lambda: len(found := applied()) == 1 and None not in found, TIMEOUT_S, "all members have applied the write"
     )
     shown = []
-    for sid in (1, 2, 3):
-        with urllib.request.urlopen(f"http://{cluster.http(sid)}/metrics", timeout=TIMEOUT_S) as response:
+    for address in http_addresses(cluster):
+        with urllib.request.urlopen(f"http://{address}/metrics", timeout=TIMEOUT_S) as response:
             assert response.headers["Content-Type"].startswith("text/plain; version=0.0.4")
             families = text_string_to_metric_families(response.read().decode())
             shown.append({sample.name: sample for family in families for sample in family.samples})
@@ -171,7 +174,7 @@ def test_members_expose_prometheus_metrics(cluster: KvCluster, kv: Client) -> No
 
 
 @pytest.mark.parametrize("staleness", [0.0, 1.0, 1e9])
-def test_every_member_serves_reads(cluster: KvCluster, kv: Client, staleness: float) -> None:
+def test_every_member_serves_reads(cluster: KvService, kv: Client, staleness: float) -> None:
     kv.put("k", b"v")
     for address in cluster.addresses:
         with Client(address, timeout=TIMEOUT_S) as client:
@@ -181,7 +184,7 @@ def test_every_member_serves_reads(cluster: KvCluster, kv: Client, staleness: fl
                 assert item.value == b"v"
 
 
-def test_closed_client_rejects_requests(cluster: KvCluster) -> None:
+def test_closed_client_rejects_requests(cluster: KvService) -> None:
     client = Client(cluster.addresses)
     client.close()
     client.close()
@@ -189,7 +192,7 @@ def test_closed_client_rejects_requests(cluster: KvCluster) -> None:
         client.get("k")
 
     async def closed() -> None:
-        client = cluster.async_client()
+        client = AsyncClient(cluster.hosts, timeout=TIMEOUT_S)
         await client.close()
         await client.get("k")
 
@@ -197,11 +200,11 @@ def test_closed_client_rejects_requests(cluster: KvCluster) -> None:
         asyncio.run(closed())
 
 
-def test_concurrent_transactions_each_apply_once(cluster: KvCluster, kv: Client) -> None:
+def test_concurrent_transactions_each_apply_once(cluster: KvService, kv: Client) -> None:
     kv.put("sum", b"0")
 
     async def work() -> list[int]:
-        clients = [cluster.async_client() for _ in range(4)]
+        clients = [AsyncClient(cluster.hosts, timeout=TIMEOUT_S) for _ in range(4)]
 
         async def increment(transaction: AsyncTransaction) -> int:
             item = await transaction.get("sum")
@@ -221,11 +224,11 @@ def test_concurrent_transactions_each_apply_once(cluster: KvCluster, kv: Client)
     assert (item.value, item.version) == (b"100", 101)
 
 
-def test_transaction_reads_a_snapshot_and_detects_phantoms(cluster: KvCluster, kv: Client) -> None:
+def test_transaction_reads_a_snapshot_and_detects_phantoms(cluster: KvService, kv: Client) -> None:
     kv.put("acc/a", b"50")
     kv.put("acc/b", b"50")
     attempts: list[None] = []
-    with cluster.client() as other:
+    with store_client(cluster) as other:
 
         def audit(transaction: Transaction) -> int:
             attempts.append(None)
@@ -242,9 +245,9 @@ def test_transaction_reads_a_snapshot_and_detects_phantoms(cluster: KvCluster, k
     assert len(attempts) == 2, "the first attempt must conflict with the concurrent commit"
 
 
-def test_always_conflicting_transaction_fails_at_deadline(cluster: KvCluster, kv: Client) -> None:
+def test_always_conflicting_transaction_fails_at_deadline(cluster: KvService, kv: Client) -> None:
     kv.put("acc", b"0")
-    with cluster.client() as other:
+    with store_client(cluster) as other:
 
         def always_conflicts(transaction: Transaction) -> None:
             transaction.get("acc")
@@ -272,14 +275,14 @@ def test_writes_are_discarded_if_transaction_function_raises(kv: Client) -> None
     assert kv.get("k") is None
 
 
-def test_watch_delivers_each_change_once_in_order(cluster: KvCluster, kv: Client) -> None:
+def test_watch_delivers_each_change_once_in_order(cluster: KvService, kv: Client) -> None:
     kv.put("w/before", b"")
     before = kv.get("w/before")
     assert before is not None
     seen: list[Event] = []
 
     def collect() -> None:
-        with cluster.client() as other:
+        with store_client(cluster) as other:
             for event in other.watch("w/", after=before.modified):
                 seen.append(event)
                 if event.key == "w/end":
@@ -308,11 +311,11 @@ def test_watch_delivers_each_change_once_in_order(cluster: KvCluster, kv: Client
     assert revisions == sorted(revisions)
 
 
-def test_lease_lives_as_long_as_its_client(cluster: KvCluster, kv: Client) -> None:
+def test_lease_lives_as_long_as_its_client(cluster: KvService, kv: Client) -> None:
     events = kv.watch(key="mine")
 
     async def work() -> None:
-        client = cluster.async_client()
+        client = AsyncClient(cluster.hosts, timeout=TIMEOUT_S)
         lease = await client.lease(4.0)
         await client.put("mine", b"", lease=lease)
         await asyncio.sleep(8.5)  # More than twice the TTL, so only keep-alives can preserve the lease.
@@ -342,7 +345,7 @@ def test_lease_lives_as_long_as_its_client(cluster: KvCluster, kv: Client) -> No
         kv.put("mine", b"", lease=lease)
 
 
-def test_usage_errors_have_clear_messages(cluster: KvCluster, kv: Client) -> None:
+def test_usage_errors_have_clear_messages(cluster: KvService, kv: Client) -> None:
     with pytest.raises(UsageError, match=r"^a key of 0 bytes, expected 1 to 4096$"):
         kv.get("")
     with pytest.raises(UsageError, match=r"^a value of 1048577 bytes, expected at most 1048576$"):
@@ -356,8 +359,8 @@ def test_usage_errors_have_clear_messages(cluster: KvCluster, kv: Client) -> Non
         client.get("k")
 
 
-def test_keys_are_routed_and_cross_shard_commits_rejected(tmp_path: Path) -> None:
-    with KvCluster(tmp_path, 3, settings='shards = ["", "g", "p"]') as cluster, cluster.client() as kv:
+def test_keys_are_routed_and_cross_shard_commits_rejected() -> None:
+    with running_cluster(kv=Kv(3, config={"shards": '["", "g", "p"]'})) as cluster, store_client(cluster.kv) as kv:
         for key in ("a", "f", "g", "k", "p", "z"):
             assert kv.put(key, key.encode()) == 1
         assert [item.key for item in kv.list()] == ["a", "f", "g", "k", "p", "z"]
@@ -429,12 +432,13 @@ def test_sessions_survive_leader_failures(tmp_path: Path) -> None:
         asyncio.run(work(cluster))
 
 
-def quorate(cluster: KvCluster, *words: str, text: str = "", http: bool = False) -> tuple[int, str, str]:
+def quorate(cluster: KvService | KvCluster, *words: str, text: str = "", http: bool = False) -> tuple[int, str, str]:
     environment = {
         **os.environ,
         "QUORATE_KV": ",".join(cluster.addresses),
     }
     if words[0] == "member":
+        assert isinstance(cluster, KvCluster)
         words = (*words, "--data-dir", str(cluster.folder))
     done = subprocess.run(
         [sys.executable, "-m", "quorate", *words],
@@ -447,7 +451,7 @@ def quorate(cluster: KvCluster, *words: str, text: str = "", http: bool = False)
     return done.returncode, done.stdout, done.stderr
 
 
-def test_kv_commands(cluster: KvCluster, kv: Client) -> None:
+def test_kv_commands(cluster: KvService, kv: Client) -> None:
     assert quorate(cluster, "kv", "put", "k", "value") == (0, "1\n", "")
     assert quorate(cluster, "kv", "get", "k") == (0, "value", "")
     assert quorate(cluster, "kv", "put", "k", "-", "--version", "1", text="from a pipe") == (0, "2\n", "")
@@ -654,7 +658,7 @@ def test_forked_child_can_use_parent_client(kv: Client) -> None:
     lease.revoke()
 
 
-def test_async_client_created_before_fork_works_in_both_processes(cluster: KvCluster) -> None:
+def test_async_client_created_before_fork_works_in_both_processes(cluster: KvService) -> None:
     shared = AsyncClient(cluster.addresses)
 
     async def use(value: bytes) -> None:

@@ -5,15 +5,13 @@ import re
 import shutil
 import subprocess
 import urllib.request
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from tests.support.ensembles import Ensemble
-from tests.support.kafka import Cluster
-from tests.support.kv_cluster import KvCluster
+from tests.support.clusters import running_cluster, zookeeper_spec
 from tests.support.processes import ROOT, free_ports
-from tests.support.redis import OURS, SentinelNode
+
+from quorate.testing import Sentinel
 
 RULES = ROOT / "deploy/prometheus"
 DASHBOARD = ROOT / "deploy/grafana/quorate.json"
@@ -38,26 +36,14 @@ def names_at(port: int) -> set[str]:
 
 
 @pytest.fixture(scope="module")
-def shown(tmp_path_factory: pytest.TempPathFactory) -> Iterator[set[str]]:
-    folder = tmp_path_factory.mktemp("metrics")
-    admin, sentinel_port, kafka_port = free_ports(3)
-    settings = {"admin.enableServer": "true", "admin.serverAddress": "127.0.0.1", "admin.serverPort": str(admin)}
-    # A one-member quorum exports the leader's metrics.
-    ensemble = Ensemble(["quorate"], folder / "zookeeper", {**settings, "standaloneEnabled": "false"})
-    member = ensemble.members[0]
-    with member.config.open("a") as config:
-        config.write(f"server.1=127.0.0.1:{member.quorum_port}:{member.election_port}\n")
-    (folder / "kv").mkdir()
-    lines = [f"sentinel metrics-port {sentinel_port}", "sentinel monitor m 127.0.0.1 1 1"]
-    sentinel = SentinelNode(folder / "sentinel", OURS, lines)
-    broker = Cluster("quorate", folder / "kafka", settings={"quorate.metrics.address": f"127.0.0.1:{kafka_port}"})
-    with ensemble, KvCluster(folder / "kv", 1) as store, broker:
-        sentinel.start()
-        try:
-            ports = (admin, int(store.http(1).rpartition(":")[2]), sentinel_port, kafka_port)
-            yield {name for port in ports for name in names_at(port)}
-        finally:
-            sentinel.kill()
+def shown() -> set[str]:
+    (sentinel_port,) = free_ports(1)
+    sentinel = Sentinel(config={"metrics-port": sentinel_port})
+    # A standalone server does not export the leader's metrics.
+    with running_cluster(zookeeper=zookeeper_spec(3), kv=1, sentinel=sentinel, kafka=1) as cluster:
+        admin, store = cluster.zookeeper.leader.ports["admin"], cluster.kv[1].ports["http"]
+        ports = (admin, store, sentinel_port, cluster.kafka[1].ports["metrics"])
+        return {name for port in ports for name in names_at(port)}
 
 
 def test_alerts_use_existing_metrics(shown: set[str]) -> None:

@@ -1,7 +1,6 @@
 """The settings of node.toml take effect in real processes."""
 
 import json
-import signal
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
@@ -10,27 +9,29 @@ from pathlib import Path
 
 import pytest
 from kazoo.client import KazooClient
+from tests.support.clusters import http_addresses, running_cluster, steady_leader
 from tests.support.ensembles import OURS, Ensemble
-from tests.support.kv_cluster import KvCluster
 from tests.support.processes import wait_until
 from tests.support.registry_nodes import RegistryNode
 from tests.support.sockets import TIMEOUT_S, listeners
 
-SETTINGS = """
-heartbeat_ms = 20
-election_timeout_ms = 2000
-lease_ms = 2000
-clock_error_ppm = 100000
-consul.session_ttl_min = "2s"
-consul.kv_max_value_size = 100
-consul.txn_max_req_len = 300
-"""
+from quorate.testing import Kv, KvService
+
+SETTINGS: dict[str, str | int] = {
+    "heartbeat_ms": 20,
+    "election_timeout_ms": 2000,
+    "lease_ms": 2000,
+    "clock_error_ppm": 100000,
+    "consul.session_ttl_min": "2s",
+    "consul.kv_max_value_size": 100,
+    "consul.txn_max_req_len": 300,
+}
 
 
 @pytest.fixture(scope="module")
-def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvCluster]:
-    with KvCluster(tmp_path_factory.mktemp("store"), 2, settings=SETTINGS) as cluster:
-        yield cluster
+def store() -> Iterator[KvService]:
+    with running_cluster(kv=Kv(3, config=SETTINGS)) as running:
+        yield running.kv
 
 
 def status(address: str, path: str, body: bytes | None = None, timeout: float = TIMEOUT_S) -> int:
@@ -45,23 +46,27 @@ def status(address: str, path: str, body: bytes | None = None, timeout: float = 
         return 0
 
 
-def test_consul_api_limits(store: KvCluster) -> None:
-    address = store.http(1)
+def test_consul_api_limits(store: KvService) -> None:
+    address = http_addresses(store)[0]
     assert [status(address, "kv/key", bytes(size)) for size in (100, 101)] == [200, 413]
     reads = [json.dumps([{"KV": {"Verb": "get", "Key": "key"}}] * count).encode() for count in (1, 20)]
     assert [status(address, "txn", body) for body in reads] == [200, 413]
     assert [status(address, "session/create", b'{"TTL": "%ds"}' % ttl) == 200 for ttl in (2, 1)] == [True, False]
 
 
-def test_leader_with_lease_reads_without_quorum(store: KvCluster) -> None:
+def test_leader_with_lease_reads_without_quorum(store: KvService) -> None:
     def reads_alone() -> bool:
-        leader = store.steady()
-        assert status(store.http(leader), "kv/leased", b"value") == 200
-        store.signal(3 - leader, signal.SIGSTOP)
+        leader = steady_leader(store)
+        address = http_addresses(store)[leader - 1]
+        followers = [member for member in store if member != store[leader]]
+        assert status(address, "kv/leased", b"value") == 200
+        for member in followers:
+            member.pause()
         try:
-            return status(store.http(leader), "kv/leased?consistent", timeout=2) == 200
+            return status(address, "kv/leased?consistent", timeout=2) == 200
         finally:
-            store.signal(3 - leader, signal.SIGCONT)
+            for member in followers:
+                member.resume()
 
     wait_until(reads_alone, TIMEOUT_S, "a read within the lease")
 

@@ -12,8 +12,9 @@ from pathlib import Path
 from types import FunctionType, MethodType
 
 import dns.message
+from tests.support.clusters import running_ensemble
 from tests.support.consul_api import WEB, ConsulApi
-from tests.support.ensembles import OURS, Ensemble
+from tests.support.ensembles import OURS
 from tests.support.registry import run
 from tests.support.virtual_consul import MEMBERS, VirtualConsul
 
@@ -57,7 +58,7 @@ def test_registrations(tmp_path: Path) -> None:
             await member.request("10.0.0.5", "PUT", "catalog/register", entry)
             await member.request("10.0.0.5", "PUT", "catalog/deregister", {"Node": "outside"})
 
-    with Ensemble([OURS], tmp_path) as ensemble:
+    with running_ensemble(OURS, tmp_path) as ensemble:
         run(ensemble, main)
 
 

@@ -15,9 +15,9 @@ import pytest
 from kazoo.client import KazooClient
 from sqlalchemy import String, create_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
+from tests.support.clusters import running_cluster, running_ensemble, store_client
 from tests.support.databases import MariaDB, Postgres, why_no_mariadb, why_no_postgres
-from tests.support.ensembles import OURS, Ensemble
-from tests.support.kv_cluster import KvCluster
+from tests.support.ensembles import OURS
 
 from quorate.optimistic import RetriesExhaustedError, Retry, retry
 
@@ -245,8 +245,7 @@ def test_always_conflicting_transaction_exhausts_retries(postgres: Postgres) -> 
 
 def test_zookeeper_version_conflicts_are_retried(tmp_path: Path) -> None:
     policy = Retry(deadline=60)
-    with Ensemble([OURS], tmp_path) as ensemble:
-        hosts = f"{ensemble.members[0].host}:{ensemble.members[0].client_port}"
+    with running_ensemble(OURS, tmp_path) as hosts:
         first = KazooClient(hosts=hosts)
         first.start()
         first.create("/counter", b"0")
@@ -272,12 +271,12 @@ def test_zookeeper_version_conflicts_are_retried(tmp_path: Path) -> None:
     assert_retried(policy)
 
 
-def test_kv_version_conflicts_are_retried(tmp_path: Path) -> None:
+def test_kv_version_conflicts_are_retried() -> None:
     policy = Retry(deadline=60)
-    with KvCluster(tmp_path, 1) as cluster:
+    with running_cluster(kv=1) as cluster:
 
         def work(number: int) -> None:
-            with cluster.client() as client:
+            with store_client(cluster.kv) as client:
 
                 @policy
                 def increment() -> None:
@@ -290,7 +289,7 @@ def test_kv_version_conflicts_are_retried(tmp_path: Path) -> None:
                     increment()
 
         run_concurrently(work)
-        with cluster.client() as client:
+        with store_client(cluster.kv) as client:
             item = client.get("counter")
             assert item is not None
             assert (int(item.value), item.version) == (WORKERS * EACH, WORKERS * EACH)

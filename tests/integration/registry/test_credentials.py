@@ -1,12 +1,11 @@
 """With ensemble credentials, the registry's records are private, but Curator clients can read their own znodes."""
 
 import asyncio
-from collections.abc import Iterator
 
 import pytest
 from kazoo.client import KazooClient
 from kazoo.exceptions import NoAuthError
-from tests.support.ensembles import THEIRS_IN_COMPAT, Ensemble
+from tests.support.clusters import servers_of
 from tests.support.processes import wait_until
 from tests.support.registry import TIMEOUT, call, fresh, member, stop
 
@@ -18,18 +17,12 @@ WEB = Instance("web", "w1", "n1", address="10.0.0.5", port=80)
 SECRET = "registry:secret"
 
 
-@pytest.fixture(scope="module", params=THEIRS_IN_COMPAT)
-def ensemble(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ensemble]:
-    with Ensemble([request.param], tmp_path_factory.mktemp(request.param)) as members:
-        yield members
-
-
-def test_registry_znodes_are_closed_to_other_clients(ensemble: Ensemble, caplog: pytest.LogCaptureFixture) -> None:
+def test_registry_znodes_are_closed_to_other_clients(ensemble: str, caplog: pytest.LogCaptureFixture) -> None:
     path = f"{ROOT}/services/web/w1@n1"
 
     async def main() -> None:
         environment = AsyncioEnvironment(asyncio.get_running_loop())
-        servers = [(one.host, one.client_port) for one in ensemble.members]
+        servers = servers_of(ensemble)
         one, two = [member(environment, servers, name, "/services", SECRET) for name in ("m1", "m2")]
         await fresh(one)
         assert await call(one.register, WEB) == ""
@@ -45,7 +38,7 @@ def test_registry_znodes_are_closed_to_other_clients(ensemble: Ensemble, caplog:
             await stop(registry)
 
     def check_with_kazoo() -> None:
-        client = KazooClient(ensemble.addresses)
+        client = KazooClient(ensemble)
         client.start()
         try:
             for operation in (client.get, client.delete, lambda path: client.set(path, b""), client.get_children):

@@ -5,12 +5,13 @@ test_curator_clients.py runs real Curator clients.
 
 import asyncio
 import json
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.support.ensembles import OURS, THEIRS_IN_COMPAT, Ensemble
+from tests.support.clusters import running_ensemble, servers_of
+from tests.support.ensembles import OURS
 from tests.support.registry import call, fresh, run
 
 from quorate.registry import curator
@@ -24,15 +25,9 @@ CURATOR_KEY = Key("db", "d1", "addr-10-0-0-7")
 CURATOR_NODE = {"name": "db", "id": "d1", "address": "10.0.0.7", "port": 5432, "serviceType": "DYNAMIC"}
 
 
-@pytest.fixture(scope="module", params=THEIRS_IN_COMPAT)
-def ensemble(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ensemble]:
-    with Ensemble([request.param], tmp_path_factory.mktemp(request.param)) as members:
-        yield members
-
-
-async def connect(registry: Registry, ensemble: Ensemble) -> Client:
+async def connect(registry: Registry, ensemble: str) -> Client:
     connected = asyncio.Event()
-    servers = [(member.host, member.client_port) for member in ensemble.members]
+    servers = servers_of(ensemble)
     client = Client(registry.env, servers, lambda _: connected.set())
     client.start()
     await connected.wait()
@@ -55,7 +50,7 @@ async def wait_for_change(registry: Registry, service: str) -> None:
     await changed.wait()
 
 
-def test_healthy_instances_are_exported(ensemble: Ensemble) -> None:
+def test_healthy_instances_are_exported(ensemble: str) -> None:
     async def main(one: Registry, two: Registry) -> None:
         client = await connect(one, ensemble)
         assert await call(one.register, WEB) == ""
@@ -82,7 +77,7 @@ def test_healthy_instances_are_exported(ensemble: Ensemble) -> None:
     run(ensemble, main, "/services")
 
 
-def test_curator_instances_are_imported(ensemble: Ensemble) -> None:
+def test_curator_instances_are_imported(ensemble: str) -> None:
     async def main(one: Registry, two: Registry) -> None:
         client = await connect(one, ensemble)
         data = json.dumps(CURATOR_NODE).encode()
@@ -109,7 +104,7 @@ def test_curator_instances_are_imported(ensemble: Ensemble) -> None:
     run(ensemble, main, "/services")
 
 
-def test_curator_instance_can_be_deregistered(ensemble: Ensemble) -> None:
+def test_curator_instance_can_be_deregistered(ensemble: str) -> None:
     async def main(one: Registry, two: Registry) -> None:
         client = await connect(one, ensemble)
         await call(client.send, requests.create("/services", container=True))
@@ -125,7 +120,7 @@ def test_curator_instance_can_be_deregistered(ensemble: Ensemble) -> None:
     run(ensemble, main, "/services")
 
 
-def test_lagging_member_cannot_overwrite_a_curator_znode(ensemble: Ensemble) -> None:
+def test_lagging_member_cannot_overwrite_a_curator_znode(ensemble: str) -> None:
     """Exported znodes have a version above 0, while a znode that a Curator client has just created has version 0.
 
     A lagging member writes and deletes by version, so it cannot hit a Curator znode that replaced the exported one.
@@ -141,7 +136,7 @@ def test_lagging_member_cannot_overwrite_a_curator_znode(ensemble: Ensemble) -> 
     run(ensemble, main, "/services")
 
 
-def test_id_registered_by_both_is_one_instance(ensemble: Ensemble) -> None:
+def test_id_registered_by_both_is_one_instance(ensemble: str) -> None:
     async def main(one: Registry, two: Registry) -> None:
         client = await connect(one, ensemble)
         assert await call(one.register, WEB._replace(source="eureka")) == ""
@@ -228,11 +223,11 @@ def test_subtrees_of_other_programs_are_left_alone(
         await published(client, "/services/text/n1:w1")
         client.stop()
 
-    with Ensemble([OURS], tmp_path) as own:
+    with running_ensemble(OURS, tmp_path) as own:
         run(own, main, "/services")
 
 
-def test_instances_are_published_in_the_format_of_spring_clients(ensemble: Ensemble) -> None:
+def test_instances_are_published_in_the_format_of_spring_clients(ensemble: str) -> None:
     spring = "org.springframework.cloud.zookeeper.discovery.ZookeeperInstance"
 
     async def main(one: Registry, two: Registry) -> None:
@@ -249,7 +244,7 @@ def test_instances_are_published_in_the_format_of_spring_clients(ensemble: Ensem
     run(ensemble, main, "/services")
 
 
-def test_ssl_port_maps_to_a_secure_instance(ensemble: Ensemble) -> None:
+def test_ssl_port_maps_to_a_secure_instance(ensemble: str) -> None:
     async def main(one: Registry, two: Registry) -> None:
         client = await connect(one, ensemble)
         assert await call(one.register, WEB._replace(service="tls", port=443, meta={"secure": "true"})) == ""

@@ -1,11 +1,10 @@
 """A write for one record never changes its successor, although both znodes have the same path and version."""
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any
 
 import pytest
-from tests.support.ensembles import THEIRS_IN_COMPAT, Ensemble
 from tests.support.registry import call, fresh, hold_write, run
 
 from quorate.registry.catalog import tree_cache
@@ -17,12 +16,6 @@ from quorate.zookeeper.client import requests
 JOB = Instance("job", "j1", "n1", port=80)
 PATH = f"{ROOT}/services/job/j1@n1"
 WRITES = pytest.mark.parametrize("written", [None, JOB._replace(port=1)], ids=["removal", "change"])
-
-
-@pytest.fixture(scope="module", params=THEIRS_IN_COMPAT)
-def ensemble(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ensemble]:
-    with Ensemble([request.param], tmp_path_factory.mktemp(request.param)) as members:
-        yield members
 
 
 async def guards(registry: Registry) -> list[str]:
@@ -46,7 +39,7 @@ async def recreate(registry: Registry) -> Instance:
 @WRITES
 @pytest.mark.parametrize("removals", [0, 1, 2])
 def test_in_flight_write_does_not_change_a_recreated_record(
-    ensemble: Ensemble, written: Instance | None, removals: int
+    ensemble: str, written: Instance | None, removals: int
 ) -> None:
     async def main(one: Registry, two: Registry) -> None:
         await delete_guards(one)
@@ -66,7 +59,7 @@ def test_in_flight_write_does_not_change_a_recreated_record(
     run(ensemble, main)
 
 
-def test_in_flight_write_does_not_change_a_recreated_node(ensemble: Ensemble) -> None:
+def test_in_flight_write_does_not_change_a_recreated_node(ensemble: str) -> None:
     async def main(one: Registry, two: Registry) -> None:
         assert await call(one.change_node, "host", lambda _: Node("host")) == ""
         old, held = one.catalog.nodes()["host"], hold_write(one)
@@ -83,7 +76,7 @@ def test_in_flight_write_does_not_change_a_recreated_node(ensemble: Ensemble) ->
 
 
 @WRITES
-def test_guard_read_before_its_record_blocks_a_stale_write(ensemble: Ensemble, written: Instance | None) -> None:
+def test_guard_read_before_its_record_blocks_a_stale_write(ensemble: str, written: Instance | None) -> None:
     async def main(one: Registry, two: Registry) -> None:
         await delete_guards(one)
         assert await call(one.register, JOB) == ""
@@ -115,7 +108,7 @@ def test_guard_read_before_its_record_blocks_a_stale_write(ensemble: Ensemble, w
 
 
 @pytest.mark.parametrize("after", [1, 2], ids=["before it is read", "after it is read"])
-def test_write_over_an_invalid_record_does_not_change_a_new_record(ensemble: Ensemble, after: int) -> None:
+def test_write_over_an_invalid_record_does_not_change_a_new_record(ensemble: str, after: int) -> None:
     async def main(one: Registry, two: Registry) -> None:
         # This instance keeps the service's znode from being deleted.
         assert await call(one.register, JOB._replace(id="other")) == ""
@@ -133,7 +126,7 @@ def test_write_over_an_invalid_record_does_not_change_a_new_record(ensemble: Ens
 
 
 def test_concurrent_removals_cause_few_retries(
-    ensemble: Ensemble, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    ensemble: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def main(one: Registry, two: Registry) -> None:
         await delete_guards(one)

@@ -1,10 +1,8 @@
 """Heartbeats, TTL expiry, and failover when the member that received the heartbeats stops."""
 
 import asyncio
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 
-import pytest
-from tests.support.ensembles import THEIRS_IN_COMPAT, Ensemble
 from tests.support.registry import call, fresh, run, stop
 
 from quorate.registry.catalog.records import CRITICAL, PASSING, TTL, Check, Instance
@@ -12,12 +10,6 @@ from quorate.registry.registry import Registry
 
 LEASE = Check("lease", status=PASSING, kind=TTL, ttl_ms=4000)
 WEB = Instance("web", "w1", "n1", checks=(LEASE,))
-
-
-@pytest.fixture(scope="module", params=THEIRS_IN_COMPAT)
-def ensemble(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ensemble]:
-    with Ensemble([request.param], tmp_path_factory.mktemp(request.param)) as members:
-        yield members
 
 
 async def until(registry: Registry, condition: Callable[[Sequence[Instance]], bool]) -> None:
@@ -29,7 +21,7 @@ async def until(registry: Registry, condition: Callable[[Sequence[Instance]], bo
         await changed.wait()
 
 
-def test_expired_check_turns_critical_and_the_instance_is_removed(ensemble: Ensemble) -> None:
+def test_expired_check_turns_critical_and_the_instance_is_removed(ensemble: str) -> None:
     async def main(one: Registry, two: Registry) -> None:
         check = LEASE._replace(ttl_ms=100, remove_after_ms=3000, output="all well")
         assert await call(one.register, WEB._replace(checks=(check,))) == ""
@@ -44,7 +36,7 @@ def test_expired_check_turns_critical_and_the_instance_is_removed(ensemble: Ense
     run(ensemble, main)
 
 
-def test_expired_lease_removes_the_instance_in_any_status(ensemble: Ensemble) -> None:
+def test_expired_lease_removes_the_instance_in_any_status(ensemble: str) -> None:
     async def main(one: Registry, two: Registry) -> None:
         check = LEASE._replace(ttl_ms=100, remove_after_ms=0, status=CRITICAL)
         assert await call(one.register, WEB._replace(checks=(check,))) == ""
@@ -53,7 +45,7 @@ def test_expired_lease_removes_the_instance_in_any_status(ensemble: Ensemble) ->
     run(ensemble, main)
 
 
-def test_heartbeats_at_any_member_keep_an_instance_without_writes(ensemble: Ensemble) -> None:
+def test_heartbeats_at_any_member_keep_an_instance_without_writes(ensemble: str) -> None:
     async def main(one: Registry, two: Registry) -> None:
         assert await call(one.register, WEB) == ""
         await fresh(two)
@@ -67,7 +59,7 @@ def test_heartbeats_at_any_member_keep_an_instance_without_writes(ensemble: Ense
     run(ensemble, main)
 
 
-def test_another_member_takes_over_from_a_stopped_one(ensemble: Ensemble) -> None:
+def test_another_member_takes_over_from_a_stopped_one(ensemble: str) -> None:
     async def main(one: Registry, two: Registry) -> None:
         assert await call(one.register, WEB) == ""
         await fresh(two)
@@ -80,7 +72,7 @@ def test_another_member_takes_over_from_a_stopped_one(ensemble: Ensemble) -> Non
     run(ensemble, main)
 
 
-def test_heartbeat_is_written_if_no_other_member_is_reachable(ensemble: Ensemble) -> None:
+def test_heartbeat_is_written_if_no_other_member_is_reachable(ensemble: str) -> None:
     async def main(one: Registry, two: Registry) -> None:
         assert await call(one.register, WEB._replace(checks=(LEASE._replace(ttl_ms=600_000),))) == ""
         await fresh(two)

@@ -5,18 +5,23 @@ import json
 from collections.abc import Iterator
 
 import pytest
-from tests.integration.registry.acl import ACL, send_request
-from tests.support.registry_nodes import RegistryNodes
+from tests.integration.registry.acl import send_request
+from tests.support.clusters import running_cluster
 
 from quorate.eureka.instance_info import DATA_CENTER_CLASS
+from quorate.testing import Registry
 
 ALL, WEB = "secret", "other"
+WEB_TOKEN = {
+    "acl.tokens.web.secret": WEB,
+    "acl.tokens.web.rules": 'service_prefix "web" { policy = "write" } node_prefix "" { policy = "read" }',
+}
 
 
 @pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    with RegistryNodes(tmp_path_factory.mktemp("limits"), 1, extra=ACL) as running:
-        yield running.http[0]
+def node() -> Iterator[str]:
+    with running_cluster(registry=Registry(token=ALL, config=WEB_TOKEN)) as cluster:
+        yield cluster.registry.consul
 
 
 def put(node: str, token: str, path: str, body: object = None) -> int:

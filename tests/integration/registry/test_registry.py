@@ -1,10 +1,10 @@
 """All registry members see each other's writes, on Quorate's ensemble and on Apache's."""
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 
 import pytest
-from tests.support.ensembles import THEIRS_IN_COMPAT, Ensemble
+from tests.support.clusters import servers_of
 from tests.support.registry import call, fresh, hold_write, run, stop
 
 from quorate.registry.catalog.records import CRITICAL, PASSING, Check, Instance, Key, Node
@@ -15,13 +15,7 @@ WEB = Instance("web", "w1", "n1", address="10.0.0.5", port=80, tags=("a",), chec
 JOB = Instance("job", "j1", "n1", port=80)
 
 
-@pytest.fixture(scope="module", params=THEIRS_IN_COMPAT)
-def ensemble(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ensemble]:
-    with Ensemble([request.param], tmp_path_factory.mktemp(request.param)) as members:
-        yield members
-
-
-def test_all_members_see_registration_update_and_deregistration(ensemble: Ensemble) -> None:
+def test_all_members_see_registration_update_and_deregistration(ensemble: str) -> None:
     async def main(one: Registry, two: Registry) -> None:
         assert await call(one.register, WEB) == ""
         instance = one.catalog.instance(WEB.key)
@@ -57,7 +51,7 @@ def test_all_members_see_registration_update_and_deregistration(ensemble: Ensemb
     run(ensemble, main)
 
 
-def test_concurrent_updates_of_one_record_are_all_kept(ensemble: Ensemble) -> None:
+def test_concurrent_updates_of_one_record_are_all_kept(ensemble: str) -> None:
     async def main(one: Registry, two: Registry) -> None:
         assert await call(one.register, WEB) == ""
         await fresh(two)
@@ -77,7 +71,7 @@ def test_concurrent_updates_of_one_record_are_all_kept(ensemble: Ensemble) -> No
     run(ensemble, main)
 
 
-def test_deregistering_a_node_removes_its_instances(ensemble: Ensemble) -> None:
+def test_deregistering_a_node_removes_its_instances(ensemble: str) -> None:
     async def main(one: Registry, two: Registry) -> None:
         node = Node("db 1", address="10.0.0.9")
         assert await call(one.change_node, node.name, lambda _: node) == ""
@@ -97,7 +91,7 @@ def test_deregistering_a_node_removes_its_instances(ensemble: Ensemble) -> None:
     run(ensemble, main)
 
 
-def test_removal_of_orphans_spares_a_node_that_is_registered_again(ensemble: Ensemble) -> None:
+def test_removal_of_orphans_spares_a_node_that_is_registered_again(ensemble: str) -> None:
     async def main(one: Registry, two: Registry) -> None:
         orphan = JOB._replace(node="gone")
         assert await call(one.register, orphan) == ""
@@ -116,12 +110,12 @@ def test_removal_of_orphans_spares_a_node_that_is_registered_again(ensemble: Ens
     run(ensemble, main)
 
 
-def test_late_member_has_the_same_index(ensemble: Ensemble) -> None:
+def test_late_member_has_the_same_index(ensemble: str) -> None:
     async def main(one: Registry, two: Registry) -> None:
         for number in range(30):
             assert await call(one.register, WEB._replace(id=f"w{number}")) == ""
         assert await call(one.deregister, WEB.key) == ""
-        later = Registry(one.env, [(ensemble.members[0].host, ensemble.members[0].client_port)], "m3")
+        later = Registry(one.env, servers_of(ensemble), "m3")
         later.start()
         await fresh(later)
         await fresh(two)
@@ -133,7 +127,7 @@ def test_late_member_has_the_same_index(ensemble: Ensemble) -> None:
     run(ensemble, main)
 
 
-def test_invalid_record_is_ignored_and_can_be_replaced(ensemble: Ensemble) -> None:
+def test_invalid_record_is_ignored_and_can_be_replaced(ensemble: str) -> None:
     async def main(one: Registry, two: Registry) -> None:
         assert await call(one.register, WEB) == ""
         path = f"{ROOT}/services/web/w1@n1"
@@ -150,7 +144,7 @@ def test_invalid_record_is_ignored_and_can_be_replaced(ensemble: Ensemble) -> No
 @pytest.mark.parametrize("step", ["_soon", "_submit"], ids=["before the read", "during the read"])
 @pytest.mark.parametrize("written", [None, JOB._replace(port=1)], ids=["removal", "change"])
 def test_stale_write_does_not_change_a_new_record_after_its_notification(
-    ensemble: Ensemble, step: str, written: Instance | None
+    ensemble: str, step: str, written: Instance | None
 ) -> None:
     async def main(one: Registry, two: Registry) -> None:
         assert await call(one.register, JOB) == ""

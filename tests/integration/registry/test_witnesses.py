@@ -5,7 +5,8 @@ from collections.abc import Callable, Coroutine, Iterator
 from typing import Any
 
 import pytest
-from tests.support.ensembles import OURS, Ensemble
+from tests.support.clusters import running_ensemble, servers_of
+from tests.support.ensembles import OURS
 from tests.support.registry import call, fresh, hold_write, member, run, stop
 
 from quorate.common.environment import MILLISECOND
@@ -22,21 +23,19 @@ LONG = 2 * CHECK.ttl_ms * MILLISECOND
 
 
 @pytest.fixture(scope="module")
-def ensemble(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ensemble]:
-    with Ensemble([OURS], tmp_path_factory.mktemp(OURS)) as members:
-        yield members
+def ensemble(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    with running_ensemble(OURS, tmp_path_factory.mktemp(OURS)) as address:
+        yield address
 
 
-def run_without_heartbeats(
-    ensemble: Ensemble, instance: Instance, main: Callable[..., Coroutine[Any, Any, None]]
-) -> None:
+def run_without_heartbeats(ensemble: str, instance: Instance, main: Callable[..., Coroutine[Any, Any, None]]) -> None:
     """Run ``main`` with three members that would vote to expire the instance.
 
     No member starts a poll before ``HealthMonitor.age`` is called.
     """
 
     async def three(one: Registry, two: Registry) -> None:
-        servers = [(server.host, server.client_port) for server in ensemble.members]
+        servers = servers_of(ensemble)
         third = member(AsyncioEnvironment(asyncio.get_running_loop()), servers, "m3")
         try:
             assert await call(one.register, instance) == ""
@@ -60,7 +59,7 @@ async def wait_until_critical(registry: Registry) -> None:
         await fresh(registry)
 
 
-def test_member_does_not_vote_for_other_members(ensemble: Ensemble, caplog: pytest.LogCaptureFixture) -> None:
+def test_member_does_not_vote_for_other_members(ensemble: str, caplog: pytest.LogCaptureFixture) -> None:
     async def main(one: Registry, *others: Registry) -> None:
         for other in others:
             one.members.found(other.member, one.members.alive["m1"])
@@ -76,7 +75,7 @@ def test_member_does_not_vote_for_other_members(ensemble: Ensemble, caplog: pyte
     assert "set `http`" in caplog.text
 
 
-def test_checks_of_one_record_expire_in_one_write(ensemble: Ensemble) -> None:
+def test_checks_of_one_record_expire_in_one_write(ensemble: str) -> None:
     async def main(one: Registry, *_: Registry) -> None:
         one.health.age(LONG)
         await wait_until_critical(one)
@@ -86,7 +85,7 @@ def test_checks_of_one_record_expire_in_one_write(ensemble: Ensemble) -> None:
 
 
 def test_polls_are_bounded_and_rejected_polls_do_not_starve_others(
-    ensemble: Ensemble, monkeypatch: pytest.MonkeyPatch
+    ensemble: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def main(one: Registry, *others: Registry) -> None:
         poll, in_flight = one.health.witnesses.poll, [0]
@@ -114,7 +113,7 @@ def test_polls_are_bounded_and_rejected_polls_do_not_starve_others(
 
 
 def test_unrelated_writes_invalidate_neither_a_vote_nor_its_promise(
-    ensemble: Ensemble, monkeypatch: pytest.MonkeyPatch
+    ensemble: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def main(one: Registry, *_: Registry) -> None:
         poll, vouched = one.health.witnesses.poll, []
@@ -137,7 +136,7 @@ def test_unrelated_writes_invalidate_neither_a_vote_nor_its_promise(
     run_without_heartbeats(ensemble, WEB, main)
 
 
-def test_skipped_versions_renew_only_the_changed_checks(ensemble: Ensemble) -> None:
+def test_skipped_versions_renew_only_the_changed_checks(ensemble: str) -> None:
     async def main(one: Registry, two: Registry, _: Registry) -> None:
         before, listeners = web(two), two.catalog.listeners
         two.catalog.listeners = []
@@ -160,7 +159,7 @@ def test_skipped_versions_renew_only_the_changed_checks(ensemble: Ensemble) -> N
 
 
 @pytest.mark.parametrize("remove_after_ms", [NEVER, 0], ids=["check", "lease"])
-def test_in_flight_expiry_does_not_affect_a_recreated_record(ensemble: Ensemble, remove_after_ms: int) -> None:
+def test_in_flight_expiry_does_not_affect_a_recreated_record(ensemble: str, remove_after_ms: int) -> None:
     instance = WEB._replace(checks=(CHECK._replace(remove_after_ms=remove_after_ms),))
 
     async def main(one: Registry, two: Registry, _: Registry) -> None:

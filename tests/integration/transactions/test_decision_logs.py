@@ -13,14 +13,15 @@ from typing import Any
 
 import pytest
 from kazoo.client import KazooClient
-from tests.support.ensembles import OURS, THEIRS, Ensemble
-from tests.support.kv_cluster import KvCluster
+from tests.support.clusters import running_cluster, running_ensemble, store_client
+from tests.support.ensembles import OURS, THEIRS
 from tests.support.processes import wait_until
 
 from quorate.errors import QuorateError, RemoteProtocolError, UsageError
 from quorate.kv.client.errors import CompactedError
 from quorate.kv.client.sync import Client
 from quorate.kv.server.retention import DECISION_LOG_BYTES
+from quorate.testing import KvService
 from quorate.transactions.drivers.ensemble import replace
 from quorate.transactions.executors.aio import StepHook, no_hook
 from quorate.transactions.executors.blocking import BlockingExecutor
@@ -57,20 +58,20 @@ class LogStorage:
 
 
 @pytest.fixture(scope="module")
-def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvCluster]:
-    with KvCluster(tmp_path_factory.mktemp("store"), 1) as cluster:
-        yield cluster
+def store() -> Iterator[KvService]:
+    with running_cluster(kv=1) as running:
+        yield running.kv
 
 
 @pytest.fixture(scope="module")
-def ours(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ensemble]:
-    with Ensemble([OURS], tmp_path_factory.mktemp(OURS)) as ensemble:
+def ours(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    with running_ensemble(OURS, tmp_path_factory.mktemp(OURS)) as ensemble:
         yield ensemble
 
 
 @pytest.fixture(scope="module")
-def theirs(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ensemble]:
-    with Ensemble([THEIRS], tmp_path_factory.mktemp(THEIRS)) as ensemble:
+def theirs(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    with running_ensemble(THEIRS, tmp_path_factory.mktemp(THEIRS)) as ensemble:
         yield ensemble
 
 
@@ -83,11 +84,11 @@ def place(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[LogStorage
         if request.param == "local":
             yield LogStorage(lambda space: LocalLog(tmp_path / "decisions", space), ended)
         elif request.param == "store":
-            cluster: KvCluster = request.getfixturevalue("store")
-            yield LogStorage(lambda space: KvLog(ended.enter_context(cluster.client()), space), ended)
+            cluster: KvService = request.getfixturevalue("store")
+            yield LogStorage(lambda space: KvLog(ended.enter_context(store_client(cluster)), space), ended)
         else:
-            ensemble: Ensemble = request.getfixturevalue(request.param)
-            yield LogStorage(lambda space: ZooKeeperLog(f"zookeeper://{ensemble.addresses}", space), ended)
+            ensemble: str = request.getfixturevalue(request.param)
+            yield LogStorage(lambda space: ZooKeeperLog(f"zookeeper://{ensemble}", space), ended)
 
 
 def do(log: Any, method: str, *arguments: Any, watch: StepHook = no_hook) -> Any:
@@ -353,8 +354,8 @@ def test_closed_log_raises(place: LogStorage) -> None:
         do(log, "decide", commit(place.gtid()))
 
 
-def test_closing_the_log_leaves_a_user_client_open(ours: Ensemble) -> None:
-    client = KazooClient(ours.addresses)
+def test_closing_the_log_leaves_a_user_client_open(ours: str) -> None:
+    client = KazooClient(ours)
     client.start()
     try:
         log = ZooKeeperLog(client, "users")
@@ -367,9 +368,9 @@ def test_closing_the_log_leaves_a_user_client_open(ours: Ensemble) -> None:
         client.close()
 
 
-def test_store_compacts_the_history_of_large_registers(store: KvCluster) -> None:
+def test_store_compacts_the_history_of_large_registers(store: KvService) -> None:
     """These writes are too few revisions to cause a compaction by their number."""
-    with store.client() as client:
+    with store_client(store) as client:
         client.put("first", b"")
         first = client.get("first")
         assert first is not None

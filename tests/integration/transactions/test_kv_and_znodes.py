@@ -10,10 +10,10 @@ from itertools import count
 import pytest
 from kazoo.client import KazooClient
 from tests.support.bank import until
-from tests.support.ensembles import THEIRS_IN_COMPAT, Ensemble
-from tests.support.kv_cluster import KvCluster
+from tests.support.clusters import running_cluster, store_client
 
 from quorate.kv.client.sync import Client
+from quorate.testing import KvService
 from quorate.transactions import AbortedError, Kv
 from quorate.transactions.executors.aio import StepHook
 from quorate.transactions.logs.zookeeper import ZooKeeperLog
@@ -32,26 +32,20 @@ class SimulatedCrash(BaseException):
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvCluster]:
-    with KvCluster(tmp_path_factory.mktemp("kv"), 1) as running:
-        yield running
-
-
-@pytest.fixture(scope="module", params=THEIRS_IN_COMPAT)
-def ensemble(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ensemble]:
-    with Ensemble([request.param], tmp_path_factory.mktemp("ensemble")) as made:
-        yield made
+def cluster() -> Iterator[KvService]:
+    with running_cluster(kv=1) as running:
+        yield running.kv
 
 
 class Stores:
     """A znode that starts with ten apples, and a key that starts with none."""
 
-    def __init__(self, cluster: KvCluster, ensemble: Ensemble, kv: Client, zk: KazooClient) -> None:
+    def __init__(self, cluster: KvService, ensemble: str, kv: Client, zk: KazooClient) -> None:
         self.kv, self.zk = kv, zk
         self.znode, self.key = f"/apples-{next(_numbers)}", f"apples-{next(_numbers)}"
         zk.create(self.znode, b"10")
-        self._decisions = f"zookeeper://{ensemble.addresses}"
-        self._members = ",".join(cluster.addresses)
+        self._decisions = f"zookeeper://{ensemble}"
+        self._members = cluster.hosts
 
     @contextmanager
     def coordinator(self, watch: StepHook = lambda when, point: None) -> Iterator[Coordinator]:
@@ -79,10 +73,10 @@ class Stores:
 
 
 @pytest.fixture
-def stores(cluster: KvCluster, ensemble: Ensemble) -> Iterator[Stores]:
-    client = KazooClient(ensemble.addresses)
+def stores(cluster: KvService, ensemble: str) -> Iterator[Stores]:
+    client = KazooClient(ensemble)
     client.start()
-    with cluster.client() as kv:
+    with store_client(cluster) as kv:
         made = Stores(cluster, ensemble, kv, client)
         yield made
         assert made.prepared() == 0

@@ -17,10 +17,12 @@ from unittest.mock import Mock, patch
 import pytest
 from tests.support import snippets
 from tests.support.bank import TRANSACTION_TIMEOUT, Bank
-from tests.support.kv_cluster import KvCluster
+from tests.support.clusters import http_addresses, running_cluster, store_client
+from tests.support.kv_status import group_status
 from tests.support.processes import wait_until
-from tests.support.shards import SHARDS, SPACE, Steps
+from tests.support.shards import SHARD_STARTS, SPACE, Steps
 
+from quorate import testing
 from quorate.errors import QuorateError, UsageError
 from quorate.kv.client import LockedError, put
 from quorate.kv.client.errors import DeadlineExceededError
@@ -28,7 +30,7 @@ from quorate.kv.client.sync import Client
 from quorate.kv.protocol import commands
 from quorate.kv.protocol.commands import Write
 from quorate.optimistic import retry
-from quorate.testing import Cluster
+from quorate.testing import KvService
 from quorate.transactions import AbortedError, HeuristicOutcomeError, Kv, Outcome
 from quorate.transactions.aio import Coordinator as AsyncCoordinator
 from quorate.transactions.executors.blocking import BlockingExecutor
@@ -52,15 +54,15 @@ class SimulatedCrash(BaseException):
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvCluster]:
-    with KvCluster(tmp_path_factory.mktemp("kv"), settings=SHARDS) as running:
-        yield running
+def cluster() -> Iterator[KvService]:
+    with running_cluster(kv=testing.Kv(3, config={"shards": SHARD_STARTS})) as running:
+        yield running.kv
 
 
 @pytest.fixture
-def kv(cluster: KvCluster) -> Iterator[Client]:
+def kv(cluster: KvService) -> Iterator[Client]:
     """Yield a client of a store that has only KEYS, set to ``old``. Check afterwards that nothing is prepared."""
-    with cluster.client() as client:
+    with store_client(cluster) as client:
         for item in client.list():
             if not item.key.startswith("quorate/txn/"):
                 client.delete(item.key)
@@ -74,10 +76,8 @@ def values(kv: Client, *keys: str) -> list[bytes | None]:
     return [None if item is None else item.value for item in map(kv.get, keys or KEYS)]
 
 
-def coordinator(cluster: KvCluster, **options: Any) -> Coordinator:
-    return Coordinator(
-        ",".join(cluster.addresses), space=SPACE, sweep_every=None, timeout=TRANSACTION_TIMEOUT, **options
-    )
+def coordinator(cluster: KvService, **options: Any) -> Coordinator:
+    return Coordinator(cluster.hosts, space=SPACE, sweep_every=None, timeout=TRANSACTION_TIMEOUT, **options)
 
 
 def crash_at(point: str, when: str = "before") -> Callable[[str, str], None]:
@@ -114,7 +114,7 @@ def shard_outcomes(kv: Client, gtid: str) -> list[int]:
 # ---- Across the shards of the store that holds the decisions
 
 
-def test_conflicting_transactions_are_retried(kv: Client, cluster: KvCluster, bank: Bank) -> None:
+def test_conflicting_transactions_are_retried(kv: Client, cluster: KvService, bank: Bank) -> None:
     """Run the example of docs/transactions/kv.md in several threads."""
     bank.pg_run("drop table if exists orders")
     bank.pg_run("create table orders (item text, amount int)")
@@ -128,7 +128,7 @@ def test_conflicting_transactions_are_retried(kv: Client, cluster: KvCluster, ba
     assert bank.pg_run("select count(*) from orders") == [(20,)]
 
 
-def test_cross_shard_transaction_commits(kv: Client, cluster: KvCluster) -> None:
+def test_cross_shard_transaction_commits(kv: Client, cluster: KvService) -> None:
     points: list[str] = []
     with coordinator(cluster, watch=lambda when, point: points.append(point) if when == "before" else None) as co:
         with co.transaction() as tx:
@@ -143,11 +143,9 @@ def test_cross_shard_transaction_commits(kv: Client, cluster: KvCluster) -> None
     assert shard_outcomes(kv, tx.gtid) == [commands.COMMITTED] * 3
 
 
-def test_cross_shard_transaction_commits_with_asyncio(kv: Client, cluster: KvCluster) -> None:
+def test_cross_shard_transaction_commits_with_asyncio(kv: Client, cluster: KvService) -> None:
     async def work() -> str:
-        async with AsyncCoordinator(
-            ",".join(cluster.addresses), space=SPACE, sweep_every=None, timeout=TRANSACTION_TIMEOUT
-        ) as co:
+        async with AsyncCoordinator(cluster.hosts, space=SPACE, sweep_every=None, timeout=TRANSACTION_TIMEOUT) as co:
             async with co.transaction() as tx:
                 assert [await tx.kv.get(key) for key in KEYS] == [b"old"] * 3
                 for key in (*KEYS, DECISION_SHARD_KEY):
@@ -167,7 +165,7 @@ def test_cross_shard_transaction_commits_with_asyncio(kv: Client, cluster: KvClu
 
 
 @pytest.mark.parametrize("key", [*KEYS, DECISION_SHARD_KEY])
-def test_reads_are_validated_in_every_shard(kv: Client, cluster: KvCluster, key: str) -> None:
+def test_reads_are_validated_in_every_shard(kv: Client, cluster: KvService, key: str) -> None:
     with coordinator(cluster) as co:
         tx = co.transaction()
         for each in (*KEYS, DECISION_SHARD_KEY):
@@ -180,7 +178,7 @@ def test_reads_are_validated_in_every_shard(kv: Client, cluster: KvCluster, key:
     assert values(kv, "b", "y", key) == [None, None, b"theirs"]
 
 
-def test_read_keys_are_locked_until_completion(kv: Client, cluster: KvCluster) -> None:
+def test_read_keys_are_locked_until_completion(kv: Client, cluster: KvService) -> None:
     """This prevents write skew between two transactions that each read the key that the other writes."""
     refused: list[LockedError] = []
 
@@ -198,7 +196,7 @@ def test_read_keys_are_locked_until_completion(kv: Client, cluster: KvCluster) -
     assert values(kv, "a", "n") == [b"mine", b"old"]
 
 
-def test_single_shard_transaction_needs_no_decision(kv: Client, cluster: KvCluster) -> None:
+def test_single_shard_transaction_needs_no_decision(kv: Client, cluster: KvService) -> None:
     points: list[str] = []
     with coordinator(cluster, watch=lambda when, point: points.append(point)) as co:
         with co.transaction() as tx:
@@ -216,7 +214,7 @@ def test_single_shard_transaction_needs_no_decision(kv: Client, cluster: KvClust
     assert shard_outcomes(kv, lost.gtid)[1] == commands.ABORTED
 
 
-def test_transaction_in_the_decision_shard_needs_no_prepare(kv: Client, cluster: KvCluster) -> None:
+def test_transaction_in_the_decision_shard_needs_no_prepare(kv: Client, cluster: KvService) -> None:
     points: list[str] = []
     with coordinator(cluster, watch=lambda when, point: points.append(point)) as co, co.transaction() as tx:
         tx.kv.put(DECISION_SHARD_KEY, b"new")
@@ -224,11 +222,11 @@ def test_transaction_in_the_decision_shard_needs_no_prepare(kv: Client, cluster:
     assert values(kv, DECISION_SHARD_KEY) == [b"new"]
 
 
-def test_rolled_back_or_empty_transaction_writes_nothing(kv: Client, cluster: KvCluster) -> None:
+def test_rolled_back_or_empty_transaction_writes_nothing(kv: Client, cluster: KvService) -> None:
     def applied() -> list[int]:
         """Ask all members, because a follower may not have applied the fixture's writes yet."""
         return [
-            max((cluster.status(sid, group) or {}).get("applied", 0) for sid in cluster.processes)
+            max((group_status(address, group) or {}).get("applied", 0) for address in http_addresses(cluster))
             for group in (1, 2, 4)
         ]
 
@@ -261,7 +259,7 @@ def test_rolled_back_or_empty_transaction_writes_nothing(kv: Client, cluster: Kv
 )
 @pytest.mark.parametrize("by", ["readers", "writers", "recovery"])
 def test_transaction_of_a_crashed_coordinator_is_resolved(
-    kv: Client, cluster: KvCluster, when: str, point: str, committed: bool, by: str
+    kv: Client, cluster: KvService, when: str, point: str, committed: bool, by: str
 ) -> None:
     dead = coordinator(cluster, watch=crash_at(point, when))
     # An undecided transaction is aborted only after its deadline.
@@ -304,7 +302,7 @@ def test_transaction_of_a_crashed_coordinator_is_resolved(
     dead.close()
 
 
-def test_prepare_after_abort_is_rejected(kv: Client, cluster: KvCluster) -> None:
+def test_prepare_after_abort_is_rejected(kv: Client, cluster: KvService) -> None:
     """The coordinator stalls before it prepares, and recovery runs in the meantime."""
     with coordinator(cluster) as co:
         tx = co.transaction(timeout=30)
@@ -319,7 +317,7 @@ def test_prepare_after_abort_is_rejected(kv: Client, cluster: KvCluster) -> None
     assert values(kv) == [b"old"] * 3
 
 
-def test_late_commit_loses_to_abort_by_a_reader(kv: Client, cluster: KvCluster) -> None:
+def test_late_commit_loses_to_abort_by_a_reader(kv: Client, cluster: KvService) -> None:
     def sleep(when: str, point: str) -> None:
         if (when, point) == ("before", "log: commit"):
             (held,) = {
@@ -340,7 +338,7 @@ def test_late_commit_loses_to_abort_by_a_reader(kv: Client, cluster: KvCluster) 
     assert values(kv) == [b"old"] * 3
 
 
-def test_deadlock_aborts_the_younger_transaction(kv: Client, cluster: KvCluster) -> None:
+def test_deadlock_aborts_the_younger_transaction(kv: Client, cluster: KvService) -> None:
     """Each transaction holds the key that the other needs. The younger one fails, and the older one continues."""
     older, younger = Steps(kv, timeout=30.0, random=1), Steps(kv, timeout=30.0, random=2)
     older.gtid.text, younger.gtid.text = sorted((older.gtid.text, younger.gtid.text))
@@ -358,7 +356,7 @@ def test_deadlock_aborts_the_younger_transaction(kv: Client, cluster: KvCluster)
     assert values(kv, "a", "n") == [b"new"] * 2
 
 
-def test_locked_key_in_the_decision_shard_aborts(kv: Client, cluster: KvCluster) -> None:
+def test_locked_key_in_the_decision_shard_aborts(kv: Client, cluster: KvService) -> None:
     """The decision cannot be written while an older transaction locks a key of its write set."""
     other = Steps(kv, timeout=30.0)
     (group,) = kv.coordinator.groups([DECISION_SHARD_KEY])
@@ -380,8 +378,8 @@ def _put(key: str) -> Write:
 # ---- External decision log
 
 
-def test_store_participant_with_a_file_log(kv: Client, cluster: KvCluster, tmp_path: Path) -> None:
-    addresses = ",".join(cluster.addresses)
+def test_store_participant_with_a_file_log(kv: Client, cluster: KvService, tmp_path: Path) -> None:
+    addresses = cluster.hosts
     with Coordinator(
         tmp_path / "log", [Kv("inventory", addresses)], space="file", sweep_every=None, timeout=TRANSACTION_TIMEOUT
     ) as co:
@@ -408,9 +406,9 @@ def test_store_participant_with_a_file_log(kv: Client, cluster: KvCluster, tmp_p
     assert values(kv) == [b"one", b"new", b"new"]
 
 
-def test_two_store_participants_with_asyncio(kv: Client, cluster: KvCluster, tmp_path: Path) -> None:
+def test_two_store_participants_with_asyncio(kv: Client, cluster: KvService, tmp_path: Path) -> None:
     async def work() -> None:
-        stores = [Kv("one", cluster.addresses), Kv("two", ",".join(cluster.addresses))]
+        stores = [Kv("one", cluster.addresses), Kv("two", cluster.hosts)]
         async with AsyncCoordinator(
             tmp_path / "log", stores, space="file", sweep_every=None, timeout=TRANSACTION_TIMEOUT
         ) as co:
@@ -432,7 +430,7 @@ def test_two_store_participants_with_asyncio(kv: Client, cluster: KvCluster, tmp
 
 
 def test_recovery_commits_intents_whose_decision_is_stored_elsewhere(
-    kv: Client, cluster: KvCluster, tmp_path: Path
+    kv: Client, cluster: KvService, tmp_path: Path
 ) -> None:
     for point, when, expected in (("log: ", "", b"new"), ("inventory: commit", "before", b"newer")):
         dead = Coordinator(
@@ -460,7 +458,7 @@ def test_recovery_commits_intents_whose_decision_is_stored_elsewhere(
         dead.close()
 
 
-def test_recovery_aborts_and_fences_in_every_shard(kv: Client, cluster: KvCluster, tmp_path: Path) -> None:
+def test_recovery_aborts_and_fences_in_every_shard(kv: Client, cluster: KvService, tmp_path: Path) -> None:
     dead = Coordinator(
         tmp_path / "log", [Kv("inventory", cluster.addresses)], space="file", sweep_every=None,
         watch=crash_at("inventory: prepare", "after"),
@@ -487,7 +485,7 @@ def test_recovery_aborts_and_fences_in_every_shard(kv: Client, cluster: KvCluste
     assert values(kv) == [b"old"] * 3
 
 
-def test_manual_rollback_is_a_heuristic_outcome(kv: Client, cluster: KvCluster) -> None:
+def test_manual_rollback_is_a_heuristic_outcome(kv: Client, cluster: KvService) -> None:
     def operator(when: str, point: str) -> None:
         if (when, point) == ("after", "log: commit"):
             (held,) = kv.coordinator.held(kv.coordinator.groups(["n"])[0])
@@ -524,7 +522,7 @@ class LossyClient:
 
 @pytest.mark.parametrize("done", [True, False])
 def test_outcome_is_queried_after_a_lost_one_phase_response(
-    kv: Client, cluster: KvCluster, tmp_path: Path, done: bool
+    kv: Client, cluster: KvService, tmp_path: Path, done: bool
 ) -> None:
     lossy: Any = LossyClient(kv, done)
     with Coordinator(
@@ -548,7 +546,7 @@ def test_outcome_is_queried_after_a_lost_one_phase_response(
     assert values(kv)[1] == (b"new" if done else b"old")
 
 
-def test_outcomes_are_kept_until_cleanup(kv: Client, cluster: KvCluster) -> None:
+def test_outcomes_are_kept_until_cleanup(kv: Client, cluster: KvService) -> None:
     with coordinator(cluster, keep=0.001) as co:
         tx = co.transaction(timeout=30.0)
         for key in KEYS:
@@ -564,7 +562,7 @@ def test_outcomes_are_kept_until_cleanup(kv: Client, cluster: KvCluster) -> None
             kv.coordinator.prepare(1, f"{tx.gtid}/{STORE}", "", branch.gtid.deadline, [], [_put("a")])
 
 
-def test_usage_errors(kv: Client, cluster: KvCluster, tmp_path: Path) -> None:
+def test_usage_errors(kv: Client, cluster: KvService, tmp_path: Path) -> None:
     with pytest.raises(UsageError, match="'nowhere' is not a valid member address"):
         Coordinator(tmp_path / "log", [Kv("inventory", "nowhere")])
     with pytest.raises(
@@ -607,7 +605,7 @@ def test_decision_written_while_the_horizon_advances_is_found(kv: Client) -> Non
 def test_a_sweep_leaves_a_running_commit_to_its_own_process(tmp_path: Path) -> None:
     """It would otherwise log a recovery although nothing has crashed."""
     with (
-        Cluster(kv=1) as stock,
+        running_cluster(kv=1) as stock,
         Coordinator(tmp_path / "decisions", [Kv("stock", stock.kv.hosts)], sweep_every=None) as coordinator,
     ):
         tx = coordinator.transaction(TRANSACTION_TIMEOUT)

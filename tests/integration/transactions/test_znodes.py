@@ -11,7 +11,6 @@ import pytest
 from kazoo.client import KazooClient
 from kazoo.security import make_acl, make_digest_acl
 from tests.support.bank import START, TRANSACTION_TIMEOUT, Bank
-from tests.support.ensembles import THEIRS_IN_COMPAT, Ensemble
 from tests.support.flaky_proxy import FlakyProxy
 
 from quorate.errors import UsageError
@@ -25,16 +24,10 @@ from quorate.transactions.sync import Coordinator, Transaction
 _roots = count()
 
 
-@pytest.fixture(scope="module", params=THEIRS_IN_COMPAT)
-def ensemble(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ensemble]:
-    with Ensemble([request.param], tmp_path_factory.mktemp("ensemble")) as made:
-        yield made
-
-
 @pytest.fixture
-def client(ensemble: Ensemble) -> Iterator[KazooClient]:
+def client(ensemble: str) -> Iterator[KazooClient]:
     """Yield a plain client that does not use transactions."""
-    made = KazooClient(ensemble.addresses)
+    made = KazooClient(ensemble)
     made.start()
     yield made
     made.stop()
@@ -51,8 +44,8 @@ def root(client: KazooClient) -> str:
 
 
 @pytest.fixture
-def coordinator(ensemble: Ensemble) -> Iterator[Coordinator]:
-    with Coordinator(f"zookeeper://{ensemble.addresses}", sweep_every=None, timeout=TRANSACTION_TIMEOUT) as made:
+def coordinator(ensemble: str) -> Iterator[Coordinator]:
+    with Coordinator(f"zookeeper://{ensemble}", sweep_every=None, timeout=TRANSACTION_TIMEOUT) as made:
         yield made
 
 
@@ -325,9 +318,9 @@ def test_znodes_are_unavailable_with_other_logs(tmp_path: Path) -> None:
 
 
 @pytest.fixture
-def proxy(ensemble: Ensemble) -> Iterator[FlakyProxy]:
+def proxy(ensemble: str) -> Iterator[FlakyProxy]:
     with FlakyProxy(0.0) as made:
-        made.target = ensemble.addresses
+        made.target = ensemble
         yield made
 
 
@@ -382,14 +375,14 @@ def test_counter_is_exact_with_connection_losses(client: KazooClient, root: str,
 # ---- With a database
 
 
-def test_database_and_znodes_in_one_transaction(bank: Bank, ensemble: Ensemble, client: KazooClient, root: str) -> None:
+def test_database_and_znodes_in_one_transaction(bank: Bank, ensemble: str, client: KazooClient, root: str) -> None:
     out = "update accounts set balance = balance - 7 where id = 1"
 
     def balances() -> tuple[int, int]:
         return bank.balances()[0][0], int(client.get(root + "/stock")[0])
 
     with Coordinator(
-        f"zookeeper://{ensemble.addresses}", bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT
+        f"zookeeper://{ensemble}", bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT
     ) as coordinator:
 
         def move(tx: Transaction, *, meanwhile: Callable[[], object] = lambda: None) -> None:
@@ -430,7 +423,7 @@ def fail(tx: Transaction) -> None:
 # ---- With asyncio
 
 
-def test_database_and_znodes_with_asyncio(bank: Bank, ensemble: Ensemble, client: KazooClient, root: str) -> None:
+def test_database_and_znodes_with_asyncio(bank: Bank, ensemble: str, client: KazooClient, root: str) -> None:
     async def disturbed(coordinator: AsyncCoordinator) -> None:
         async with coordinator.transaction() as tx:
             await tx.znodes.get(root + "/stock")
@@ -438,7 +431,7 @@ def test_database_and_znodes_with_asyncio(bank: Bank, ensemble: Ensemble, client
             tx.znodes.delete(root + "/note", version=0)
 
     async def run() -> None:
-        address = f"zookeeper://{ensemble.addresses}"
+        address = f"zookeeper://{ensemble}"
         async with AsyncCoordinator(
             address, bank.participants(), space="async", sweep_every=None, timeout=TRANSACTION_TIMEOUT
         ) as coordinator:
@@ -463,7 +456,7 @@ def test_database_and_znodes_with_asyncio(bank: Bank, ensemble: Ensemble, client
     assert bank.balances()[0][0] == START - 7
 
 
-def test_user_supplied_client(ensemble: Ensemble, client: KazooClient, root: str) -> None:
+def test_user_supplied_client(ensemble: str, client: KazooClient, root: str) -> None:
     async def run(log: ZooKeeperLog) -> None:
         async with (
             AsyncCoordinator(log, sweep_every=0.1, timeout=TRANSACTION_TIMEOUT) as coordinator,

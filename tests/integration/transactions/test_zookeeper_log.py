@@ -15,7 +15,8 @@ import pytest
 from kazoo.client import KazooClient
 from kazoo.security import make_digest_acl
 from tests.support.bank import TRANSACTION_TIMEOUT
-from tests.support.ensembles import THEIRS_IN_COMPAT, Ensemble
+from tests.support.clusters import running_ensemble
+from tests.support.ensembles import THEIRS_IN_COMPAT
 from tests.support.flaky_proxy import FlakyProxy
 from tests.support.processes import in_a_child, wait_until
 from tests.support.zookeeper_wire import RawClient, ServerClosedError
@@ -40,10 +41,10 @@ _random = count(1)
 
 
 @pytest.fixture(scope="module", params=THEIRS_IN_COMPAT)
-def ensemble(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ensemble]:
+def ensemble(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     settings = {"minSessionTimeout": "1000"}
-    with Ensemble([request.param], tmp_path_factory.mktemp("ensemble"), settings) as made:
-        yield made
+    with running_ensemble(request.param, tmp_path_factory.mktemp("ensemble"), settings=settings) as address:
+        yield address
 
 
 @pytest.fixture
@@ -74,11 +75,11 @@ def do(log: Any, method: str, *arguments: Any) -> Any:
     return BlockingExecutor().run(invoke(method, getattr(log, method), *arguments))
 
 
-def test_znode_layout_matches_the_documented_format(ensemble: Ensemble, space: str) -> None:
+def test_znode_layout_matches_the_documented_format(ensemble: str, space: str) -> None:
     gtid = new(space, BEGAN, 5.0, 1)
     with (
-        closing(ZooKeeperLog(f"zookeeper://{ensemble.addresses}", space)) as log,
-        connected(ensemble.addresses) as client,
+        closing(ZooKeeperLog(f"zookeeper://{ensemble}", space)) as log,
+        connected(ensemble) as client,
     ):
         do(log, "decide", commit(gtid))
         root = f"/quorate/txn/{space}"
@@ -90,11 +91,11 @@ def test_znode_layout_matches_the_documented_format(ensemble: Ensemble, space: s
         assert client.get(f"{root}/horizon")[0] == b"0.0"
 
 
-def test_records_use_the_acl_of_the_client(ensemble: Ensemble, space: str) -> None:
+def test_records_use_the_acl_of_the_client(ensemble: str, space: str) -> None:
     acl = [make_digest_acl("app", "secret", all=True)]
     gtid = gtid_of(space)
     root = f"/guarded-{space}"
-    with connected(ensemble.addresses, auth_data=[("digest", "app:secret")], default_acl=acl) as client:
+    with connected(ensemble, auth_data=[("digest", "app:secret")], default_acl=acl) as client:
         log = ZooKeeperLog(client, space, root=root)
         do(log, "decide", commit(gtid))
         do(log, "amend", [commit(gtid)])
@@ -104,7 +105,7 @@ def test_records_use_the_acl_of_the_client(ensemble: Ensemble, space: str) -> No
         assert do(log, "registers", "events") == [("a", 1, b"private")]
         paths = [root, *[f"{root}/{space}{below}" for below in ("", "/horizon", "/d/00", "/r", "/r/events/a")]]
         assert [client.get_acls(path)[0] for path in paths] == [acl] * len(paths)
-    with closing(ZooKeeperLog(f"zookeeper://{ensemble.addresses}", space, root=root)) as unauthorized:
+    with closing(ZooKeeperLog(f"zookeeper://{ensemble}", space, root=root)) as unauthorized:
         for call in (
             ("decide", commit(gtid)),
             ("read", gtid),
@@ -120,10 +121,10 @@ def test_records_use_the_acl_of_the_client(ensemble: Ensemble, space: str) -> No
 
 
 def test_register_outlives_the_versions_of_its_znode(
-    ensemble: Ensemble, space: str, monkeypatch: pytest.MonkeyPatch
+    ensemble: str, space: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(zookeeper, "_ZNODE_VERSIONS", 3)
-    with closing(ZooKeeperLog(f"zookeeper://{ensemble.addresses}", space)) as log:
+    with closing(ZooKeeperLog(f"zookeeper://{ensemble}", space)) as log:
         for version in range(7):
             assert do(log, "write_register", "events", "a", version, b"new")
             assert not do(log, "write_register", "events", "a", version, b"stale")
@@ -132,10 +133,10 @@ def test_register_outlives_the_versions_of_its_znode(
         assert stat.version == 0
 
 
-def test_log_works_in_a_forked_process(ensemble: Ensemble, space: str) -> None:
+def test_log_works_in_a_forked_process(ensemble: str, space: str) -> None:
     with (
-        closing(ZooKeeperLog(f"zookeeper://{ensemble.addresses}", space)) as log,
-        connected(ensemble.addresses) as client,
+        closing(ZooKeeperLog(f"zookeeper://{ensemble}", space)) as log,
+        connected(ensemble) as client,
     ):
         do(log, "decide", commit(gtid_of(space)))
         given = ZooKeeperLog(client, space)
@@ -153,10 +154,10 @@ def test_log_works_in_a_forked_process(ensemble: Ensemble, space: str) -> None:
         assert len(do(given, "records")) == 3
 
 
-def test_chroot(ensemble: Ensemble, space: str) -> None:
+def test_chroot(ensemble: str, space: str) -> None:
     gtid = gtid_of(space)
-    address = f"zookeeper://{ensemble.addresses}/apps/{space}"
-    with connected(ensemble.addresses) as client:
+    address = f"zookeeper://{ensemble}/apps/{space}"
+    with connected(ensemble) as client:
         with closing(ZooKeeperLog(address)) as log:
             with pytest.raises(EnsembleError, match=f"has no /apps/{space}, the path in the address; create it first"):
                 do(log, "decide", commit(gtid))
@@ -166,26 +167,26 @@ def test_chroot(ensemble: Ensemble, space: str) -> None:
         assert client.get_children(f"/apps/{space}/quorate/txn") == ["default"]
 
 
-def test_log_with_a_missing_horizon_is_not_treated_as_new(ensemble: Ensemble, space: str) -> None:
-    with closing(ZooKeeperLog(f"zookeeper://{ensemble.addresses}", space)) as log:
+def test_log_with_a_missing_horizon_is_not_treated_as_new(ensemble: str, space: str) -> None:
+    with closing(ZooKeeperLog(f"zookeeper://{ensemble}", space)) as log:
         do(log, "decide", commit(gtid_of(space)))
-        with connected(ensemble.addresses) as client:
+        with connected(ensemble) as client:
             client.delete(f"/quorate/txn/{space}/horizon")
         with pytest.raises(
             EnsembleError, match=rf"cannot be written: znode /quorate/txn/{space}/horizon: it does not exist"
         ):
             do(log, "decide", commit(gtid_of(space)))
-    with closing(ZooKeeperLog(f"zookeeper://{ensemble.addresses}", space)) as log:
+    with closing(ZooKeeperLog(f"zookeeper://{ensemble}", space)) as log:
         for method in ("decide", "read"):
             gtid = gtid_of(space)
             with pytest.raises(EnsembleError, match="the horizon is missing"):
                 do(log, method, commit(gtid) if method == "decide" else gtid)
 
 
-def test_oversized_decision_aborts(ensemble: Ensemble, space: str) -> None:
+def test_oversized_decision_aborts(ensemble: str, space: str) -> None:
     """An ensemble would close the connection on every attempt to send it."""
     with BlockingCoordinator(
-        f"zookeeper://{ensemble.addresses}", space=space, sweep_every=None, timeout=TRANSACTION_TIMEOUT
+        f"zookeeper://{ensemble}", space=space, sweep_every=None, timeout=TRANSACTION_TIMEOUT
     ) as coordinator:
         large = coordinator.transaction()
         with (
@@ -197,8 +198,8 @@ def test_oversized_decision_aborts(ensemble: Ensemble, space: str) -> None:
             tx.znodes.create(f"/large-{space}", b"x" * 999_000)
 
 
-def test_unstarted_client_is_reported(ensemble: Ensemble) -> None:
-    log = ZooKeeperLog(KazooClient(ensemble.addresses), timeout=0.1)
+def test_unstarted_client_is_reported(ensemble: str) -> None:
+    log = ZooKeeperLog(KazooClient(ensemble), timeout=0.1)
     with pytest.raises(
         EnsembleError,
         match=r"no connection to ZooKeeper at .* in 0\.1 s; the KazooClient is CLOSED; your program has to start it",
@@ -223,22 +224,22 @@ def expire(client: KazooClient, address: str) -> None:
     wait_until(lambda: client.client_id not in (None, before), 60, "the client has a new session")
 
 
-def test_expired_session_is_replaced(ensemble: Ensemble, space: str) -> None:
+def test_expired_session_is_replaced(ensemble: str, space: str) -> None:
     gtid = gtid_of(space)
-    with connected(ensemble.addresses) as client:
+    with connected(ensemble) as client:
         log = ZooKeeperLog(client, space)
         do(log, "decide", commit(gtid))
-        expire(client, ensemble.addresses)
+        expire(client, ensemble)
         assert do(log, "read", gtid).decision is Decision.COMMIT
         assert do(log, "decide", commit(gtid_of(space))).decision is Decision.COMMIT
 
 
-def test_batched_reads_must_share_one_session(ensemble: Ensemble, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_batched_reads_must_share_one_session(ensemble: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """A new session may see an older state, which would make the order of two reads meaningless."""
 
     requests: list[Any] = []
 
-    with connected(ensemble.addresses) as client:
+    with connected(ensemble) as client:
         connection = KazooConnection(client)
         real_get_async = client.get_async
 
@@ -246,7 +247,7 @@ def test_batched_reads_must_share_one_session(ensemble: Ensemble, monkeypatch: p
             if requests:
                 # A pending response would be lost with the session.
                 requests[0].get(timeout=30)
-                expire(client, ensemble.addresses)
+                expire(client, ensemble)
             requests.append(real_get_async(path))
             return requests[-1]
 
@@ -257,9 +258,9 @@ def test_batched_reads_must_share_one_session(ensemble: Ensemble, monkeypatch: p
         assert len(connection.request([get("/"), get("/")], 5.0)) == 2
 
 
-def test_retry_after_a_lost_response_returns_the_first_decision(ensemble: Ensemble, space: str) -> None:
+def test_retry_after_a_lost_response_returns_the_first_decision(ensemble: str, space: str) -> None:
     with FlakyProxy(0.0) as proxy:
-        proxy.target = ensemble.addresses
+        proxy.target = ensemble
         with closing(ZooKeeperLog(f"zookeeper://{proxy.address}", space)) as log:
             do(log, "read", gtid_of(space))
             gtid = gtid_of(space)
@@ -271,7 +272,7 @@ def test_retry_after_a_lost_response_returns_the_first_decision(ensemble: Ensemb
             with pytest.raises(EnsembleError, match="connection loss"):
                 BlockingExecutor(cut).run(invoke("decide", log.decide, commit(gtid)))
             assert proxy.cuts == 1
-            with closing(ZooKeeperLog(f"zookeeper://{ensemble.addresses}", space)) as other:
+            with closing(ZooKeeperLog(f"zookeeper://{ensemble}", space)) as other:
                 assert do(other, "read", gtid).decision is Decision.COMMIT
             assert do(log, "decide", DecisionRecord(gtid, Decision.ABORT, [], BEGAN, "one")).decision is Decision.COMMIT
 
@@ -305,11 +306,11 @@ def test_invalid_root_is_rejected() -> None:
         ZooKeeperLog("zookeeper://host:2181", root="quorate")
 
 
-def test_address_works_without_kazoo(ensemble: Ensemble, space: str) -> None:
+def test_address_works_without_kazoo(ensemble: str, space: str) -> None:
     program = (
         "import sys; sys.modules['kazoo'] = None; sys.modules['kazoo.client'] = None\n"
         "from quorate.transactions.sync import Coordinator\n"
-        f"with Coordinator('zookeeper://{ensemble.addresses}', space='{space}') as coordinator:\n"
+        f"with Coordinator('zookeeper://{ensemble}', space='{space}') as coordinator:\n"
         f"    with coordinator.transaction() as tx: tx.znodes.create('/{space}')\n"
         "    print(tx.state)\n"
     )

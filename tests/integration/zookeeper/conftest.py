@@ -2,32 +2,30 @@
 
 import os
 from collections.abc import Callable, Iterator
-from pathlib import Path
 
 import pytest
 from kazoo.client import KazooClient
-from tests.support.ensembles import OURS, Ensemble
+from tests.support.clusters import running_ensemble
+from tests.support.ensembles import OURS
 
 Connect = Callable[..., KazooClient]
 
 
 @pytest.fixture(scope="session")
-def ensemble(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ensemble]:
+def hosts(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     kind = os.environ.get("QUORATE_TEST_KIND", OURS)
-    folder: Path = tmp_path_factory.mktemp("clients")
-    settings = {"extendedTypesEnabled": "true"}
     properties = {"zookeeper.extendedTypesEnabled": "true"}
-    with Ensemble([kind] * 3, folder, settings=settings, properties=properties) as members:
-        yield members
+    with running_ensemble(kind, tmp_path_factory.mktemp("clients"), 3, properties=properties) as addresses:
+        yield addresses
 
 
 @pytest.fixture
-def connect(ensemble: Ensemble) -> Iterator[Connect]:
+def connect(hosts: str) -> Iterator[Connect]:
     """A factory of started kazoo clients, which are stopped at the end of the test."""
     clients: list[KazooClient] = []
 
     def make() -> KazooClient:
-        client = KazooClient(hosts=ensemble.addresses, timeout=30.0)
+        client = KazooClient(hosts=hosts, timeout=30.0)
         clients.append(client)
         client.start(timeout=60)
         return client

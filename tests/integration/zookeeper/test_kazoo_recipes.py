@@ -13,7 +13,7 @@ from kazoo.exceptions import BadVersionError, LockTimeout, NoNodeError, RolledBa
 from kazoo.recipe.barrier import DoubleBarrier
 from kazoo.recipe.cache import TreeCache, TreeEvent
 from kazoo.recipe.lock import CancelledError
-from tests.support.ensembles import Ensemble
+from tests.support.clusters import servers_of
 from tests.support.processes import wait_until
 from tests.support.zookeeper_wire import RawClient, create_body
 
@@ -344,12 +344,11 @@ def test_a_session_and_its_watches_survive_a_lost_connection(clients: list[Kazoo
 
 
 def test_ephemerals_are_deleted_when_session_expires(
-    ensemble: Ensemble, connect: Callable[..., KazooClient], path: str
+    hosts: str, connect: Callable[..., KazooClient], path: str
 ) -> None:
     observer = connect()
     observer.ensure_path("/recipes")
-    member = ensemble.members[0]
-    with RawClient(member.host, member.client_port, timeout_ms=8000) as owner:
+    with RawClient(*servers_of(hosts)[0], timeout_ms=8000) as owner:
         assert owner.call(Op.CREATE, create_body(path, flags=EPHEMERAL))[-1].err == 0
         gone = threading.Event()
         observer.sync(path)

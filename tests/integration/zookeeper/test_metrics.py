@@ -5,14 +5,17 @@ import re
 import time
 import urllib.request
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
-from tests.support.ensembles import OURS, Ensemble, Member
-from tests.support.processes import free_ports, wait_until
-from tests.support.zookeeper_trees import metrics
+from tests.support.clusters import running_cluster, zookeeper_spec
+from tests.support.processes import four_letter_word, wait_until
 from tests.support.zookeeper_wire import RawClient, create_body, path_watch_body, set_body
 
+from quorate.cluster.services.zookeeper import fields
+from quorate.common.address import split_host_port
+from quorate.testing import Member, ZooKeeperService
 from quorate.zookeeper.protocol.constants import EPHEMERAL, Op
 
 WRITES = 50
@@ -62,51 +65,49 @@ FOLLOWER = (
 class Served:
     """An ensemble that has served a mixed workload. ``seconds`` is the total duration, including startup."""
 
-    def __init__(self, ensemble: Ensemble, admin_ports: dict[int, int], seconds: float) -> None:
+    def __init__(self, ensemble: ZooKeeperService, seconds: float) -> None:
         self.ensemble = ensemble
-        self.leader = ensemble.leader()
-        self.followers = [member for member in ensemble.members if member is not self.leader]
-        self.admin_ports = admin_ports
+        self.leader = ensemble.leader
+        self.followers = ensemble.followers
         self.seconds = seconds
 
     def fetch(self, member: Member, path: str) -> bytes:
-        with urllib.request.urlopen(f"http://127.0.0.1:{self.admin_ports[member.sid]}{path}") as response:
+        with urllib.request.urlopen(f"http://127.0.0.1:{member.ports['admin']}{path}") as response:
             return bytes(response.read())
 
 
+def report(member: Member, word: str) -> dict[str, str]:
+    return fields(four_letter_word(*split_host_port(member.address), word))
+
+
+def metrics(member: Member) -> dict[str, str]:
+    return {name.removeprefix("zk_"): value for name, value in report(member, "mntr").items()}
+
+
 @pytest.fixture(scope="module")
-def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Served]:
-    settings = {
-        "admin.enableServer": "true",
-        "admin.serverAddress": "127.0.0.1",
-        "admin.idleTimeout": "0",  # no limit
-        "fsync.warningthresholdms": "0",
-    }
-    ensemble = Ensemble([OURS] * 3, tmp_path_factory.mktemp("metrics"), settings=settings)
-    ports = dict(zip((member.sid for member in ensemble.members), free_ports(3), strict=True))
-    for member in ensemble.members:
-        with member.config.open("a") as config:
-            config.write(f"admin.serverPort={ports[member.sid]}\n")
+def served() -> Iterator[Served]:
+    settings = {"admin.idleTimeout": "0", "fsync.warningthresholdms": "0"}  # An idle timeout of 0 is no limit.
     began = time.monotonic()
-    with ensemble:
+    with running_cluster(zookeeper=zookeeper_spec(3, settings)) as cluster:
+        ensemble = cluster.zookeeper
         for member in ensemble.members:
             work(member)
-        leader = ensemble.leader()
+        leader = ensemble.leader
         # The sessions may expire in different ticks. Each expiry is a write, which changes the metrics.
         wait_until(lambda: metrics(leader)["ephemerals_count"] == "0", 30, "all abandoned sessions expire")
-        ensemble.wait_converged()
+        wait_until(lambda: len({report(member, "srvr")["Zxid"] for member in ensemble}) == 1, 60, "equal zxids")
         wait_until(
             lambda: all(metrics(member)["cnt_jvm_pause_time_ms"] != "0" for member in ensemble.members),
             30,
             "each member measured its event loop lag",
         )
-        yield Served(ensemble, ports, time.monotonic() - began)
+        yield Served(ensemble, time.monotonic() - began)
 
 
 def work(member: Member) -> None:
     """Send writes each followed by a read, trigger a watch, close one session and leave another to expire."""
-    path = f"/{member.sid}"
-    with RawClient(member.host, member.client_port) as client:
+    path = f"/{member.name.rpartition('/')[2]}"
+    with RawClient(*split_host_port(member.address)) as client:
         assert client.call(Op.CREATE, create_body(path))[-1].err == 0
         client.call(Op.GET_DATA, path_watch_body(path, True))
         for _ in range(WRITES):
@@ -114,7 +115,7 @@ def work(member: Member) -> None:
             client.send(Op.GET_DATA, path_watch_body(path))
         client.read_until(client.xid)
         client.call(Op.CLOSE_SESSION)
-    left = RawClient(member.host, member.client_port, timeout_ms=4000)
+    left = RawClient(*split_host_port(member.address), timeout_ms=4000)
     left.call(Op.CREATE, create_body(f"{path}-left", flags=EPHEMERAL))
     left.close()
 
@@ -122,8 +123,8 @@ def work(member: Member) -> None:
 def test_workload_updates_metrics(served: Served) -> None:
     for member in served.ensemble.members:
         shown = metrics(member)
-        expected = EVERYWHERE + (LEADER if member is served.leader else FOLLOWER)
-        assert [name for name in expected if float(shown[name]) <= 0] == [], f"member {member.sid}"
+        expected = EVERYWHERE + (LEADER if member == served.leader else FOLLOWER)
+        assert [name for name in expected if float(shown[name]) <= 0] == [], member.name
         assert int(shown["cnt_propagation_latency"]) >= 3 * WRITES, "counts the transactions of all members"
         assert int(shown["request_commit_queued"]) >= 3 * WRITES
         assert int(shown["max_client_response_size"]) >= 16 + 4 + 100 + 68, "header, data and stat"
@@ -141,7 +142,7 @@ def test_times_are_milliseconds(served: Served) -> None:
 
 def test_slow_syncs_are_counted_as_they_are_logged(served: Served) -> None:
     member = served.followers[0]
-    logged = member.process.output().count("/version-2/log.")
+    logged = Path(member.log).read_text().count("/version-2/log.")
     assert logged > 0
     assert int(metrics(member)["fsync_threshold_exceed_count"]) >= logged
 

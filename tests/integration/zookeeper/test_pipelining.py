@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 from kazoo.client import KazooClient
 from kazoo.exceptions import ConnectionLoss
+from tests.support.clusters import running_cluster, zookeeper_spec
 from tests.support.ensembles import OURS, THEIRS, Ensemble
 
 ROUNDS = 150
@@ -39,11 +40,10 @@ def test_pipelined_syncs_between_writes_complete(kinds: list[str], tmp_path: Pat
                 client.close()
 
 
-def test_a_sync_over_the_old_connection_of_a_session_that_moved(tmp_path: Path) -> None:
+def test_a_sync_over_the_old_connection_of_a_session_that_moved() -> None:
     """Whatever its outcome, that sync must not consume the response to another client's sync."""
-    with Ensemble([OURS] * 3, tmp_path) as ensemble:
-        leader = ensemble.leader()
-        follower = next(member for member in ensemble.members if member is not leader)
+    with running_cluster(zookeeper=zookeeper_spec(3)) as cluster:
+        leader, follower = cluster.zookeeper.leader, cluster.zookeeper.followers[0]
         old, bystander = KazooClient(follower.address), KazooClient(follower.address)
         old.start()
         bystander.start()

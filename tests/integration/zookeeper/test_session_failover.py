@@ -26,6 +26,11 @@ def ensemble(tmp_path: Path) -> Iterator[Ensemble]:
         yield members
 
 
+@pytest.fixture
+def hosts(ensemble: Ensemble) -> str:
+    return ensemble.addresses
+
+
 def member_of(ensemble: Ensemble, client: KazooClient) -> Member:
     """Return the member that ``client`` is connected to."""
     port = client._connection._socket.getpeername()[1]

@@ -5,29 +5,29 @@ import struct
 from pathlib import Path
 
 import pytest
+from tests.support.clusters import running_cluster, zookeeper_spec
 from tests.support.ensembles import OURS, Ensemble
-from tests.support.processes import wait_until
+from tests.support.processes import four_letter_word, wait_until
 from tests.support.zookeeper_wire import RawClient, ServerClosedError, create_body, path_version_body, path_watch_body
 
+from quorate.common.address import split_host_port
 from quorate.zookeeper.protocol.constants import CONTAINER, PERSISTENT_WITH_TTL, Code, Op
 
 
-def test_leader_serves_no_rejects_clients_at_leader(tmp_path: Path) -> None:
-    with Ensemble([OURS] * 3, tmp_path, settings={"leaderServes": "no"}) as ensemble:
-        leader = ensemble.leader()
+def test_leader_serves_no_rejects_clients_at_leader() -> None:
+    with running_cluster(zookeeper=zookeeper_spec(3, {"leaderServes": "no"})) as cluster:
         with pytest.raises(ServerClosedError):
-            RawClient(leader.host, leader.client_port)
-        for member in ensemble.members:
-            if member is not leader:
-                with RawClient(member.host, member.client_port) as client:
-                    assert client.call(Op.EXISTS, path_watch_body("/"))[-1].err == 0
+            RawClient(*split_host_port(cluster.zookeeper.leader.address))
+        for member in cluster.zookeeper.followers:
+            with RawClient(*split_host_port(member.address)) as client:
+                assert client.call(Op.EXISTS, path_watch_body("/"))[-1].err == 0
 
 
-def test_containers_and_ttl_nodes_are_reaped(tmp_path: Path) -> None:
+def test_containers_and_ttl_nodes_are_reaped() -> None:
     settings = {"znode.container.checkIntervalMs": "200", "extendedTypesEnabled": "true"}
-    with Ensemble([OURS], tmp_path, settings=settings) as ensemble:
-        member = ensemble.members[0]
-        with RawClient(member.host, member.client_port) as client:
+    with running_cluster(zookeeper=zookeeper_spec(1, settings)) as cluster:
+        where = split_host_port(cluster.zookeeper.hosts)
+        with RawClient(*where) as client:
 
             def error_of(op: int, body: bytes) -> int:
                 return client.call(op, body)[-1].err
@@ -46,13 +46,12 @@ def test_containers_and_ttl_nodes_are_reaped(tmp_path: Path) -> None:
             assert error_of(Op.EXISTS, path_watch_body("/fresh")) == 0, "never had a child"
 
 
-def test_connections_per_address_are_bounded(tmp_path: Path) -> None:
-    with Ensemble([OURS], tmp_path, settings={"maxClientCnxns": "2"}) as ensemble:
-        member = ensemble.members[0]
-        where = (member.host, member.client_port)
+def test_connections_per_address_are_bounded() -> None:
+    with running_cluster(zookeeper=zookeeper_spec(1, {"maxClientCnxns": "2"})) as cluster:
+        where = split_host_port(cluster.zookeeper.hosts)
         with RawClient(*where), RawClient(*where), pytest.raises(ServerClosedError):
             RawClient(*where)
-        wait_until(lambda: bool(member.mode), 60, "a connection is accepted again")
+        wait_until(lambda: "Mode: " in four_letter_word(*where, "srvr"), 60, "a connection is accepted again")
 
 
 def test_a_port_without_an_address_serves_ipv6_too(tmp_path: Path) -> None:

@@ -13,11 +13,12 @@ import pytest
 from tests.faults.chaos.transactions.crash_runner import crash_each
 from tests.faults.chaos.transactions.transfer_worker import AMOUNT, coordinator_of, move, move_by_zope, warm_up
 from tests.support.bank import ACCOUNTS, START, Bank, until
+from tests.support.clusters import running_cluster, steady_leader
 from tests.support.databases import Postgres, why_no_mariadb, why_no_postgres, xa_server
 from tests.support.ensembles import OURS, THEIRS, Ensemble
-from tests.support.kv_cluster import KvCluster
 
 from quorate.errors import QuorateError
+from quorate.testing import KvService
 from quorate.transactions.protocol.recovery import SweepReport
 
 TIMEOUT = 2.0
@@ -38,10 +39,10 @@ def bank(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Bank]:
 
 
 @pytest.fixture(scope="module")
-def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvCluster]:
-    with KvCluster(tmp_path_factory.mktemp("store")) as cluster:
-        cluster.steady()
-        yield cluster
+def store() -> Iterator[KvService]:
+    with running_cluster(kv=3) as running:
+        steady_leader(running.kv)
+        yield running.kv
 
 
 @pytest.fixture(scope="module")
@@ -133,8 +134,8 @@ def stage(request: pytest.FixtureRequest, bank: Bank, tmp_path: Path) -> Setup:
     if request.param == "local":
         return Setup(bank, str(tmp_path / "decisions"))
     if request.param == "replicated":
-        cluster: KvCluster = request.getfixturevalue("store")
-        return Setup(bank, ",".join(cluster.addresses))
+        cluster: KvService = request.getfixturevalue("store")
+        return Setup(bank, cluster.hosts)
     ensemble: Ensemble = request.getfixturevalue(request.param)
     made = Setup(bank, f"zookeeper://{ensemble.addresses}")
     # All coordinators open their sessions at the same time.
@@ -234,16 +235,16 @@ def test_database_crash_at_every_point(stage: Setup, victim: str) -> None:
     assert {"committed", "aborted"} <= set(blocked.reported.values())
 
 
-def test_store_leader_crash_at_every_point(bank: Bank, store: KvCluster) -> None:
-    stage = Setup(bank, ",".join(store.addresses))
+def test_store_leader_crash_at_every_point(bank: Bank, store: KvService) -> None:
+    stage = Setup(bank, store.hosts)
     stage.task["timeout"] = 20.0
     points = stage.points()
     blocked = BlockedTransfers(stage, points)
-    leader = store.leader()
-    store.kill(leader)
+    leader = store.leader
+    leader.kill()
     blocked.end()
-    store.start(leader)
-    store.steady()
+    leader.start()
+    steady_leader(store)
     stage.recover()
     stage.verify(points, blocked.reported)
     assert set(blocked.reported.values()) == {"committed"}

@@ -13,8 +13,9 @@ from kazoo.client import KazooClient
 from tests.faults.chaos.transactions.crash_runner import crash_each
 from tests.faults.chaos.transactions.transfer_worker import AMOUNT, coordinator_of, move_to_znode
 from tests.support.bank import START, until
+from tests.support.clusters import running_ensemble
 from tests.support.databases import Postgres, why_no_postgres
-from tests.support.ensembles import OURS, THEIRS, Ensemble
+from tests.support.ensembles import OURS, THEIRS
 
 ACCOUNTS = 64
 TIMEOUT = 5.0
@@ -34,14 +35,14 @@ def postgres(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Postgres]:
 
 
 @pytest.fixture(params=[OURS, THEIRS], ids=["ours", "theirs"])
-def ensemble(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Ensemble]:
-    with Ensemble([request.param], tmp_path / "ensemble") as made:
-        yield made
+def ensemble(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[str]:
+    with running_ensemble(request.param, tmp_path / "ensemble") as address:
+        yield address
 
 
 @pytest.fixture
-def client(ensemble: Ensemble) -> Iterator[KazooClient]:
-    made = KazooClient(ensemble.addresses)
+def client(ensemble: str) -> Iterator[KazooClient]:
+    made = KazooClient(ensemble)
     made.start()
     yield made
     made.stop()
@@ -57,7 +58,7 @@ def run(postgres: Postgres, statement: str) -> list[tuple[Any, ...]]:
 
 
 def test_coordinator_crash_at_every_point_of_znode_transfer(
-    postgres: Postgres, ensemble: Ensemble, client: KazooClient
+    postgres: Postgres, ensemble: str, client: KazooClient
 ) -> None:
     run(postgres, "drop table if exists accounts")
     run(
@@ -69,7 +70,7 @@ def test_coordinator_crash_at_every_point_of_znode_transfer(
         client.create(f"{BANK}/{account}", b"%d" % START)
     task = {
         "postgres": postgres.conninfo,
-        "decisions": f"zookeeper://{ensemble.addresses}",
+        "decisions": f"zookeeper://{ensemble}",
         "timeout": TIMEOUT,
         "znodes": BANK,
     }

@@ -1,0 +1,110 @@
+"""Clusters from ``quorate.testing``, which every test uses unless CONTRIBUTING.md allows it a private launcher."""
+
+import urllib.request
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from contextlib import closing, contextmanager
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from tests.support.ensembles import OURS, SETTINGS, Ensemble
+from tests.support.kv_status import TIMEOUT_S, agreed_leader
+from tests.support.processes import wait_until
+
+from quorate.cluster.child import DOWN
+from quorate.cluster.control_client import ControlClient
+from quorate.common.address import split_host_port
+from quorate.kv.client.sync import Client
+from quorate.testing import Cluster, KvService, RegistryService, ZooKeeper
+
+
+@contextmanager
+def running_cluster(**services: Any) -> Iterator[Cluster]:
+    """Run a ``Cluster``, and fail if a member exits by itself. The supervisor would hide that by restarting it.
+
+    Args:
+        services: The arguments of ``Cluster``.
+    """
+    with Cluster(**services) as cluster:
+        if "registry" in services:
+            for address in http_addresses(cluster.registry):
+                loaded = partial(_has_catalog, address, cluster.registry.token or "")
+                wait_until(loaded, 2 * TIMEOUT_S, f"{address} has loaded the catalog")
+        try:
+            yield cluster
+        finally:
+            _assert_no_crash(cluster)
+
+
+def _has_catalog(address: str, token: str) -> bool:
+    """Return whether the member has read the catalog from the ensemble. It counts as serving before that."""
+    try:
+        urllib.request.urlopen(f"http://{address}/v1/catalog/services?token={token}", timeout=TIMEOUT_S).close()
+    except OSError:
+        return False
+    return True
+
+
+def _assert_no_crash(cluster: Cluster) -> None:
+    with closing(ControlClient(cluster.data_dir)) as control:
+        events = control.request("events")
+    exits = Counter(event["member"] for event in events if event["what"] == DOWN)
+    injected = Counter(event["member"] for event in events if event["what"] in ("kill", "stop"))
+    for name in exits - injected:
+        raise AssertionError(f"{name} exited by itself:\n{cluster.logs()[name].read_text(errors='replace')[-4000:]}")
+
+
+def zookeeper_spec(nodes: int = 1, settings: Mapping[str, str] | None = None) -> ZooKeeper:
+    """Return an ensemble with Apache's usual timeouts. With the shorter default ones, a busy machine causes elections.
+
+    Args:
+        nodes: The number of members.
+        settings: Further keys of zoo.cfg.
+    """
+    return ZooKeeper(nodes, config={**SETTINGS, **(settings or {})})
+
+
+@contextmanager
+def running_ensemble(
+    kind: str,
+    folder: Path,
+    nodes: int = 1,
+    settings: Mapping[str, str] | None = None,
+    properties: dict[str, str] | None = None,
+) -> Iterator[str]:
+    """Run Quorate's or Apache's ensemble for a test that needs only the connect string, and yield that string.
+
+    Args:
+        kind: OURS or THEIRS.
+        folder: The directory for the configuration, data and logs.
+        nodes: The number of members.
+        settings: Further keys of zoo.cfg.
+        properties: Java system properties for Apache's members.
+    """
+    if kind == OURS:
+        with running_cluster(zookeeper=zookeeper_spec(nodes, settings), data_dir=folder / "data") as cluster:
+            yield cluster.zookeeper.hosts
+    else:
+        with Ensemble([kind] * nodes, folder, dict(settings or {}), properties=properties) as ensemble:
+            yield ensemble.addresses
+
+
+def servers_of(ensemble: str) -> list[tuple[str, int]]:
+    """Return the host and port of each server in a connect string."""
+    return [split_host_port(address) for address in ensemble.split(",")]
+
+
+def http_addresses(service: KvService | RegistryService) -> list[str]:
+    """Return each member's HTTP address, as ``host:port``."""
+    return service.consul.split(",")
+
+
+def store_client(store: KvService) -> Client:
+    """Return a blocking client whose timeout suits a busy machine."""
+    return Client(store.hosts, timeout=TIMEOUT_S)
+
+
+def steady_leader(store: KvService) -> int:
+    """Wait until all members of the store agree on the leader, and return its number."""
+    return agreed_leader(dict(enumerate(http_addresses(store), 1)))
