@@ -183,7 +183,7 @@ class BaseCoordinator(ABC, Generic[ClientT, ExecutorT]):
         """Create the state that a forked child must not share with its parent."""
 
     def _amend(self, records: list[DecisionRecord]) -> Flow[None]:
-        return invoke("log: amend", self.engine.log.amend, records)
+        return invoke("log: amend", self.engine.log, self.engine.log.amend, records)
 
 
 class BaseTransaction:

@@ -220,7 +220,7 @@ class Engine:
         """
         servers: list[_Database | LogBackedParticipant] = [*self.databases, *self._log_backed]
         results = yield from gather(
-            [invoke(f"{one.name}: check the server", one.check_server) for one in servers], CHECK_SECONDS
+            [invoke(f"{one.name}: check the server", one, one.check_server) for one in servers], CHECK_SECONDS
         )
         for participant, result in zip(servers, results, strict=True):
             name = participant.name
@@ -237,14 +237,16 @@ class Engine:
 
     def release(self) -> Flow[None]:
         """Free what the participants hold in the decision log. If that fails, a later sweep does it."""
-        yield from gather([invoke(f"{one.name}: release", one.release) for one in self._log_backed], CHECK_SECONDS)
+        yield from gather([invoke(f"{one.name}: release", one, one.release) for one in self._log_backed], CHECK_SECONDS)
 
     # ---- Recovery
 
     def sweep(self, now: Callable[[], float] = time.time) -> Flow[SweepReport | None]:
         """Run a recovery sweep, or return None if another coordinator has just run one. Raises QuorateError."""
         if self.sweep_every is not None:
-            claimed = yield from invoke("sweep log: claim", self.log.claim_sweep, self.by, now(), self.sweep_every)
+            claimed = yield from invoke(
+                "sweep log: claim", self.log, self.log.claim_sweep, self.by, now(), self.sweep_every
+            )
             if not claimed:
                 return None
         return (yield from self.sweep_now())
@@ -287,7 +289,10 @@ class Engine:
         listing = {name for _, name, _ in report.in_doubt}
         names = [name for name in self.participants if name not in report.unreachable or name in listing]
         results = yield from gather(
-            [invoke(f"sweep {name}: measure", self.participants[name].measure) for name in names],
+            [
+                invoke(f"sweep {name}: measure", self.participants[name], self.participants[name].measure)
+                for name in names
+            ],
             MEASURE_SECONDS,
         )
         return {name: result.value for name, result in zip(names, results, strict=True) if isinstance(result, Done)}
@@ -448,7 +453,7 @@ class TransactionState:
             return self._begin_on_own(part, pool, modes)
         if str(modes):
             raise UsageError(f"{participant.name} is not a database: it does not support {modes}")
-        return invoke(f"{participant.name}: begin", participant.begin, part.branch)
+        return invoke(f"{participant.name}: begin", participant, participant.begin, part.branch)
 
     def _begin_on_lent(self, part: EnlistedBranch, session: Session, modes: BranchOptions) -> Flow[Any]:
         yield from self._begin_on(part, session, modes)
@@ -605,7 +610,7 @@ class TransactionState:
             branch = Branch(self.gtid, store.name)
             try:
                 self._attached_writes, more = yield from invoke(
-                    f"{store.name}: shards", store.split_writes, branch, self.write_set
+                    f"{store.name}: shards", store, store.split_writes, branch, self.write_set
                 )
             except QuorateError as error:
                 message = f"{store.name}: {error}"

@@ -78,7 +78,9 @@ def main(postgres: str, mariadb: str, store: str, ensemble: str, file: str) -> N
             if action == "records":
                 result = " ".join(
                     record.gtid.text
-                    for record in coordinator.executor.run(invoke("records", coordinator.engine.log.records))
+                    for record in coordinator.executor.run(
+                        invoke("records", coordinator.engine.log, coordinator.engine.log.records)
+                    )
                 )
             else:
                 result = (crash if action.startswith("crash") else transact)(coordinator, space, action, int(number))

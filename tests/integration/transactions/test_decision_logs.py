@@ -92,7 +92,7 @@ def place(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[LogStorage
 
 
 def do(log: Any, method: str, *arguments: Any, watch: StepHook = no_hook) -> Any:
-    return BlockingExecutor(watch).run(invoke(method, getattr(log, method), *arguments))
+    return BlockingExecutor(watch).run(invoke(method, log, getattr(log, method), *arguments))
 
 
 def commit(gtid: Gtid, by: str = "one") -> DecisionRecord:

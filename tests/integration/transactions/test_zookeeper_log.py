@@ -72,7 +72,7 @@ def commit(gtid: Gtid) -> DecisionRecord:
 
 
 def do(log: Any, method: str, *arguments: Any) -> Any:
-    return BlockingExecutor().run(invoke(method, getattr(log, method), *arguments))
+    return BlockingExecutor().run(invoke(method, log, getattr(log, method), *arguments))
 
 
 def test_znode_layout_matches_the_documented_format(ensemble: str, space: str) -> None:
@@ -270,7 +270,7 @@ def test_retry_after_a_lost_response_returns_the_first_decision(ensemble: str, s
                     proxy.due = 1
 
             with pytest.raises(EnsembleError, match="connection loss"):
-                BlockingExecutor(cut).run(invoke("decide", log.decide, commit(gtid)))
+                BlockingExecutor(cut).run(invoke("decide", log, log.decide, commit(gtid)))
             assert proxy.cuts == 1
             with closing(ZooKeeperLog(f"zookeeper://{ensemble}", space)) as other:
                 assert do(other, "read", gtid).decision is Decision.COMMIT

@@ -51,7 +51,7 @@ def _decide_and_a_no_is_final(
 ) -> Flow[DecisionRecord]:
     while True:
         try:
-            stands: DecisionRecord = yield from invoke("log: decide", log.decide, record, attached_writes)
+            stands: DecisionRecord = yield from invoke("log: decide", log, log.decide, record, attached_writes)
             return stands
         except VotedNoError:
             raise
@@ -103,7 +103,7 @@ def _unknown_is_done(decision: Decision, part: EnlistedBranch) -> Flow[Outcome]:
     committing = decision is Decision.COMMIT
     verb = "commit" if committing else "rollback"
     try:
-        yield from invoke(f"{part.name}: {verb}", getattr(part.participant, verb), part.branch)
+        yield from invoke(f"{part.name}: {verb}", part.participant, getattr(part.participant, verb), part.branch)
     except UnknownBranchError:
         """Treat an unknown branch as finished."""
     return Outcome.COMMITTED if committing else Outcome.ABORTED
@@ -180,7 +180,7 @@ def _all_followed(
     """Mark all decisions as done without querying the participants."""
     for record in known.values():
         record.done = True
-    yield from invoke("sweep log: amend", log.amend, list(known.values()))
+    yield from invoke("sweep log: amend", log, log.amend, list(known.values()))
 
 
 def _outcome_guessed(part: EnlistedBranch, until: float) -> Flow[Outcome]:
@@ -192,7 +192,7 @@ def _apply_or_abort(record: DecisionRecord, parts: Sequence[EnlistedBranch], log
     """Roll back the participants if one commit fails, as a SQLAlchemy session with two databases does."""
     for part in parts:
         try:
-            yield from invoke(f"{part.name}: commit", part.participant.commit, part.branch)
+            yield from invoke(f"{part.name}: commit", part.participant, part.participant.commit, part.branch)
         except Exception:
             yield from commits.abort(parts)
             return
@@ -246,7 +246,7 @@ def _tidy_by_the_clock(
     before = (yield from now()) - keep
     for participant in participants.values():
         if hasattr(participant, "tidy"):
-            yield from invoke("tidy", participant.tidy, before, space)
+            yield from invoke("tidy", participant, participant.tidy, before, space)
 
 
 def _crash_and_forget(self: SimDatabase) -> None:
@@ -259,7 +259,7 @@ def _crash_and_forget(self: SimDatabase) -> None:
 
 def _error_is_abort(gtid: Gtid, part: EnlistedBranch, log: DecisionLog, by: str) -> Flow[None]:
     try:
-        yield from invoke(f"{part.name}: one phase", part.participant.commit_one_phase, part.branch)
+        yield from invoke(f"{part.name}: one phase", part.participant, part.participant.commit_one_phase, part.branch)
     except Exception as error:
         raise AbortedError(gtid.text, str(error)) from error
 

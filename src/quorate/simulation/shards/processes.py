@@ -169,7 +169,7 @@ class ShardProcess:
             try:
                 if not ended.applied:
                     yield from apply(ended.decided, ended.parts, self.log)
-                yield from invoke("log: amend", self.log.amend, [finished(ended.decided)])
+                yield from invoke("log: amend", self.log, self.log.amend, [finished(ended.decided)])
             except HeuristicOutcomeError as error:
                 self.world.report_violation(f"heuristic: {error}")
             except QuorateError:
@@ -182,7 +182,7 @@ class ShardProcess:
         early = self.stream.chance(self.world.options["early"])
         branch = Branch(gtid, STORE)
         try:
-            decision_writes, more = yield from invoke("shards", self.store.split_writes, branch, write_set)
+            decision_writes, more = yield from invoke("shards", self.store, self.store.split_writes, branch, write_set)
             parts = [EnlistedBranch(branch, self.store)] if more else []
             ended: CommitResult = yield from commit(gtid, parts, self.log, self.name, decision_writes, early)
             self._end(operation, "ok", seen)
@@ -254,7 +254,11 @@ class ShardProcess:
         while self.active and not self.world.failure:
             yield from sleep(every)
             try:
-                if (yield from invoke("sweep log: claim", self.log.claim_sweep, self.name, self._clock(), every)):
+                if (
+                    yield from invoke(
+                        "sweep log: claim", self.log, self.log.claim_sweep, self.name, self._clock(), every
+                    )
+                ):
                     yield from self.sweep()
             except QuorateError:
                 continue

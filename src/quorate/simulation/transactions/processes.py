@@ -262,7 +262,7 @@ class CoordinatorProcess:
             if ended is not None and ended.decided is not None:
                 if not ended.applied:
                     yield from apply(ended.decided, ended.parts, self.log)
-                yield from invoke("log: amend", self.log.amend, [finished(ended.decided)])
+                yield from invoke("log: amend", self.log, self.log.amend, [finished(ended.decided)])
         except HeuristicOutcomeError as error:
             self._heuristic(gtid.text, error.others)
         except QuorateError:
@@ -291,7 +291,12 @@ class CoordinatorProcess:
             yield from sleep(every)
             try:
                 claimed = yield from invoke(
-                    "sweep log: claim", self.log.claim_sweep, self.name, self.world.seconds() + self.skew, every
+                    "sweep log: claim",
+                    self.log,
+                    self.log.claim_sweep,
+                    self.name,
+                    self.world.seconds() + self.skew,
+                    every,
                 )
                 if claimed:
                     yield from self.sweep()

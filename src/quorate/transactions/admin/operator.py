@@ -130,7 +130,7 @@ class Operator:
 
         Raises QuorateError if the log is unavailable.
         """
-        record: DecisionRecord | None = yield from invoke("log: read", self.log.read, gtid)
+        record: DecisionRecord | None = yield from invoke("log: read", self.log, self.log.read, gtid)
         status = TransactionReport(gtid, record, (yield from now()))
         kept = {} if record is None else {branch.participant: branch for branch in record.branches}
         names = [*self.participants, *[name for name in kept if name not in self.participants]]
@@ -157,7 +157,7 @@ class Operator:
         if participant is None:
             found.error = NOT_CONFIGURED
             return found
-        listed: Listed = yield from invoke(f"{name}: recover", participant.recover)
+        listed: Listed = yield from invoke(f"{name}: recover", participant, participant.recover)
         for prepared in listed:
             if prepared.branch is not None and prepared.branch.gtid == gtid:
                 found.prepared = prepared
@@ -166,14 +166,14 @@ class Operator:
         if found.branch is None:
             return None
         if found.prepared is None:
-            found.outcome = yield from invoke(f"{name}: outcome", participant.outcome, found.branch)
+            found.outcome = yield from invoke(f"{name}: outcome", participant, participant.outcome, found.branch)
         elif locks:
             try:
-                found.blocking = yield from invoke(f"{name}: blocking", participant.blocking, found.branch)
+                found.blocking = yield from invoke(f"{name}: blocking", participant, participant.blocking, found.branch)
             except QuorateError as error:
                 found.blocking_error = str(error)
         if locks and found.outcome is not Outcome.COMMITTED and hasattr(participant, "entry_of"):
-            entry = yield from invoke(f"{name}: entry", participant.entry_of, found.branch)
+            entry = yield from invoke(f"{name}: entry", participant, participant.entry_of, found.branch)
             # An entry is emptied when its branch has ended as decided.
             if entry is not None and (entry.events is None or entry.events or entry.offsets):
                 found.entry = entry
@@ -254,7 +254,7 @@ class Operator:
         # Record the result as a coordinator or recovery would, so that the participants need not be queried again.
         record.done = record.done or followed
         record.heuristic.update(against)
-        yield from invoke("log: amend", self.log.amend, [record])
+        yield from invoke("log: amend", self.log, self.log.amend, [record])
         return report
 
     def _end(self, name: str, record: DecisionRecord) -> Flow[Outcome | None]:
@@ -267,17 +267,17 @@ class Operator:
             raise QuorateError(NOT_CONFIGURED)
         outcome: Outcome | None = None
         for _ in range(ROUNDS):
-            listed: Listed = yield from invoke(f"{name}: recover", participant.recover)
+            listed: Listed = yield from invoke(f"{name}: recover", participant, participant.recover)
             mine = [one.branch for one in listed if one.branch is not None and one.branch.gtid == record.gtid]
             if not mine:
                 break
             branch = kept or mine[0]
             if kept is None and record.decision is Decision.COMMIT:
                 raise QuorateError("it is prepared there, though the decision does not name it")
-            yield from invoke(f"{name}: fence", participant.fence, branch)
+            yield from invoke(f"{name}: fence", participant, participant.fence, branch)
             outcome = yield from finish_once(record.decision, EnlistedBranch(branch, participant))
         if outcome is None and kept is not None:
-            outcome = yield from invoke(f"{name}: outcome", participant.outcome, kept)
+            outcome = yield from invoke(f"{name}: outcome", participant, participant.outcome, kept)
             if outcome not in (Outcome.COMMITTED, Outcome.ABORTED):
                 if record.decision is Decision.ABORT:
                     # Nothing is prepared, and not every participant remembers a rollback.
@@ -315,7 +315,7 @@ class Operator:
             )
         record.resolved = Resolution(self.by, status.time, reason)
         record.done = True
-        yield from invoke("log: amend", self.log.amend, [record])
+        yield from invoke("log: amend", self.log, self.log.amend, [record])
         return record
 
     def _check_ended(self, branches: Sequence[BranchStatus], unreachable: Mapping[str, str]) -> None:

@@ -83,13 +83,13 @@ class Survey:
 
 def survey(participants: Mapping[str, Participant], log: DecisionLog, space: str) -> Flow[Survey]:
     lists = yield from gather(
-        [invoke(f"{name}: recover", participant.recover) for name, participant in participants.items()],
+        [invoke(f"{name}: recover", participant, participant.recover) for name, participant in participants.items()],
         REQUEST_SECONDS,
     )
     found = Survey((yield from now()))
     statuses: dict[Gtid, TransactionStatus] = {}
     try:
-        for record in (yield from invoke("log: records", log.records)):
+        for record in (yield from invoke("log: records", log, log.records)):
             statuses[record.gtid] = TransactionStatus(record.gtid, record)
     except QuorateError as error:
         found.log_error = str(error)

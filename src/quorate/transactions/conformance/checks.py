@@ -66,7 +66,7 @@ class Check:
 
     def do(self, method: str, *arguments: Any) -> Any:
         """Call a method of the harness."""
-        return self.run(invoke(f"harness: {method}", getattr(self.harness, method), *arguments))
+        return self.run(invoke(f"harness: {method}", self.harness, getattr(self.harness, method), *arguments))
 
     # ---- For the rules
 
@@ -123,7 +123,7 @@ class ParticipantProbe:
             raise SkipTest(f"the participant has no {method}")
 
     def flow(self, method: str, *arguments: Any) -> Flow[Any]:
-        return invoke(f"{self.it.name}: {method}", getattr(self.it, method), *arguments)
+        return invoke(f"{self.it.name}: {method}", self.it, getattr(self.it, method), *arguments)
 
     def call(self, method: str, *arguments: Any) -> Any:
         return self.check.run(self.flow(method, *arguments))

@@ -162,7 +162,7 @@ def commit_prepared(
 
 def _can_decide(gtid: Gtid, part: EnlistedBranch) -> Flow[bool]:
     """Return True if the only branch can commit in one phase."""
-    request = invoke(f"{part.name}: can decide", part.participant.can_decide, part.branch)
+    request = invoke(f"{part.name}: can decide", part.participant, part.participant.can_decide, part.branch)
     try:
         return bool((yield from with_timeout(gtid.deadline - (yield from now()), request)))
     except StepTimeoutError:
@@ -177,7 +177,9 @@ def _one_phase(gtid: Gtid, part: EnlistedBranch, log: DecisionLog, by: str) -> F
         yield from abort_transaction(gtid, [part], log, by, message, [part])
         raise AbortedError(gtid.text, message)
     try:
-        yield from with_timeout(left, invoke(f"{part.name}: one phase", part.participant.commit_one_phase, part.branch))
+        yield from with_timeout(
+            left, invoke(f"{part.name}: one phase", part.participant, part.participant.commit_one_phase, part.branch)
+        )
     except VotedNoError as error:
         yield from abort_transaction(gtid, [part], log, by, f"{part.name}: {error}", [part])
         raise AbortedError(gtid.text, f"{part.name}: {error}") from error
@@ -206,7 +208,7 @@ def _outcome_of(part: EnlistedBranch, until: float) -> Flow[Outcome]:
     pause = _RETRY_SECONDS
     while True:
         try:
-            request = invoke(f"{part.name}: outcome", part.participant.outcome, part.branch)
+            request = invoke(f"{part.name}: outcome", part.participant, part.participant.outcome, part.branch)
             found: Outcome = yield from with_timeout(until - (yield from now()), request)
             if found in (Outcome.COMMITTED, Outcome.ABORTED):
                 return found
@@ -231,7 +233,8 @@ def prepare(gtid: Gtid, parts: Sequence[EnlistedBranch], log: DecisionLog, by: s
     yield from _reserve(gtid, parts, log, by)
     left = gtid.deadline - (yield from now())
     votes = yield from gather(
-        [invoke(f"{part.name}: prepare", part.participant.prepare, part.branch) for part in parts], left
+        [invoke(f"{part.name}: prepare", part.participant, part.participant.prepare, part.branch) for part in parts],
+        left,
     )
     against: list[tuple[EnlistedBranch, Exception]] = []
     staying: list[EnlistedBranch] = []
@@ -297,7 +300,7 @@ def decide(log: DecisionLog, record: DecisionRecord, attached_writes: Any, until
     maybe_sent = False
     while True:
         try:
-            stored: DecisionRecord = yield from invoke("log: decide", log.decide, record, attached_writes)
+            stored: DecisionRecord = yield from invoke("log: decide", log, log.decide, record, attached_writes)
         except VotedNoError as error:
             if not maybe_sent:
                 raise
@@ -362,10 +365,10 @@ def abort_transaction(
 
 def _record_abort(record: DecisionRecord, log: DecisionLog) -> Flow[None]:
     """Write an ABORT with its heuristic outcomes. If another ABORT is already stored, add them to that one."""
-    stored: DecisionRecord = yield from invoke("log: note the abort", log.decide, record)
+    stored: DecisionRecord = yield from invoke("log: note the abort", log, log.decide, record)
     if stored is not record and stored.decision is Decision.ABORT and record.heuristic:
         yield from invoke(
-            "log: amend", log.amend, [amended(stored, heuristic=record.heuristic, branches=record.branches)]
+            "log: amend", log, log.amend, [amended(stored, heuristic=record.heuristic, branches=record.branches)]
         )
 
 
@@ -400,7 +403,7 @@ def apply(record: DecisionRecord, parts: Sequence[EnlistedBranch], log: Decision
             others = {}
     if others:
         change = amended(record, heuristic=others)
-        (noted,) = yield from gather([invoke("log: amend", log.amend, [change])], ROLLBACK_SECONDS)
+        (noted,) = yield from gather([invoke("log: amend", log, log.amend, [change])], ROLLBACK_SECONDS)
         raise HeuristicOutcomeError(gtid.text, record.decision.value, others, isinstance(noted, Done))
     if waiting:
         raise NotYetAppliedError(gtid.text, waiting)
@@ -414,7 +417,7 @@ def against(record: DecisionRecord, others: dict[str, str], log: DecisionLog) ->
     """
     if record.decision is Decision.ABORT:
         return others
-    stored: DecisionRecord | None = yield from invoke("log: read again", log.read, record.gtid)
+    stored: DecisionRecord | None = yield from invoke("log: read again", log, log.read, record.gtid)
     if stored is None:
         return others
     if stored.reason == TOO_LATE:
@@ -442,11 +445,13 @@ def finish_once(decision: Decision, part: EnlistedBranch) -> Flow[Outcome]:
     committing = decision is Decision.COMMIT
     verb, end = ("commit", part.participant.commit) if committing else ("rollback", part.participant.rollback)
     try:
-        yield from invoke(f"{part.name}: {verb}", end, part.branch)
+        yield from invoke(f"{part.name}: {verb}", part.participant, end, part.branch)
     except UnknownBranchError:
         # The branch may have been ended earlier, by any process, or may still be attached. Only its outcome shows
         # which.
-        outcome: Outcome = yield from invoke(f"{part.name}: outcome", part.participant.outcome, part.branch)
+        outcome: Outcome = yield from invoke(
+            f"{part.name}: outcome", part.participant, part.participant.outcome, part.branch
+        )
         if outcome in (Outcome.PREPARED, Outcome.UNKNOWN):
             raise
         part.ended_before = True

@@ -91,10 +91,9 @@ def call(point: str, function: Callable[[*Arguments], Any], *arguments: *Argumen
     return (yield Call(point, partial(function, *arguments) if arguments else function, blocks))
 
 
-def invoke(point: str, method: Callable[[*Arguments], Any], *arguments: *Arguments) -> Flow[Any]:
-    """Call a bound method of a participant or a log, like ``call``. It may block if its object's ``blocks`` is true."""
-    blocks = getattr(getattr(method, "__self__", None), "blocks", False)
-    return (yield Call(point, partial(method, *arguments), blocks))
+def invoke(point: str, owner: object, method: Callable[[*Arguments], Any], *arguments: *Arguments) -> Flow[Any]:
+    """Call a method of a participant or a log, like ``call``. It may block if ``owner.blocks`` is true."""
+    return (yield Call(point, partial(method, *arguments), getattr(owner, "blocks", False)))
 
 
 def now() -> Flow[float]:

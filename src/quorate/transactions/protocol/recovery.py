@@ -77,7 +77,7 @@ def sweep(
     """Sweep all participants and all decisions once. Raises QuorateError if the log is unavailable."""
     report = SweepReport()
     known: dict[Gtid, DecisionRecord] = {
-        record.gtid: record for record in (yield from invoke("sweep log: records", log.records))
+        record.gtid: record for record in (yield from invoke("sweep log: records", log, log.records))
     }
     report.unreadable = list(getattr(log, "unreadable", ()))
     results = yield from gather(
@@ -114,7 +114,7 @@ def _sweep_one(
     incomplete = None
     for again in range(ROUNDS):
         try:
-            found: Sequence[Prepared] = yield from invoke(f"sweep {name}: recover", participant.recover)
+            found: Sequence[Prepared] = yield from invoke(f"sweep {name}: recover", participant, participant.recover)
         except IncompleteListError as error:
             found, incomplete = error.found, error
         time = yield from now()
@@ -170,7 +170,7 @@ def _end(
     try:
         if record is None:
             # The list of records may be older than the decision.
-            record = yield from invoke("sweep log: read", log.read, gtid)
+            record = yield from invoke("sweep log: read", log, log.read, gtid)
         if record is None:
             if not late:
                 return False
@@ -197,14 +197,16 @@ def _end(
             # All branches had applied the deleted decision. So this list is stale, or the branch arrived late or
             # reappeared.
             if (
-                yield from invoke(f"sweep {part.name}: outcome", part.participant.outcome, part.branch)
+                yield from invoke(
+                    f"sweep {part.name}: outcome", part.participant, part.participant.outcome, part.branch
+                )
             ) is Outcome.COMMITTED:
                 return True
         elif kept is None or kept.token != part.branch.token:
             # Record the token, so that the outcome can be queried if the branch turns out to be gone.
             record = known[gtid] = amended(known[gtid], branches=[part.branch])
-            yield from invoke("sweep log: amend", log.amend, [record])
-        yield from invoke(f"sweep {part.name}: fence", part.participant.fence, part.branch)
+            yield from invoke("sweep log: amend", log, log.amend, [record])
+        yield from invoke(f"sweep {part.name}: fence", part.participant, part.participant.fence, part.branch)
         outcome = yield from finish_once(record.decision, part)
     except Exception as error:
         report.unreachable[part.name] = str(error) or type(error).__name__
@@ -235,7 +237,7 @@ def _report_heuristic(
     stored = known[record.gtid]
     if stored.heuristic.get(participant) != what:
         change = amended(stored, heuristic={participant: what})
-        yield from invoke("sweep log: amend", log.amend, [change])
+        yield from invoke("sweep log: amend", log, log.amend, [change])
         known[record.gtid] = change
 
 
@@ -259,7 +261,7 @@ def _verify_decisions(
             known[record.gtid] = amended(known[record.gtid], done=True)
             closed.append(known[record.gtid])
     if closed:
-        yield from invoke("sweep log: amend", log.amend, closed)
+        yield from invoke("sweep log: amend", log, log.amend, closed)
 
 
 def _all_committed(
@@ -324,7 +326,7 @@ def _none_committed(
 def _outcome(participant: Participant, branch: Branch) -> Flow[Outcome | None]:
     """Return the branch's outcome, or None if the query fails."""
     (result,) = yield from gather(
-        [invoke(f"sweep {participant.name}: outcome", participant.outcome, branch)], REQUEST_SECONDS
+        [invoke(f"sweep {participant.name}: outcome", participant, participant.outcome, branch)], REQUEST_SECONDS
     )
     found: Outcome | None = result.value if isinstance(result, Done) else None
     return found
@@ -351,18 +353,18 @@ def _forget(
         # Raise the horizon no further than necessary: it aborts all undecided transactions below it, and a clock may be
         # wrong.
         horizon = max(gtid.deadline for gtid in old) + 0.001
-        yield from invoke("sweep log: forget", log.forget, old, horizon)
+        yield from invoke("sweep log: forget", log, log.forget, old, horizon)
         report.forgotten = len(old)
     # An unreadable record may be an unfinished decision.
     tidying = [] if report.unreadable else list(participants.values())
     if old and tidying:
         # A participant must keep outcomes while their decision is unfinished. No new decision can appear below the
         # horizon now, but a coordinator with a slow clock may have written one since the sweep began.
-        records: Sequence[DecisionRecord] = yield from invoke("sweep log: records again", log.records)
+        records: Sequence[DecisionRecord] = yield from invoke("sweep log: records again", log, log.records)
         horizon = min([horizon, *[record.gtid.deadline for record in records if not record.done]])
     for participant in tidying:
         (tidied,) = yield from gather(
-            [invoke(f"sweep {participant.name}: tidy", participant.tidy, horizon, space)], REQUEST_SECONDS
+            [invoke(f"sweep {participant.name}: tidy", participant, participant.tidy, horizon, space)], REQUEST_SECONDS
         )
         if isinstance(tidied, Failed):
             why = str(tidied.error) or type(tidied.error).__name__

@@ -30,7 +30,7 @@ def _wait(found: Any) -> Any:
 
 def prepared(coordinator: Any, participant: Participant) -> list[str]:
     """Return the xids of the participant's prepared branches in the coordinator's space."""
-    request = invoke(f"{participant.name}: recover", participant.recover)
+    request = invoke(f"{participant.name}: recover", participant, participant.recover)
     listed: Sequence[Prepared] = _wait(coordinator.executor.run(with_timeout(REQUEST_SECONDS, request)))
     space = coordinator.engine.space
     return [one.name for one in listed if one.branch is not None and one.branch.gtid.space == space]
@@ -59,7 +59,7 @@ def _resolve(engine: Engine, gtid: Gtid, decision: Decision) -> Flow[CompletionR
     operator.gtid(gtid.text)
     if decision is Decision.ABORT:
         return (yield from operator.abort(gtid, REASON))
-    record: DecisionRecord | None = yield from invoke("by hand: read", engine.log.read, gtid)
+    record: DecisionRecord | None = yield from invoke("by hand: read", engine.log, engine.log.read, gtid)
     if record is None:
         branches = yield from _branches(engine, gtid)
         if branches:
@@ -73,7 +73,7 @@ def _branches(engine: Engine, gtid: Gtid) -> Flow[list[Branch]]:
     """Return the transaction's prepared branches in all participants. Raises if one cannot be queried."""
     found: list[Branch] = []
     for participant in engine.participants.values():
-        request = invoke(f"{participant.name}: recover", participant.recover)
+        request = invoke(f"{participant.name}: recover", participant, participant.recover)
         listed: Sequence[Prepared] = yield from with_timeout(REQUEST_SECONDS, request)
         found += [one.branch for one in listed if one.branch is not None and one.branch.gtid == gtid]
     return found

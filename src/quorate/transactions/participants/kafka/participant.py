@@ -626,7 +626,7 @@ class KafkaParticipant(LogBackedParticipant):
     # ---- The decision log
 
     def _call_log(self, point: str, method: Callable[[*Arguments], Any], *arguments: *Arguments) -> Flow[Any]:
-        return invoke(f"{self.name}: {point}", method, *arguments)
+        return invoke(f"{self.name}: {point}", self._decisions, method, *arguments)
 
     @property
     def _decisions(self) -> DecisionLog:
