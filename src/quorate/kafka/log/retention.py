@@ -48,7 +48,7 @@ def _newest(partition: PartitionLog, segment: LogSegment, following: int) -> int
 
 
 def _delete(partition: PartitionLog, predicate: Callable[[LogSegment, int], bool]) -> None:
-    """Delete the oldest segments for as long as ``wanted(segment, next base offset)`` returns True."""
+    """Delete the oldest segments for as long as ``predicate(segment, next base offset)`` returns True."""
     segments = partition.segments.all
     deletable: list[LogSegment] = []
     for number, segment in enumerate(segments):

@@ -759,7 +759,7 @@ _SUPPORTED: dict[str, _Setter] = {
     "initLimit": _field("init_limit_ticks", _number(0)),
     "syncLimit": _field("sync_limit_ticks", _number(0)),
     "connectToLearnerMasterLimit": _field("connect_to_leader_limit_ticks", _number(0)),
-    "peerType": _deferred("given_role", _Parser.peer_type),
+    "peerType": _deferred("configured_role", _Parser.peer_type),
     "version": _Parser.set_member,
     "reconfigEnabled": _field("reconfig_enabled", _Parser.strict_boolean),
     UNLISTED_KEY: lambda parser, value: None,  # read by finish_unlisted, when the member's id is known
