@@ -6,6 +6,7 @@ Every text is an English template for ``str.format``. For Chinese, it is first r
 import functools
 import os
 import re
+import signal
 import sys
 import threading
 import time
@@ -197,7 +198,8 @@ def _write(*lines: str) -> None:
         sys.stdout.writelines(f"{line}\n" for line in lines)
         sys.stdout.flush()
     except BrokenPipeError:
-        os._exit(1)  # The reader has exited. ``quorate demo`` notices that too, and cleans up.
+        # The reader has exited. ``quorate demo`` notices that too, and cleans up.
+        os.kill(os.getpid(), signal.SIGKILL)
 
 
 class _Log:
