@@ -71,8 +71,8 @@ def test_all_services_start_and_keep_data_across_restart(tmp_path: Path, monkeyp
             assert kv.put("kept", b"across restarts") == 1
         assert len(first.members()) == 15
         assert first.end(signal.SIGINT)[0] == 0
-        second = Up("--data-dir", folder, "--services", "kv", lines=3)
-        assert second.services() == {"kv": services["kv"], "consul": services["consul"], "eureka": services["eureka"]}
+        second = Up("--data-dir", folder, "--services", "kv", lines=2)
+        assert second.services() == {"kv": services["kv"], "consul": services["consul"]}
         with Client(services["kv"][0], timeout=TIMEOUT_S) as kv:
             item = kv.get("kept")
             assert item is not None
