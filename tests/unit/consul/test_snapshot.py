@@ -7,11 +7,12 @@ from random import Random
 import pytest
 from tests.support.virtual_servers import HTTP, VirtualServers
 
+from quorate.consul.acl_api.token_store import ACL_RECORD
 from quorate.consul.agent.member import AgentMember
 from quorate.consul.link.membership import Membership
 from quorate.consul.snapshot import archive
 from quorate.consul.snapshot.restorer import COMMITTED, RESTORE
-from quorate.registry.catalog.records import Instance
+from quorate.registry.catalog.records import Instance, Node
 
 NODE = {"Node": "n", "Address": "10.9.9.9", "Check": {"CheckID": "serfHealth", "Status": "passing"}}
 
@@ -67,16 +68,32 @@ def test_finishing_a_restore_overwrites_no_acknowledged_write(servers: VirtualSe
     assert servers.get("catalog/node/n", 2)
 
 
-def test_a_file_with_an_instance_without_a_node_changes_nothing(servers: VirtualServers) -> None:
+@pytest.mark.parametrize(
+    ("snapshot", "error"),
+    [
+        (
+            archive.Snapshot(1, 1, instances=[Instance("web", "w1")]),
+            b"the instance 'w1' in state.bin has no node, expected the field 'node'",
+        ),
+        (
+            archive.Snapshot(1, 1, nodes=[Node(ACL_RECORD, "", extra={"tokens": {"a": {"AccessorID": "a"}}})]),
+            b"the token a has no secret, expected the field 'SecretID'",
+        ),
+    ],
+    ids=["instance", "token"],
+)
+def test_a_file_with_an_incomplete_record_changes_nothing(
+    servers: VirtualServers, snapshot: archive.Snapshot, error: bytes
+) -> None:
     def steps() -> Iterator[bytes | None]:
-        yield (yield from archive.write(archive.Snapshot(1, 1, instances=[Instance("web", "w1")]), 0))
+        yield (yield from archive.write(snapshot, 0))
 
     *_, file = steps()
     servers.put("kv/a", "newer")
     response = servers.request(1, "PUT", "/v1/snapshot", file).response
     assert response is not None
     assert response.status == 400
-    assert b"the instance 'w1' in state.bin has no node, expected the field 'node'" in response.body
+    assert error in response.body
     assert value(servers, "a") == b"newer"
 
 

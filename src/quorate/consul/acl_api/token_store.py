@@ -174,6 +174,13 @@ def holds_secrets(record: Node) -> bool:
     return record.name == ACL_RECORD and len(_tokens_in(record)) > 1
 
 
+def check_secrets(record: Node) -> None:
+    """Raise ValueError if the record has a token without its secret."""
+    for id_, token in _tokens_in(record).items() if record.name == ACL_RECORD else ():
+        if secret_of(token) == HIDDEN:
+            raise ValueError(f"the token {id_} has no secret, expected the field 'SecretID'")
+
+
 def _policy(id_: str, name: str, description: str, rules: str) -> JsonObject:
     indexes = {"CreateIndex": 1, "ModifyIndex": 1}
     return {"ID": id_, "Name": name, "Description": description, "Rules": rules, "Datacenters": None, **indexes}
@@ -186,8 +193,9 @@ def _token(id_: str, name: str, policy: str) -> JsonObject:
 
 def _tokens_in(record: Node | None) -> ObjectsById:
     """Return a copy of the stored tokens. The anonymous token always exists."""
-    anonymous = {**_token(ANONYMOUS_ID, "Anonymous Token", ""), "Policies": [], "SecretID": _ANONYMOUS_SECRET}
-    return {ANONYMOUS_ID: anonymous, **_part(record, "tokens")}
+    stored = _part(record, "tokens")
+    anonymous = stored.get(ANONYMOUS_ID) or {**_token(ANONYMOUS_ID, "Anonymous Token", ""), "Policies": []}
+    return {ANONYMOUS_ID: anonymous, **stored} | {ANONYMOUS_ID: {**anonymous, "SecretID": _ANONYMOUS_SECRET}}
 
 
 def _part(record: Node | None, name: str) -> ObjectsById:

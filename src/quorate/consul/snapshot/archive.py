@@ -22,7 +22,7 @@ from hashlib import sha256
 from io import BytesIO
 from typing import Final
 
-from quorate.consul.acl_api.token_store import ACL_RECORD
+from quorate.consul.acl_api.token_store import ACL_RECORD, check_secrets
 from quorate.consul.catalog.backend import INTERNAL_PREFIX
 from quorate.consul.errors import HttpError
 from quorate.consul.http.limits import SNAPSHOT_MAX
@@ -206,6 +206,7 @@ def _add(snapshot: Snapshot, kind: int, data: bytes) -> None:
         if session_meta(snapshot.sessions[-1]) is None:
             raise ValueError("a session has no valid ID")
     elif kind == _NODE and len(data) <= RECORD_MAX and is_saved(node := unpack_node(data)):
+        check_secrets(node)
         snapshot.nodes.append(node)
     elif kind == _INSTANCE and len(data) <= RECORD_MAX and is_saved(instance := unpack_instance(data)):
         if not instance.node:
