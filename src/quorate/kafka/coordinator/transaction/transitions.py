@@ -41,14 +41,10 @@ def initialize(
     if state.status in ENDING:
         raise KafkaError(ErrorCode.CONCURRENT_TRANSACTIONS)
     known = producer_id != NONE
-    if state.exhausted and (not known or epoch == state.epoch):
+    aborted_at_last_epoch = state.epoch == EPOCH_MAX and epoch == state.last_epoch
+    if state.exhausted and (not known or epoch == state.epoch or aborted_at_last_epoch):
         return TransactionMetadata(
-            fresh_id,
-            0,
-            timeout,
-            updated=now,
-            last_epoch=state.epoch if known else NONE,
-            previous_producer_id=state.producer_id,
+            fresh_id, 0, timeout, updated=now, last_epoch=epoch, previous_producer_id=state.producer_id
         )
     bumped, last = state.epoch + 1, NONE
     if known:
@@ -142,9 +138,13 @@ def end(
     if status == ONGOING:
         return _prepare(state, now, commit, version, fresh_id)
     if version < 2 or is_retry:
-        if status == (COMPLETE_COMMIT if commit else COMPLETE_ABORT):
-            return None
-        raise KafkaError(ErrorCode.INVALID_TXN_STATE)
+        if status != (COMPLETE_COMMIT if commit else COMPLETE_ABORT):
+            raise KafkaError(ErrorCode.INVALID_TXN_STATE)
+        if state.epoch == EPOCH_MAX:
+            # ``fence`` has left no epoch for the response (KAFKA-20090). An end without partitions replaces the id.
+            status = PREPARE_COMMIT if commit else PREPARE_ABORT
+            return state._replace(status=status, updated=now, last_epoch=epoch, next_producer_id=fresh_id)
+        return None
     if commit:
         raise KafkaError(ErrorCode.INVALID_TXN_STATE)
     # With version 2, the coordinator may not know yet what the producer has sent, so an abort is always valid.
@@ -169,7 +169,8 @@ def fence(state: TransactionMetadata, now: int) -> TransactionMetadata:
     """Abort an ongoing transaction that has timed out or whose producer is replaced, and bump the epoch.
 
     This is an abort of version 2, whichever version the producer uses. Until another producer has taken over, the
-    producer can get the new epoch with InitProducerId, or with an abort of version 2.
+    producer can get the new epoch with InitProducerId, or with an abort of version 2. If the epochs are exhausted,
+    those requests replace the producer id, so a timeout never waits for a controller.
     """
     assert state.status == ONGOING
     return state._replace(status=PREPARE_ABORT, updated=now, epoch=state.epoch + 1, last_epoch=state.epoch, version=2)
@@ -188,7 +189,6 @@ def complete(state: TransactionMetadata, now: int) -> TransactionMetadata:
     return done._replace(
         producer_id=state.next_producer_id,
         epoch=0,
-        last_epoch=state.epoch,
         previous_producer_id=state.producer_id,
         next_producer_id=NONE,
     )

@@ -97,6 +97,34 @@ def test_non_transactional_batch_is_rejected_within_a_transaction() -> None:
     assert response["error_code"] == ErrorCode.INVALID_TXN_STATE
 
 
+@pytest.mark.parametrize("bumps_epoch", [False, True])
+def test_producer_continues_after_a_timeout_at_the_last_epoch(bumps_epoch: bool) -> None:
+    nodes = start_cluster(
+        transaction_state_log_num_partitions=1, transaction_abort_timed_out_transaction_cleanup_interval_ms=100
+    )
+    client = Client(nodes, 1)
+    create(client, "t")
+    producer = Producer(nodes, bumps_epoch=bumps_epoch, timeout=500)
+    assert producer.begin() == 0
+    broker = nodes.nodes[1].broker
+    assert broker is not None
+    entry = broker.coordinators.transactions.shards.for_key(producer.name).get(producer.name)
+    producer.epoch = EPOCH_MAX - 1
+    entry.state = entry.state._replace(epoch=producer.epoch)
+    assert bumps_epoch or producer.add("t", 0) == 0
+    assert producer.send(client, "t", "aborted") == 0
+    nodes.advance(1)
+    if bumps_epoch:
+        assert producer.end(False) == 0
+    else:
+        assert producer.begin(producer_id=producer.id, producer_epoch=producer.epoch) == 0
+        assert producer.add("t", 0) == 0
+    assert producer.send(client, "t", "committed") == 0
+    assert producer.end(True) == 0
+    nodes.advance(0.2)
+    assert read(client, "t") == ["committed"]
+
+
 def test_last_epoch_is_for_fencing_only() -> None:
     fenced = state(COMPLETE_ABORT, EPOCH_MAX)
     assert error_code(transitions.add_partitions, fenced, 1, 7, EPOCH_MAX, PARTITIONS, 0) == ErrorCode.PRODUCER_FENCED

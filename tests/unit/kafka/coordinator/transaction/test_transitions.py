@@ -149,6 +149,32 @@ def test_producer_continues_after_the_coordinator_aborts_its_transaction() -> No
     assert error_code(transitions.initialize, replaced, 80, 1000, 7, 3, -1) == ErrorCode.PRODUCER_FENCED
 
 
+def timed_out_at_the_last_epoch() -> TransactionMetadata:
+    return transitions.complete(transitions.fence(state(ONGOING, EPOCH_MAX - 1, version=2), 50), 60)
+
+
+@pytest.mark.parametrize("reloaded", [False, True])
+def test_abort_after_a_timeout_at_the_last_epoch_returns_a_new_id(reloaded: bool) -> None:
+    """KAFKA-20090."""
+    aborted = unpack_state(timed_out_at_the_last_epoch().pack()) if reloaded else timed_out_at_the_last_epoch()
+    ending = transitions.end(aborted, 70, 7, EPOCH_MAX - 1, False, 2, 99)
+    assert ending is not None
+    done = transitions.complete(ending, 80)
+    assert (done.producer_id, done.epoch, done.status) == (99, 0, COMPLETE_ABORT)
+    assert transitions.end(done, 90, 7, EPOCH_MAX - 1, False, 2) is None, "a retry must be idempotent"
+    assert transitions.initialize(done, 90, 1000, 7, EPOCH_MAX - 1, -1)[:2] == (99, 0), "the response was lost"
+    for each in (aborted, ending, done):
+        assert error_code(transitions.end, each, 90, 7, EPOCH_MAX - 1, True, 2, 100) == ErrorCode.INVALID_TXN_STATE
+
+
+def test_init_producer_id_after_a_timeout_at_the_last_epoch_returns_a_new_id() -> None:
+    fresh = transitions.initialize(timed_out_at_the_last_epoch(), 70, 1000, 7, EPOCH_MAX - 1, 99)
+    assert fresh[:2] == (99, 0)
+    assert transitions.initialize(fresh, 80, 1000, 7, EPOCH_MAX - 1, -1)[:2] == (99, 0), "a retry must be idempotent"
+    replaced = transitions.initialize(timed_out_at_the_last_epoch(), 70, 1000, -1, -1, 99)
+    assert error_code(transitions.initialize, replaced, 80, 1000, 7, EPOCH_MAX - 1, -1) == ErrorCode.PRODUCER_FENCED
+
+
 @pytest.mark.parametrize("producer_version", [0, 2])
 def test_request_version_decides_the_error_after_a_timeout(producer_version: int) -> None:
     aborted = transitions.complete(transitions.fence(state(ONGOING, version=producer_version), 50), 60)
