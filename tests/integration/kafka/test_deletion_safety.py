@@ -155,6 +155,21 @@ def test_metadata_from_an_older_backup_is_rejected(single: Cluster, tmp_path: Pa
     assert read(single, "orders") == RECORDS
 
 
+def test_records_of_a_new_producer_are_stored_after_a_restore(single: Cluster, tmp_path: Path) -> None:
+    node = single.node(1)
+    data, metadata = node.folder / "data", node.folder / "data" / "__cluster_metadata-0"
+    node.stop()
+    corruption.copy(metadata, tmp_path / "backup")
+    start(single, node)
+    write(single, "orders")
+    node.stop()
+    corruption.swap_in(tmp_path / "backup", metadata)
+    (data / METADATA_OFFSET).unlink()
+    start(single, node)
+    write(single, "orders")
+    assert read(single, "orders") == RECORDS * 3
+
+
 def test_replica_move_and_failed_log_directory(single: Cluster) -> None:
     node = single.node(1)
     first, second, away = node.folder / "data", node.folder / "second", node.folder / "away"

@@ -1,4 +1,8 @@
-"""AllocateProducerIds (KIP-730). Mirrors Kafka's ``ProducerIdControlManager``."""
+"""AllocateProducerIds (KIP-730). Mirrors Kafka's ``ProducerIdControlManager``.
+
+Kafka counts from 0, so metadata that is restored from a backup issues ids again that logs and producers still use. Here
+the counter also keeps up with the clock, by one block per millisecond. The ids stay below 2^53 until the year 2255.
+"""
 
 from quorate.kafka.controller.result_builder import ResultBuilder
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
@@ -10,7 +14,7 @@ ID_BLOCK = 1000
 def allocate_producer_ids(builder: ResultBuilder, request: Message) -> Message:
     """Allocate a block of ids that no other broker ever gets. Raises KafkaError."""
     broker = builder.broker(request["broker_id"], request["broker_epoch"])
-    start = builder.image.next_producer_id
+    start = max(builder.image.next_producer_id, builder.wall_ms * ID_BLOCK)
     if start > (1 << 63) - 1 - ID_BLOCK:
         raise KafkaError(
             ErrorCode.UNKNOWN_SERVER_ERROR,

@@ -36,10 +36,10 @@ class ResultBuilder:
     ``get`` is ``ServerConfig.get`` of the active controller. ``has_session`` returns whether a broker's process is
     known to be alive. ``ignores_case`` is True if the file system ignores the case of names. ``position`` is the
     number of partitions that earlier runs of the request's handler have swept, and ``sweep_max`` is the most that
-    this run handles.
+    this run handles. ``wall_ms`` is the wall-clock time in milliseconds.
     """
 
-    __slots__ = ("get", "has_session", "ignores_case", "image", "position", "random", "records", "sweep_max")
+    __slots__ = ("get", "has_session", "ignores_case", "image", "position", "random", "records", "sweep_max", "wall_ms")
 
     def __init__(
         self,
@@ -50,6 +50,7 @@ class ResultBuilder:
         ignores_case: bool = False,
         position: int = 0,
         sweep_max: int = SWEEP_MAX,
+        wall_ms: int = 0,
     ) -> None:
         self.image = image
         self.random = random
@@ -58,6 +59,7 @@ class ResultBuilder:
         self.ignores_case = ignores_case
         self.position = position
         self.sweep_max = sweep_max
+        self.wall_ms = wall_ms
         self.records: list[MetadataRecord] = []
 
     def add(self, name: str, message: Message) -> None:

@@ -248,6 +248,7 @@ class QuorumController:
             self._settings.ignores_case,
             position,
             self._settings.sweep_max,
+            self.env.wall_ms(),
         )
 
     def _has_session(self, broker: int) -> bool:
