@@ -10,7 +10,7 @@ from quorate.common.environment import MILLISECOND
 from quorate.kafka.controller import partition_change
 from quorate.kafka.controller.result_builder import ResultBuilder
 from quorate.kafka.coordinator.transaction.producer_ids import ProducerIdManager
-from quorate.kafka.log import loader, partition
+from quorate.kafka.log import loader, partition, producer_state
 from quorate.kafka.log.files.flusher import LogFlusher
 from quorate.kafka.log.files.log_files import LogFiles
 from quorate.kafka.log.partition import PartitionLog
@@ -19,7 +19,7 @@ from quorate.kafka.log.scanner import SegmentScanner
 from quorate.kafka.log.settings import FOREVER, LogConfig
 from quorate.kafka.log.volume import Step
 from quorate.kafka.metadata.partition_state import PartitionState
-from quorate.kafka.protocol import ErrorCode, KafkaError
+from quorate.kafka.protocol import ErrorCode
 from quorate.kafka.protocol.batches import BatchHeader
 from quorate.kafka.replication import replica_fetcher
 from quorate.kafka.replication.contract import BrokerEpochLookup, DivergingEpoch, HighWatermark
@@ -40,7 +40,7 @@ _state_changed = Partition.state_changed
 _append = PartitionReplica.append
 _configure = LogFlusher.configure
 _append_as_follower = PartitionLog.append_as_follower
-_check = ProducerStateManager.check
+_restored = ProducerStateManager.restored
 
 
 def _leader_alone(self: LeaderState, now: int) -> None:
@@ -115,17 +115,15 @@ def _always(*arguments: Any) -> bool:
     return True
 
 
-def _nothing(*arguments: Any) -> None:
+def _nothing(*arguments: Any, **options: Any) -> None:
     return None
 
 
-def _only_what_is_known(
-    self: ProducerStateManager, producer: int, epoch: int, first: int, last: int, start: int
-) -> Any:
-    try:
-        return _check(self, producer, epoch, first, last, start)
-    except KafkaError as error:
-        raise KafkaError(ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER) from error
+def _last_batches_only(self: ProducerStateManager, offset: int) -> None:
+    _restored(self, offset)
+    for producer, state in self.states.items():
+        newest = state.packed_batches[: producer_state._BATCH.size]
+        self._packed[producer] = producer_state._STATE.pack(*state._replace(packed_batches=newest))
 
 
 def _any_batch(self: SegmentScanner, batch: BatchHeader) -> Generator[Step, Any, bool]:
@@ -173,6 +171,15 @@ _SHORT_TIMEOUTS: Final = {
 }
 _SYNCED: Final = {**_SHORT_TIMEOUTS, "fsync": True}
 _FAULTY_PEER: Final = {"busy": False, "small_sweeps": False, "enabled": [], "faults": 60, "duration": 3 * SECOND}
+_HANDOVERS: Final = {
+    **_SHORT_TIMEOUTS,
+    "enabled": [],
+    "producers": 4,
+    "partitions": 1,
+    "think": 10 * MILLISECOND,
+    "delay": 5 * MILLISECOND,
+    "duration": 5 * SECOND,
+}
 _KILLED: Final = {**_SHORT_TIMEOUTS, "fsync": False}
 
 BUGS: Final = Catalog(
@@ -224,8 +231,8 @@ BUGS: Final = Catalog(
         "A pending write is acknowledged when another leader commits a record at its offset.",
         Patch(Partition, "state_changed", _writes_outlive_leaders),
         Patch(Partition, "outcome", _by_high_watermark),
-        faults=_LEADERS,
-        options=_SHORT_TIMEOUTS,
+        faults=("prefer", "rolling", "reassign"),
+        options=_HANDOVERS,
     ),
     _bug(
         "read-ahead",
@@ -266,10 +273,10 @@ BUGS: Final = Catalog(
     _bug(
         "old-batch-out-of-order",
         "A log that knows only a producer's last batch rejects retries of earlier batches as out of order.",
-        Patch(ProducerStateManager, "check", _only_what_is_known),
+        Patch(ProducerStateManager, "restored", _last_batches_only),
         issue="as Kafka 4.4",
-        faults=_LEADERS,
-        options=_SHORT_TIMEOUTS,
+        faults=(*_LEADERS, "blackout"),
+        options={**_SYNCED, "segment": 100 * MILLISECOND, "think": 5 * MILLISECOND, "producers": 1, "partitions": 1},
     ),
     _bug(
         "disk-not-reported",

@@ -11,17 +11,17 @@ from typing import Final
 
 from quorate.errors import StorageError, TooManyOpenFilesError
 from quorate.kafka.log import truncation
-from quorate.kafka.log.damage import Damage
+from quorate.kafka.log.damage import Damage, DamageError
 from quorate.kafka.log.file_names import folder_of
 from quorate.kafka.log.files.log_files import LoadedLog, LogFiles
 from quorate.kafka.log.producer_state import EndTxnMarker, read_marker
-from quorate.kafka.log.reader import EMPTY_SLICE, FileSlice, find, missing
+from quorate.kafka.log.reader import EMPTY_SLICE, FileSlice, find, missing, read_stored_batch
 from quorate.kafka.log.scanner import read_set_aside
 from quorate.kafka.log.segment import RECENT, RELATIVE_OFFSET_MAX
 from quorate.kafka.log.settings import LogConfig
 from quorate.kafka.log.timestamp_search import TimestampAndOffset, first_since, highest, search
 from quorate.kafka.log.transaction_index import pack_aborted
-from quorate.kafka.log.validation import ClientBatch
+from quorate.kafka.log.validation import DECOMPRESSED_MAX, ClientBatch
 from quorate.kafka.log.volume import Steps, Volume
 from quorate.kafka.protocol import ErrorCode, KafkaError
 from quorate.kafka.protocol.batches import (
@@ -34,6 +34,7 @@ from quorate.kafka.protocol.batches import (
     batches,
     check_crc,
     read_batch,
+    records,
     set_log_fields,
 )
 from quorate.kafka.protocol.bounds import BASE_BOUND, check_offset
@@ -56,7 +57,8 @@ class LogAppendInfo:
     """The result of an append.
 
     ``log_append_time`` is in milliseconds, or -1 if the topic keeps the clients' timestamps. ``duplicate`` means that
-    the batch was appended earlier, and the offsets are those of that append.
+    a batch with these sequence numbers was appended earlier. The offsets and ``log_append_time`` are then that batch's
+    offsets and maximum timestamp, and ``confirm_duplicate`` must precede an acknowledgement.
     """
 
     __slots__ = ("duplicate", "first_offset", "last_offset", "log_append_time", "log_start_offset")
@@ -69,6 +71,24 @@ class LogAppendInfo:
         self.log_append_time = log_append_time
         self.log_start_offset = log_start_offset
         self.duplicate = duplicate
+
+
+def _is_retry(sent: Data, stored: bytes, max_timestamp: int) -> bool:
+    """Return whether the batch ``sent`` has the keys and values of ``stored``. Raises KafkaError if one is corrupt.
+
+    The bytes may differ: some clients encode a retry again with the current time, and the broker may have stamped,
+    recompressed or compacted the batch. If no record of it is left, its ``max_timestamp`` is the only evidence.
+    """
+    if stored[CRC_FROM:] == bytes(sent[CRC_FROM:]):
+        return True
+    header = read_batch(sent)
+    if not stored or not (old := read_batch(stored)).count:
+        return header.max_timestamp == max_timestamp
+    new = {each.offset: (each.key, each.value) for each in records(sent, 0, header, DECOMPRESSED_MAX)}
+    for each in records(stored, 0, old, DECOMPRESSED_MAX):
+        if new.get(each.offset - old.base_offset) != (each.key, each.value):
+            return False
+    return True
 
 
 class PartitionLog(LogFiles):
@@ -192,6 +212,34 @@ class PartitionLog(LogFiles):
         if len(segment.last_offsets) > RECENT:
             self.index_recent()
         return LogAppendInfo(first, last, now_ms if self._settings.log_append_time else -1, self.start_offset)
+
+    def confirm_duplicate(
+        self, sent: Data, known: LogAppendInfo, done: Callable[[LogAppendInfo | KafkaError], None]
+    ) -> None:
+        """Pass ``known`` to ``done`` if that batch, which must be in the file, has the records of the batch ``sent``.
+
+        Sequence numbers alone prove nothing if two producers use one id. Other records get
+        OUT_OF_ORDER_SEQUENCE_NUMBER, after which clients report an error or write them with a new epoch.
+        """
+        self.volume.run(self._confirm_duplicate(sent, known, done))
+
+    def _confirm_duplicate(
+        self, sent: Data, known: LogAppendInfo, done: Callable[[LogAppendInfo | KafkaError], None]
+    ) -> Steps:
+        result: LogAppendInfo | KafkaError = known
+        try:
+            cached = self.read_tail(known.first_offset, known.last_offset + 1, self.segment_bytes)
+            if cached is not None:
+                stored = cached[0]
+            else:
+                stored = yield from read_stored_batch(self, known.first_offset)
+            if not _is_retry(sent, stored, known.log_append_time):
+                result = KafkaError(ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER)
+        except DamageError:
+            result = KafkaError(ErrorCode.KAFKA_STORAGE_ERROR)  # The client retries, and a healthy replica takes over.
+        except KafkaError as error:
+            result = error
+        done(result)
 
     def _append_internal(self, data: Data, leader_epoch: int) -> LogAppendInfo:
         copy = bytearray(data)

@@ -38,14 +38,13 @@ _MARKER: Final = Struct(">hh")
 _COORDINATOR: Final = Struct(">hi")
 _BATCH: Final = Struct("<iiQq")
 """A retained batch: first sequence number, offset delta, next offset, timestamp. An unused one is all zeros."""
-_STATE: Final = Struct(f"<{_BATCHES_RETAINED * _BATCH.size}shiqqiiqQ")
+_STATE: Final = Struct(f"<{_BATCHES_RETAINED * _BATCH.size}shiqqiqQ")
 """The fields of ``ProducerStateEntry``. The structs below are views of the same layout, for the frequent operations."""
 _IDLE_AT: Final = _STATE.size - 8
-_unpack_expected: Final = Struct(f"<{_BATCHES_RETAINED * _BATCH.size}xhiq8x16s8x").unpack
-"""Return the epoch, the next sequence number, the transaction start, and the three fields that few batches change."""
-_pack_added: Final = Struct(f"{_BATCH.format}{(_BATCHES_RETAINED - 1) * _BATCH.size}shiqq16s8x").pack
+_unpack_expected: Final = Struct(f"<{_BATCHES_RETAINED * _BATCH.size}xhiq8x12s8x").unpack
+"""Return the epoch, the next sequence number, the transaction start, and the two fields that few batches change."""
+_pack_added: Final = Struct(f"{_BATCH.format}{(_BATCHES_RETAINED - 1) * _BATCH.size}shiqq12s8x").pack
 """Pack a new batch, the old state, which is cut off after its four newest batches, and the other fields."""
-_SEQUENCE: Final = Struct("<i")
 _IDLE: Final = Struct("<Q")
 _USUAL_MARKER: Final = Struct(">8sB3siB")
 """The record of a marker as brokers write it: ``_BEFORE_TYPE``, type, ``_BEFORE_EPOCH``, epoch, header count."""
@@ -108,8 +107,6 @@ class ProducerStateEntry(NamedTuple):
     """The first offset of the open transaction, or -1."""
     timestamp: int = -1
     """The timestamp of the last batch or marker, from the client's or the coordinator's clock."""
-    contiguous_from: int = 0
-    """The log has received every batch from this sequence number on. Earlier batches may never have arrived."""
     coordinator_epoch: int = -1
     last_marker_offset: int = -1
     """The offset of the producer's last marker, or -1 if this process has seen none."""
@@ -206,16 +203,15 @@ class ProducerStateManager:
         See ``_check_first_batch`` for an unknown producer. A known producer may skip sequence numbers only if its state
         may be ``outdated``.
 
-        A batch that is older than the retained ones is still in the log: after a restart, only the last batch is
-        retained. The error is DUPLICATE_SEQUENCE_NUMBER, which clients treat as success. Kafka returns
-        OUT_OF_ORDER_SEQUENCE_NUMBER, after which clients write the batch a second time with a new epoch.
+        A batch that is older than the retained ones is out of order. It never gets DUPLICATE_SEQUENCE_NUMBER: clients
+        treat that as success, and nothing shows that the log has this batch.
 
         Returns:
-            The batch in the log that this one duplicates, or None if it is new.
+            The batch in the log that has the same sequence numbers, or None if this one is new.
 
         Raises:
-            KafkaError: INVALID_PRODUCER_EPOCH, OUT_OF_ORDER_SEQUENCE_NUMBER, DUPLICATE_SEQUENCE_NUMBER, or
-                NOT_ENOUGH_REPLICAS if the producer has to retry. The caller records that with ``reject``.
+            KafkaError: INVALID_PRODUCER_EPOCH, OUT_OF_ORDER_SEQUENCE_NUMBER, or NOT_ENOUGH_REPLICAS if the producer has
+                to retry. The caller records that with ``reject``.
         """
         state = self.states.get(producer_id)
         if state is None:
@@ -227,12 +223,7 @@ class ProducerStateManager:
                     return batch
             skipped = (first - state.next_sequence) & 0x7FFFFFFF
             if skipped and not (outdated and skipped < _HALF_SEQUENCE_RANGE):
-                is_duplicate = (state.next_sequence - 1 - last) & 0x7FFFFFFF < _HALF_SEQUENCE_RANGE and not (
-                    state.contiguous_from and (state.contiguous_from - 1 - last) & 0x7FFFFFFF < _HALF_SEQUENCE_RANGE
-                )
-                raise KafkaError(
-                    ErrorCode.DUPLICATE_SEQUENCE_NUMBER if is_duplicate else ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
-                )
+                raise KafkaError(ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER)
         elif epoch < state.epoch:
             raise KafkaError(ErrorCode.INVALID_PRODUCER_EPOCH)
         elif epoch == state.epoch:
@@ -289,11 +280,9 @@ class ProducerStateManager:
         """Record that a data batch was appended."""
         packed = self._packed
         state = packed.get(producer_id, _UNKNOWN)
-        known_epoch, expected, txn_first, rest = _unpack_expected(state)
-        if first_sequence != expected or epoch != known_epoch:
-            rest = _SEQUENCE.pack(first_sequence) + rest[_SEQUENCE.size :]  # the new contiguous_from
-            if epoch != known_epoch:
-                state = b""
+        known_epoch, _, txn_first, rest = _unpack_expected(state)
+        if epoch != known_epoch:
+            state = b""
         if self.rejected:
             self.rejected.pop(producer_id, None)
         if transactional and txn_first < 0:
@@ -325,13 +314,11 @@ class ProducerStateManager:
 
     def add_marker(self, producer_id: int, epoch: int, offset: int, marker: EndTxnMarker) -> AbortedTxn | None:
         """Record that a marker was appended. Return the transaction that it aborts, if any."""
-        batches, known_epoch, expected, first, _, contiguous_from, *_ = _STATE.unpack(
-            self._packed.get(producer_id, _UNKNOWN)
-        )
+        batches, known_epoch, expected, first, *_ = _STATE.unpack(self._packed.get(producer_id, _UNKNOWN))
         if epoch != known_epoch:
-            batches, expected, contiguous_from = b"", 0, 0
+            batches, expected = b"", 0
         self._packed[producer_id] = _STATE.pack(
-            batches, epoch, expected, -1, marker.timestamp, contiguous_from, marker.coordinator_epoch, offset, 0
+            batches, epoch, expected, -1, marker.timestamp, marker.coordinator_epoch, offset, 0
         )
         self.last_marker = offset
         if first < 0:
@@ -438,16 +425,19 @@ class ProducerStateManager:
     def pack(self) -> bytes:
         """Return the content of a ``.snapshot`` file.
 
-        Kafka's format has no field for ``contiguous_from``. It is stored as the sequence number of an extra entry
-        without offset and timestamp, before the producer's own entry. Kafka drops that entry as expired. Such an entry
-        with the producer id -1 represents ``forgotten``.
+        An entry of Kafka's format has only one batch, but after a restart the producer may retry any of five. So the
+        older batches precede it as extra entries, and Kafka keeps the last entry. No extra entry has a later timestamp,
+        or Kafka could keep it after the last one has expired. An entry with the producer id -1 represents
+        ``forgotten``.
         """
         entries = [_ENTRY.pack(-1, -1, -1, -1, 0, -1, -1, -1)] if self.forgotten else []
         for producer_id, state in self._packed.items():
-            _, epoch, _, txn_first, timestamp, contiguous_from, coordinator, _, _ = _STATE.unpack(state)
-            if contiguous_from:
-                entries.append(_ENTRY.pack(producer_id, epoch, contiguous_from, -1, 0, -1, -1, -1))
-            first, delta, end, _ = _BATCH.unpack_from(state)
+            batches, epoch, _, txn_first, timestamp, coordinator, _, _ = _STATE.unpack(state)
+            (first, delta, end, _), *older = _BATCH.iter_unpack(batches)
+            for its_first, its_delta, its_end, its_time in reversed(older):
+                if its_end:
+                    last, time = (its_first + its_delta) & 0x7FFFFFFF, min(its_time, timestamp)
+                    entries.append(_ENTRY.pack(producer_id, epoch, last, its_end - 1, its_delta, time, -1, -1))
             last = (first + delta) & 0x7FFFFFFF if end else -1
             entries.append(_ENTRY.pack(producer_id, epoch, last, end - 1, delta, timestamp, coordinator, txn_first))
         content = _HEAD.pack(1, 0, len(entries)) + b"".join(entries)
@@ -468,15 +458,11 @@ def unpack_producers(content: bytes, now_ms: int, expiration_ms: int = EXPIRATIO
         if producer_id < 0:
             found.forgotten = True
             continue
-        batches, _, expected, _, _, contiguous_from, *_ = _STATE.unpack(found._packed.get(producer_id, _UNKNOWN))
+        batches, _, expected, *_ = _STATE.unpack(found._packed.get(producer_id, _UNKNOWN))
         if offset >= 0:
             batches = _BATCH.pack((sequence - delta) & 0x7FFFFFFF, delta, offset + 1, timestamp) + batches
             expected = (sequence + 1) & 0x7FFFFFFF
-        elif sequence > 0:
-            contiguous_from = sequence
-        found._packed[producer_id] = _STATE.pack(
-            batches, epoch, expected, transaction, timestamp, contiguous_from, coordinator, -1, 0
-        )
+        found._packed[producer_id] = _STATE.pack(batches, epoch, expected, transaction, timestamp, coordinator, -1, 0)
         if transaction >= 0:
             found._open[transaction] = producer_id
     found._open = dict(sorted(found._open.items()))

@@ -150,6 +150,24 @@ def read_verified(
     return EMPTY_SLICE
 
 
+def read_stored_batch(log: LogFiles, offset: int) -> Generator[Step, Any, bytes]:
+    """Return the batch with this base offset, or no bytes if it was deleted or compacted away. Raises KafkaError."""
+
+    def attempt() -> Generator[Step, Any, bytes]:
+        if not log.segments.all[0].base_offset <= offset < log.flusher.written_offset:
+            return b""
+        segment = log.segments.containing(offset)
+        scan = yield from seek(log, segment, offset)
+        if scan.batch is None:
+            check_end(log, segment, scan)
+        if scan.batch is None or scan.batch.base_offset != offset:
+            return b""
+        data: bytes = yield log.volume.read(segment.path, scan.position, scan.batch.size)
+        return data
+
+    return (yield from retry_until_stable(log, attempt))
+
+
 def scan_of(log: LogFiles, segment: LogSegment) -> SegmentScanner:
     """Return a scanner at the start of a segment that checks batches against the log's epochs and known gaps."""
     scan = SegmentScanner(log.volume, segment, limit=log.next_base_offset(segment))

@@ -192,31 +192,34 @@ class PartitionReplica:
                 data, partition.leader_epoch, self._manager.env.wall_ms(), client=client
             )
         except KafkaError as error:
-            if error.code != ErrorCode.DUPLICATE_SEQUENCE_NUMBER:
-                if error.code not in EXPECTED_ERRORS:
-                    traffic.failed_produces += 1
-                callback(error)
-                return
-            # Clients treat this error as success. The batch's offsets are no longer known, so the response waits for
-            # the whole log.
-            appended = LogAppendInfo(-1, self.log.end_offset - 1, -1, self.log.start_offset, duplicate=True)
-            callback = partial(_report_duplicate, callback)
+            if error.code not in EXPECTED_ERRORS:
+                traffic.failed_produces += 1
+            callback(error)
+            return
         if not appended.duplicate:
             traffic.bytes_in += len(data)
             traffic.messages_in += appended.last_offset - appended.first_offset + 1
         if acks == 0:
             callback(appended)
             return
-        required = appended.last_offset + 1
-        if appended.duplicate and required <= (partition.high_watermark if acks == -1 else self.log.durable_offset):
-            callback(appended)
-            return
+        if appended.duplicate:
+            sent = data.result(self._manager.env.wall_ms()) if isinstance(data, ClientBatch) else data
+            callback = partial(PartitionReplica._confirm_duplicate, self, sent, callback)
+            if appended.last_offset < (partition.high_watermark if acks == -1 else self.log.durable_offset):
+                callback(appended)
+                return
         write = _Write(appended, callback, client)
         if acks == -1:
             self._committing.append(write)
             self._manager.deadlines.add(timeout, write)
         else:
             self._storing.append(write)
+
+    def _confirm_duplicate(self, sent: Data, callback: AppendCallback, result: LogAppendInfo | KafkaError) -> None:
+        if isinstance(result, KafkaError):
+            callback(result)
+        else:
+            self.current().log.confirm_duplicate(sent, result, callback)
 
     def stored(self) -> None:
         """Complete writes and wake followers after the log's file has grown or was truncated."""
@@ -370,7 +373,3 @@ class PartitionReplica:
             reader.wake()
         for follower in self.followers:
             follower.changed()
-
-
-def _report_duplicate(callback: AppendCallback, result: LogAppendInfo | KafkaError) -> None:
-    callback(result if isinstance(result, KafkaError) else KafkaError(ErrorCode.DUPLICATE_SEQUENCE_NUMBER))

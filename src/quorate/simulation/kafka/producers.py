@@ -43,10 +43,11 @@ _RETRIABLE: Final = _NOT_WRITTEN | {
 class _Batch:
     """A record batch. ``first`` is True if all earlier batches were acknowledged when it was last sent."""
 
-    __slots__ = ("data", "finished", "first", "in_flight", "operations", "sequence", "tried")
+    __slots__ = ("data", "finished", "first", "in_flight", "number", "operations", "sequence", "tried")
 
-    def __init__(self, data: bytes, operations: list[Operation], sequence: int) -> None:
+    def __init__(self, data: bytes, operations: list[Operation], sequence: int, number: int) -> None:
         self.data = data
+        self.number = number
         self.operations = operations
         self.sequence = sequence
         self.first = self.tried = self.in_flight = False
@@ -65,6 +66,7 @@ class _PartitionQueue:
         self._epoch = -1
         self._requesting_id = False
         self._sequence = 0
+        self._added = 0
         self._in_flight = 0
         self._backing_off = False
         self._retrying = False
@@ -86,7 +88,8 @@ class _PartitionQueue:
             )
         else:
             data = build(found, attributes=attributes)
-        batch = _Batch(data, operations, self._sequence)
+        batch = _Batch(data, operations, self._sequence, self._added)
+        self._added += 1
         self._sequence += len(operations)
         self.batches.append(batch)
         client.env.call_at(
@@ -122,7 +125,8 @@ class _PartitionQueue:
             self._fail()
             return
         for batch in self.batches:
-            if self._in_flight >= _IN_FLIGHT_MAX:
+            # A broker recognizes a retry only among the last five batches, even if some of those are acknowledged.
+            if self._in_flight >= _IN_FLIGHT_MAX or batch.number - self.batches[0].number >= _IN_FLIGHT_MAX:
                 return
             if not batch.in_flight:
                 batch.in_flight = batch.tried = True
@@ -149,9 +153,6 @@ class _PartitionQueue:
         code = None if row is None else ErrorCode(row["error_code"])
         if row is not None and code == ErrorCode.NONE:
             self._done(batch, row["base_offset"])
-            self.send()
-        elif code == ErrorCode.DUPLICATE_SEQUENCE_NUMBER:
-            self._done(batch, None)
             self.send()
         elif self._producer.kind != IDEMPOTENT:
             self._unexpected(code, _RETRIABLE)
@@ -185,10 +186,10 @@ class _PartitionQueue:
         self._backing_off = False
         self.send()
 
-    def _done(self, batch: _Batch, offset: int | None) -> None:
+    def _done(self, batch: _Batch, offset: int) -> None:
         promised = self._producer.kind != LEADER
         for number, operation in enumerate(batch.operations):
-            result = None if offset is None or not promised else offset + number
+            result = offset + number if promised else None
             self._producer.history.end(operation, "ok" if promised else "unknown", result)
         batch.finished = True
         self.batches.remove(batch)

@@ -203,7 +203,7 @@ CASES = [
         lambda harness: tuple(harness.produce("compacted", batch(b"x" * 100, codec=codec)) for codec in (0, 1, 2, 4)),
     ),
     Case("produce: idempotent", (45, 47, 45), _idempotent),
-    Case("produce: idempotent, older than five", (45, 45), _old_duplicates, (46, 46)),
+    Case("produce: idempotent, older than five", (45, 45), _old_duplicates),
     Case("produce: idempotent, unknown producer", (), _unknown_producer, (19,)),
     Case("fetch: records", (), fetched("events")),
     Case("fetch: from within a batch", (), fetched("events", 2)),

@@ -324,8 +324,6 @@ class JavaLoad:
     def _history(self, sent: Sequence[dict[str, Any]], read: Sequence[dict[str, Any]]) -> History:
         """Build the history. An unacknowledged message has no known partition, so it may be in either one."""
         history = History(model="kafka")
-        # The retry of an old batch is acknowledged as a duplicate without an offset. It counts if it was read.
-        places = {(line["partition"], line["value"]): line["offset"] for line in read}
         open_ones: list[tuple[Any, dict[str, Any]]] = []
         for line in sorted(sent, key=lambda line: int(line["value"])):
             succeeded = line["name"] == "producer_send_success"
@@ -335,8 +333,6 @@ class JavaLoad:
         for operation, line in open_ones:
             succeeded = line["name"] == "producer_send_success"
             offset = line["offset"] if succeeded else None
-            if offset == -1:
-                offset = places.get((line["partition"], line["value"]), offset)
             history.end(operation, "ok" if succeeded else "unknown", offset)
         names = [partition_name(self._topic, partition) for partition in range(2)]
         history.end(history.invoke("verifiable", "assign", None, dict.fromkeys(names, 0)), "ok")

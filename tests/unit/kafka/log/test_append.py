@@ -155,7 +155,7 @@ def test_retried_batches_are_detected_as_duplicates(bench: LogBench) -> None:
         assert (appended.first_offset, appended.last_offset) == (2 * number, 2 * number + 1)
         assert appended.log_append_time == START_MS + 2 * number + 1
     for bad, code in (
-        (from_producer(0, 2), ErrorCode.DUPLICATE_SEQUENCE_NUMBER),
+        (from_producer(0, 2), ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER),
         (from_producer(15), ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER),
     ):
         with pytest.raises(KafkaError) as raised:

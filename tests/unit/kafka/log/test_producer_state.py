@@ -1,5 +1,6 @@
 """Tests for batches of idempotent producers whose earlier or later batches are unknown to the log."""
 
+import struct
 import tracemalloc
 
 import pytest
@@ -84,22 +85,25 @@ def test_most_recent_producers_survive_a_restart_regardless_of_the_clock() -> No
 
 
 @pytest.mark.parametrize("first", [0, 0x7FFFFFFF - 3])
-def test_old_batch_is_a_duplicate_though_the_log_knows_only_the_last_one(first: int) -> None:
-    """After a restart the log knows only the last batch, but the producer may have had five in flight."""
+@pytest.mark.parametrize("count", [1, 3, 7])
+def test_snapshot_has_all_retained_batches(first: int, count: int) -> None:
+    """The producer may have had five batches in flight when the broker stopped."""
     states = ProducerStateManager()
-    for number in range(3):
-        sequence = (first + 2 * number) & 0x7FFFFFFF
-        states.add(7, 0, sequence, 2 * number, 2 * number + 1, 1000, False)
+    for number in range(count):
+        states.add(7, 0, (first + 2 * number) & 0x7FFFFFFF, 2 * number, 2 * number + 1, 1000 + number, True)
     restored = unpack_producers(states.pack(), 1000)
     assert restored is not None
-    assert restored.check(7, 0, (first + 4) & 0x7FFFFFFF, (first + 5) & 0x7FFFFFFF, 0) is not None
-    for sequence, code in (
-        (first, ErrorCode.DUPLICATE_SEQUENCE_NUMBER),
-        (first + 8, ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER),
-    ):
-        with pytest.raises(KafkaError) as caught:
-            restored.check(7, 0, sequence & 0x7FFFFFFF, (sequence + 1) & 0x7FFFFFFF, 0)
-        assert caught.value.code == code
+    assert restored.states == states.states
+    assert restored.first_open(99) == 0
+
+
+def test_last_snapshot_entry_of_a_producer_expires_last() -> None:
+    """Apache Kafka loads the last entry that has not expired, which must not be that of an older batch."""
+    states = ProducerStateManager()
+    for number, timestamp in enumerate((9000, 500, 1000)):
+        states.add(7, 0, number, number, number, timestamp, False)
+    entries = struct.iter_unpack(">10xi12xq12x", states.pack()[10:])
+    assert list(entries) == [(0, 1000), (1, 500), (2, 1000)]
 
 
 @pytest.mark.parametrize("restarts", [0, 1, 2])
@@ -118,10 +122,9 @@ def test_missing_batch_never_becomes_a_duplicate(known_epoch: int | None, restar
         restored = unpack_producers(states.pack(), 1000)
         assert restored is not None
         states = restored
-    for sequence, code in ((1, ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER), (2, ErrorCode.DUPLICATE_SEQUENCE_NUMBER)):
-        with pytest.raises(KafkaError) as caught:
-            states.check(7, 1, sequence, sequence, log_start=3)
-        assert caught.value.code == code
+    with pytest.raises(KafkaError) as caught:
+        states.check(7, 1, 1, 1, log_start=3)
+    assert caught.value.code == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
 
 
 def test_producer_with_five_batches_takes_less_than_290_bytes() -> None:
