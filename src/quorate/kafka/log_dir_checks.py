@@ -46,6 +46,7 @@ class StorageDirectories:
     Attributes:
         logs: The entries of ``log.dirs``, in order.
         metadata: A controller's ``metadata.log.dir``, and otherwise None.
+        has_partitions: Whether a directory holds a partition.
 
     Args:
         unusable: Log directories that the process could not create or lock, with the reasons.
@@ -80,6 +81,7 @@ class StorageDirectories:
                 f"{self._with_partitions[0]}/{PROPERTIES} is missing, so the cluster of the partitions in this folder"
                 " is unknown: restore the file, or move the partitions away"
             )
+        self.has_partitions = bool(self._with_partitions)
         self.cluster_id = self._cluster_id()
         from_zookeeper = any(identity.version == 0 for identity in self._found.values())
         if config.controller and (from_zookeeper or list(config.voters) == [config.node_id]):
@@ -154,7 +156,7 @@ class StorageDirectories:
         root = self._config.metadata_dir
         if not self._with_partitions or disks(f"{root}/{member.FOLDER}").list(""):
             return
-        if not _apache_files(disks(f"{root}/{kraft_import.FOLDER}").list("")):
+        if not kraft_import.files(disks(f"{root}/{kraft_import.FOLDER}").list("")):
             if any(identity.version == 0 for identity in self._found.values()):
                 raise UsageError(
                     f"{self._with_partitions[0]} holds partitions whose metadata is in ZooKeeper ({PROPERTIES} has"
@@ -177,12 +179,7 @@ class StorageDirectories:
 
 
 def _holds_metadata(disk: Disk) -> bool:
-    return bool(_apache_files(disk.list(kraft_import.FOLDER)) or disk.list(member.FOLDER))
-
-
-def _apache_files(names: list[str]) -> list[str]:
-    """Return Apache Kafka's segments and snapshots among the file names in ``__cluster_metadata-0``."""
-    return [name for name in names if name.endswith((".log", ".checkpoint"))]
+    return bool(kraft_import.files(disk.list(kraft_import.FOLDER)) or disk.list(member.FOLDER))
 
 
 def _new_cluster(config: "ServerConfig") -> str:

@@ -109,6 +109,7 @@ class KafkaNode:
                 failed,
                 self._role_changed,
                 sweep_max,
+                has_partitions=self.folders.has_partitions,
             )
             self.dynamic.on_change(partial(self.metadata.configure_connections, self.dynamic.get))
         else:

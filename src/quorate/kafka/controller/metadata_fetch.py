@@ -68,6 +68,8 @@ class MetadataFetchApis:
         """The active controller that the last response on each connection named."""
         self.kraft_snapshot: tuple[int, int, bytes] = (-1, -1, b"")
         """The last epoch, the end offset and a snapshot of Kafka's log. The snapshot is empty without such a log."""
+        self.kraft_epoch = 0
+        """``InitialState.epoch``."""
         self._snapshot: tuple[int, bytes] = (-1, b"")
         """The end offset and the data of the cached snapshot."""
 
@@ -184,7 +186,7 @@ class MetadataFetchApis:
         end, position = partition_row["snapshot_id"]["end_offset"], partition_row["position"]
         if end == KRAFT_SNAPSHOT:
             epoch, end, data = self.kraft_snapshot
-            self._respond_with_snapshot(request, epoch, end, data, position)
+            self._respond_with_snapshot(request, epoch, end, data, position, self.kraft_epoch)
             return
         if position == 0 and self._snapshot[0] != end:
             # A newer snapshot than requested is fine. The node does not fetch its extra records again.
@@ -194,8 +196,12 @@ class MetadataFetchApis:
             position = len(data)
         self._respond_with_snapshot(request, 0, cached_end, data, position)
 
-    def _respond_with_snapshot(self, request: Request, epoch: int, end: int, data: bytes, position: int) -> None:
+    def _respond_with_snapshot(
+        self, request: Request, epoch: int, end: int, data: bytes, position: int, quorum_epoch: int = 0
+    ) -> None:
         partition: Message = {"index": 0, "snapshot_id": {"end_offset": end, "epoch": epoch}}
+        if quorum_epoch:
+            partition["current_leader"] = {"leader_id": -1, "leader_epoch": quorum_epoch}
         if 0 <= position < len(data):
             partition.update(
                 error_code=ErrorCode.NONE,

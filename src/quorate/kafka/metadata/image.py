@@ -124,6 +124,7 @@ class MetadataImage:
         "configs",
         "features",
         "features_epoch",
+        "kraft_epoch",
         "next_producer_id",
         "offset",
         "quotas",
@@ -151,6 +152,8 @@ class MetadataImage:
         self.features: dict[str, int] = {}
         """The finalized feature levels. Features at level 0 are omitted."""
         self.features_epoch = 0
+        self.kraft_epoch = 0
+        """The epoch that Apache Kafka's quorum had reached when the metadata was imported, or 0 without an import."""
         self.next_producer_id = 0
         self.quotas: dict[tuple[tuple[str, str | None], ...], dict[str, float]] = {}
         """The client quotas by entity.
@@ -174,6 +177,7 @@ class MetadataImage:
         clone.configs = dict(self.configs)
         clone.features = dict(self.features)
         clone.features_epoch = self.features_epoch
+        clone.kraft_epoch = self.kraft_epoch
         clone.next_producer_id = self.next_producer_id
         clone.quotas = dict(self.quotas)
         clone.scram = dict(self.scram)

@@ -1,7 +1,8 @@
 """Snapshots of the metadata log: an image as the records that rebuild it.
 
 A snapshot starts with a header for the state that no record holds (``u8 version, i64 offset, i64 offset of the last
-feature change``). Entries in the format of the log follow.
+feature change``). Imported metadata has version 2, which adds ``u32 kraft_epoch``. Entries in the format of the log
+follow.
 """
 
 from collections.abc import Iterator
@@ -14,7 +15,9 @@ from quorate.kafka.metadata.records import pack_entry, unpack_entry
 from quorate.kafka.metadata.replay import PROTOCOLS, MetadataRecord, partition_record, replay
 
 VERSION = 1
+_IMPORTED = 2
 _HEAD = Struct(">Bqq")
+_IMPORTED_HEAD = Struct(">BqqI")
 _LENGTH = Struct(">I")
 _ENTRY_RECORDS = 500
 """The maximum number of records in an entry."""
@@ -90,7 +93,10 @@ def _broker_record(broker: BrokerRegistration) -> MetadataRecord:
 
 def snapshot(image: MetadataImage) -> Iterator[bytes]:
     """Yield the chunks of a snapshot. ``image`` must not change until the iteration ends."""
-    yield _HEAD.pack(VERSION, image.offset, image.features_epoch)
+    if image.kraft_epoch:
+        yield _IMPORTED_HEAD.pack(_IMPORTED, image.offset, image.features_epoch, image.kraft_epoch)
+    else:
+        yield _HEAD.pack(VERSION, image.offset, image.features_epoch)
     records = []
     for record in records_of(image):
         records.append(record)
@@ -121,7 +127,7 @@ class SnapshotLoader:
 
     def __init__(self, cluster_id: str) -> None:
         self.image = MetadataImage(cluster_id)
-        self._head: tuple[int, int, int] | None = None
+        self._head: tuple[int, ...] | None = None
         self._buffer = b""
 
     def feed(self, piece: bytes) -> None:
@@ -129,15 +135,16 @@ class SnapshotLoader:
         data = self._buffer + piece
         at = 0
         if self._head is None:
-            if len(data) < _HEAD.size:
+            head = _IMPORTED_HEAD if data and data[0] == _IMPORTED else _HEAD
+            if len(data) < head.size:
                 self._buffer = data
                 return
-            self._head = _HEAD.unpack_from(data)
-            if self._head[0] != VERSION:
+            self._head = head.unpack_from(data)
+            if self._head[0] not in (VERSION, _IMPORTED):
                 raise CorruptionError(
-                    "metadata snapshot", 0, f"version {self._head[0]}, this program reads version {VERSION}"
+                    "metadata snapshot", 0, f"version {self._head[0]}, this program reads {VERSION} and {_IMPORTED}"
                 )
-            at = _HEAD.size
+            at = head.size
         while len(data) - at >= _LENGTH.size:
             (length,) = _LENGTH.unpack_from(data, at)
             end = at + _LENGTH.size + length
@@ -156,4 +163,5 @@ class SnapshotLoader:
             raise CorruptionError(
                 "metadata snapshot", 0, f"truncated: {len(self._buffer)} bytes of an incomplete header or entry"
             )
-        _, self.image.offset, self.image.features_epoch = self._head
+        version, self.image.offset, self.image.features_epoch = self._head[:3]
+        self.image.kraft_epoch = self._head[3] if version == _IMPORTED else 0

@@ -1,20 +1,40 @@
 """The initial metadata of a new quorum: empty, or what Apache Kafka left in the controllers' directories.
 
-The first leader asks the other controllers where their copies of Kafka's log end, with FetchSnapshot for
-``KRAFT_SNAPSHOT``. Once a majority has responded, the most advanced copy contains everything that Kafka had committed,
-because that was on a majority too.
+The import never changes Kafka's files, and takes effect with one log entry. A controller is in one of these states, and
+may be killed or started alone in each:
+
+*Waiting*
+    It has applied no metadata yet, whatever its journal holds. Each start reads Kafka's copy again, so Kafka may run in
+    between. A leader asks the others for their copies (FetchSnapshot for ``KRAFT_SNAPSHOT``), and proposes the most
+    advanced one. All that Kafka had committed is on a majority, so a majority of *copies* is enough. A controller
+    without a copy may have lost it, and does not count: the leader then waits for more copies, or for all controllers.
+    A new cluster begins if a majority has no trace of an earlier one.
+*Imported*
+    It has applied metadata that continues its own copy. The file ``IMPORTED`` records this, with the epoch in Kafka's
+    ``quorum-state``. Later starts skip the copy, unless Kafka has changed that epoch.
+*Conflict*
+    It has applied metadata that does not continue its own copy (``kraft_import.conflict``). It stops, at every start.
+
+``node.kafka_export`` has the states of the way back, which ends in *waiting*.
 """
 
 from collections.abc import Callable, Mapping
+from logging import getLogger
 
+from quorate.common.disk import Disk, Remove, Write
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.kafka.controller.metadata_fetch import KRAFT_SNAPSHOT, TOPIC
 from quorate.kafka.controller.versions import VERSIONS
-from quorate.kafka.metadata.snapshot import snapshot
+from quorate.kafka.metadata.image import MetadataDelta, MetadataImage
+from quorate.kafka.metadata.snapshot import restore, snapshot
 from quorate.kafka.network.network_client import NodeConnection
 from quorate.kafka.protocol import Api, ErrorCode, Message
-from quorate.kafka.quorum.kraft_import import KraftMetadata
+from quorate.kafka.quorum.kraft_import import KraftMetadata, conflict
 
+log = getLogger(__name__)
+
+IMPORTED = "imported"
+"""A file next to the journal. It only saves work, so it is not synced."""
 _RESPONSE_TIMEOUT = 2_000 * MILLISECOND
 _RETRY_BACKOFF = 50 * MILLISECOND
 
@@ -22,18 +42,47 @@ SnapshotCallback = Callable[[bytes], None]
 """Called with a snapshot of the metadata, which is empty if there is none."""
 
 
+def is_imported(disk: Disk, quorum_epoch: int) -> bool:
+    """Return whether the controller with this journal disk is in the state *imported*. Raises StorageError."""
+    return disk.exists(IMPORTED) and disk.read(IMPORTED) == b"%d\n" % quorum_epoch
+
+
+class ImportCheck:
+    """A ``MetadataListener`` that ends the state *waiting* of a controller with the copy ``own`` in ``root``."""
+
+    def __init__(
+        self, own: KraftMetadata, quorum_epoch: int, root: str, disk: Disk, failed: Callable[[str], None]
+    ) -> None:
+        self._own: KraftMetadata | None = own
+        self._quorum_epoch = quorum_epoch
+        self._root = root
+        self._disk = disk
+        self._failed = failed
+
+    def metadata_changed(self, image: MetadataImage, delta: MetadataDelta) -> None:
+        if self._own is None or image.offset < 0:
+            return
+        problem, self._own = conflict(self._own, image, self._root), None
+        if problem:
+            self._failed(problem)
+        else:
+            self._disk.submit([Remove(IMPORTED), Write(IMPORTED, 0, [b"%d\n" % self._quorum_epoch])], lambda _: None)
+
+
 class InitialState:
     """Finds the most advanced copy of Kafka's metadata among the voters.
 
-    ``own`` is this node's copy. ``voters`` are the addresses of all controllers, including this one.
+    ``own`` is this node's copy. ``voters`` are the addresses of all controllers, including this one. ``epoch`` is
+    the highest epoch of Kafka's quorum that this node has seen. It is positive if there is any trace of a cluster.
     """
 
     def __init__(
-        self, env: Environment, node: int, voters: Mapping[int, tuple[str, int]], own: KraftMetadata | None
+        self, env: Environment, node: int, voters: Mapping[int, tuple[str, int]], own: KraftMetadata | None, epoch: int
     ) -> None:
         self.data = b"" if own is None else b"".join(snapshot(own.image))
         """The snapshot that this controller offers to the others."""
         self.log_end = (-1, -1) if own is None else (own.epoch, own.end)
+        self.epoch = epoch
         self._env = env
         self._node = node
         self._voters = voters
@@ -62,8 +111,11 @@ class _Search:
         self._env = env
         self._node = node
         self._found = found
-        self._missing = len(voters) // 2
-        """The number of responses that are still needed for a majority."""
+        self._voters = len(voters)
+        self._missing = voters.keys() - {node}
+        """The controllers that have not responded."""
+        self._copies = int(initial.log_end[1] > 0)
+        self._epoch = initial.epoch
         self._log_end, self._best = initial.log_end, initial.data
         self._links: dict[int, NodeConnection] = {}
         self._stopped = False
@@ -96,9 +148,10 @@ class _Search:
             link.abort()
             if log_end > self._log_end:
                 self._log_end, self._best = log_end, b"".join(parts)
-            self._missing -= 1
-            if not self._missing:
-                self._end()
+            self._missing.discard(other)
+            self._copies += log_end[1] > 0
+            self._epoch = max(self._epoch, row["current_leader"]["leader_epoch"])
+            self._decide()
 
         def fetch_next_part() -> None:
             position = sum(map(len, parts))
@@ -113,8 +166,23 @@ class _Search:
         link = self._links[other] = NodeConnection(self._env, address, f"node-{self._node}", lost, _RESPONSE_TIMEOUT)
         fetch_next_part()
 
+    def _decide(self) -> None:
+        responses = self._voters - len(self._missing)
+        if not self._missing or 2 * (self._copies if self._epoch > 0 else responses) > self._voters:
+            self._end()
+        elif 2 * responses > self._voters:
+            log.warning(
+                "waiting for the controllers %s: this cluster has run before, but only %d of %d controllers are known"
+                " to have Apache Kafka's metadata, so the newest copy may be missing",
+                *(", ".join(map(str, sorted(self._missing))), self._copies, self._voters),
+            )
+
     def _end(self) -> None:
         self.stop()
+        if self._best:
+            image = restore(self._best, "")
+            image.kraft_epoch = self._epoch
+            self._best = b"".join(snapshot(image))
         self._env.call_soon(lambda: self._found(self._best))
 
     def stop(self) -> None:

@@ -24,9 +24,12 @@ _BOOTSTRAP = "bootstrap.checkpoint"
 """The features and users that ``kafka-storage format`` chose, up to Kafka 4.3. It is next to ``FOLDER``."""
 _CHECKPOINT = re.compile(r"(\d{20})-(\d{10})\.checkpoint")
 _SEGMENT = re.compile(r"(\d{20})\.log")
+_QUORUM_STATE = "quorum-state"
+_LEADER_EPOCH = re.compile(rb'"leaderEpoch"\s*:\s*(\d{1,10})')
 _READ_SIZE = 8 << 20
 """The bytes per read, unless a batch is longer."""
 _DECOMPRESSED_MAX = 1 << 30
+_EPOCH_MAX = (1 << 31) - 1
 _VOTERS = 6
 """The type of the control record that lists the voters."""
 
@@ -76,6 +79,33 @@ def read(disk: Disk, cluster_id: str, parent: Disk | None = None) -> KraftMetada
     return reader.finish()
 
 
+def files(names: list[str]) -> list[str]:
+    """Return Apache Kafka's segments and snapshots among the file names in ``FOLDER``."""
+    return [name for name in names if _SEGMENT.fullmatch(name) or _CHECKPOINT.fullmatch(name)]
+
+
+def quorum_epoch(disk: Disk) -> int:
+    """Return the last epoch in which Apache Kafka has voted or followed here, or 0. Raises StorageError."""
+    found = _LEADER_EPOCH.search(disk.read(_QUORUM_STATE)) if disk.exists(_QUORUM_STATE) else None
+    return 0 if found is None else min(int(found[1]), _EPOCH_MAX)
+
+
+def conflict(own: KraftMetadata | None, image: MetadataImage, root: str) -> str:
+    """Return a message if ``image`` does not continue the history of the copy in ``root``, and otherwise "".
+
+    A majority voted for the leader of the copy's last epoch, and an import takes its epoch from a majority. So a higher
+    epoch proves that the leader was elected after the import, or that the import has not seen this cluster's data.
+    """
+    if own is None or own.epoch <= image.kraft_epoch:
+        return ""
+    origin = f"was imported at epoch {image.kraft_epoch}" if image.kraft_epoch else "began as a new cluster"
+    return (
+        f"{root}/{FOLDER}: the metadata has two histories: Apache Kafka's reaches epoch {own.epoch} and offset"
+        f" {own.end - 1}, but Quorate's {origin}, and reaches offset {image.offset}. Stop all nodes. To keep Apache"
+        f" Kafka's, move {FOLDER}/quorate* away on every controller. To keep Quorate's, move the other files away"
+    )
+
+
 class _Reader:
     def __init__(self, image: MetadataImage) -> None:
         self.found = KraftMetadata(image)
@@ -95,6 +125,8 @@ class _Reader:
                     passed = start + batch.size
                 if not passed:
                     if at + len(data) >= size:
+                        if checkpoint:
+                            raise RemoteProtocolError("the snapshot is truncated")
                         # The file ends with a partially written batch.
                         return
                     length *= 2
@@ -108,6 +140,8 @@ class _Reader:
         if not checkpoint:
             if batch.next_offset <= found.end:
                 return
+            if batch.base_offset > found.end:
+                raise RemoteProtocolError(f"the records from offset {found.end} to {batch.base_offset - 1} are missing")
             found.end, found.epoch = batch.next_offset, max(found.epoch, batch.leader_epoch)
         for record in records(data, at, batch, _DECOMPRESSED_MAX):
             if batch.control:

@@ -5,6 +5,7 @@ which kind it is.
 """
 
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from quorate.common.disk import Disk
@@ -24,7 +25,7 @@ from quorate.kafka.quorum import kraft_import
 from quorate.kafka.quorum.authentication import AuthenticatingEnvironment, restricts_access
 from quorate.kafka.quorum.auto_join import AutoJoiner
 from quorate.kafka.quorum.channel import ControllerChannel
-from quorate.kafka.quorum.initial_state import InitialState
+from quorate.kafka.quorum.initial_state import ImportCheck, InitialState, is_imported
 from quorate.kafka.quorum.listener import ControllerApis
 from quorate.kafka.quorum.voters import GROUP, QuorumApis, addresses
 
@@ -53,6 +54,8 @@ class ControllerMember:
         failed: Callable[[str], None],
         role_changed: Callable[[], None] = lambda: None,
         sweep_max: int = SWEEP_MAX,
+        *,
+        has_partitions: bool = False,
     ) -> None:
         """Recover the metadata log.
 
@@ -65,6 +68,7 @@ class ControllerMember:
             failed: Called with the reason when this node must stop.
             role_changed: Called when the leader changes or is lost.
             sweep_max: See ``ControllerSettings``.
+            has_partitions: Whether this node's directories hold partitions, which shows that the cluster is not new.
 
         Raises:
             CorruptionError: The metadata is damaged.
@@ -85,8 +89,9 @@ class ControllerMember:
         # Two disks, so that snapshots do not delay the log.
         journal, snapshots = disks(folder), disks(folder)
         own = None
-        if not journal.list("") or config.node_id not in config.voters:
-            kraft = disks(f"{config.metadata_dir}/{kraft_import.FOLDER}")
+        kraft = disks(f"{config.metadata_dir}/{kraft_import.FOLDER}")
+        quorum_epoch = kraft_import.quorum_epoch(kraft)
+        if not is_imported(journal, quorum_epoch) or config.node_id not in config.voters:
             own = kraft_import.read(kraft, cluster_id, disks(config.metadata_dir))
             if own is not None and own.voters and not config.values.get("controller.quorum.voters"):
                 config.voters = own.voters
@@ -97,7 +102,8 @@ class ControllerMember:
                 f"format {config.metadata_dir} with Kafka's tool;"
                 " a node that is to join a running cluster has controller.quorum.auto.join.enable=true"
             )
-        self._initial_state = InitialState(env, config.node_id, config.voters, own)
+        epoch = max(quorum_epoch, 0 if own is None else own.epoch, int(has_partitions))
+        self._initial_state = InitialState(env, config.node_id, config.voters, own, epoch)
         self._guard = AuthenticatingEnvironment(env, config) if restricts_access(config) else None
         self._host = _Host(
             self._guard or env,
@@ -111,6 +117,11 @@ class ControllerMember:
         )
         (self.service,) = self._services
         self.service.fetch_apis.kraft_snapshot = (*self._initial_state.log_end, self._initial_state.data)
+        self.service.fetch_apis.kraft_epoch = epoch
+        if own is not None:
+            # It has its own disk, because a failure to write its file must not stop the node.
+            stop = partial(self._conflict, failed)
+            self.listen(ImportCheck(own, quorum_epoch, config.metadata_dir, disks(folder), stop))
         self.image = self.service.image
         self.quorum = QuorumApis(
             self._host, self.image, config.controller_listeners[0].name, self.service.broker_progress
@@ -145,6 +156,11 @@ class ControllerMember:
         )
         self._services.append(service)
         return service
+
+    def _conflict(self, failed: Callable[[str], None], reason: str) -> None:
+        """Stop before the broker sees the other history, for which it would set its partitions aside."""
+        self.service.listeners.clear()
+        failed(reason)
 
     def voters(self) -> dict[int, tuple[str, int]]:
         """Return the controllers' addresses by node id."""

@@ -162,7 +162,7 @@ class ImportedCluster(Nodes):
                 wire.Record(None, pack_metadata(name, 2 if name == "PartitionRecord" else 0, message))
                 for name, message in self._logs[node]
             ]
-            data = wire.build(records, base_offset=1, leader_epoch=3)
+            data = wire.build(records, base_offset=0, leader_epoch=3)
             files.execute(Write("00000000000000000000.log", 0, [data]))
         super().start(node)
 

@@ -1,0 +1,171 @@
+"""Tests for the states of the import of Apache Kafka's metadata, in virtual time."""
+
+import pytest
+from tests.support.kafka_nodes import Client, Nodes
+from tests.unit.kafka.client_requests import create
+
+from quorate.common.disk import Remove, Write
+from quorate.errors import CorruptionError
+from quorate.kafka.metadata.replay import MetadataRecord
+from quorate.kafka.protocol.batches import Record, build
+from quorate.kafka.protocol.messages import pack_metadata
+from quorate.kafka.quorum import kraft_import
+
+FOLDER = f"data/{kraft_import.FOLDER}"
+SEGMENT = f"{0:020}.log"
+ALL = (1, 2, 3)
+
+
+def batch(offset: int) -> bytes:
+    """Return a batch of Kafka's log. The one at offset N has the epoch N + 1, and creates the topic ``tN``."""
+    record: MetadataRecord = ("TopicRecord", {"name": f"t{offset}", "topic_id": bytes([offset]) * 16})
+    if not offset:
+        record = ("FeatureLevelRecord", {"name": "metadata.version", "feature_level": 33})
+    value = pack_metadata(record[0], 0, record[1])
+    return bytes(build([Record(None, value)], base_offset=offset, leader_epoch=offset + 1))
+
+
+class Stopped(Nodes):
+    """Three nodes that have never run."""
+
+    def __init__(self, seed: int = 1) -> None:
+        self._built = False
+        super().__init__(3, seed)
+        self._built = True
+
+    def start(self, node: int) -> None:
+        if self._built:
+            super().start(node)
+
+    def write(self, node: int, name: str, data: bytes) -> None:
+        self.files(node, FOLDER).execute(Remove(name))
+        self.files(node, FOLDER).execute(Write(name, 0, [data]))
+
+    def apache(self, nodes: tuple[int, ...], topics: int, voted: int = 0) -> None:
+        """Leave the files of an Apache Kafka that has created this many topics."""
+        for node in nodes:
+            self.write(node, SEGMENT, b"".join(map(batch, range(topics + 1))))
+            self.write(node, "quorum-state", b'{"leaderId":1,"leaderEpoch":%d}' % (voted or topics + 1))
+
+    def run(self, *nodes: int, seconds: float = 3) -> None:
+        for node in nodes:
+            self.start(node)
+        self.advance(seconds)
+
+    def kill_all(self) -> None:
+        for node in [*self.nodes]:
+            self.kill(node)
+        self.stopped.clear()
+
+    def assert_serves(self, topics: int) -> None:
+        self.serve()
+        assert not self.stopped
+        for node in self.nodes.values():
+            assert [*node.metadata.image.topics] == [f"t{number + 1}" for number in range(topics)]
+
+
+def test_controllers_may_start_alone_and_apache_may_run_in_between() -> None:
+    nodes = Stopped()
+    for topics in (1, 2):
+        nodes.apache(ALL, topics)
+        for node in ALL:
+            nodes.run(node)
+            nodes.kill_all()
+    nodes.run(*ALL)
+    nodes.assert_serves(2)
+
+
+@pytest.mark.parametrize("steps", range(0, 200, 20))
+def test_import_may_be_killed(steps: int) -> None:
+    nodes = Stopped()
+    nodes.apache(ALL, 2)
+    nodes.run(*ALL, seconds=0)
+    for _ in range(steps):
+        nodes.scheduler.step()
+    nodes.kill_all()
+    nodes.run(2, 3, seconds=0)
+    nodes.assert_serves(2)
+
+
+@pytest.mark.parametrize("trace", ["stale copy", "partition"])
+@pytest.mark.parametrize("node", [1, 2])
+def test_controller_without_a_copy_does_not_count(trace: str, node: int, caplog: pytest.LogCaptureFixture) -> None:
+    nodes = Stopped()
+    nodes.apache((3,), 2)
+    if trace == "partition":
+        nodes.run(node)
+        nodes.kill_all()
+        nodes.files(node).make_folder("t1-0")
+    else:
+        nodes.apache((node,), 1)
+    nodes.run(1, 2)
+    assert not nodes.ready
+    assert "waiting for the controllers 3:" in caplog.text
+    nodes.run(3)
+    nodes.assert_serves(2)
+
+
+def test_only_copy_is_imported_once_all_controllers_run() -> None:
+    nodes = Stopped()
+    nodes.apache((1,), 1)
+    nodes.run(1, 2)
+    nodes.run(3)
+    nodes.assert_serves(1)
+
+
+def test_uncommitted_epoch_of_a_late_controller_is_no_conflict() -> None:
+    nodes = Stopped()
+    nodes.apache((1,), 1)
+    nodes.apache((2,), 1, voted=3)
+    nodes.apache((3,), 2)
+    nodes.run(1, 2)
+    nodes.run(3)
+    nodes.assert_serves(1)
+
+
+def test_late_controller_with_the_only_copy_stops() -> None:
+    nodes = Stopped()
+    nodes.apache((3,), 2)
+    nodes.run(1, 2)
+    for _ in range(2):
+        nodes.run(3)
+        assert "two histories" in nodes.stopped.pop(3)
+        nodes.kill(3)
+
+
+def test_controllers_stop_if_apache_has_run_since_the_import() -> None:
+    nodes = Stopped()
+    nodes.apache(ALL, 1)
+    nodes.run(*ALL)
+    nodes.kill_all()
+    nodes.apache(ALL, 2)
+    for _ in range(2):
+        nodes.run(*ALL)
+        assert all("epoch 3 and offset 2, but Quorate's was imported at epoch 2" in nodes.stopped[n] for n in ALL)
+        nodes.kill_all()
+
+
+def test_imported_copy_is_not_read_again() -> None:
+    nodes = Stopped()
+    nodes.apache(ALL, 1)
+    nodes.run(*ALL)
+    create(Client(nodes, 1), "t2")
+    nodes.kill_all()
+    nodes.write(1, SEGMENT, batch(5))
+    nodes.run(*ALL)
+    nodes.assert_serves(2)
+
+
+@pytest.mark.parametrize(
+    ("name", "data", "message"),
+    [
+        (f"{2:020}.log", batch(2), "offset 0 to 1 are missing"),
+        (f"{2:020}-{2:010}.checkpoint", batch(0) + batch(1)[:-1], "truncated"),
+    ],
+    ids=["segment", "snapshot"],
+)
+def test_incomplete_copy_is_refused(name: str, data: bytes, message: str) -> None:
+    nodes = Stopped()
+    nodes.write(1, name, data)
+    with pytest.raises(CorruptionError, match=message):
+        nodes.run(1)
