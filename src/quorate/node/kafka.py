@@ -6,7 +6,6 @@ import errno
 import fcntl
 import logging
 import os
-import shutil
 import time
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
@@ -19,7 +18,7 @@ from quorate.kafka.network.transports import Transports
 from quorate.kafka.node import KafkaNode
 from quorate.kafka.security.oauthbearer import KeySource
 from quorate.kafka.security.principals import ANONYMOUS
-from quorate.node import kafka_export_offers
+from quorate.node import kafka_export_state
 from quorate.node import open_ports as exposure
 from quorate.node.open_ports import OpenPort
 from quorate.runtime import loop
@@ -71,8 +70,11 @@ class KafkaProcess:
         try:
             self._lock_folders()
             self._check_addresses()
+            if config.controller:
+                kafka_export_state.require_no_export(config.metadata_dir)
             self.node = KafkaNode(env, self._disk, config, self._fail, self._ready, self._transports, self._unusable)
-            shutil.rmtree(f"{config.metadata_dir}/{kafka_export_offers.FOLDER}", ignore_errors=True)
+            if config.controller:
+                self.node.metadata.listen(kafka_export_state.Guard(config.metadata_dir))
             self._created.clear()
             if config.metrics is not None:
                 self._serve_metrics(*config.metrics)

@@ -1,16 +1,26 @@
 """Migration back to Apache Kafka: exports a stopped controller's metadata as a snapshot that Apache Kafka can load.
 
-Both metadata logs live in ``__cluster_metadata-0``, Quorate's in the subdirectory ``quorate``. The export installs a
-snapshot in Apache's location, and then moves Quorate's log aside. Either kind of node can start on the result. If the
-export is interrupted, Quorate's log is still there, and the next export starts over.
+Both metadata logs live in ``__cluster_metadata-0``, Quorate's in the subdirectory ``quorate``. A controller goes
+through these states. One atomic step enters each of them, so the export can be killed at any time, and run again.
 
-All controllers export the same snapshot (``kafka_export_offers``).
+*Live*
+    Quorate's log has the metadata. Quorate starts, and Apache Kafka refuses (``kafka_export_state.GUARD``).
+*Offered*
+    ``quorate/offers`` exists (``kafka_export_offers``). Both refuse. The others may have finished with this offer,
+    so the log must not vote or grow any more. The operator may go back to *live* if no controller is further.
+*Decided*
+    The chosen snapshot is staged. Both refuse. Apache Kafka's old files move into ``quorate``, which then moves to
+    ``quorate-OFFSET-EPOCH``, where neither program reads it.
+*Exported*
+    The snapshot has its real name. Both start, Quorate by an import (``kafka.quorum.initial_state``). Another export
+    changes nothing.
 """
 
 import asyncio
 import os
 import time
 from collections.abc import Sequence
+from contextlib import ExitStack, closing
 
 from quorate.common.disk import Operation, Remove, Rename, Sync, Write
 from quorate.consensus import watermark
@@ -23,12 +33,15 @@ from quorate.kafka.controller.service import replay_entry
 from quorate.kafka.log.meta_properties import PROPERTIES, MetaProperties, pack_meta_properties, read_meta_properties
 from quorate.kafka.metadata.checkpoint import checkpoint, epoch_of, name_of
 from quorate.kafka.metadata.image import MetadataImage
-from quorate.kafka.metadata.snapshot import SnapshotLoader
+from quorate.kafka.metadata.snapshot import SnapshotLoader, restore, snapshot
 from quorate.kafka.quorum import kraft_import
+from quorate.kafka.quorum.initial_state import is_imported
 from quorate.kafka.quorum.member import FOLDER
 from quorate.kafka.quorum.voters import GROUP
 from quorate.node import kafka_export_offers
 from quorate.node.kafka import lock
+from quorate.node.kafka_export_offers import Offer, checksum, choose
+from quorate.node.kafka_export_state import GUARD, staged, staged_name
 from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.disk.secret_files import switch_to_owner
 
@@ -39,83 +52,112 @@ def export(config: ServerConfig) -> str:
     """Export the metadata, and return the path of the snapshot.
 
     Raises:
-        UsageError: There is nothing to export, an offer is missing, or the node is running.
+        UsageError: There is nothing to export, an offer is missing, the node is running, or Apache Kafka has run
+            since the import.
         StorageError: A file is damaged, or cannot be read or written.
     """
     root = config.metadata_dir
-    if not config.controller or not os.path.isdir(f"{root}/{FOLDER}"):
-        raise UsageError(
-            f"{root}: there is no Quorate metadata to export; Apache Kafka can start on this node's folders as they are"
-        )
+    if not config.controller or not (os.path.isdir(f"{root}/{FOLDER}") or staged(root)):
+        raise _nothing_to_export(root)
     switch_to_owner(root)
-    locks = [lock(folder) for folder in dict.fromkeys((*config.log_dirs, root))]
-    loop = asyncio.new_event_loop()
-    ours, theirs, top = (FileDisk(f"{root}/{folder}", loop) for folder in (FOLDER, kraft_import.FOLDER, ""))
-    try:
-        identity = next(filter(None, [read_meta_properties(top), *_identities(config, loop)]), None)
-        if identity is None:
-            raise UsageError(f"{root}: {PROPERTIES} was not found here or in log.dirs")
-        image, epoch = _read(ours, identity.cluster_id, config)
-        now_ms = time.time_ns() // 1_000_000
-        chosen, snapshot = _agree(top, loop, config, image, epoch)
-        name = name_of(chosen.end, chosen.epoch)
-        if read_meta_properties(top) is None:
-            # This is a dedicated metadata directory, in which Quorate writes no meta.properties.
-            identity = MetaProperties(config.node_id, identity.cluster_id, os.urandom(16))
-            _execute(
-                top, loop, [Write(PROPERTIES, 0, [pack_meta_properties(identity, now_ms)]), Sync(PROPERTIES), Sync("")]
-            )
-        part = f"{_QUORATE_SUBFOLDER}/export"
-        _execute(theirs, loop, [Remove(part), Write(part, 0, [snapshot]), Sync(part)])
-        # Apache's old files would interfere. They move aside together with Quorate's log, where neither program reads
-        # them.
-        old = [each for each in theirs.list("") if not os.path.isdir(f"{theirs.root}/{each}")]
-        moves = [Rename(each, f"{_QUORATE_SUBFOLDER}/before-{each}") for each in old]
-        _execute(
-            theirs,
-            loop,
-            [
-                *moves,
-                Rename(part, name),
-                Sync(""),
-                Rename(_QUORATE_SUBFOLDER, f"{_QUORATE_SUBFOLDER}-{image.offset + 1}-{epoch}"),
-                Sync(""),
-            ],
-        )
-    finally:
-        for disk in (ours, theirs, top):
-            disk.close()
-        loop.close()
-        for descriptor in locks:
-            os.close(descriptor)
+    with ExitStack() as stack:
+        for folder in dict.fromkeys((*config.log_dirs, root)):
+            stack.callback(os.close, lock(folder))
+        loop = stack.enter_context(closing(asyncio.new_event_loop()))
+        theirs, top = (stack.enter_context(closing(FileDisk(f"{root}/{at}", loop))) for at in (kraft_import.FOLDER, ""))
+        end, epoch = staged(root) or _stage(top, theirs, loop, config)
+        if theirs.exists(_QUORATE_SUBFOLDER):
+            _move_aside(theirs, loop, end, epoch)
+        name = name_of(end, epoch)
+        _execute(theirs, loop, [Rename(staged_name(end, epoch), name), Sync("")])
     return f"{root}/{kraft_import.FOLDER}/{name}"
 
 
+def _nothing_to_export(root: str) -> UsageError:
+    if os.path.exists(f"{root}/{kraft_import.FOLDER}/{GUARD}"):
+        return UsageError(
+            f"{root}/{FOLDER}: this controller has lost its metadata: start it while the other controllers run, or"
+            " restore this folder"
+        )
+    return UsageError(
+        f"{root}: there is no Quorate metadata to export; Apache Kafka can start on this node's folders as they are"
+    )
+
+
+def _stage(top: FileDisk, theirs: FileDisk, loop: asyncio.AbstractEventLoop, config: ServerConfig) -> tuple[int, int]:
+    """Go to the state *decided*, and return the snapshot's end offset and epoch. Raises UsageError or StorageError."""
+    root = config.metadata_dir
+    identity = next(filter(None, [read_meta_properties(top), *_identities(config, loop)]), None)
+    if identity is None:
+        raise UsageError(f"{root}: {PROPERTIES} was not found here or in log.dirs")
+    quorum_epoch = kraft_import.quorum_epoch(theirs)
+    with closing(FileDisk(f"{root}/{FOLDER}", loop)) as ours:
+        image, epoch = _read(ours, identity.cluster_id, config)
+        copy = None if is_imported(ours, quorum_epoch) else kraft_import.read(theirs, identity.cluster_id)
+    if problem := kraft_import.conflict(copy, image, root):
+        raise UsageError(problem)
+    image, epoch = _agree(top, loop, config, image, epoch, quorum_epoch)
+    if read_meta_properties(top) is None:
+        # The node was killed before it had formatted its dedicated metadata directory.
+        identity = MetaProperties(config.node_id, identity.cluster_id, os.urandom(16))
+        _write(top, loop, PROPERTIES, pack_meta_properties(identity, time.time_ns() // 1_000_000))
+    end = image.offset + 1
+    # The timestamp is 0, so that all controllers write the same file.
+    _write(top, loop, f"{kraft_import.FOLDER}/{staged_name(end, epoch)}", b"".join(checkpoint(image, epoch, 0)))
+    return end, epoch
+
+
+def _move_aside(disk: FileDisk, loop: asyncio.AbstractEventLoop, end: int, epoch: int) -> None:
+    """Move Quorate's log aside, with Apache Kafka's old files, which would interfere. Raises StorageError."""
+    names = disk.list("")
+    old = [each for each in names if each != staged_name(end, epoch) and not os.path.isdir(f"{disk.root}/{each}")]
+    target = f"{_QUORATE_SUBFOLDER}-{end}-{epoch}"
+    while target in names:
+        target += "-again"  # The log was restored, and is exported for the second time.
+    moves = [Rename(each, f"{_QUORATE_SUBFOLDER}/before-{each}") for each in old]
+    _execute(disk, loop, [*moves, Sync(_QUORATE_SUBFOLDER), Sync(""), Rename(_QUORATE_SUBFOLDER, target), Sync("")])
+
+
 def _agree(
-    disk: FileDisk, loop: asyncio.AbstractEventLoop, config: ServerConfig, image: MetadataImage, epoch: int
-) -> tuple[kafka_export_offers.Offer, bytes]:
-    """Write this controller's offer, and return the chosen offer and its snapshot.
+    disk: FileDisk,
+    loop: asyncio.AbstractEventLoop,
+    config: ServerConfig,
+    image: MetadataImage,
+    epoch: int,
+    quorum_epoch: int,
+) -> tuple[MetadataImage, int]:
+    """Write this controller's offer, and return the chosen image and the epoch to export.
 
     Raises UsageError or StorageError.
     """
-    folder = kafka_export_offers.FOLDER
-    # The timestamp is 0, so that each run writes the same offer.
-    snapshot = b"".join(checkpoint(image, epoch, 0))
-    own = kafka_export_offers.Offer(
-        epoch, image.offset + 1, config.node_id, kafka_export_offers.checksum(image.cluster_id, snapshot)
-    )
+    folder, cluster_id = kafka_export_offers.FOLDER, image.cluster_id
+    data = b"".join(snapshot(image))
+    kraft_epoch = max(image.kraft_epoch, quorum_epoch)
+    own = Offer(epoch, image.offset + 1, config.node_id, kraft_epoch, checksum(cluster_id, data))
     disk.make_folder(folder)
-    path = f"{folder}/{own.name}"
-    _execute(disk, loop, [Remove(path), Write(path, 0, [snapshot]), Sync(path)])
-    chosen = kafka_export_offers.choose(disk.list(folder), config.voters, f"{config.metadata_dir}/{folder}")
+    _write(disk, loop, f"{folder}/{own.name}", data)
+    chosen, epoch = choose(disk.list(folder), config.voters, image.kraft_epoch, f"{config.metadata_dir}/{folder}")
     path = f"{folder}/{chosen.name}"
-    snapshot = disk.read(path, 0, disk.size(path))
-    if kafka_export_offers.checksum(image.cluster_id, snapshot) != chosen.checksum:
+    data = disk.read(path)
+    if checksum(cluster_id, data) != chosen.checksum:
         raise UsageError(
             f"{config.metadata_dir}/{path}: wrong checksum, expected a complete copy of an offer of cluster "
-            f"{image.cluster_id}"
+            f"{cluster_id}"
         )
-    return chosen, snapshot
+    return restore(data, cluster_id), epoch
+
+
+def _write(disk: FileDisk, loop: asyncio.AbstractEventLoop, path: str, data: bytes) -> None:
+    """Create or replace a file below the metadata directory, atomically and durably. Raises StorageError."""
+    part = f"{FOLDER}/export"
+    steps: list[Operation] = [
+        Remove(part),
+        Write(part, 0, [data]),
+        Sync(part),
+        Rename(part, path),
+        Sync(path.rpartition("/")[0]),
+    ]
+    _execute(disk, loop, steps)
 
 
 def _identities(config: ServerConfig, loop: asyncio.AbstractEventLoop) -> list[MetaProperties | None]:
@@ -137,7 +179,7 @@ def _read(disk: FileDisk, cluster_id: str, config: ServerConfig) -> tuple[Metada
     for payload in commands:
         replay_entry(image, payload)
     if image.offset < 0:
-        raise UsageError(f"{disk.root}: this controller has no metadata yet")
+        raise _nothing_to_export(config.metadata_dir)
     sids = sorted([member.sid for member in members] or map(sid_of, config.voters))
     nodes = [node_of(sid) for sid in sids]
     if 2 * len(config.voters.keys() & nodes) <= len(nodes):

@@ -3,6 +3,9 @@
 A controller's log may end with uncommitted entries, but a snapshot counts as committed. So all controllers must start
 from the same snapshot. Each writes its own as an *offer*, and the operator copies all offers to all controllers. Each
 then chooses by the same rule: the log that a new Paxos leader would have adopted (``epoch_of``).
+
+The exported epoch exceeds every epoch that Apache Kafka has used. Broker-only nodes keep its old log and its
+``quorum-state``, and ignore a quorum with a lower epoch.
 """
 
 import re
@@ -14,21 +17,26 @@ from quorate.errors import UsageError
 from quorate.kafka.quorum import member
 
 FOLDER = f"{member.FOLDER}/offers"
-"""The offers' directory inside the metadata directory. A starting node removes it, because the offers become stale."""
-_NAME = re.compile(r"controller-(\d+)-(\d+)-(\d+)-([0-9a-f]{8})\.offer")
+"""The offers' directory inside the metadata directory. The node does not start while it exists."""
+_NAME = re.compile(r"controller-(\d+)-(\d+)-(\d+)-(\d+)-([0-9a-f]{8})\.offer")
 
 
 class Offer(NamedTuple):
-    """One controller's snapshot. The greatest offer is chosen. ``end`` is the offset after its last record."""
+    """One controller's snapshot. The greatest offer is chosen.
+
+    ``epoch`` represents its ballot. ``end`` is the offset after its last record. ``kraft_epoch`` is the highest epoch
+    of Apache Kafka that the controller knows.
+    """
 
     epoch: int
     end: int
     node: int
+    kraft_epoch: int
     checksum: int
 
     @property
     def name(self) -> str:
-        return f"controller-{self.node}-{self.epoch}-{self.end}-{self.checksum:08x}.offer"
+        return f"controller-{self.node}-{self.epoch}-{self.end}-{self.kraft_epoch}-{self.checksum:08x}.offer"
 
 
 def checksum(cluster_id: str, snapshot: bytes) -> int:
@@ -36,17 +44,26 @@ def checksum(cluster_id: str, snapshot: bytes) -> int:
     return crc32(snapshot, crc32(cluster_id.encode()))
 
 
-def choose(names: Iterable[str], voters: Collection[int], folder: str) -> Offer:
-    """Choose among the files ``names`` in ``folder``. Raises UsageError unless every voter's offer is present."""
+def choose(names: Iterable[str], voters: Collection[int], imported: int, folder: str) -> tuple[Offer, int]:
+    """Choose among the files ``names`` in ``folder``, and return the offer and the epoch to export.
+
+    ``imported`` is the ``kraft_epoch`` of this controller's image. Offers from before that import are ignored.
+
+    Raises:
+        UsageError: A voter's offer is missing.
+    """
     offers = [
-        Offer(int(found[2]), int(found[3]), int(found[1]), int(found[4], 16))
+        Offer(int(found[2]), int(found[3]), int(found[1]), int(found[4]), int(found[5], 16))
         for found in map(_NAME.fullmatch, names)
         if found is not None and int(found[1]) in voters
     ]
+    offers = [offer for offer in offers if offer.kraft_epoch + offer.epoch > imported]
     if missing := sorted(set(voters) - {offer.node for offer in offers}):
         raise UsageError(
             f"{folder}: the export is not finished, because the offers of these controllers are missing:"
             f" {', '.join(map(str, missing))}. Run --export on every controller, copy each controller's file from this"
-            " folder to the same folder of the others, then run --export again on every controller"
+            " folder to the same folder of the others, then run --export again on every controller. A controller"
+            " that has finished keeps all offers in quorate-OFFSET-EPOCH/offers"
         )
-    return max(offers)
+    chosen = max(offers)
+    return chosen, max(offer.kraft_epoch for offer in offers) + chosen.epoch

@@ -22,8 +22,10 @@ from confluent_kafka.admin import (
     UserScramCredentialUpsertion,
 )
 from tests.support.kafka import APACHE, OURS, Cluster, Node, why_no_apache
+from tests.support.processes import wait_until
 
 from quorate.kafka.log.file_names import MANIFEST
+from quorate.node.kafka_export_state import GUARD
 
 pytestmark = pytest.mark.skipif(bool(why_no_apache()), reason=why_no_apache())
 
@@ -86,6 +88,21 @@ def test_migration_from_apache_kafka(tmp_path: Path) -> None:
         assert admin.describe_configs([resource])[resource].result(TIMEOUT_S)["retention.ms"].value == "987654321"
 
 
+def test_apache_kafka_does_not_start_without_an_export(tmp_path: Path) -> None:
+    with Cluster(OURS, tmp_path) as cluster:
+        [node] = cluster.nodes
+        write(cluster.bootstrap, range(10))
+        node.stop()
+        node.kind = APACHE
+        node.start()
+        wait_until(lambda: not node.process.alive, 3 * TIMEOUT_S, "Apache Kafka exits")
+        assert GUARD.removesuffix(".log") in node.log()
+        node.kind = OURS
+        node.start()
+        cluster.serving()
+        assert [int(value) for value in read(cluster.bootstrap, "readers", 10)] == list(range(10))
+
+
 def test_migration_to_apache_kafka_and_back(tmp_path: Path) -> None:
     values = {
         "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
@@ -121,7 +138,7 @@ def test_migration_to_apache_kafka_and_back(tmp_path: Path) -> None:
     for path in offers:
         for other, content in offers.items():
             path.with_name(other.name).write_bytes(content)
-    damaged = next(before.node(1).folder.rglob("offers")) / "controller-2-999999-1-00000000.offer"
+    damaged = next(before.node(1).folder.rglob("offers")) / "controller-2-999999-1-0-00000000.offer"
     damaged.touch()
     assert "wrong checksum" in export(before.node(1), 2)
     damaged.unlink()
