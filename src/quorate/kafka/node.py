@@ -26,6 +26,7 @@ from quorate.kafka.apis.produce import ProduceApi
 from quorate.kafka.config.dynamic import DynamicBrokerConfig
 from quorate.kafka.config.topic_configs import TopicConfigs
 from quorate.kafka.controller.bootstrap import SUPPORTED
+from quorate.kafka.controller.cluster_clock import UNKNOWN
 from quorate.kafka.controller.result_builder import MIN_ISR, SWEEP_MAX
 from quorate.kafka.coordinator.service import CoordinatorService
 from quorate.kafka.log.directory import LogDirectory
@@ -153,7 +154,7 @@ class Broker:
         self.config = config
         self._node = node
         self._listeners: list[Listener] = []
-        self._unconfirmed: list[Callable[[], None]] = []
+        self._unconfirmed: list[Callable[[int], None]] = []
         """The callbacks of ``_confirm`` from directories that opened before the others."""
         topics = TopicConfigs(config, metadata.image)
         self.directories = [
@@ -181,7 +182,7 @@ class Broker:
         self.fetchers = ReplicaFetcherManager(node.transports.brokers, config, self.replicas)
         creator = AutoTopicCreationManager(config, metadata, self.replicas.deadlines)
         self.coordinators = CoordinatorService(
-            node.transports.brokers, config, metadata, self.replicas, self.epoch, creator
+            node.transports.brokers, config, metadata, self.replicas, self.epoch, self._cluster_time, creator
         )
         self.lifecycle: BrokerLifecycleManager | None = None
         quotas = ClientQuotaManager(env, config, metadata.image)
@@ -236,6 +237,9 @@ class Broker:
     def epoch(self) -> int:
         """Return the broker epoch of this process's registration, or -1 before it has registered."""
         return -1 if self.lifecycle is None else self.lifecycle.epoch
+
+    def _cluster_time(self) -> int:
+        return UNKNOWN if self.lifecycle is None else self.lifecycle.cluster_time()
 
     # ---- start-up and shutdown
 
@@ -304,12 +308,12 @@ class Broker:
         self.connections.serve()
         self._node._ready()
 
-    def _confirm(self, done: Callable[[], None]) -> None:
-        """Call ``done`` when all logs have the settings that were committed before this call. Needs a quorum."""
+    def _confirm(self, done: Callable[[int], None]) -> None:
+        """Call ``done`` as ``BrokerLifecycleManager.confirm`` does, once all logs have the settings of that image."""
         if self.lifecycle is None:
             self._unconfirmed.append(done)
         else:
-            self.lifecycle.confirm(partial(self.replicas.when_settled, done))
+            self.lifecycle.confirm(lambda time: self.replicas.when_settled(partial(done, time)))
 
     def _directory_failed(self, folder: StorageDirectory, reason: str) -> None:
         log.error("the log directory %s is offline: %s", folder.path, reason)

@@ -8,6 +8,7 @@ from tests.mutation.bugs import Bug, Catalog, Patch
 
 from quorate.common.environment import MILLISECOND
 from quorate.kafka.controller import partition_change
+from quorate.kafka.controller.cluster_clock import ClusterClock
 from quorate.kafka.controller.result_builder import ResultBuilder
 from quorate.kafka.coordinator.transaction.producer_ids import ProducerIdManager
 from quorate.kafka.log import loader, partition, producer_state
@@ -151,6 +152,10 @@ def _own_records_alone(
 
 def _the_same_ids(self: ProducerIdManager, given: Callable[[int], None]) -> None:
     given(1000 + self._broker_epoch() % 3)
+
+
+def _own_clock(self: ClusterClock, controller: int, broker: int, wall_ms: int, registered: object) -> int:
+    return wall_ms
 
 
 _bug = partial(Bug, SIMULATION, without=("liar",))
@@ -326,6 +331,15 @@ BUGS: Final = Catalog(
         "Two producers get the same ID.",
         Patch(ProducerIdManager, "generate", _the_same_ids),
         options=_SHORT_TIMEOUTS,
+    ),
+    _bug(
+        "retention-by-own-clock",
+        "A broker deletes records by its own clock alone.",
+        Patch(ClusterClock, "report", _own_clock),
+        issue="as Kafka 4.4",
+        faults=("rolling",),
+        without=("liar", "clock"),
+        options={**_SHORT_TIMEOUTS, "wrong_clock": True, "faults": 4, "duration": 3 * SECOND},
     ),
     _bug(
         "offsets-believed",

@@ -22,6 +22,7 @@ from quorate.kafka.config.server import ScramUser
 from quorate.kafka.controller import brokers, leader_election
 from quorate.kafka.controller.bootstrap import first_records
 from quorate.kafka.controller.broker_heartbeats import NEVER, BrokerHeartbeatManager
+from quorate.kafka.controller.cluster_clock import ClusterClock
 from quorate.kafka.controller.dispatch import handle
 from quorate.kafka.controller.metadata_fetch import MetadataFetchApis
 from quorate.kafka.controller.node_ids import node_of
@@ -120,6 +121,7 @@ class QuorumController:
         self._initial_state = initial_state
         self._role_changed = role_changed
         self._sessions = BrokerHeartbeatManager(settings.get("broker.session.timeout.ms") * MILLISECOND)
+        self._clock = ClusterClock(env)
         self.leader_handlers: dict[Api, Callable[[Message, ResponseCallback], None]] = {}
         """The leader's handlers of requests that do not change the metadata."""
         self._delta = MetadataDelta()
@@ -327,13 +329,17 @@ class QuorumController:
                 log.info("unfencing broker %d", broker.id)
             brokers.unfence(builder, broker)
             fenced = False
-        return {
+        response: Message = {
             "error_code": ErrorCode.NONE,
             "is_caught_up": caught_up,
             "is_fenced": fenced,
             "should_shut_down": stop,
             "metadata_offset": builder.image.offset,
         }
+        if (wall_ms := request.get("wall_time_ms", -1)) >= 0:
+            own = node_of(self.replica.leader)
+            response["cluster_time_ms"] = self._clock.report(own, broker.id, wall_ms, builder.image.brokers)
+        return response
 
     def broker_progress(self) -> dict[int, tuple[int, int]]:
         """Return ``BrokerHeartbeatManager.progress``. It is empty unless this member leads."""

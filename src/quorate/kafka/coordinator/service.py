@@ -35,6 +35,7 @@ class CoordinatorService:
         metadata: MetadataSource,
         replicas: ReplicaManager,
         broker_epoch: Callable[[], int],
+        cluster_time: Callable[[], int],
         creator: TopicCreator,
     ) -> None:
         image = metadata.image
@@ -58,7 +59,9 @@ class CoordinatorService:
         )
         self.verifier = AddPartitionsToTxnManager(env, image, self._to_coordinators, batcher, settings.verify)
         self._finder = finder = FindCoordinatorApi(image, creator)
-        self.groups = GroupCoordinator(env, GroupSettings(config.get), image, replicas, self.verifier, finder, batcher)
+        self.groups = GroupCoordinator(
+            env, GroupSettings(config.get), image, replicas, self.verifier, finder, batcher, cluster_time
+        )
         self.transactions = TransactionCoordinator(
             env,
             settings,

@@ -81,7 +81,8 @@ class LogDirectory:
         failed: Called once with the reason when the directory goes offline. From then on its logs fail with
             KAFKA_STORAGE_ERROR, and nothing is written. Other directories keep working.
         confirm: Calls its argument once every log has the settings that the cluster had committed before the call.
-            Each pass of retention and of compaction waits for it. The default suits logs whose settings never change.
+            It passes the time (ms) by which records expire, or -1 if none may. Each pass of retention and of compaction
+            waits for it. The default passes this host's time at once.
         schedule: The intervals of the background jobs.
         clean: Whether the cleaner runs.
         salvage: The directories of the logs whose damaged records are discarded when they are opened.
@@ -95,7 +96,7 @@ class LogDirectory:
         settings: Callable[[str], LogConfig],
         failed: Callable[[str], None],
         *,
-        confirm: Callable[[Callable[[], None]], None] = lambda done: done(),
+        confirm: Callable[[Callable[[int], None]], None] | None = None,
         schedule: Schedule = DEFAULT_SCHEDULE,
         clean: bool = True,
         salvage: Collection[str] = (),
@@ -117,7 +118,7 @@ class LogDirectory:
         self.metadata_offset = -1
         """The highest metadata offset that was applied to the logs. The broker raises it, and it is checkpointed."""
         self._env = env
-        self._confirm = confirm
+        self._confirm: Step = confirm or (lambda done: done(env.wall_ms()))
         self._volume = Volume(env, disk, failed)
         self._volume.on_truncation = self._hold_for_checkpoints
         self._volume.on_start_offset_change = partial(self._coalesce, self._save_start_offsets)
@@ -470,35 +471,28 @@ class LogDirectory:
                 work()
             yield self._volume.sleep(interval_ms)
 
-    def _confirmed_time(self) -> Generator[Step, Any, int]:
-        """Wait until the logs' settings are current, and return the wall time (ms) at which they are known to be so.
-
-        That is the time before the wait. A process that is paused afterwards must not apply the settings to a later
-        time.
-        """
-        now = self._env.wall_ms()
-        yield lambda resume: self._confirm(lambda: resume(None))
-        return now
-
     def _run_retention(self) -> Steps:
         yield self._volume.sleep(self._schedule.initial_delay)
         while self._volume.error is None:
-            yield from self._delete_old()
+            yield from self._delete_old((yield self._confirm))
             yield self._volume.sleep(self._schedule.retention)
 
     def delete_old(self, done: Callable[[], None]) -> None:
-        """Start an unscheduled retention pass, and call ``done`` after it. The pass needs a controller quorum."""
+        """Start a retention pass by this host's clock, and call ``done`` after it. The pass needs a controller quorum.
+
+        It is for tests that have advanced all clocks. The cluster's time follows only with the next heartbeats.
+        """
 
         def work() -> Steps:
             if self._active:
-                yield from self._delete_old()
+                now = self._env.wall_ms()
+                yield self._confirm
+                yield from self._delete_old(now)
             done()
 
         self._volume.run(work())
 
-    def _delete_old(self) -> Steps:
-        now = yield from self._confirmed_time()
-
+    def _delete_old(self, now: int) -> Steps:
         def visit(partition: PartitionLog) -> None:
             if not partition.compacting:
                 delete_old_segments(partition, now)
@@ -554,12 +548,12 @@ class LogDirectory:
 
     def _clean_dirty_logs(self) -> Generator[Step, Any, bool]:
         """Compact each dirty log once, the dirtiest first. Return whether any compaction has completed."""
-        ranked_at = yield from self._confirmed_time()
+        ranked_at = yield self._confirm
         ratios: dict[PartitionLog, float] = {}
         yield from self._for_each_log(lambda each: ratios.update({each: dirty_ratio(each, ranked_at)}))
         cleaned = False
         for partition in sorted(filter(ratios.get, ratios), key=ratios.__getitem__, reverse=True):
-            now = yield from self._confirmed_time()
+            now = yield self._confirm
             if self._active and (yield from clean_if_dirty(partition, now)):
                 cleaned = True
                 self._coalesce(self._save_cleaned_offsets)

@@ -6,10 +6,12 @@ leaderships.
 """
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from logging import getLogger
 
 from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.kafka.controller.bootstrap import SUPPORTED
+from quorate.kafka.controller.cluster_clock import UNKNOWN
 from quorate.kafka.log.file_names import METADATA_OFFSET
 from quorate.kafka.metadata.image import Endpoint, MetadataDelta, MetadataImage
 from quorate.kafka.metadata.interfaces import MetadataSource
@@ -21,6 +23,9 @@ log = getLogger(__name__)
 _BACKOFF_MIN = 50 * MILLISECOND
 _BACKOFF_MAX = 1_000 * MILLISECOND
 """The bounds of the exponential backoff between failed attempts."""
+_SKEW_MAX_MS = 60_000
+_SKEW_WARNING_DELAY = 30_000 * MILLISECOND
+"""The broker warns when its clock has differed from the cluster's by more than ``_SKEW_MAX_MS`` for this long."""
 _FATAL_ERRORS = frozenset(
     (ErrorCode.INCONSISTENT_CLUSTER_ID, ErrorCode.UNSUPPORTED_VERSION, ErrorCode.INVALID_REGISTRATION)
 )
@@ -94,12 +99,16 @@ class BrokerLifecycleManager:
         self._dirty = False
         """True if something has changed since the request in flight was sent."""
         self._offline_dirs: list[bytes] = []
-        self._unconfirmed: list[Callable[[], None]] = []
+        self._unconfirmed: list[Callable[[int], None]] = []
         """The callbacks of ``confirm`` that wait for a heartbeat response."""
         self._covered = 0
         """The number of these callbacks that existed when the last heartbeat was sent."""
         self._catching_up: list[tuple[int, Callable[[], None]]] = []
         """The callbacks of ``confirm`` that wait until the image reaches an offset."""
+        self._cluster_time = (UNKNOWN, 0)
+        """The cluster's time in the last heartbeat response, and the monotonic time at which that arrived."""
+        self._warn_at: int | None = env.now() + _SKEW_WARNING_DELAY
+        """The time from which a wrong clock is logged, or None if it has been."""
         self._backoff = _BACKOFF_MIN
         self._timer: Timer | None = None
         self._done: Callable[[], None] | None = None
@@ -128,16 +137,42 @@ class BrokerLifecycleManager:
             self._send_next()
         self._release()
 
-    def confirm(self, done: Callable[[], None]) -> None:
+    def confirm(self, done: Callable[[int], None]) -> None:
         """Call ``done`` when the image has all metadata that was committed before this call (a read barrier).
 
         A heartbeat response has the controller's metadata offset. The controller responds only after a quorum has
         confirmed that it leads, and only to the process that is registered. So ``done`` is not called while there is no
         quorum, while this broker cannot reach it, or after this broker was unregistered.
+
+        ``done`` gets the cluster's time (ms) at which that metadata was current, or UNKNOWN. A process that is paused
+        afterwards must not apply the metadata to a later time.
         """
         self._unconfirmed.append(done)
         if len(self._unconfirmed) == 1 and self.epoch >= 0:
             self._send_next()
+
+    def cluster_time(self) -> int:
+        """Return the cluster's current time in milliseconds, or UNKNOWN. See ``controller.cluster_clock``."""
+        time, received_at = self._cluster_time
+        return UNKNOWN if time < 0 else time + (self._env.now() - received_at) // MILLISECOND
+
+    def _set_cluster_time(self, time: int) -> None:
+        now, skew = self._env.now(), self._env.wall_ms() - time
+        self._cluster_time = time, now
+        if time >= 0 and abs(skew) <= _SKEW_MAX_MS:
+            self._warn_at = now + _SKEW_WARNING_DELAY
+        elif self._warn_at is not None and now >= self._warn_at:
+            self._warn_at = None
+            if time < 0:
+                log.warning(
+                    "no other node has reported its clock, so nothing expires by time: start another broker, or"
+                    " unregister those that are gone"
+                )
+            else:
+                log.warning(
+                    "this broker's clock is %d s %s the cluster's time, by which data expires: check all nodes' clocks",
+                    *(round(abs(skew) / 1000), "ahead of" if skew > 0 else "behind"),
+                )
 
     def _release(self) -> None:
         while self._catching_up and self._catching_up[0][0] <= self._metadata.image.offset:
@@ -270,10 +305,13 @@ class BrokerLifecycleManager:
             "want_fence": False,
             "want_shut_down": self._done is not None,
             "offline_log_dirs": self._offline_dirs,
+            "wall_time_ms": max(self._env.wall_ms(), 0),
         }
 
     def _on_heartbeat(self, response: Message) -> None:
-        self._catching_up += [(response["metadata_offset"], done) for done in self._unconfirmed[: self._covered]]
+        offset, time = response["metadata_offset"], response["cluster_time_ms"]
+        self._set_cluster_time(time)
+        self._catching_up += [(offset, partial(done, time)) for done in self._unconfirmed[: self._covered]]
         del self._unconfirmed[: self._covered]
         self._release()
         if response["should_shut_down"] and self._done is not None:

@@ -42,6 +42,7 @@ def draw(seed: int) -> dict[str, Any]:
         "enabled": nemesis.enabled(seed, FAULTS),
         "busy": RandomStream(seed, "busy").chance(0.4),  # Brokers delay appends and fetches at any load.
         "small_sweeps": RandomStream(seed, "sweeps").chance(0.4),  # Fencing takes one entry per partition.
+        "wrong_clock": RandomStream(seed, "wrong clock").chance(0.1),  # One broker is eight days ahead.
         "schedule": None,
     }
 
@@ -72,6 +73,7 @@ def smaller(options: Mapping[str, Any]) -> list[tuple[str, dict[str, Any]]]:
     change("no checkpoints within segments", recovery_bytes=2 << 30)
     change("no busy brokers", busy=False)
     change("fencing in one entry", small_sweeps=False)
+    change("no wrong clock", wrong_clock=False)
     change("no drift", drift_ppm=0)
     change("no split data", split=0.0)
     change("no batching", batching=0.0)

@@ -43,6 +43,14 @@ METADATA: Final = "metadata"
 STOPPED: Final = "stopped"
 """The reason for the end of a process that was stopped cleanly."""
 _SCRUBBING: Final = {"log.initial.task.delay.ms": 300, "replica.high.watermark.checkpoint.interval.ms": 1000}
+_DAY_MS: Final = 86_400_000
+_RETENTION: Final = {
+    "log.retention.ms": 7 * _DAY_MS,
+    "log.initial.task.delay.ms": 300,
+    "log.retention.check.interval.ms": 500,
+    "offsets.retention.minutes": 7 * 24 * 60,
+    "offsets.retention.check.interval.ms": 500,
+}
 _ALWAYS_BUSY: Final = BusyThresholds(appends_per_second=0, producers=2, responses_per_second=1, commits=1)
 _DISKS: Final = 6
 """The number of disks that a process may open on one directory."""
@@ -131,8 +139,12 @@ class World(Cluster[NodeIncarnation, NodeVolumes]):
         """The broker whose files may have undetected damage; 0 for none."""
         self._unclean: dict[int, int] = {}
         """The brokers that were killed since all replicas were last in sync, with their broker epochs at that time."""
+        # The fault "clock" could move a second clock, and two are enough to delete records.
+        self._wrong_clock = options["wrong_clock"] and "clock" not in options["enabled"]
         for sid in self.member_ids:
             machine = self.machine(f"n{sid}", self.address(sid)[0], f"machine {sid}")
+            if self._wrong_clock and sid == self.nodes[seed % len(self.nodes)]:
+                machine.wall_offset_ms = 8 * _DAY_MS
             self.register_member(sid, machine, NodeVolumes(self, sid, machine))
         if "liar" in options["enabled"]:
             self.network.on_connection = self._on_connection
@@ -181,6 +193,7 @@ class World(Cluster[NodeIncarnation, NodeVolumes]):
                 # A fault may move the wall clock by a year. Nothing may expire then, so that every loss is a bug.
                 "log.retention.ms": -1,
                 "offsets.retention.minutes": (1 << 31) - 1,
+                **(_RETENTION if self._wrong_clock else {}),
                 **(_SCRUBBING if "bit_rot" in options["enabled"] else {}),
             },
         )

@@ -3,6 +3,8 @@
 It has one shard for each partition of ``__consumer_offsets`` that the broker leads.
 """
 
+from collections.abc import Callable
+
 from quorate.common.environment import Environment
 from quorate.kafka.coordinator.find_coordinator import GROUP, FindCoordinatorApi
 from quorate.kafka.coordinator.group.consumer.topics import TopicResolver
@@ -41,12 +43,14 @@ class GroupCoordinator:
         verifier: AddPartitionsToTxnManager,
         finder: FindCoordinatorApi,
         batcher: WriteBatcher,
+        cluster_time: Callable[[], int],
     ) -> None:
         self.env = env
         self._turns = TurnQueue(env)
         self.settings = settings
         self.verifier = verifier
         self._batcher = batcher
+        self._cluster_time = cluster_time
         self.image = image
         self.topics = TopicResolver(image)
         topic = InternalTopic(
@@ -91,6 +95,7 @@ class GroupCoordinator:
             self._loaded,
             self._membership.rejoin,
             self._batcher,
+            cluster_time=self._cluster_time,
         )
 
     def _loaded(self, shard: GroupShard) -> None:

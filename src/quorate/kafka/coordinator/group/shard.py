@@ -52,8 +52,13 @@ class GroupShard:
         ready: "Callable[[GroupShard], None]",
         rejoin: Callable[[Request, str], None],
         batcher: WriteBatcher,
+        *,
+        cluster_time: Callable[[], int],
     ) -> None:
-        """Start to load. When a group is upgraded, ``rejoin`` gets each pending JoinGroup and its member id."""
+        """Start to load. When a group is upgraded, ``rejoin`` gets each pending JoinGroup and its member id.
+
+        ``cluster_time`` returns the time in milliseconds by which offsets expire, or -1 if none may.
+        """
         self.replica = replica
         self.leader_epoch = replica.partition.leader_epoch
         self.loaded = False
@@ -61,6 +66,7 @@ class GroupShard:
         self.offsets = OffsetStore()
         self.writer = CoordinatorWriter(env, batcher, replica, settings.commit_timeout, settings.codec)
         self._env = env
+        self._cluster_time = cluster_time
         self._turns = turns
         self._closed = False
         self._deletions: list[Callable[[str], bool]] = []
@@ -457,7 +463,7 @@ class GroupShard:
     def _expire_group(self, group: Group) -> None:
         if not group.expires:
             return
-        now, wall = self._env.now(), self._env.wall_ms()
+        now, wall = self._env.now(), self._cluster_time()
         # If the group had members, the retention time starts when the last one left.
         since = wall - (now - group.since) // MILLISECOND if group.protocol_type and group.state == EMPTY else 0
         expired: list[Key] = []

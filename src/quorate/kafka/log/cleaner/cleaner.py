@@ -172,7 +172,8 @@ class _CleaningPass:
         self._check()
         keys = yield from _build_offset_map(partition, dirty, end, dirty_transactions, self._time_slice)
         starts = {start for _, start in partition.epochs.entries()}
-        retention_ms = partition.settings.delete_retention_ms
+        # New delete horizons start from the later clock: the cluster's time may be unknown, or held back by one node.
+        retention_ms = partition.settings.delete_retention_ms + max(partition.volume.env.wall_ms() - now_ms, 0)
         record_filter = RecordFilter(keys, transactions, partition.producers.states, now_ms, retention_ms, starts)
         before = partition.segments.size
         for group in _group_segments(partition, keys.end):

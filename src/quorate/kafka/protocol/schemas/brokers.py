@@ -37,6 +37,7 @@ BrokerHeartbeatRequest 0-2 flexible 0+
   want_shut_down bool
   offline_log_dirs [uuid] 1+ #0
   cordoned_log_dirs [uuid] 2+? #1 =null
+  wall_time_ms i64 #100 =-1
 
 BrokerHeartbeatResponse 0-2 flexible 0+
   throttle_time_ms i32
@@ -45,6 +46,7 @@ BrokerHeartbeatResponse 0-2 flexible 0+
   is_fenced bool =true
   should_shut_down bool
   metadata_offset i64 #100 =-1
+  cluster_time_ms i64 #101 =-1
 
 AlterPartitionRequest 2-3 flexible 0+
   broker_id i32
