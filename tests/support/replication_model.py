@@ -67,6 +67,12 @@ class Log:
     def accept_loss(self) -> None:
         self.damaged = self.incomplete = False
 
+    def missing_head_end(self) -> int:
+        return -1
+
+    def skip_missing_head(self, offset: int) -> None:
+        raise AssertionError("no segment is missing")
+
     @property
     def end_offset(self) -> int:
         return self.start_offset + len(self.records)

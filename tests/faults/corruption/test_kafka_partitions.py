@@ -180,6 +180,8 @@ LOST = ("folder: deleted", *(cell for cell in CELLS if cell.startswith(file_name
 """The cells after which a partition with a single replica may stay leaderless."""
 SHORTENED = (*LOST, "folder: old copy")
 """The cells after which a single replica cannot know the lost offsets. It logs the loss, but reports no gap."""
+HEADLESS = {(SINGLE, n) for n, cell in enumerate(CELLS) if cell.startswith(".log, first segment: deleted")}
+"""The partitions that start at their second segment, because no replica has the first."""
 
 
 Key = tuple[str, int]
@@ -320,6 +322,9 @@ class Matrix:
         finally:
             consumer.close()
         assert not describe(waiting), "these have neither an end nor an error"
+        for key in HEADLESS:
+            assert values[key], describe([key])
+            values[key][:0] = self.expected[: -len(values[key])]
         assert not describe(key for key, found in values.items() if found != self.expected[: len(found)])
         return values, failed
 

@@ -170,7 +170,8 @@ def _start_offset(
 ) -> Generator[Step, Any, int]:
     """Return the log start offset. If the first segments are lost, insert an empty one into ``bases``.
 
-    The loss is then a gap like any other. As a higher start offset, it would spread to the followers.
+    The loss is then a gap like any other. As a higher start offset, it would spread to the followers. The leader
+    raises the start offset if no replica has these segments.
     """
     if not bases:
         return manifest.start_offset

@@ -522,6 +522,28 @@ class PartitionLog(LogFiles):
                 self.report_unresolved(first, expected)
         self.save_manifest()
 
+    def missing_head_end(self) -> int:
+        """Return the base offset of the oldest segment that exists, if the first damage is that earlier ones are gone.
+
+        Operators delete them to free a disk. The result is -1 for any other damage, and for a log that is only
+        compacted, whose oldest segments hold current values.
+        """
+        damage = self.health.damage
+        if damage is None or not self._settings.delete or self.incomplete or self.compacting:
+            return -1
+        for segment in self.segments.starting_with(self.start_offset):
+            if (segment.size or segment is self.segments.active) and self.volume.disk.exists(segment.path):
+                return segment.base_offset if damage.end <= segment.base_offset else -1
+        return -1
+
+    def skip_missing_head(self, offset: int) -> None:
+        """Start the log at ``offset``, at most ``missing_head_end``, because no replica serves the earlier records."""
+        logger.warning(
+            "%s: no replica has the segments before offset %d; the log now starts there", self.folder, offset
+        )
+        self.high_watermark = max(self.high_watermark, offset)  # After a crash, its checkpoint may be older.
+        self.increment_start_offset(offset)
+
     def truncate_fully(self, start: int) -> None:
         """Remove all records, and continue the log at ``start``. Raises KafkaError."""
         if self.volume.error is not None:

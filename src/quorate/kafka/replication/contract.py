@@ -73,6 +73,12 @@ class ReplicaLog(Protocol):
     def accept_loss(self) -> None:
         """Make an incomplete log ready for appends, without the records that it lost."""
 
+    def missing_head_end(self) -> int:
+        """Return the offset before which all segments are gone, if that is the first damage, and otherwise -1."""
+
+    def skip_missing_head(self, offset: int) -> None:
+        """Raise the log start offset and the high watermark to ``offset``, which is at most ``missing_head_end``."""
+
 
 class FetchPosition:
     """The position from which a follower fetches, as the Fetch request carries it."""
@@ -81,7 +87,10 @@ class FetchPosition:
 
     def __init__(self, offset: int, last_fetched_epoch: int, leader_epoch: int, repair: bool = False) -> None:
         self.repair = repair
-        """True if the follower's log continues after ``offset``, but is damaged. Fetch then has log start offset -1."""
+        """True if the follower's log continues after ``offset``, but is damaged.
+
+        The log start offset in Fetch is then ``ReplicaLog.missing_head_end``: -1, or above the fetch offset.
+        """
         self.offset = offset
         """The follower's log end offset."""
         self.last_fetched_epoch = last_fetched_epoch

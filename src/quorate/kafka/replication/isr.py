@@ -216,6 +216,15 @@ class LeaderState:
         starts = (progress.start for id, progress in self.followers.items() if self.alive(id) is not None)
         return min((self.log.start_offset, *starts))
 
+    def oldest_offset(self, own: int) -> int:
+        """Return the oldest offset that any replica has, where ``own`` is ours. It is -1 until all have fetched.
+
+        The result may become the high watermark, so it never passes a write that still waits for its replicas.
+        """
+        followers = self.followers.values()
+        own = min(own, max(self.log.high_watermark, self.epoch_start_offset))
+        return min((own, *(each.start for each in followers if each.start < 0 or each.start != each.end)))
+
     # ---- ISR changes
 
     def maybe_shrink_isr(self, now: int) -> None:

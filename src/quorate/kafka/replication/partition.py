@@ -17,6 +17,9 @@ The broker drives it as follows:
    and the eligible leader replicas (ELR), which starts a new leader epoch. Only then does it fetch again, from the end
    of its valid records, and it truncates after the leader has responded. If no other replica may lead, it stays, and
    serves the records that it has.
+
+If the oldest segments of a log are gone, the leader raises its log start offset once every replica has shown that it
+lacks them too. A follower without them keeps its other segments meanwhile, and then adopts that offset.
 """
 
 from quorate.kafka.config.replication import ReplicationSettings
@@ -122,6 +125,9 @@ class Partition:
         state, log = self.state, self._log
         if state is None or self._report is not None or not (log.damaged or self._recovery is not None):
             return
+        self._skip_missing_head()
+        if not log.damaged and self._recovery is None:
+            return
         candidates = {*state.isr, *state.elr}
         if self.settings.unclean:
             # The controller would not wait for the inactive candidates, but elect any replica.
@@ -142,6 +148,16 @@ class Partition:
             # The leader may be about to add us, because of a fetch from before the damage was found.
             self._report_damage(state, ())
 
+    def _skip_missing_head(self) -> None:
+        """As the leader, give up the oldest records if no replica has their segments."""
+        if self._leader_state is not None and (end := self._log.missing_head_end()) >= 0:
+            self._skip_to(self._leader_state.oldest_offset(end))
+
+    def _skip_to(self, offset: int) -> None:
+        if offset > self._log.start_offset:
+            self._log.skip_missing_head(offset)
+            self.events += HighWatermark(self._log.high_watermark), Poll()
+
     def _recover(self, now: int, state: PartitionState, recovery: UncleanRecovery) -> None:
         best = recovery.choose(now, state, self._log, self._alive, self.settings.unclean)
         if best is None:
@@ -152,6 +168,7 @@ class Partition:
             if self._log.incomplete:
                 self._log.accept_loss()
             self._begin_to_lead(now, state)
+            self._skip_missing_head()
             self.events.append(Recovered())
 
     def _report_damage(self, state: PartitionState, successor: tuple[tuple[int, int], ...]) -> None:
@@ -287,16 +304,19 @@ class Partition:
                 recovery.
         """
         if self._recovery is not None and leader_epoch == self.leader_epoch:
-            if log_start >= 0:  # Otherwise it is a repair fetch, which does not show the follower's log end.
+            if 0 <= log_start <= fetch_offset:  # A repair fetch does not show the follower's log end.
                 self._recovery.on_fetch(follower, broker_epoch, fetch_offset, last_fetched_epoch)
                 self._advance_recovery(now)
             if self._leader_state is None:
                 raise KafkaError(
                     ErrorCode.LEADER_NOT_AVAILABLE, "the leader is still comparing logs with its followers"
                 )
-        return self._require_leader(leader_epoch).on_fetch(
+        diverging = self._require_leader(leader_epoch).on_fetch(
             now, follower, broker_epoch, fetch_offset, last_fetched_epoch, log_start
         )
+        if log_start >= fetch_offset and self._log.damaged:
+            self.events.append(Poll())  # This follower may be the last to show that it lacks the oldest segments.
+        return diverging
 
     def end_of_epoch(self, epoch: int, leader_epoch: int = -1) -> tuple[int, int]:
         """Return the epoch and end offset for OffsetForLeaderEpoch, or (-1, -1). Raises as ``check_leader``."""
@@ -397,7 +417,7 @@ class Partition:
         if self._leader_state is not None or position.leader_epoch != self.leader_epoch or log.truncating:
             return FollowerAction.WAIT, 0
         if log.damaged:
-            return self._on_damaged_fetch_response(position, error)
+            return self._on_damaged_fetch_response(position, error, log_start)
         if position.offset != log.end_offset or (error and error != ErrorCode.OFFSET_OUT_OF_RANGE):
             return FollowerAction.WAIT, 0
         if error:
@@ -408,9 +428,15 @@ class Partition:
         self._follow()
         return FollowerAction.APPEND, log_start
 
-    def _on_damaged_fetch_response(self, position: FetchPosition, error: ErrorCode) -> tuple[FollowerAction, int]:
+    def _on_damaged_fetch_response(
+        self, position: FetchPosition, error: ErrorCode, log_start: int
+    ) -> tuple[FollowerAction, int]:
+        head_end = self._log.missing_head_end() if position.repair else -1
         if error == ErrorCode.LEADER_NOT_AVAILABLE and position.repair:
             self._compared_in = position.leader_epoch
+        elif head_end >= 0 and (error == ErrorCode.CORRUPT_MESSAGE or log_start > position.offset):
+            # The leader cannot serve the missing segments, so a repair would set the others aside for nothing.
+            self._skip_to(min(log_start, head_end))
         elif error in (ErrorCode.NONE, ErrorCode.OFFSET_OUT_OF_RANGE, ErrorCode.CORRUPT_MESSAGE):
             if self._may_repair(position.offset) and position.offset == self._log.repair_offset:
                 return self._truncate_to(FollowerAction.REPAIR, position.offset)

@@ -248,7 +248,7 @@ class ReplicaFetcher:
                 if known is None or known.offset != position.offset or known.leader_epoch != position.leader_epoch:
                     fetch_state.moved_in = self._sent + 1
                 fetch_state.position = position
-                start = -1 if position.repair else own.start_offset
+                start = own.missing_head_end() if position.repair else own.start_offset
                 row = (
                     key[1],
                     position.leader_epoch,
