@@ -32,7 +32,7 @@ from quorate.kafka.coordinator.service import CoordinatorService
 from quorate.kafka.log.directory import LogDirectory
 from quorate.kafka.log.schedule import schedule_of
 from quorate.kafka.log_dir_checks import Disks, StorageDirectories, StorageDirectory
-from quorate.kafka.metadata.image import BROKER, Endpoint
+from quorate.kafka.metadata.image import BROKER, Endpoint, MetadataDelta
 from quorate.kafka.network.dispatch import Dispatcher
 from quorate.kafka.network.quotas import ClientQuotaManager
 from quorate.kafka.network.sasl_server import SaslServerAuthenticator
@@ -154,6 +154,7 @@ class Broker:
         self.config = config
         self._node = node
         self._listeners: list[Listener] = []
+        self._full = False
         self._unconfirmed: list[Callable[[int], None]] = []
         """The callbacks of ``_confirm`` from directories that opened before the others."""
         topics = TopicConfigs(config, metadata.image)
@@ -238,6 +239,17 @@ class Broker:
         """Return the broker epoch of this process's registration, or -1 before it has registered."""
         return -1 if self.lifecycle is None else self.lifecycle.epoch
 
+    def set_full(self, full: bool) -> None:
+        """Begin or end the wait for disk space. It must begin before ``start``.
+
+        Meanwhile the broker stays fenced, so the cluster treats it as stopped. It still deletes records and topics.
+        """
+        self._full = full
+        for directory in self.directories:
+            directory.set_full(full)
+        if self.lifecycle is not None:
+            self.lifecycle.want_fence = full
+
     def _cluster_time(self) -> int:
         return UNKNOWN if self.lifecycle is None else self.lifecycle.cluster_time()
 
@@ -293,6 +305,7 @@ class Broker:
             self._unfenced,
             self._node._failed,
         )
+        self.lifecycle.want_fence = self._full
         self.lifecycle.start()
         while self._unconfirmed:
             self._confirm(self._unconfirmed.pop())
@@ -313,7 +326,13 @@ class Broker:
         if self.lifecycle is None:
             self._unconfirmed.append(done)
         else:
-            self.lifecycle.confirm(lambda time: self.replicas.when_settled(partial(done, time)))
+            self.lifecycle.confirm(partial(self._confirmed, done))
+
+    def _confirmed(self, done: Callable[[int], None], time: int) -> None:
+        if self._full:
+            # The replicas start with the first change after the registration, which is usually the unfencing.
+            self.replicas.metadata_changed(self._node.metadata.image, MetadataDelta())
+        self.replicas.when_settled(partial(done, time))
 
     def _directory_failed(self, folder: StorageDirectory, reason: str) -> None:
         log.error("the log directory %s is offline: %s", folder.path, reason)

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
 
-from quorate.common.environment import Listener
+from quorate.common.environment import MILLISECOND, Listener
 from quorate.errors import ConfigError, UnavailableError, UsageError
 from quorate.kafka.config.server import ServerConfig
 from quorate.kafka.network.transports import Transports
@@ -20,6 +20,7 @@ from quorate.kafka.security.oauthbearer import KeySource
 from quorate.kafka.security.principals import ANONYMOUS
 from quorate.node import kafka_export_state
 from quorate.node import open_ports as exposure
+from quorate.node.kafka_reserve import DiskReserve
 from quorate.node.open_ports import OpenPort
 from quorate.runtime import loop
 from quorate.runtime.disk.file_disk import FileDisk
@@ -37,6 +38,7 @@ _ALLOCATOR_RETAINED_BYTES = 32 << 20
 """The freed memory to keep for reuse. A follower's fetch returns up to 10 MiB by default, in pieces that are joined."""
 _METRICS_CONNECTIONS_MAX = 32
 """The connection limit of the metrics port."""
+_SPACE_POLL_INTERVAL = 500 * MILLISECOND
 _LOCK = ".lock"
 """Apache Kafka's lock file, so that neither program starts on a directory that the other is using."""
 
@@ -72,12 +74,17 @@ class KafkaProcess:
             self._check_addresses()
             if config.controller:
                 kafka_export_state.require_no_export(config.metadata_dir)
+            self._reserves = [
+                DiskReserve(each) for each in config.log_dirs if config.broker and each not in self._unusable
+            ]
+            full = self._release_reserves()
             self.node = KafkaNode(env, self._disk, config, self._fail, self._ready, self._transports, self._unusable)
             if config.controller:
                 self.node.metadata.listen(kafka_export_state.Guard(config.metadata_dir))
             self._created.clear()
             if config.metrics is not None:
                 self._serve_metrics(*config.metrics)
+            self._wait_for_space(full)
             self.node.start()
             exposure.warn(open_ports(config))
             env.advanced.append(self._age)
@@ -97,6 +104,38 @@ class KafkaProcess:
                 raise type(error)(str(config.locate(ConfigError(f"listeners: {error}", config.file)))) from None
         if config.metrics is not None:
             check_address(*config.metrics)
+
+    def _release_reserves(self) -> list[DiskReserve]:
+        """Release and return the reserves of the full directories, if the node cannot run without those.
+
+        Otherwise a full directory fails at its next write, and the others serve.
+        """
+        config = self._config
+        full = [each for each in self._reserves if each.is_disk_full()]
+        needed = config.controller and any(each.folder == config.metadata_dir for each in full)
+        if not needed and full != self._reserves:
+            return []
+        for each in full:
+            each.release()
+            log.error(
+                "%s: the disk is full, so this broker only deletes records, and serves no clients:"
+                " lower the retention, or add space",
+                each.folder,
+            )
+        return full
+
+    def _wait_for_space(self, full: list[DiskReserve]) -> None:
+        """Keep the broker from serving until these directories have space, and then create the reserves."""
+        waits = any(each.is_disk_full() for each in full)
+        if waits:
+            self._env.call_at(self._env.now() + _SPACE_POLL_INTERVAL, partial(self._wait_for_space, full))
+        else:
+            if full:
+                log.info("the disk has free space again")
+            for each in self._reserves:
+                each.hold()
+        if self.node.broker is not None:
+            self.node.broker.set_full(waits)
 
     def _note_missing(self, folder: str) -> None:
         path = Path(folder).absolute()

@@ -62,6 +62,8 @@ PRODUCERS_PER_TURN: Final = 5000
 """The expiration check yields to the event loop after this many producers."""
 _LOGS_PER_MS: Final = 100
 """A checkpoint lists all logs, so changes wait 1 ms per this many logs, for other changes that can share it."""
+_FULL_RETENTION_MS: Final = 1_000
+"""The longest pause between two passes of retention while the disk is full."""
 _RECENT_MS: Final = 5_000
 """A batch is served without verification for at most twice this time after it was appended."""
 
@@ -161,6 +163,10 @@ class LogDirectory:
     def offline(self) -> bool:
         """Whether the directory has failed and is no longer used."""
         return self._volume.error is not None
+
+    def set_full(self, full: bool) -> None:
+        """Set ``Volume.full``. If that is true when the directory opens, retention runs often until it is false."""
+        self._volume.full = full
 
     def fail(self, error: StorageError) -> None:
         """Take the directory offline."""
@@ -472,10 +478,12 @@ class LogDirectory:
             yield self._volume.sleep(interval_ms)
 
     def _run_retention(self) -> Steps:
-        yield self._volume.sleep(self._schedule.initial_delay)
+        delay = self._schedule.initial_delay
         while self._volume.error is None:
-            yield from self._delete_old((yield self._confirm))
-            yield self._volume.sleep(self._schedule.retention)
+            yield self._volume.sleep(min(delay, _FULL_RETENTION_MS) if self._volume.full else delay)
+            if self._volume.error is None:
+                yield from self._delete_old((yield self._confirm))
+            delay = self._schedule.retention
 
     def delete_old(self, done: Callable[[], None]) -> None:
         """Start a retention pass by this host's clock, and call ``done`` after it. The pass needs a controller quorum.
@@ -542,7 +550,7 @@ class LogDirectory:
         """Compact logs until none is dirty, and then start the backoff."""
         self._cleaner_backoff = None
         while self._volume.error is None:
-            if not (yield from self._clean_dirty_logs()):
+            if self._volume.full or not (yield from self._clean_dirty_logs()):
                 self._cleaner_backoff = self._volume.run(self._run_cleaner_after(self._schedule.cleaner_backoff))
                 return
 

@@ -50,6 +50,8 @@ class Volume:
         self.env = env
         self.disk = disk
         self.error: KafkaError | None = None
+        self.full = False
+        """Whether the broker waits for free space. It then neither replicates records nor compacts them."""
         self._failed = failed
         self.indexes: OrderedDict[object, tuple[Any, Any]] = OrderedDict()
         """The cached index entries of recently read segments, least recently used first."""

@@ -84,6 +84,8 @@ class BrokerLifecycleManager:
     ) -> None:
         self.epoch = -1
         """The broker epoch, -1 until registered. It goes into Fetch, AlterPartition and ``.kafka_cleanshutdown``."""
+        self.want_fence = False
+        """Whether the broker asks to stay fenced. A change takes effect with the next heartbeat."""
         self._env = env
         self._metadata = metadata
         self._registration = registration
@@ -302,7 +304,7 @@ class BrokerLifecycleManager:
             "broker_id": self._registration.broker,
             "broker_epoch": self.epoch,
             "current_metadata_offset": self._metadata.image.offset,
-            "want_fence": False,
+            "want_fence": self.want_fence,
             "want_shut_down": self._done is not None,
             "offline_log_dirs": self._offline_dirs,
             "wall_time_ms": max(self._env.wall_ms(), 0),

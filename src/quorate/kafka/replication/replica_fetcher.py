@@ -410,6 +410,8 @@ def _apply(replica: PartitionReplica, position: FetchPosition, row: ReceivedRow)
         replica.drain()
         if not records:
             return True
+        if own.volume.full:
+            return False
         own.append_as_follower(records, position.leader_epoch)
         replica.traffic.replicated_in += len(records)
         # If nothing was appended, the batches are from a deposed leader, or too new. New metadata will resolve it.
@@ -418,7 +420,7 @@ def _apply(replica: PartitionReplica, position: FetchPosition, row: ReceivedRow)
         own.truncate(offset)
     elif action == FollowerAction.TRUNCATE_FULLY:
         own.truncate_fully(offset)
-    elif action == FollowerAction.REPAIR:
+    elif action == FollowerAction.REPAIR and not own.volume.full:
         own.repair()
         return False
     else:

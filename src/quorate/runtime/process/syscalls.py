@@ -105,6 +105,14 @@ def fdatasync(fd: int) -> None:
         fsync(fd)
 
 
+def allocate(fd: int, size: int) -> None:
+    """Make a file without data take ``size`` bytes of its disk. Raises OSError."""
+    if hasattr(os, "posix_fallocate"):
+        _os.posix_fallocate(fd, 0, size)
+    elif os.fstat(fd).st_size < size:
+        os.pwrite(fd, bytes(size), 0)
+
+
 @functools.cache
 def aio_numbers() -> tuple[int, int, int, int] | None:
     """Return the numbers of io_setup, io_destroy, io_getevents and io_submit, or None if threads must sync files."""
