@@ -220,10 +220,16 @@ class LeaderState:
         """Return the oldest offset that any replica has, where ``own`` is ours. It is -1 until all have fetched.
 
         The result may become the high watermark, so it never passes a write that still waits for its replicas.
+
+        An empty log counts with its start offset, because its broker may run without the volume that has the records.
+        Only a replica that a reassignment adds is known to have had none.
         """
-        followers = self.followers.values()
+        adding = self.state.adding
+        starts = (
+            each.start for id, each in self.followers.items() if not (id in adding and 0 <= each.start == each.end)
+        )
         own = min(own, max(self.log.high_watermark, self.epoch_start_offset))
-        return min((own, *(each.start for each in followers if each.start < 0 or each.start != each.end)))
+        return min((own, *starts))
 
     # ---- ISR changes
 

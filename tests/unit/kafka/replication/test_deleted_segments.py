@@ -1,6 +1,7 @@
 """Tests for oldest segments that were deleted by hand (docs/kafka.md), on whole nodes in virtual time."""
 
 from collections.abc import Callable
+from copy import deepcopy
 
 import pytest
 from tests.support.kafka_nodes import Client, Nodes
@@ -123,3 +124,33 @@ def test_delete_records_ends_the_wait_for_an_absent_replica(caplog: pytest.LogCa
     Client(nodes, partition_state(nodes).leader).request(Api.DELETE_RECORDS, 2, topics=topics, timeout_ms=5000)
     check_serves_from(nodes, 2, (2, 3))
     assert "set aside" not in caplog.text
+
+
+def test_replica_that_starts_without_its_volume_supplies_the_segments_later() -> None:
+    nodes = filled((2, 3))
+    nodes.stop(3)
+    nodes.stop(2)
+    delete_oldest(nodes, 2, 2)
+    files = nodes.files(3)
+    volume = deepcopy({name: value for name, value in vars(files).items() if name != "_stream"})
+    files.wipe()
+    restart(nodes, 2, 3)
+    assert log_of(nodes, 2).start_offset == 0
+    nodes.stop(3)
+    vars(files).update(volume)
+    restart(nodes, 3)
+    check_serves_from(nodes, 0, (2, 3))
+
+
+def test_replica_that_a_reassignment_adds_is_not_waited_for() -> None:
+    nodes = start_cluster(1, brokers=3)
+    create_filled_topic(nodes, [2, 3])
+    nodes.stop(3)
+    nodes.stop(2)
+    for node in (2, 3):
+        delete_oldest(nodes, node, 2)
+    restart(nodes, 2)
+    topics = [{"name": "t", "partitions": [{"partition_index": 0, "replicas": [*BROKERS]}]}]
+    Client(nodes, 2).request(Api.ALTER_PARTITION_REASSIGNMENTS, 0, topics=topics, timeout_ms=5000)
+    restart(nodes, 3)
+    check_serves_from(nodes, 2)
