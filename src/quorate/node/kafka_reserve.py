@@ -30,7 +30,9 @@ class DiskReserve:
         """Return whether the disk lacks room for the reserve and as much again."""
         try:
             held = os.path.getsize(self._path) if os.path.exists(self._path) else 0
-            return shutil.disk_usage(self.folder).free + held < 2 * self._size()
+            disk = os.statvfs(self.folder)
+            free_blocks = disk.f_bavail if os.geteuid() else disk.f_bfree  # File systems keep some blocks for root.
+            return free_blocks * disk.f_frsize + held < 2 * self._size()
         except OSError:
             return False
 
