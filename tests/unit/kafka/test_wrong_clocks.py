@@ -1,5 +1,7 @@
 """Tests that one node's wrong clock deletes nothing (docs/kafka.md), on whole nodes in virtual time."""
 
+from unittest.mock import Mock
+
 import pytest
 from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.client_requests import produce
@@ -14,6 +16,8 @@ from tests.unit.kafka.cluster_operations import (
 )
 from tests.unit.kafka.coordinator.group.group_requests import commit, committed, coordinator
 
+from quorate.common.environment import Environment
+from quorate.kafka.controller.cluster_clock import UNKNOWN, ClusterClock
 from quorate.kafka.protocol.batches import Record, build
 
 DAY_MS = 86_400_000
@@ -100,3 +104,12 @@ def test_clock_that_is_ahead_expires_no_offsets() -> None:
     shift(nodes, 8, 1, 2)
     nodes.advance(6)
     assert committed(client, "g") == {}
+
+
+def test_a_controller_that_stays_alone_trusts_its_clock_after_an_hour() -> None:
+    """A broker that was removed, but not unregistered, must not stop retention for good."""
+    env = Mock(Environment, now=lambda: seconds * 10**9, wall_ms=lambda: seconds * 1000)
+    clock, times = ClusterClock(env), {}
+    for seconds in (0, *range(5000, 8602, 2)):  # In between, another controller was active.
+        times[seconds] = clock.report(1, 1, seconds * 1000, {1, 2})
+    assert [times[each] for each in (0, 5000, 8598, 8600)] == [UNKNOWN, UNKNOWN, UNKNOWN, 8_600_000]
