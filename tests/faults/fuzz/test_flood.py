@@ -33,6 +33,8 @@ GROWTH = (GREEDY * 64 + 64) * MEBIBYTE
 """The allowed memory growth: 64 MiB of unread responses per client, plus room for their writes."""
 WRITES_GROWTH = 700 * MEBIBYTE
 """The memory for 1,000 outstanding requests (each as request, transaction and packet) and 500 in the history."""
+LAG_GROWTH = WRITES * LARGE
+"""The leader's further memory if one follower falls behind. Its send queue alone may hold 256 MiB."""
 
 
 def request(xid: int, op: int, body: bytes) -> bytes:
@@ -151,8 +153,8 @@ def test_write_flood_from_a_client_that_does_not_read(ensemble: Ensemble) -> Non
         for xid in range(1, WRITES + 1):
             frame = greedy.read()
             assert (frame.xid, frame.err) == (xid, 0)
-        assert peak() - before[member.sid] < WRITES_GROWTH
-    assert_healthy(ensemble, before, WRITES_GROWTH)
+        assert peak() - before[member.sid] < WRITES_GROWTH + LAG_GROWTH
+    assert_healthy(ensemble, before, WRITES_GROWTH + LAG_GROWTH)
 
 
 COUNTS = 3000
