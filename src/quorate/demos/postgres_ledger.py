@@ -35,7 +35,7 @@ def create(address: str, run_id: str) -> None:
 
 def count(address: str, run_id: str) -> int:
     """Return the number of committed rows. Raises QuorateError."""
-    return len(_execute(address, f"select from quorate_demo_{run_id}"))
+    return len(_execute(address, f"select amount from quorate_demo_{run_id}"))
 
 
 def drop(address: str, run_id: str) -> None:
