@@ -433,8 +433,9 @@ class ProducerStateManager:
         entries = [_ENTRY.pack(-1, -1, -1, -1, 0, -1, -1, -1)] if self.forgotten else []
         for producer_id, state in self._packed.items():
             batches, epoch, _, txn_first, timestamp, coordinator, _, _ = _STATE.unpack(state)
-            (first, delta, end, _), *older = _BATCH.iter_unpack(batches)
-            for its_first, its_delta, its_end, its_time in reversed(older):
+            retained: list[tuple[int, ...]] = list(_BATCH.iter_unpack(batches))
+            first, delta, end, _ = retained[0]
+            for its_first, its_delta, its_end, its_time in reversed(retained[1:]):
                 if its_end:
                     last, time = (its_first + its_delta) & 0x7FFFFFFF, min(its_time, timestamp)
                     entries.append(_ENTRY.pack(producer_id, epoch, last, its_end - 1, its_delta, time, -1, -1))
