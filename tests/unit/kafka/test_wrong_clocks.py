@@ -108,6 +108,7 @@ def test_clock_that_is_ahead_expires_no_offsets() -> None:
 
 def test_a_controller_that_stays_alone_trusts_its_clock_after_an_hour() -> None:
     """A broker that was removed, but not unregistered, must not stop retention for good."""
+    seconds = 0
     env = Mock(Environment, now=lambda: seconds * 10**9, wall_ms=lambda: seconds * 1000)
     clock, times = ClusterClock(env), {}
     for seconds in (0, *range(5000, 8602, 2)):  # In between, another controller was active.
