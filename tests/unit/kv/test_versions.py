@@ -27,6 +27,7 @@ def test_write_of_kind_3_is_rejected_in_a_request_and_in_the_log() -> None:
         assert b"key" in service.machine.store.current
 
 
+@pytest.mark.patches
 def test_write_is_not_forwarded_to_a_leader_that_rejects_the_version(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(RequestHandler, "_hello", lambda self, id_, body: self.respond(id_, wire.REFUSED, b"version"))
     with VirtualConsul() as cluster:
