@@ -33,8 +33,6 @@ GROWTH = (GREEDY * 64 + 64) * MEBIBYTE
 """The allowed memory growth: 64 MiB of unread responses per client, plus room for their writes."""
 WRITES_GROWTH = 700 * MEBIBYTE
 """The memory for 1,000 outstanding requests (each as request, transaction and packet) and 500 in the history."""
-LAG_GROWTH = WRITES * LARGE
-"""The leader's further memory if one follower falls behind. Its send queue alone may hold 256 MiB."""
 
 
 def request(xid: int, op: int, body: bytes) -> bytes:
@@ -129,6 +127,9 @@ def test_write_flood_from_a_client_that_does_not_read(ensemble: Ensemble) -> Non
     member = ensemble.leader()
     large_node(member, "/flood-writes")
     before = memory(ensemble)
+    # A follower that the quorum does not need can lag, and its send queue (up to 256 MiB) would count as the client's.
+    spare, follower = (other for other in ensemble.members if other is not member)
+    spare.stop()
     data = random.Random(2).randbytes(LARGE)
     requests = b"".join([request(xid, Op.SET_DATA, set_body("/flood-writes", data)) for xid in range(1, WRITES + 1)])
     with (
@@ -146,15 +147,15 @@ def test_write_flood_from_a_client_that_does_not_read(ensemble: Ensemble) -> Non
         thread = threading.Thread(target=flood)
         thread.start()
         assert_serves(member)
-        for other in ensemble.members:
-            assert_serves(other)
+        assert_serves(follower)
         wait_until(done.is_set, 60, "the server has read all writes")
         thread.join()
         for xid in range(1, WRITES + 1):
             frame = greedy.read()
             assert (frame.xid, frame.err) == (xid, 0)
-        assert peak() - before[member.sid] < WRITES_GROWTH + LAG_GROWTH
-    assert_healthy(ensemble, before, WRITES_GROWTH + LAG_GROWTH)
+        assert peak() - before[member.sid] < WRITES_GROWTH
+    spare.start()
+    assert_healthy(ensemble, before, WRITES_GROWTH)
 
 
 COUNTS = 3000
