@@ -30,6 +30,7 @@ _COMMANDS = {
     "status": "show the health and role of each member",
     "backup": "back up a running ZooKeeper ensemble or key-value store",
     "restore": "restore a backup into a member of a new ensemble or store",
+    "rejoin": "set a stopped node's history aside, to resolve a conflict of two histories",
     "unit": "print a systemd unit for a server",
     "fault": "inject faults into the members of `quorate up`, for tests",
     "check": "check a recorded history against a consistency model",

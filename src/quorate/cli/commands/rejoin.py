@@ -1,0 +1,22 @@
+"""``quorate rejoin``: resolves a conflict of two histories, on the nodes whose history is given up (decision 45)."""
+
+import argparse
+
+from quorate.cli import output
+from quorate.node import rejoin
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    services = parser.add_subparsers(dest="service", metavar="SERVICE", required=True)
+    for service, action, file, purpose in (("kv", rejoin.kv, "FILE.toml", "a member of a key-value store"),):
+        sub = services.add_parser(service, help=purpose)
+        sub.add_argument("config", metavar=file, help="the stopped node's configuration file")
+        sub.set_defaults(action=action)
+        output.add_argument(sub)
+
+
+def run(arguments: argparse.Namespace) -> int:
+    """Set the history aside, and return 0. Raises UsageError or StorageError."""
+    summary = arguments.action(arguments.config)
+    output.print_result(arguments, summary, {"summary": summary})
+    return 0

@@ -1,0 +1,44 @@
+"""Sets a stopped node's history aside, so that it takes the others' at its next start (``quorate rejoin``)."""
+
+import asyncio
+import os
+from collections.abc import Iterable
+from contextlib import closing
+from itertools import count
+
+from quorate.consensus import watermark
+from quorate.consensus.paxos import journal
+from quorate.errors import StorageError, UsageError
+from quorate.node import config as nodeconfig
+from quorate.node.backup import sync
+from quorate.runtime.disk.file_disk import FileDisk
+from quorate.runtime.disk.secret_files import describe_access_error, switch_to_owner
+
+
+def kv(file: str) -> str:
+    """Set aside the logs of a member of the store, and return a one-line summary. Raises UsageError or StorageError."""
+    config = nodeconfig.load(file).kv
+    if config is None:
+        raise UsageError(f"{file}: there is no table kv, so there is no history to set aside")
+    switch_to_owner(config.data_dir)
+    with closing(asyncio.new_event_loop()) as loop, closing(FileDisk(config.data_dir, loop)) as disk:
+        disk.lock()
+        # The watermark comes last: until then, it keeps the member from starting on a part of its files.
+        return _set_aside(config.data_dir, (journal.FOLDER, "groups", watermark.FILE))
+
+
+def _set_aside(folder: str, names: Iterable[str]) -> str:
+    """Move these entries of ``folder`` into a new subdirectory, in order. Raises UsageError or StorageError."""
+    present = [name for name in names if os.path.lexists(f"{folder}/{name}")]
+    if not present:
+        raise UsageError(f"{folder}: there is no history to set aside")
+    target = next(path for number in count(1) if not os.path.lexists(path := f"{folder}/set-aside-{number}"))
+    try:
+        os.mkdir(target)
+        for name in present:
+            os.rename(f"{folder}/{name}", f"{target}/{name}")
+            sync(target)
+            sync(folder)
+    except OSError as error:
+        raise StorageError(f"{target}: {describe_access_error(target, error)}") from None
+    return f"the history is now in {target}; the next start takes the history of the other nodes"
