@@ -13,6 +13,7 @@ from collections.abc import Hashable, Iterator
 from typing import Protocol
 
 from quorate.common.environment import Environment
+from quorate.consensus.terms import TermHistory
 
 
 class LogReplica(Protocol):
@@ -32,6 +33,10 @@ class LogReplica(Protocol):
     @property
     def applied(self) -> int:
         """The index of the last entry applied here."""
+
+    @property
+    def history(self) -> TermHistory:
+        """The terms of the log, which ends at ``applied``. It is not available during the recovery from disk."""
 
     def propose(self, payload: bytes) -> None:
         """Replicate ``payload``.

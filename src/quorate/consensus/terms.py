@@ -1,8 +1,8 @@
 """The identity and the history of a replicated log, as the list of its terms (docs/decisions/0045).
 
-A *term* is the part of a log that one leader wrote. The leader gives it a random id. So two logs that have the same term
-at an index are equal up to that index, as in Raft's log matching property. That stays true when members lose their
-disks and use an epoch again. The id of the first term is the *origin*, which identifies the log.
+A *term* is the part of a log that one leader wrote. The leader gives it a random id. So two logs that have the same
+term at an index are equal up to that index, as in Raft's log matching property. That stays true when members lose
+their disks and use an epoch again. The id of the first term is the *origin*, which identifies the log.
 
 The encoding of a history is ``u64 end`` and its terms, each
 ``u64 first, u64 id, u64 epoch, u64 began_ms, u8 count, count * u64 voter``.

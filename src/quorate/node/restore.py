@@ -6,12 +6,14 @@ import socket
 import tempfile
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from hashlib import blake2b
 from typing import Final
 
 from quorate.common.address import split_host_port
 from quorate.consensus import watermark
 from quorate.consensus.paxos import journal, offline, snapshots
 from quorate.consensus.paxos.members import PEER
+from quorate.consensus.terms import Term, TermHistory, up_to
 from quorate.errors import StorageError, UsageError
 from quorate.kv.store.backup import renew
 from quorate.kv.store.snapshot import Restorer, snapshot
@@ -138,7 +140,7 @@ def _kv(file: str, backup: str, times: int) -> str:
         raise UsageError(f"{file}: there is no table kv, so there is no store to restore")
     _require_empty(config.data_dir)
     _require_stopped([split_host_port(member.addresses[PEER]) for member in config.members])
-    found: list[tuple[int, int, KvStateMachine]] = []
+    found: list[tuple[int, TermHistory, KvStateMachine]] = []
     with opened(backup) as disk:
         groups = [str(number) for number in range(1, len(config.shards) + 1)]
         there = disk.list("groups")
@@ -153,10 +155,10 @@ def _kv(file: str, backup: str, times: int) -> str:
         logs = journal.Journal(disk, folder=f"{backup}/").recover(durable)[0] if has_journal else {}
         for number in range(1, len(config.shards) + 1):
             restorer = Restorer()
-            index, _, commands = offline.read(
+            history, _, commands = offline.read(
                 disk, number, logs.get(number, journal.GroupLog()), restorer, f"{backup}/"
             )
-            if not index and not snapshots.indices(disk, number):
+            if not history.end and not snapshots.indices(disk, number):
                 raise UsageError(f"{backup}/{snapshots.folder_of(number)} has no snapshot and no log, expected one")
             machine = restorer.machine
             for command in commands:
@@ -164,7 +166,7 @@ def _kv(file: str, backup: str, times: int) -> str:
             _check_key_range(machine, config, number)
             for _ in range(times):
                 renew(machine)
-            found.append((number, index, machine))
+            found.append((number, _new_history(history, times, config), machine))
     with _atomic_folder(config.data_dir, "groups") as folder:
         asyncio.run(_write(folder, config, found))
     keys = sum(len(machine.store.current) for _, _, machine in found)
@@ -172,6 +174,13 @@ def _kv(file: str, backup: str, times: int) -> str:
         f"{config.data_dir}: {keys} keys; revisions continue after "
         f"{max(machine.store.revision for _, _, machine in found)}"
     )
+
+
+def _new_history(old: TermHistory, times: int, config: KvConfig) -> TermHistory:
+    """Return the history of a restored shard. Its origin is new, and the same on all members that restore ``old``."""
+    origin = int.from_bytes(blake2b(old.pack() + bytes([times]), digest_size=8).digest())
+    term = Term(1, origin, 0, 0, tuple(member.sid for member in config.members))
+    return TermHistory(up_to((term,), old.end), old.end)
 
 
 def _check_key_range(machine: KvStateMachine, config: KvConfig, number: int) -> None:
@@ -184,15 +193,17 @@ def _check_key_range(machine: KvStateMachine, config: KvConfig, number: int) -> 
             )
 
 
-async def _write(folder: str, config: KvConfig, found: list[tuple[int, int, KvStateMachine]]) -> None:
+async def _write(folder: str, config: KvConfig, found: list[tuple[int, TermHistory, KvStateMachine]]) -> None:
     loop = asyncio.get_running_loop()
     environment, disk = AsyncioEnvironment(loop), FileDisk(folder, loop)
     try:
-        for number, index, machine in found:
+        for number, (terms, index), machine in found:
             disk.make_folder(snapshots.folder_of(number))
             ended: asyncio.Future[StorageError | None] = loop.create_future()
             pieces = snapshot(machine)
-            snapshots.Writer(environment, disk, number, index, config.members, pieces, tuple, ended.set_result)
+            snapshots.Writer(
+                environment, disk, number, index, config.members, pieces, tuple, ended.set_result, terms=terms
+            )
             error = await ended
             if error is not None:
                 raise error

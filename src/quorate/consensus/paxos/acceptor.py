@@ -30,6 +30,7 @@ from quorate.consensus.paxos.messages import (
     Write,
     proposer_of,
 )
+from quorate.consensus.terms import Terms, differ
 from quorate.errors import RemoteProtocolError
 
 
@@ -41,6 +42,8 @@ class Acceptor:
         self.promised = promised
         self.accepted = accepted
         """The ballot in which the whole log was accepted."""
+        self.has_adopted = False
+        """Whether a leader has checked the log since this member started."""
         self.bound_until = 0
         """The end of the lease. Until then, only the proposer of ``bound_to`` gets a promise."""
         self.bound_to = 0
@@ -88,7 +91,9 @@ class Acceptor:
         else:
             first = log.last + 1
         first = max(first, log.base + 1)  # trimmed entries exist only in a snapshot
-        return Promise(prepare.ballot, accepted, log.last, log.decided, first, log.after(first - 1))
+        return Promise(
+            prepare.ballot, accepted, log.last, log.decided, first, log.after(first - 1), log.term_before(first)
+        )
 
     # ---- phase 2
 
@@ -99,6 +104,7 @@ class Acceptor:
             first, entries = first + skipped, entries[skipped:]
         self.log.replace(first, entries)
         self.accepted = self.promised = self._synced = ballot
+        self.has_adopted = True
         token = self._outbox.token()
         self.writes.append(AdoptLog(ballot, first, entries, token))
         return token
@@ -117,6 +123,8 @@ class Acceptor:
         if message.ballot > self.promised:
             raise RemoteProtocolError(f"AcceptSync in ballot {message.ballot:#x}, which was never promised")
         first, entries = message.first, message.entries
+        if differ(message.previous, self.log.term_before(first)):
+            raise RemoteProtocolError(f"entries from {first} on continue another history")
         if message.ballot == self.accepted:
             # Within a ballot the leader's log only grows, and our vote for existing entries may have been counted.
             known = self.log.last + 1 - first
@@ -157,13 +165,13 @@ class Acceptor:
         self.writes.append(Install(base, token))
         return token
 
-    def install(self, base: int, base_members: Members) -> int:
+    def install(self, base: int, base_members: Members, base_terms: Terms = ()) -> int:
         """Install another member's snapshot of the entries chosen up to ``base``. Return the write's token.
 
         The snapshot must be on disk. The accepted ballot does not change: if those entries were chosen in a later
         ballot, every phase-1 quorum contains a member that accepted that ballot, so this log is not adopted.
         """
-        self.log.install(base, base_members)
+        self.log.install(base, base_members, base_terms)
         self._synced = 0
         token = self._outbox.token()
         self.writes.append(Install(base, token))

@@ -26,6 +26,7 @@ from quorate.consensus.paxos.peer import PaxosOutput, PaxosPeer
 from quorate.consensus.paxos.reconfiguration import ChangeCallback, Reconfiguration, format_addresses
 from quorate.consensus.paxos.validation import Bounds
 from quorate.consensus.state_machine import Restorer, StateMachine
+from quorate.consensus.terms import TermHistory, Terms, unpack_terms, up_to
 from quorate.errors import (
     CorruptionError,
     LocalProtocolError,
@@ -83,10 +84,16 @@ class GroupHost(Protocol):
     def resolve(self, member: PaxosMember) -> PaxosMember:
         """Return a stored member with the addresses at which it is reached now."""
 
+    def name_of(self, sid: int) -> str:
+        """Return the name of a member in messages."""
+
     def touch(self, group: "Group") -> None:
         """Mark the group as having output, and schedule a drain."""
 
     def send_item(self, sid: int, group: int, kind: int, body: list[bytes]) -> None: ...
+
+    def in_conflict(self, sid: int, group: "Group", theirs: TermHistory) -> bool:
+        """Return whether member ``sid`` has another history than the group, and if so, stop talking to it."""
 
     def failed(self, reason: str) -> None:
         """Stop this member."""
@@ -119,6 +126,8 @@ class Group:
         self._limits = limits
         self._folder = folder
         self._leading = False
+        self._waiting_for: tuple[int, ...] = ()
+        """The value of ``PaxosPeer.waiting_for`` that was last logged."""
         self._unapplied: deque[PaxosEntry] = deque()
         """The chosen entries after ``applied``. There are none while the service knows that it leads."""
         self._apply_budget = 0
@@ -148,6 +157,10 @@ class Group:
     def leading(self) -> bool:
         return self._leading and self.peer.leading
 
+    @property
+    def history(self) -> TermHistory:
+        return TermHistory(self.peer.acceptor.log.terms, self.applied)
+
     def propose(self, payload: bytes) -> None:
         self.peer.propose(payload)
         self._owner.touch(self)
@@ -165,6 +178,9 @@ class Group:
         """Record the recovered state: the index of the loaded snapshot (0 for none) and the size of the log."""
         self.applied = self._snapshot = index
         self._log_bytes = log_bytes
+        entries = self.peer.acceptor.log
+        if entries.decided > index:
+            self.peer.acceptor.events.append(Chosen(index + 1, entries.between(index + 1, entries.decided)))
 
     def drain(self) -> PaxosOutput:
         if self._queued_reads:
@@ -182,6 +198,8 @@ class Group:
                 self.service.check(entry.payload)
             elif entry.kind == Kind.MEMBERS:
                 members.check(entry.payload)
+            else:
+                unpack_terms(entry.payload)
 
     def handle(self, events: list[Event]) -> None:
         """Handle the events of a drain, after its writes are submitted and its messages sent."""
@@ -297,6 +315,7 @@ class Group:
             self.service.snapshot(),
             self._held,
             self._snapshot_done,
+            terms=up_to(self.peer.acceptor.log.terms, index),
         )
 
     def _snapshot_done(self, error: StorageError | None) -> None:
@@ -409,6 +428,10 @@ class Group:
         except StorageError as error:
             self._owner.failed(f"the disk failed: {error}")
             return
+        assert self._download is not None
+        if self._owner.in_conflict(self._download.source, self, TermHistory(reader.terms, reader.index)):
+            self._download = None
+            return
 
         @recursive
         def step(itself: Callable[[], None]) -> None:
@@ -427,7 +450,7 @@ class Group:
             if error is not None:
                 self._owner.failed(f"the disk failed: {error}")
             else:
-                self._adopt_snapshot(reader.index, reader.members, restorer)
+                self._adopt_snapshot(reader.index, reader.members, up_to(reader.terms, reader.index), restorer)
 
         env.call_soon(step)
 
@@ -437,7 +460,7 @@ class Group:
         self.peer.resync()
         self._owner.touch(self)
 
-    def _adopt_snapshot(self, index: int, members: Members, restorer: Restorer) -> None:
+    def _adopt_snapshot(self, index: int, members: Members, terms: Terms, restorer: Restorer) -> None:
         self._download = None
         self._snapshot = max(self._snapshot, index)
         if index <= self.peer.acceptor.log.decided:
@@ -451,7 +474,7 @@ class Group:
         self.service.adopt(restorer)
         self.applied = index
         self._log_bytes = 0
-        self.peer.installed(index, members)
+        self.peer.installed(index, members, terms)
         self._release()
         self._owner.touch(self)
 
@@ -545,6 +568,9 @@ class Group:
 
     def tick(self, now: int, timeout: int) -> None:
         """Advance the time. A snapshot chunk is requested again after ``timeout`` nanoseconds."""
+        if self.peer.waiting_for != self._waiting_for:
+            self._waiting_for = self.peer.waiting_for
+            self._log_wait()
         self.peer.tick(now)
         if self._holds.expire(now, timeout):
             self._trim(self._snapshot - self._limits.kept_entries)
@@ -553,3 +579,11 @@ class Group:
             download.request()
         if self._reconfiguration is not None:
             self._owner.touch(self)
+
+    def _log_wait(self) -> None:
+        if missing := ", ".join(map(self._owner.name_of, self._waiting_for)):
+            log.log(
+                logging.WARNING if self.peer.acceptor.accepted else logging.INFO,
+                "group %d: waiting for %s, because a member with an empty log cannot know what it has acknowledged",
+                *(self.group, missing),
+            )

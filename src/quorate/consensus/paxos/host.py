@@ -3,6 +3,9 @@
 Events (received bytes, timers, completed writes, calls from services) only update state and schedule a drain. The drain
 runs once for all events in all groups, with one write and one fsync of the journal, one frame to each member, and one
 flush of each service.
+
+Each connection begins with the history of every group. Members whose histories are in conflict exchange nothing else,
+and one of them may have to stop (docs/decisions/0045).
 """
 
 import logging
@@ -13,6 +16,7 @@ from random import Random
 from quorate.common.address import is_host_port, split_host_port
 from quorate.common.disk import Disk
 from quorate.common.environment import Environment
+from quorate.consensus.contract import NEVER
 from quorate.consensus.driver import Driver
 from quorate.consensus.paxos import snapshots, validation, wire
 from quorate.consensus.paxos.group import Group, Limits
@@ -21,14 +25,15 @@ from quorate.consensus.paxos.journal import GroupLog, Journal
 from quorate.consensus.paxos.links import Links
 from quorate.consensus.paxos.members import PEER, Members, PaxosMember
 from quorate.consensus.paxos.message_format import describe
-from quorate.consensus.paxos.messages import Heartbeat, HeartbeatReply, Install, Message, Write
+from quorate.consensus.paxos.messages import Heartbeat, HeartbeatReply, Install, Message, StoreDecided, Write
 from quorate.consensus.paxos.peer import PaxosOutput, PaxosPeer
 from quorate.consensus.paxos.reconfiguration import ChangeCallback
 from quorate.consensus.paxos.reconfiguration_requests import ADD, LEAD, REMOVE, ChangeRequest, ChangeRouter
 from quorate.consensus.paxos.settings import MILLISECOND, PaxosSettings, default_heartbeat
 from quorate.consensus.paxos.validation import Bounds
 from quorate.consensus.state_machine import ServiceFactory
-from quorate.consensus.watermark import Watermark
+from quorate.consensus.terms import Term, TermHistory, Terms
+from quorate.consensus.watermark import DELAY, Watermark
 from quorate.errors import CorruptionError, RemoteProtocolError, UsageError
 
 log = logging.getLogger(__name__)
@@ -37,6 +42,8 @@ _FRAME_BYTES = 128 << 10
 """A message of this size ends its frame, because the receiver handles a frame in one turn of the event loop."""
 _SEGMENTS = 3
 """The number of journal segments above which the groups that pin the oldest one take a snapshot."""
+_GRACE_TIMEOUTS = 10
+"""The number of election timeouts for which a new group waits for all its members."""
 
 
 class HostSettings:
@@ -63,6 +70,7 @@ class HostSettings:
         folder: str = "",
         keys: Keys = no_key,
         override_addresses: bool = False,
+        rejoin: str = "quorate rejoin",
     ) -> None:
         """Create the settings.
 
@@ -86,6 +94,7 @@ class HostSettings:
             folder: The prefix of file names in messages.
             keys: The cluster keys with which members authenticate each other.
             override_addresses: If true, the addresses in ``members`` replace those in snapshots and in the log.
+            rejoin: The command that sets a member's history aside, for messages.
         """
         self.sid = sid
         self.members = tuple(members)
@@ -101,6 +110,7 @@ class HostSettings:
         self.eager = eager
         self.eager_first = eager_first
         self.keys = keys
+        self.rejoin = rejoin
         self.limits = limits or Limits()
         self.segment = segment
         self.preallocate = preallocate
@@ -126,6 +136,7 @@ class HostSettings:
             clock_error=self.clock_error,
             eager=self.eager,
             eager_first=self.eager_first,
+            grace=_GRACE_TIMEOUTS * self.election_timeout,
         )
 
 
@@ -168,6 +179,13 @@ class Host(Driver):
         self._dirty: dict[int, Group] = {}
         self._cleaned = self._written(lambda: None)
         self._connected: dict[int, None] = {}
+        self.conflicts: dict[int, bool] = {}
+        """The connected members with another history, each with whether it may keep running."""
+        self._decided: dict[int, int] = {}
+        """The decided index of each group at the last drain."""
+        self._unstored: dict[int, int] = {}
+        """Those that are not in the journal yet. They go with the next write, or alone at ``_store_at``."""
+        self._store_at = NEVER
         self._addresses: dict[int, tuple[str, int]] = {}
         self._changes = ChangeRouter(self.send_item)
         self._memberships: dict[int, tuple[int, bool]] = {}
@@ -190,7 +208,7 @@ class Host(Driver):
         settings, disk = self.settings, self.snapshot_disk
         group = Group(self, number, settings.limits, settings.folder)
         group.service = factory(self.env, group)
-        index, members = self._restore(group)
+        index, members, terms = self._restore(group)
         if index < found.base:
             raise CorruptionError(
                 settings.folder + snapshots.folder_of(number),
@@ -212,17 +230,24 @@ class Host(Driver):
             promised=found.promised,
             accepted=found.accepted,
             entries=entries,
+            decided=found.decided,
             base=index,
             members=members or (settings.members if settings.core_settings().members else ()),
+            terms=terms,
+            new_term=self._new_term,
         )
+        self._decided[number] = group.peer.acceptor.log.decided
         group.restored(index, sum(len(entry.payload) for entry in entries))
         return group
 
-    def _restore(self, group: Group) -> tuple[int, Members]:
-        """Load the newest snapshot, if there is one. Return its index and members."""
+    def _new_term(self, ballot: int, voters: tuple[int, ...]) -> bytes:
+        return Term(0, int.from_bytes(self.env.secret(8)), ballot, max(self.env.wall_ms(), 0), voters).pack()
+
+    def _restore(self, group: Group) -> tuple[int, Members, Terms]:
+        """Load the newest snapshot, if there is one. Return its index, members and terms."""
         available = snapshots.indices(self.snapshot_disk, group.group)
         if not available:
-            return 0, ()
+            return 0, (), ()
         path = snapshots.path_of(group.group, available[-1])
         reader = snapshots.Reader(self.snapshot_disk, path, group.group, self.settings.folder)
         if reader.index != available[-1]:
@@ -235,7 +260,7 @@ class Host(Driver):
         for _ in reader.feed(restorer):
             """Load it without yielding, because nothing else runs yet."""
         group.service.adopt(restorer)
-        return reader.index, reader.members
+        return reader.index, reader.members, reader.terms
 
     # ---- start and stop
 
@@ -252,6 +277,8 @@ class Host(Driver):
             self.touch(group)
 
     def stop(self) -> None:
+        if self._unstored and not self._stopped:
+            self._write([], [])
         super().stop()
         self.links.close()
         self._watermark.flush()
@@ -269,8 +296,14 @@ class Host(Driver):
         dirty, self._dirty = self._dirty, {}
         drained = [(group, group.drain()) for group in dirty.values()]
         writes = [(group.group, write) for group, found in drained for write in found.writes]
+        for number, group in dirty.items():
+            decided = group.peer.acceptor.log.decided
+            if decided != self._decided[number]:
+                self._decided[number] = self._unstored[number] = decided
         if writes:
             self._write(writes, [(group, found.writes[-1].token) for group, found in drained if found.writes])
+        elif self._unstored and self._store_at == NEVER:
+            self._store_at = self.env.now() + DELAY
         self._send(drained)
         moved = False
         for group, found in drained:
@@ -281,6 +314,8 @@ class Host(Driver):
 
     def _write(self, writes: list[tuple[int, Write]], tokens: list[tuple[Group, int]]) -> None:
         installs = any(isinstance(write, Install) for _, write in writes)
+        writes += [(number, StoreDecided(index)) for number, index in self._unstored.items()]
+        self._unstored, self._store_at = {}, NEVER
 
         def written() -> None:
             self._watermark.advance(self.journal.watermark, self._cleaned)
@@ -335,9 +370,11 @@ class Host(Driver):
     # ---- time
 
     def _deadlines(self) -> Iterable[int]:
-        return [group.peer.deadline() for group in self.groups.values()]
+        return [self._store_at, *[group.peer.deadline() for group in self.groups.values()]]
 
     def _tick(self, now: int) -> None:
+        if self._store_at != NEVER and now >= self._store_at and not self._stopped:
+            self._write([], [])
         for group in self.groups.values():
             group.tick(now, 4 * self.settings.election_timeout)
             self.touch(group)
@@ -350,6 +387,7 @@ class Host(Driver):
 
     def link_up(self, sid: int) -> None:
         self._connected[sid] = None
+        self._send_histories(sid)
         now = self.env.now()
         for group in self.groups.values():
             group.peer.tick(now)
@@ -359,6 +397,7 @@ class Host(Driver):
 
     def link_down(self, sid: int) -> None:
         self._connected.pop(sid, None)
+        self.conflicts.pop(sid, None)
         self._changes.lost(sid)
         now = self.env.now()
         for group in self.groups.values():
@@ -367,7 +406,7 @@ class Host(Driver):
             self.touch(group)
 
     def received(self, sid: int, frame: bytes) -> None:
-        if self._stopped:
+        if self._stopped or sid in self.conflicts:
             return
         try:
             self._received(sid, frame)
@@ -397,6 +436,9 @@ class Host(Driver):
                     self._refresh_addresses()
             elif kind == wire.CHANGED:
                 self._changes.handle_response(sid, body)
+            elif kind == wire.HISTORY:
+                if number in self.groups and self.in_conflict(sid, self.groups[number], TermHistory.unpack(body)):
+                    return
             else:
                 self._deliver(now, sid, number, wire.unpack(kind, body), bounds)
 
@@ -407,6 +449,41 @@ class Host(Driver):
             group.peer.tick(now)
             group.peer.receive(sid, message)
             self.touch(group)
+
+    # ---- histories
+
+    def name_of(self, sid: int) -> str:
+        return f"member {sid}"
+
+    def _send_histories(self, sid: int) -> None:
+        pieces: list[bytes] = []
+        for number, group in self.groups.items():
+            pieces += wire.pack_item(number, wire.HISTORY, [group.peer.acceptor.log.history.pack()])
+        self.links.send(sid, wire.frame(pieces))
+
+    def in_conflict(self, sid: int, group: Group, theirs: TermHistory) -> bool:
+        entries = group.peer.acceptor.log
+        ours, sids = entries.history, entries.sids
+        fork = ours.fork(theirs)
+        if not fork or not self.linked(sid):
+            return fork > 0
+        self._send_histories(sid)  # Ours may have grown into the conflict since the connection began.
+        self.link_down(sid)
+        self.conflicts[sid] = theirs.has_heard(self.settings.sid, fork)
+        left = sum(not self.conflicts.get(member) for member in sids)
+        name = self.name_of(sid)
+        problem = (
+            f"{self.settings.folder}{snapshots.folder_of(group.group)}: the log has two histories from entry {fork} on:"
+            f" {ours.describe(fork)} here, and {theirs.describe(fork)} on {name}"
+        )
+        remedy = f"Mount the right volumes, or run `{self.settings.rejoin}` on each member whose history you give up"
+        if sid in sids and not ours.has_heard(sid, fork):
+            self.failed(f"{problem}. This one was made without {name}, and may lack acknowledged writes. {remedy}")
+        elif sids and left < max(group.peer.settings.quorums(len(sids))):
+            self.failed(f"{problem}. This one has no quorum. {remedy}")
+        else:
+            log.error("%s, which is left out. %s", problem, remedy)
+        return True
 
     # ---- membership
 

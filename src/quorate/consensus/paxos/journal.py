@@ -13,6 +13,7 @@ The segment files ``journal/<number>`` are numbered in hex from 1. Each has a 16
     PART     first index of the adoption, first, entries: has no effect without the ADOPT that follows
     APPEND   first, entries
     INSTALL  index: a snapshot covers all entries up to it
+    DECIDED  index: the entries up to it are chosen
     STATE    promised, accepted, base, last: the result of all earlier segments; each segment starts with one
              for every group
 
@@ -43,7 +44,7 @@ from zlib import crc32
 
 from quorate.common import disk as disks
 from quorate.common.disk import Allocate, Disk, Done, Operation, Remove, Sync, Truncate
-from quorate.consensus.paxos.messages import AdoptLog, AppendLog, Install, PaxosEntry, StorePromise, Write
+from quorate.consensus.paxos.messages import AdoptLog, AppendLog, Install, PaxosEntry, StoreDecided, StorePromise, Write
 from quorate.consensus.paxos.wire import pack_entries, unpack_entries
 from quorate.errors import CorruptionError, RemoteProtocolError, StorageError, UsageError
 
@@ -58,12 +59,12 @@ _Q = Struct(">Q")
 _QQ = Struct(">QQ")
 _END = b"\xff"
 _KIND_AT = 8
-_KINDS = re.compile(rb"[\x01-\x06]")
+_KINDS = re.compile(rb"[\x01-\x07]")
 _QQI = Struct(">QQI")
 _STATE = Struct(">QQQQ")
 _WATERMARK = Struct(">IQ")
 
-PROMISE, ADOPT, PART, APPEND, INSTALL, STATE = range(1, 7)
+PROMISE, ADOPT, PART, APPEND, INSTALL, STATE, DECIDED = range(1, 8)
 
 UNSYNCED_LIMIT = 16 << 20
 PART_BYTES = 4 << 20
@@ -74,13 +75,14 @@ _MARGIN = 4096
 class GroupLog:
     """The recovered log of one group: the entries after ``start``. A snapshot covers the first ``base - start``."""
 
-    __slots__ = ("accepted", "base", "entries", "parts", "promised", "start")
+    __slots__ = ("accepted", "base", "decided", "entries", "parts", "promised", "start")
 
     def __init__(self) -> None:
         self.promised = 0
         self.accepted = 0
         self.base = 0
         self.start = 0
+        self.decided = 0
         self.entries: list[PaxosEntry] = []
         self.parts: list[PaxosEntry] = []
 
@@ -187,6 +189,8 @@ class Journal:
         if isinstance(write, AppendLog):
             self._record(group, APPEND, [_Q.pack(position.last + 1), *pack_entries(write.entries)], pieces)
             position.last += len(write.entries)
+        elif isinstance(write, StoreDecided):
+            self._record(group, DECIDED, [_Q.pack(write.index)], pieces)
         elif isinstance(write, StorePromise):
             position.promised = write.ballot
             self._record(group, PROMISE, [_Q.pack(write.ballot)], pieces)
@@ -424,6 +428,10 @@ def _replay(log: GroupLog, kind: int, body: bytes, shown: str, offset: int, begi
     try:
         if kind == PROMISE:
             (log.promised,) = _Q.unpack(body)
+        elif kind == DECIDED:
+            (log.decided,) = _Q.unpack(body)
+            if log.decided > log.last:
+                raise CorruptionError(shown, offset, f"entry {log.decided} is chosen, but the log ends at {log.last}")
         elif kind == APPEND:
             (first,) = _Q.unpack_from(body)
             if first != log.last + 1:

@@ -14,7 +14,7 @@ With a lease, replies to earlier heartbeats suffice for a while, because those a
 """
 
 from collections import deque
-from collections.abc import Hashable, Iterable
+from collections.abc import Callable, Hashable, Iterable
 
 from quorate.consensus.contract import Outbox
 from quorate.consensus.paxos.acceptor import Acceptor
@@ -38,12 +38,21 @@ from quorate.consensus.paxos.messages import (
     ReadReady,
 )
 from quorate.consensus.paxos.settings import PaxosSettings
+from quorate.consensus.terms import differ
 from quorate.errors import RemoteProtocolError
 
 _MILLION = 1_000_000
 _NO_ENTRIES: Entries = ()
 _SYNC_BYTES = 128 << 10
 """The size of the messages in which a follower gets the entries that it missed. It validates each in one turn."""
+
+NewTerm = Callable[[int, tuple[int, ...]], bytes]
+"""A function that returns the payload of a leader's first entry, from its ballot and the sids that have promised."""
+
+
+def no_term(ballot: int, voters: tuple[int, ...]) -> bytes:
+    """Return the payload for a group that keeps no terms."""
+    return b""
 
 
 class _Follower:
@@ -74,8 +83,17 @@ class PaxosLeader:
         token: int,
         learners: Iterable[int] = (),
         released: int = 0,
+        *,
+        awaited: tuple[int, ...] = (),
+        new_term: NewTerm = no_term,
     ) -> None:
-        """Start phase 1. ``learners`` receive the log although they are not members yet."""
+        """Start phase 1.
+
+        ``learners`` receive the log although they are not members yet. Phase 1 needs the promises of the ``awaited``
+        members even if the others are a quorum.
+        """
+        self._awaited = awaited
+        self._new_term = new_term
         self.ballot = ballot
         self.established = False
         self.ready = False
@@ -169,13 +187,14 @@ class PaxosLeader:
         source, best = max(
             self._promises.items(), key=lambda item: (item[1].accepted, item[1].last, -item[0]), default=(0, None)
         )
-        first, entries = log.last + 1, _NO_ENTRIES
+        first, entries, continues = log.last + 1, _NO_ENTRIES, True
         if best is not None and (best.accepted, best.last) > (acceptor.accepted, log.last):
             first, entries = best.first, best.entries
             if first > (log.decided if best.accepted > acceptor.accepted else log.last) + 1:
                 self.preempted, self.lagging = True, source
                 return
             adopted = best.accepted, best.last
+            continues = not differ(best.previous, log.term_before(first))
         else:
             adopted = acceptor.accepted, log.last
         sids = self._members_with(first, entries)
@@ -185,9 +204,13 @@ class PaxosLeader:
         for sid in sids:
             if sid not in self.prepared:
                 self.prepare(sid)
-        if 1 + sum(sid in sids for sid in self._promises) < self._settings.quorums(len(sids))[0]:
+        voters = [sid for sid in self._promises if sid in sids]
+        empty = sum([not self._promises[sid].accepted for sid in voters]) + (not acceptor.accepted)
+        if not self._settings.may_elect(len(sids), 1 + len(voters), empty):
             return
-        if entries and log.contradicts(first, entries):
+        if any(sid not in self._promises for sid in self._awaited):
+            return
+        if not continues or (entries and log.contradicts(first, entries)):
             # The best log of a quorum contains every chosen entry, so that member has lost its disk or is faulty.
             del self._promises[source]
             self.check_promises(now)
@@ -195,7 +218,8 @@ class PaxosLeader:
         self.established = True
         self._adopted = adopted
         self.confirmed_at = now
-        token = acceptor.adopt(self.ballot, first, (*entries, PaxosEntry(Kind.NOOP, b"")))
+        term = self._new_term(self.ballot, tuple(sorted([self._settings.sid, *voters])))
+        token = acceptor.adopt(self.ballot, first, (*entries, PaxosEntry(Kind.NOOP, term)))
         self._first = log.last
         self._unsynced.append((token, log.last))
         for sid, promise in self._promises.items():
@@ -227,7 +251,8 @@ class PaxosLeader:
         follower.synced = True
         # The AcceptSync must have the whole adopted log. Later entries may follow as if they were proposed only now.
         last = self._chunk_end(max(first, self._first))
-        self._outbox.send(sid, AcceptSync(self.ballot, first, log.between(first, last), min(log.decided, last)))
+        entries, previous = log.between(first, last), log.term_before(first)
+        self._outbox.send(sid, AcceptSync(self.ballot, first, entries, min(log.decided, last), previous))
         while last < log.last:
             first, last = last + 1, self._chunk_end(last + 1)
             self._outbox.send(sid, Accept(self.ballot, first, log.between(first, last), min(log.decided, last)))

@@ -48,7 +48,10 @@ class Kind(IntEnum):
     COMMAND = 0
     """A command of the service."""
     NOOP = 1
-    """The first entry that a new leader proposes. Once it is chosen, all earlier entries are known to be chosen."""
+    """The first entry that a new leader proposes. Once it is chosen, all earlier entries are known to be chosen.
+
+    Its payload is the leader's term (``consensus.terms``), or empty in a group that keeps none.
+    """
     MEMBERS = 2
     """A new configuration; see ``members``."""
 
@@ -82,12 +85,16 @@ class Probe(Record):
 
 
 class ProbeReply(Record):
-    """The reply to a Probe. ``promised`` is the greatest ballot that the sender has promised."""
+    """The reply to a Probe.
 
-    __slots__ = ("ballot", "granted", "promised")
+    ``promised`` is the greatest ballot that the sender has promised. ``empty`` is true if it has never accepted one.
+    """
 
-    def __init__(self, ballot: int, granted: bool, promised: int) -> None:
+    __slots__ = ("ballot", "empty", "granted", "promised")
+
+    def __init__(self, ballot: int, granted: bool, promised: int, empty: bool = False) -> None:
         self.ballot = ballot
+        self.empty = empty
         self.granted = granted
         self.promised = promised
 
@@ -113,13 +120,17 @@ class Promise(Record):
     """Phase 1b. The sender's log was accepted in ballot ``accepted`` and ends at ``last``.
 
     If it is the better log, ``entries`` (starting at ``first``) are those that the proposer lacks. A ``first`` beyond
-    the first missing index means that the sender has the entries in between only as a snapshot.
+    the first missing index means that the sender has the entries in between only as a snapshot. ``previous`` is the id
+    of the term before ``first``.
     """
 
-    __slots__ = ("accepted", "ballot", "decided", "entries", "first", "last")
+    __slots__ = ("accepted", "ballot", "decided", "entries", "first", "last", "previous")
 
-    def __init__(self, ballot: int, accepted: int, last: int, decided: int, first: int, entries: Entries) -> None:
+    def __init__(
+        self, ballot: int, accepted: int, last: int, decided: int, first: int, entries: Entries, previous: int = 0
+    ) -> None:
         self.ballot = ballot
+        self.previous = previous
         self.accepted = accepted
         self.last = last
         self.decided = decided
@@ -128,12 +139,16 @@ class Promise(Record):
 
 
 class AcceptSync(Record):
-    """The first phase 2a message of a ballot: replace the log from ``first`` on with ``entries``, and accept it."""
+    """The first phase 2a message of a ballot: replace the log from ``first`` on with ``entries``, and accept it.
 
-    __slots__ = ("ballot", "decided", "entries", "first")
+    ``previous`` is the id of the term before ``first``.
+    """
 
-    def __init__(self, ballot: int, first: int, entries: Entries, decided: int) -> None:
+    __slots__ = ("ballot", "decided", "entries", "first", "previous")
+
+    def __init__(self, ballot: int, first: int, entries: Entries, decided: int, previous: int = 0) -> None:
         self.ballot = ballot
+        self.previous = previous
         self.first = first
         self.entries = entries
         self.decided = decided
@@ -300,7 +315,17 @@ class Install(Record):
         self.token = token
 
 
-Write = StorePromise | AdoptLog | AppendLog | Install
+class StoreDecided(Record):
+    """Store the index up to which the log is chosen. The driver adds this write, and nothing waits for it."""
+
+    __slots__ = ("index", "token")
+
+    def __init__(self, index: int) -> None:
+        self.index = index
+        self.token = 0
+
+
+Write = StorePromise | AdoptLog | AppendLog | Install | StoreDecided
 
 
 # ---- events for the service, in order

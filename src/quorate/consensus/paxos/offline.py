@@ -3,30 +3,35 @@
 from quorate.common.disk import Disk
 from quorate.consensus.paxos import snapshots
 from quorate.consensus.paxos.journal import GroupLog
+from quorate.consensus.paxos.log import Log
 from quorate.consensus.paxos.members import Members
 from quorate.consensus.paxos.messages import Kind
 from quorate.consensus.state_machine import Restorer
+from quorate.consensus.terms import TermHistory, Terms
 from quorate.errors import CorruptionError
 
 
-def read(disk: Disk, group: int, found: GroupLog, restorer: Restorer, folder: str) -> tuple[int, Members, list[bytes]]:
+def read(
+    disk: Disk, group: int, found: GroupLog, restorer: Restorer, folder: str
+) -> tuple[TermHistory, Members, list[bytes]]:
     """Feed the newest snapshot, if there is one, to ``restorer``.
 
-    Return the last index, the snapshot's members, and the commands logged after the snapshot. ``folder`` is the prefix
-    of file names in messages. Raises CorruptionError, StorageError or UsageError.
+    Return the history up to the last entry, the snapshot's members, and the commands logged after the snapshot.
+    ``folder`` is the prefix of file names in messages. Raises CorruptionError, StorageError or UsageError.
     """
     available = snapshots.indices(disk, group)
     index = 0
     members: Members = ()
+    terms: Terms = ()
     if available:
         reader = snapshots.Reader(disk, snapshots.path_of(group, available[-1]), group, folder)
         for _ in reader.feed(restorer):
             """Load it without yielding, because nothing else runs."""
-        index, members = reader.index, reader.members
+        index, members, terms = reader.index, reader.members, reader.terms
     if index < found.base:
         raise CorruptionError(
             folder + snapshots.folder_of(group), 0, f"no snapshot covers the trimmed entries up to {found.base}"
         )
-    entries = enumerate(found.entries, found.start + 1)
-    commands = [entry.payload for at, entry in entries if at > index and entry.kind == Kind.COMMAND]
-    return max(index, found.last), members, commands
+    log = Log(found.entries[index - found.start :], base=index, base_terms=terms)
+    commands = [entry.payload for entry in log.after(index) if entry.kind == Kind.COMMAND]
+    return TermHistory(log.terms, log.last), members, commands

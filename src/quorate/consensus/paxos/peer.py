@@ -10,6 +10,10 @@ off for random times. A leader steps down when no phase-2 quorum has confirmed i
 On a machine that is short of CPU, live members can be silent for longer than that, which would cause repeated
 elections. So the timeout adapts: it doubles when a suspected member sends a message on the same connection, and halves
 after a stable period. A process that dies closes its connections, so it is replaced as quickly as before.
+
+A disk that was replaced or rolled back shows only at a start. So a member that has adopted no log since its start
+waits for more than a quorum (docs/decisions/0045): for all members during one election timeout, and for all connected
+ones during ``grace``. A member without any log waits for all members during ``grace``, and then for the connected ones.
 """
 
 from collections.abc import Hashable, Sequence
@@ -18,7 +22,7 @@ from random import Random
 from quorate.common.environment import next_multiple
 from quorate.consensus.contract import NEVER, Outbox, until
 from quorate.consensus.paxos.acceptor import Acceptor
-from quorate.consensus.paxos.leader import PaxosLeader
+from quorate.consensus.paxos.leader import NewTerm, PaxosLeader, no_term
 from quorate.consensus.paxos.log import Log
 from quorate.consensus.paxos.members import Members, PaxosMember, pack
 from quorate.consensus.paxos.messages import (
@@ -51,6 +55,7 @@ from quorate.consensus.paxos.messages import (
     round_of,
 )
 from quorate.consensus.paxos.settings import PaxosSettings
+from quorate.consensus.terms import Terms
 from quorate.errors import LocalProtocolError, QuorateError, UsageError
 
 _TIMEOUT_FACTOR_MAX = 8
@@ -99,6 +104,8 @@ class PaxosPeer:
         decided: int = 0,
         base: int = 0,
         members: Members = (),
+        terms: Terms = (),
+        new_term: NewTerm = no_term,
     ) -> None:
         """Create the core from the recovered state.
 
@@ -112,17 +119,23 @@ class PaxosPeer:
             decided: An index up to which the log is known to be chosen. It may be too low.
             base: The index up to which the log is trimmed.
             members: The configuration at ``base``. The default is the members in ``settings``, without addresses.
+            terms: The terms up to ``base``.
+            new_term: Names each term of this member as the leader.
         """
         self.settings = settings
         self.outbox: Outbox[Message] = Outbox()
         members = members or tuple([PaxosMember(sid, {}) for sid in settings.members])
-        log = Log(entries, decided, base=base, base_members=members)
+        log = Log(entries, decided, base=base, base_members=members, base_terms=terms)
         self.acceptor = Acceptor(log, promised, accepted, self.outbox)
         self.learners: dict[int, None] = {}
         """The sids that receive the log while this member is the leader, although they are not members yet."""
         self.leader: PaxosLeader | None = None
         self.following = 0
         """The ballot of the leader that this member follows, or 0 after an election timeout."""
+        self.waiting_for: tuple[int, ...] = ()
+        """The missing members, if a quorum elects no leader because some of it have no log."""
+        self._new_term = new_term
+        self._started_at = now
         self._random = random
         self._now = now
         self._reachable: set[int] = set()
@@ -131,6 +144,8 @@ class PaxosPeer:
         self._probe = 0
         """The ballot of our current probe, or 0."""
         self._grants: set[int] = set()
+        self._empty: set[int] = set()
+        """The members that have granted the probe, and have no log."""
         self._deadline = 0
         self._election_timeout = settings.election_timeout
         """The current, adapted election timeout."""
@@ -187,13 +202,13 @@ class PaxosPeer:
         """Drop the entries up to ``base``, which are applied and covered by a durable snapshot."""
         self.acceptor.trim(base)
 
-    def installed(self, base: int, members: Members) -> None:
+    def installed(self, base: int, members: Members, terms: Terms = ()) -> None:
         """Report that the service has adopted another member's snapshot at ``base``, and that it is on disk.
 
         ``base`` must be greater than the local decided index.
         """
         acceptor = self.acceptor
-        acceptor.install(base, members)
+        acceptor.install(base, members, terms)
         self.resync()
 
     def resync(self) -> None:
@@ -378,7 +393,7 @@ class PaxosPeer:
             self._reset_election_timer(self._now)
             return
         self._probe = ballot_of(self._round + 1, self.settings.sid)
-        self._grants = set()
+        self._grants, self._empty = set(), set()
         for sid in self.acceptor.log.sids:
             if sid != self.settings.sid:
                 self.outbox.send(sid, Probe(self._probe))
@@ -386,22 +401,46 @@ class PaxosPeer:
         self._count_grants()
 
     def _count_grants(self) -> None:
-        acceptor = self.acceptor
-        sids = self.acceptor.log.sids
-        grants = 1 + sum(sid in sids for sid in self._grants)
-        if self._probe and grants >= self.settings.quorums(len(sids))[0]:
-            if not acceptor.may_promise(self._now, self._probe):
-                return
-            self._prepare(self._probe)
+        acceptor, settings = self.acceptor, self.settings
+        sids = acceptor.log.sids
+        voters = self._grants.intersection(sids)
+        if not self._probe or 1 + len(voters) < settings.quorums(len(sids))[0]:
+            return
+        empty = len(voters & self._empty) + (not acceptor.accepted)
+        awaited = self._awaited()
+        if settings.may_elect(len(sids), 1 + len(voters), empty) and voters.issuperset(awaited):
+            if acceptor.may_promise(self._now, self._probe):
+                self._prepare(self._probe, awaited=awaited)
+        elif empty and self._now - self._started_at >= settings.election_timeout:
+            self.waiting_for = tuple([sid for sid in sids if sid != settings.sid and sid not in self._reachable])
 
-    def _prepare(self, ballot: int, released: int = 0) -> None:
+    def _awaited(self) -> tuple[int, ...]:
+        """Return the other members that must take part in an election, beyond a quorum."""
+        acceptor, settings = self.acceptor, self.settings
+        accepted, age = acceptor.accepted, self._now - self._started_at
+        if not settings.grace or acceptor.has_adopted or (accepted and age >= settings.grace):
+            return ()
+        everyone = age < (settings.election_timeout if accepted else settings.grace)
+        return tuple([sid for sid in acceptor.log.sids if sid != settings.sid and (everyone or sid in self._reachable)])
+
+    def _prepare(self, ballot: int, released: int = 0, awaited: tuple[int, ...] = ()) -> None:
         self._probe = 0
+        self.waiting_for = ()
         self.following = 0
         self._fail_reads()
         self._round = round_of(ballot)
         token = self.acceptor.promise(ballot)
         self.leader = PaxosLeader(
-            self.settings, self.acceptor, self.outbox, self._now, ballot, token, self.learners, released
+            self.settings,
+            self.acceptor,
+            self.outbox,
+            self._now,
+            ballot,
+            token,
+            self.learners,
+            released,
+            awaited=awaited,
+            new_term=self._new_term,
         )
         self.leader.check_promises(self._now)
         self._deadline = self._next_heartbeat_time()
@@ -439,6 +478,7 @@ class PaxosPeer:
     def _follow(self, ballot: int) -> None:
         """Follow the proposer of ``ballot``, which is the leader or about to be."""
         self._probe = 0
+        self.waiting_for = ()
         self._round = max(self._round, round_of(ballot))
         if self.leader is not None:
             self._step_down()
@@ -507,6 +547,8 @@ class PaxosPeer:
             self._round = max(self._round, round_of(message.promised))
             if message.granted and message.ballot == self._probe:
                 self._grants.add(sender)
+                if message.empty:
+                    self._empty.add(sender)
                 self._count_grants()
         else:
             self._receive_nack(sender, message)
@@ -528,8 +570,10 @@ class PaxosPeer:
 
     def _probed(self, sender: int, probe: Probe) -> None:
         quiet = self.leader is None and self._now - self._heard_at >= self._election_timeout
-        granted = quiet and self.acceptor.may_promise(self._now, probe.ballot)
-        self.outbox.send(sender, ProbeReply(probe.ballot, granted, self.acceptor.promised))
+        acceptor, wary = self.acceptor, self.settings.grace > 0
+        # A proposer that has lost its disk may ask for a ballot that it has used before.
+        granted = quiet and acceptor.may_promise(self._now, probe.ballot) and probe.ballot != acceptor.promised
+        self.outbox.send(sender, ProbeReply(probe.ballot, granted, acceptor.promised, wary and not acceptor.accepted))
 
     def _on_read_request(self, sender: int, request: ReadRequest) -> None:
         if self.leader is None:

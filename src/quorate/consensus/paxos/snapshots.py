@@ -1,6 +1,7 @@
 """Snapshot files, ``groups/<group>/snapshot-<index in hex>``. They are sent to other members unchanged.
 
-    "QUORSNAP", u32 version, u32 group, u64 index, u32 length of the members, members, u32 CRC-32 of these fields
+    "QUORSNAP", u32 version, u32 group, u64 index, u32 length of the members, members,
+    u32 length of the terms, terms (``consensus.terms``), u32 CRC-32 of these fields
     pieces: u32 length, u32 CRC-32, the service's bytes
     end: u32 0, u32 CRC-32 of the pieces' checksums, in order
 
@@ -19,6 +20,7 @@ from quorate.common.environment import Environment
 from quorate.consensus.paxos import members
 from quorate.consensus.paxos.members import Members
 from quorate.consensus.state_machine import Restorer
+from quorate.consensus.terms import Terms, unpack_terms
 from quorate.errors import CorruptionError, RemoteProtocolError, StorageError, UsageError
 
 MAGIC = b"QUORSNAP"
@@ -92,6 +94,8 @@ class Writer:
         pieces: Iterator[bytes],
         held: Held,
         done: Done,
+        *,
+        terms: Terms = (),
     ) -> None:
         self.index = index
         self._env = env
@@ -104,7 +108,8 @@ class Writer:
         self._checksum = 0
         self._path = f"{folder_of(group)}/{_WRITING}"
         packed = members.pack(configuration)
-        head = _HEAD.pack(MAGIC, VERSION, group, index, len(packed)) + packed
+        history = b"".join([term.pack() for term in terms])
+        head = _HEAD.pack(MAGIC, VERSION, group, index, len(packed)) + packed + _U32.pack(len(history)) + history
         self._submit([Remove(self._path)], [head, _U32.pack(crc32(head))], self._next)
 
     def _submit(self, before: list[Operation], data: list[bytes], then: Callable[[int], None]) -> None:
@@ -153,7 +158,7 @@ def install(disk: Disk, group: int, index: int, path: str, held: Collection[int]
 class Reader:
     """Reads a snapshot and feeds it to a restorer in steps. Raises CorruptionError, UsageError or StorageError.
 
-    The constructor reads ``index`` and ``members`` from the header.
+    The constructor reads ``index``, ``members`` and ``terms`` from the header.
     """
 
     def __init__(self, disk: Disk, path: str, group: int, folder: str = "") -> None:
@@ -169,12 +174,15 @@ class Reader:
         if version != VERSION:
             raise UsageError(f"{self._shown} is a snapshot of format {version}, expected format {VERSION}")
         packed = self._read(length)
-        if _U32.unpack(self._read(_U32.size))[0] != crc32(head + packed):
+        history = self._read(_U32.size)
+        history += self._read(_U32.unpack(history)[0])
+        if _U32.unpack(self._read(_U32.size))[0] != crc32(head + packed + history):
             raise CorruptionError(self._shown, 0, "the header has a wrong checksum")
         if of_group != group:
             raise CorruptionError(self._shown, 0, f"a snapshot of group {of_group}, expected group {group}")
         try:
             self.members = members.unpack(packed)
+            self.terms = unpack_terms(history, _U32.size)
         except (RemoteProtocolError, struct.error) as error:
             raise CorruptionError(self._shown, 0, str(error)) from None
 

@@ -10,6 +10,8 @@ store a number so large that the cluster cannot continue. The rules are:
   since 2020. This bound grows faster than real values, so a cluster that was pushed to the bound can continue. A bound
   on increments would not work: a member that was down while the others were pushed would reject them forever.
 
+A member can still stop the others by claiming another history, if it took part in no election since the claimed fork.
+
 The host closes the connection of a member that breaks a rule, before the core sees the message.
 """
 

@@ -46,7 +46,9 @@ _B: Final = Struct(">Q")
 _BQ: Final = Struct(">QQ")
 _BQQ: Final = Struct(">QQQ")
 _BQQQQ: Final = Struct(">QQQQQ")
-_GRANT: Final = Struct(">QBQ")
+_SYNC: Final = Struct(">QQQQ")
+_PROMISE: Final = Struct(">QQQQQQ")
+_GRANT: Final = Struct(">Q?Q?")
 _READ_REPLY: Final = Struct(">Qq")
 _BEAT: Final = Struct(">IQQQ")
 _BEAT_REPLY: Final = Struct(">IQQ")
@@ -57,6 +59,7 @@ PROBE, PROBE_REPLY, PREPARE, PROMISE, ACCEPT_SYNC, ACCEPT, ACCEPTED, BEHIND, LEA
 HEARTBEATS, HEARTBEAT_REPLIES = 13, 14
 SNAPSHOT_REQUEST, SNAPSHOT_CHUNK = 15, 16
 CHANGE, CHANGED = 17, 18
+HISTORY = 19
 
 
 # ---- entries (the journal uses the same format)
@@ -101,10 +104,12 @@ def pack(group: int, message: Message) -> list[bytes]:
         assert isinstance(message, Accepted)
         code, head = ACCEPTED, _BQ.pack(message.ballot, message.last)
     elif isinstance(message, AcceptSync):
-        code, head = ACCEPT_SYNC, _BQQ.pack(message.ballot, message.first, message.decided)
+        code, head = ACCEPT_SYNC, _SYNC.pack(message.ballot, message.first, message.decided, message.previous)
         tail = pack_entries(message.entries)
     elif isinstance(message, Promise):
-        head = _BQQQQ.pack(message.ballot, message.accepted, message.last, message.decided, message.first)
+        head = _PROMISE.pack(
+            message.ballot, message.accepted, message.last, message.decided, message.first, message.previous
+        )
         code, tail = PROMISE, pack_entries(message.entries)
     elif isinstance(message, Prepare):
         head = _BQQQQ.pack(message.ballot, message.accepted, message.last, message.decided, message.released)
@@ -112,7 +117,7 @@ def pack(group: int, message: Message) -> list[bytes]:
     elif isinstance(message, Probe):
         code, head = PROBE, _B.pack(message.ballot)
     elif isinstance(message, ProbeReply):
-        code, head = PROBE_REPLY, _GRANT.pack(message.ballot, message.granted, message.promised)
+        code, head = PROBE_REPLY, _GRANT.pack(message.ballot, message.granted, message.promised, message.empty)
     elif isinstance(message, ReadRequest):
         code, head = READ_REQUEST, _B.pack(message.number)
     elif isinstance(message, ReadReply):
@@ -157,18 +162,17 @@ def unpack(kind: int, body: bytes) -> Message:
         if kind == ACCEPTED:
             return Accepted(*_BQ.unpack(body))
         if kind == ACCEPT_SYNC:
-            ballot, first, decided = _BQQ.unpack_from(body)
-            return AcceptSync(ballot, first, unpack_entries(body, _BQQ.size), decided)
+            ballot, first, decided, previous = _SYNC.unpack_from(body)
+            return AcceptSync(ballot, first, unpack_entries(body, _SYNC.size), decided, previous)
         if kind == PROMISE:
-            ballot, accepted, last, decided, first = _BQQQQ.unpack_from(body)
-            return Promise(ballot, accepted, last, decided, first, unpack_entries(body, _BQQQQ.size))
+            ballot, accepted, last, decided, first, previous = _PROMISE.unpack_from(body)
+            return Promise(ballot, accepted, last, decided, first, unpack_entries(body, _PROMISE.size), previous)
         if kind == PREPARE:
             return Prepare(*_BQQQQ.unpack(body))
         if kind == PROBE:
             return Probe(*_B.unpack(body))
         if kind == PROBE_REPLY:
-            ballot, granted, promised = _GRANT.unpack(body)
-            return ProbeReply(ballot, bool(granted), promised)
+            return ProbeReply(*_GRANT.unpack(body))
         if kind == READ_REQUEST:
             return ReadRequest(*_B.unpack(body))
         if kind == READ_REPLY:

@@ -232,6 +232,9 @@ class _Host(Host):
         self._link_up = link_up
         self._link_lost = link_lost
 
+    def name_of(self, sid: int) -> str:
+        return f"controller {node_of(sid)}"
+
     def link_up(self, sid: int) -> None:
         super().link_up(sid)
         self._link_up(sid)

@@ -75,7 +75,8 @@ class Run(run.Run[World]):
     def _quorum(self) -> tuple[int, ...]:
         """Return a minimal set of members that can make progress in every group.
 
-        The result is () if the membership may have changed.
+        The result is () if the membership may have changed, or if one of them may never have received a log. Such a
+        member cannot be told from one that has lost its disk, so it needs all the others.
         """
         world = self.world
         if any(len(world.started) != len(world.first) for _ in world.groups) or world.probes.get("fault: members"):
@@ -83,7 +84,8 @@ class Run(run.Run[World]):
         size = len(world.first)
         accept = self.options["accept_quorum"] or size // 2 + 1
         needed = max(accept, size - accept + 1 if self.options["accept_quorum"] else accept)
-        return tuple(sorted(self._core.shuffled(world.first)[:needed]))
+        core = tuple(sorted(self._core.shuffled(world.first)[:needed]))
+        return core if all(each.accepted[0] for sid in core for each in world.promises[sid].values()) else ()
 
     def _recovered(self, up: tuple[int, ...]) -> None:
         """Wait until writes succeed and the members converge, and compare their states."""

@@ -14,6 +14,7 @@ _OTHER_ITEMS: Final = {
     wire.SNAPSHOT_CHUNK: "SnapshotChunk",
     wire.CHANGE: "ChangeMembers",
     wire.CHANGED: "MembersChanged",
+    wire.HISTORY: "History",
 }
 
 

@@ -303,6 +303,7 @@ class Node:
         self.run()
         for sid in (2, 3, 4):
             self.host.link_up(sid)
+        self.sent.clear()
 
     def _failed(self, reason: str) -> None:
         self.failures.append(reason)
@@ -314,7 +315,7 @@ class Node:
                 sent += [beat for _, beat in wire.unpack_heartbeats(body)]
             elif kind == wire.HEARTBEAT_REPLIES:
                 sent += [reply for _, reply in wire.unpack_heartbeat_replies(body)]
-            elif kind != wire.SNAPSHOT_REQUEST:
+            elif kind not in (wire.SNAPSHOT_REQUEST, wire.HISTORY):
                 sent.append(wire.unpack(kind, body))
 
     def run(self, milliseconds: int = 0) -> None:
@@ -334,9 +335,9 @@ class Node:
     def take(self, sid: int) -> list[Message]:
         return self.sent.pop(sid, [])
 
-    def restarted(self) -> "Node":
+    def restarted(self, hold_snapshots: bool = False) -> "Node":
         """Return the node that starts after a power loss."""
-        return Node(after_power_loss(self.files), hold_snapshots=False, **self._limits)
+        return Node(after_power_loss(self.files), hold_snapshots=hold_snapshots, **self._limits)
 
     def follow(self, ballot: int, entries: Entries, decided: int) -> None:
         """Promise ``ballot``, and accept ``entries`` as the whole log."""
@@ -344,12 +345,13 @@ class Node:
         self.receive(proposer_of(ballot), AcceptSync(ballot, 1, entries, decided))
 
     def establish(self) -> int:
-        """Finish phase 1 with the support of member 2, and return the ballot."""
+        """Finish phase 1 with the support of members 2 and 3, and return the ballot."""
         while not (probes := only(Probe, self.take(2))):
             self.run(100)
         ballot = probes[0].ballot
-        self.receive(2, ProbeReply(ballot, True, 0))
-        self.receive(2, Promise(ballot, 0, 0, 0, 1, ()))
+        for message in (ProbeReply(ballot, True, 0, empty=True), Promise(ballot, 0, 0, 0, 1, ())):
+            self.receive(2, message)
+            self.receive(3, message)
         return ballot
 
     def lead(self) -> int:

@@ -36,6 +36,7 @@ class Member:
             call_soon=lambda call: scheduler.after(0, call),
         )
         self.host, self.peer = Mock(env=self.env, snapshot_disk=self.disk), Mock()
+        self.host.in_conflict.return_value = False
         self.peer.acceptor.log.decided = 0
         self.group = Group(self.host, GROUP, Limits(), "")
         self.group.peer, self.group.service = self.peer, Mock()

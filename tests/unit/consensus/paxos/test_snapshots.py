@@ -71,7 +71,7 @@ def test_log_is_trimmed_only_when_the_snapshot_is_durable() -> None:
     node.follow(OLD, commands("ab"), 2)
     node.group.make_room()
     node.run()
-    assert node.restarted().log.after(0) == commands("ab")
+    assert node.restarted(hold_snapshots=True).log.after(0) == commands("ab")
     node.snapshot_disk.held = False
     node.run()
     assert node.log.base == 2
@@ -116,7 +116,7 @@ def test_downloaded_snapshot_replaces_the_state_and_the_members() -> None:
     node.receive(3, AcceptSync(NEW, 5, commands("d"), 5))
     assert (node.service.state, node.service.indices, node.log.sids) == ("abcd", [1, 5], (1, 3))
     node = node.restarted()
-    assert (node.service.state, node.log.after(4), node.log.sids) == ("abc", commands("d"), (1, 3))
+    assert (node.service.state, node.log.after(4), node.log.sids) == ("abcd", commands("d"), (1, 3))
 
 
 @pytest.mark.parametrize("decided", [2, 3])
