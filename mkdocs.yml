@@ -104,6 +104,7 @@ nav:
       - verification/model-checking.md
       - verification/real-processes.md
       - verification/corruption-matrix.md
+      - verification/operator-matrix.md
       - verification/planted-bugs.md
       - verification/bugs-found.md
   - Benchmarks:

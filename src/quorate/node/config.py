@@ -124,6 +124,8 @@ class KvConfig(NamedTuple):
     consul: ConsulSettings = ConsulSettings()
     tls: TlsConfig | None = None
     datacenter: str = DEFAULT_DATACENTER
+    rejoin: str = "quorate rejoin kv FILE.toml"
+    """The command that sets a member's history aside, for messages."""
 
     @property
     def myself(self) -> PaxosMember:

@@ -299,5 +299,5 @@ def host_settings(config: KvConfig, keys: Keys) -> HostSettings:
         folder=config.data_dir,
         keys=keys,
         override_addresses=config.override_addresses,
-        rejoin="quorate rejoin kv FILE.toml",
+        rejoin=config.rejoin,
     )

@@ -9,7 +9,7 @@ from tests.faults.corruption.matrix import ABSENT, DAMAGED, LAGGING, REPLICAS, T
 from tests.support.corruption import swap_in
 from tests.support.processes import wait_until
 
-REFUSES, _, SERVES, UNDETECTED = Outcome
+REFUSES, ABSTAINS, SERVES, UNDETECTED = Outcome
 _SEGMENTS = {"oldest segment": 0, "middle segment": 1, "newest segment": -1}
 _WATERMARK = "quorate.watermark"
 
@@ -144,6 +144,6 @@ MATRIX: Matrix = {
     (_WATERMARK, "truncate"): (cut(30), SERVES, "watermark: offset 0: "),
     (_WATERMARK, "delete"): (remove, SERVES, ""),
     (_WATERMARK, "old copy"): (old_copy("before the last writes"), SERVES, ""),
-    (".", "delete"): (remove, UNDETECTED, ""),
+    (".", "delete"): (remove, ABSTAINS, ""),
     (".", "old copy"): (old_copy("before the last writes"), UNDETECTED, ""),
 }

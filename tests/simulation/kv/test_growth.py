@@ -193,7 +193,7 @@ def test_snapshot_is_adopted_between_two_pieces_of_the_log(monkeypatch: pytest.M
             received(self, sid, frame)
             if self is host and group.applied < group.peer.acceptor.log.decided < source.applied:
                 monkeypatch.undo()
-                group._adopt_snapshot(source.applied, source.peer.members, restorer)
+                group._adopt_snapshot(source.applied, source.peer.members, source.history.terms, restorer)
 
         monkeypatch.setattr(Host, "received", adopting)
         cluster.until(lambda: service.machine is restorer.machine, "the snapshot is adopted", 60)

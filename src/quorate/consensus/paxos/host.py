@@ -197,7 +197,8 @@ class Host(Driver):
             env, settings.sid, settings.cluster, self, settings.election_timeout, settings.eager, settings.keys
         )
         self._watermark = Watermark(env, watermark_disk or snapshot_disk, settings.sid, settings.folder)
-        logs, notes = self.journal.recover(self._watermark.read())
+        self._marked = self._watermark.read()
+        logs, notes = self.journal.recover(self._marked)
         for note in notes:
             log.warning("%s", note)
         self.groups: dict[int, Group] = {}
@@ -270,6 +271,8 @@ class Host(Driver):
         self.journal.settle(self._written(self._begin))
 
     def _begin(self) -> None:
+        if not self._marked:
+            self._watermark.store(self.journal.watermark(), self._cleaned)  # It also names the directory's owner.
         self.journal.remove_old(self._cleaned)
         self.links.begin()
         self._refresh_addresses()

@@ -14,8 +14,8 @@ The segment files ``journal/<number>`` are numbered in hex from 1. Each has a 16
     APPEND   first, entries
     INSTALL  index: a snapshot covers all entries up to it
     DECIDED  index: the entries up to it are chosen
-    STATE    promised, accepted, base, last: the result of all earlier segments; each segment starts with one
-             for every group
+    STATE    promised, accepted, base, last, decided: the result of all earlier segments; each segment starts with
+             one for every group
 
 A segment is started only when all earlier ones are durable. A segment other than the newest can be removed once each
 group's snapshot covers the group's entries in it (up to ``last`` in the next segment's STATE).
@@ -61,7 +61,7 @@ _END = b"\xff"
 _KIND_AT = 8
 _KINDS = re.compile(rb"[\x01-\x07]")
 _QQI = Struct(">QQI")
-_STATE = Struct(">QQQQ")
+_STATE = Struct(">QQQQQ")
 _WATERMARK = Struct(">IQ")
 
 PROMISE, ADOPT, PART, APPEND, INSTALL, STATE, DECIDED = range(1, 8)
@@ -115,13 +115,14 @@ class _Segment:
 class _Position:
     """The state of a group that the journal keeps in memory while it runs."""
 
-    __slots__ = ("accepted", "base", "last", "promised")
+    __slots__ = ("accepted", "base", "decided", "last", "promised")
 
     def __init__(self, log: GroupLog) -> None:
         self.promised = log.promised
         self.accepted = log.accepted
         self.base = log.base
         self.last = log.last
+        self.decided = log.decided
 
 
 def path_of(number: int) -> str:
@@ -190,6 +191,7 @@ class Journal:
             self._record(group, APPEND, [_Q.pack(position.last + 1), *pack_entries(write.entries)], pieces)
             position.last += len(write.entries)
         elif isinstance(write, StoreDecided):
+            position.decided = write.index
             self._record(group, DECIDED, [_Q.pack(write.index)], pieces)
         elif isinstance(write, StorePromise):
             position.promised = write.ballot
@@ -277,7 +279,7 @@ class Journal:
         self._segments.append(_Segment(number))
         header = HEADER.pack(MAGIC, VERSION, number)
         for group, position in self._groups.items():
-            body = _STATE.pack(position.promised, position.accepted, position.base, position.last)
+            body = _STATE.pack(position.promised, position.accepted, position.base, position.last, position.decided)
             self._record(group, STATE, [body], pieces)
         self._offset = len(header)
         self._allocated = self._durable = 0
@@ -463,10 +465,10 @@ def _replay(log: GroupLog, kind: int, body: bytes, shown: str, offset: int, begi
             (index,) = _Q.unpack(body)
             log.install(index)
         elif kind == STATE:
-            promised, accepted, base, last = _STATE.unpack(body)
+            state = _STATE.unpack(body)
             if begins:
-                log.promised, log.accepted, log.base, log.start = promised, accepted, base, last
-            elif (promised, accepted, base, last) != (log.promised, log.accepted, log.base, log.last):
+                log.promised, log.accepted, log.base, log.start, log.decided = state
+            elif state != (log.promised, log.accepted, log.base, log.last, log.decided):
                 raise CorruptionError(shown, offset, "the STATE record does not match the earlier segments")
         else:
             raise CorruptionError(shown, offset, f"a record of unknown kind {kind}")

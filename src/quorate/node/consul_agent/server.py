@@ -422,6 +422,7 @@ class ServerPart:
             join=not founder,
             consul=ConsulSettings(int(config.session_ttl_min * 1e9), limits.kv_max_value_size, limits.txn_max_req_len),
             datacenter=config.datacenter,
+            rejoin=f"mv {self._folder} {self._folder}.set-aside",
         )
         return store._replace(journal_segment_mib=1, snapshot_mib=4) if config.dev else store
 

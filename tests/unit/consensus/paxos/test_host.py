@@ -102,7 +102,7 @@ def test_response_for_a_closed_connection_is_not_sent_on_the_next() -> None:
     node.host.link_up(2)
     node.journal_disk.held = False
     node.run()
-    assert node.sent == {}
+    assert node.sent == {2: []}
 
 
 # ---- The service

@@ -282,7 +282,7 @@ def test_multi_record_adoption_is_atomic(monkeypatch: pytest.MonkeyPatch) -> Non
     assert files.recover()[0][1].entries == [PaxosEntry(0, b"old"), entries[0]]
 
 
-@pytest.mark.parametrize("kept", [0, 1, 40, 53, 54, 60, 107])
+@pytest.mark.parametrize("kept", [0, 1, 40, 61, 62, 68, 123])
 def test_segment_is_valid_only_with_complete_head_states(kept: int) -> None:
     """A crash tears the two group states at the head of a new segment. Later writes must not lose either state.
 
@@ -292,7 +292,7 @@ def test_segment_is_valid_only_with_complete_head_states(kept: int) -> None:
     files.journal([[(1, append(bytes(600))), (2, append(b"of the second"))]])
     files.journal([[(1, append(b"next"))]], segment=500)
     assert files.disk.list(FOLDER) == ["00000001", "00000002"]
-    assert 2 * (RECORD.size + 32 + 1) == 108
+    assert 2 * (RECORD.size + 40 + 1) == 124
     cut = HEADER.size + kept
     files.change(cut, bytes(files.disk.size(path_of(2)) - cut), 2)
     files.journal([[(1, append(b"again"))], [(1, Install(2, 3))]], segment=500)
@@ -421,7 +421,7 @@ def test_only_the_newest_segment_may_be_torn(size: int, message: str) -> None:
 
 def test_older_segment_that_lost_whole_records_is_corruption() -> None:
     files, _ = three_segments()
-    files.files.file(path_of(2)).resize(HEADER.size + RECORD.size + 32 + 1)
+    files.files.file(path_of(2)).resize(HEADER.size + RECORD.size + 40 + 1)
     with pytest.raises(CorruptionError, match="does not match the earlier segments"):
         files.recover()
 
@@ -437,7 +437,7 @@ def test_segment_without_the_state_of_a_group_is_corruption() -> None:
     """The group would lose its promise when the earlier segments are removed."""
     files = Files()
     files.journal([[(1, append(bytes(1000))), (2, StorePromise(7, 1))], [(2, append(b"next"))]], segment=1000)
-    state = RECORD.size + 32 + 1
+    state = RECORD.size + 40 + 1
     rest = files.disk.read(path_of(2), HEADER.size + 2 * state)
     files.files.file(path_of(2)).resize(HEADER.size + state)
     files.change(HEADER.size + state, rest, 2)

@@ -1,0 +1,128 @@
+"""A host beside members that have lost or rolled back their disks (docs/decisions/0045)."""
+
+import pytest
+from tests.unit.consensus.paxos.harness import GROUP, NEW, OLD, Node, commands, only
+
+from quorate.consensus.paxos import wire
+from quorate.consensus.paxos.messages import (
+    AcceptSync,
+    Heartbeat,
+    Kind,
+    PaxosEntry,
+    Prepare,
+    Probe,
+    ProbeReply,
+    Promise,
+)
+from quorate.consensus.terms import Term, TermHistory
+from quorate.errors import RemoteProtocolError
+
+OURS, THEIRS = 0xA, 0xB
+
+
+def restarted_with_log(*voters: int) -> Node:
+    """Return a member that knew three entries to be chosen, and has lost power since."""
+    node = Node()
+    node.follow(OLD, (PaxosEntry(Kind.NOOP, Term(0, OURS, OLD, 0, voters).pack()), *commands("ab")), 0)
+    node.receive(2, Heartbeat(OLD, 1, 3))
+    node.run(100)
+    return node.restarted()
+
+
+def announce(node: Node, sender: int, *voters: int) -> None:
+    history = TermHistory((Term(1, THEIRS, NEW, 0, voters),), 9)
+    node.deliver(sender, wire.pack_item(GROUP, wire.HISTORY, [history.pack()]))
+    node.run()
+
+
+def probe(node: Node, after_ms: int = 0) -> int:
+    node.run(after_ms)
+    node.sent.clear()
+    while not (probes := only(Probe, node.take(2))):
+        node.run(50)
+    return probes[0].ballot
+
+
+def test_restarted_member_applies_what_it_knew_to_be_chosen() -> None:
+    assert restarted_with_log(1, 2).service.state == "ab"
+
+
+def test_history_that_was_made_without_the_other_member_stops() -> None:
+    node = restarted_with_log(1, 2)
+    announce(node, 3, 1, 2, 3)
+    (reason,) = node.failures
+    assert "two histories from entry 1 on: 000000000000000a (committed up to 3) here, and 000000000000000b" in reason
+    assert "made without member 3" in reason
+
+
+def test_member_with_another_history_is_ignored_while_a_quorum_remains() -> None:
+    node = restarted_with_log(1, 2, 3)
+    announce(node, 3, 1, 2, 3)
+    node.receive(3, Prepare(NEW, 0, 0, 0))
+    assert (node.failures, node.group.peer.acceptor.promised, node.host.linked(3)) == ([], OLD, False)
+    announce(node, 2, 1, 2, 3)
+    assert "no quorum" in node.failures[0]
+
+
+def test_member_waits_for_those_that_have_to_stop() -> None:
+    node = restarted_with_log(1, 2, 3)
+    for sender in (2, 3):
+        announce(node, sender, 2, 3)
+    assert node.failures == []
+
+
+def test_stranger_cannot_stop_a_member() -> None:
+    node = restarted_with_log(1, 2, 3)
+    announce(node, 4, 1, 4)
+    assert node.failures == []
+
+
+def test_entries_of_another_history_are_not_appended() -> None:
+    node = restarted_with_log(1, 2, 3)
+    node.receive(3, Prepare(NEW, 0, 0, 0))
+    with pytest.raises(RemoteProtocolError, match="continue another history"):
+        node.receive(3, AcceptSync(NEW, 4, commands("x"), 4, THEIRS))
+    assert node.log.last == 3
+
+
+def test_log_of_another_history_is_not_adopted() -> None:
+    node = restarted_with_log(1, 2, 3)
+    node.host.link_down(3)
+    ballot = probe(node, 500)
+    node.receive(2, ProbeReply(ballot, True, OLD))
+    node.receive(2, Promise(ballot, OLD + 1, 4, 0, 4, commands("x"), THEIRS))
+    assert node.log.last == 3
+
+
+def test_empty_member_counts_only_if_all_take_part() -> None:
+    node = restarted_with_log(1, 2, 3)
+    ballot = probe(node, 6000)
+    node.receive(2, ProbeReply(ballot, True, 0, empty=True))
+    assert node.group.peer.leader is None
+    node.receive(3, ProbeReply(ballot, True, 0, empty=True))
+    assert only(Prepare, node.take(2))
+
+
+@pytest.mark.parametrize(("after_ms", "elects"), [(0, False), (5000, True)])
+def test_new_group_waits_for_a_missing_member_for_a_while(after_ms: int, elects: bool) -> None:
+    node = Node()
+    node.host.link_down(3)
+    node.receive(2, ProbeReply(probe(node, after_ms), True, 0, empty=True))
+    assert bool(only(Prepare, node.take(2))) == elects
+
+
+def test_first_election_includes_every_connected_member() -> None:
+    node = restarted_with_log(1, 2, 3)
+    ballot = probe(node)
+    for sender in (2, 3):
+        assert node.group.peer.leader is None
+        node.receive(sender, ProbeReply(ballot, True, OLD))
+    node.receive(2, Promise(ballot, OLD, 3, 3, 4, (), OURS))
+    node.receive(3, Promise(ballot, OLD, 4, 3, 4, commands("c"), OURS))
+    assert node.log.between(4, 4) == commands("c")
+
+
+def test_promised_ballot_is_not_granted_again() -> None:
+    node = restarted_with_log(1, 2, 3)
+    node.receive(2, Probe(OLD))
+    assert node.take(2) == [ProbeReply(OLD, False, OLD)]
