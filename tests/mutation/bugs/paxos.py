@@ -13,7 +13,8 @@ from quorate.consensus.paxos import peer as peers
 from quorate.consensus.paxos import snapshots, validation
 from quorate.consensus.paxos.acceptor import Acceptor
 from quorate.consensus.paxos.group import Group
-from quorate.consensus.paxos.journal import Journal
+from quorate.consensus.paxos.host import Host
+from quorate.consensus.paxos.journal import GroupLog, Journal
 from quorate.consensus.paxos.leader import PaxosLeader
 from quorate.consensus.paxos.links import Links
 from quorate.consensus.paxos.messages import (
@@ -32,6 +33,7 @@ from quorate.consensus.paxos.messages import (
 )
 from quorate.consensus.paxos.peer import PaxosPeer
 from quorate.consensus.paxos.settings import PaxosSettings
+from quorate.consensus.terms import Term
 from quorate.errors import StorageError
 from quorate.kv.protocol.commands import Put
 from quorate.kv.protocol.commands import Write as StoreWrite
@@ -268,6 +270,24 @@ def _unreadable_is_empty(self: journals._Reader, disk: Disk, path: str, shown: s
         self._data, self.size, self._number = b"", 0, number
 
 
+def _empty_members_count(self: PaxosSettings, size: int, voters: int, empty: int) -> bool:
+    return voters >= self.quorums(size)[0]
+
+
+def _same_term_id(self: Host, ballot: int, voters: tuple[int, ...]) -> bytes:
+    return Term(0, 1, ballot, 0, voters).pack()
+
+
+_recover = Journal.recover
+
+
+def _recover_without_decided(self: Journal, watermark: bytes = b"") -> tuple[dict[int, GroupLog], list[str]]:
+    logs, notes = _recover(self, watermark)
+    for log in logs.values():
+        log.decided = 0
+    return logs, notes
+
+
 _bug = partial(Bug, SIMULATION)
 
 
@@ -495,6 +515,24 @@ BUGS: Final = Catalog(
         Patch(validation, "check", _skip_validation),
         faults=("liar",),
         options=_THREE,
+    ),
+    _bug(
+        "identity-from-configuration",
+        "Logs with the same configuration count as the same, so two empty members overwrite the third.",
+        Patch(Host, "_new_term", _same_term_id),
+        options={**_THREE, "amnesia": "empty"},
+    ),
+    _bug(
+        "decided-not-stored",
+        "A restarted member does not know which entries are chosen, so members with old disks overwrite them.",
+        Patch(Journal, "recover", _recover_without_decided),
+        options={**_THREE, "amnesia": "old"},
+    ),
+    _bug(
+        "empty-members-count",
+        "A member that has lost its disk completes a quorum.",
+        Patch(PaxosSettings, "may_elect", _empty_members_count),
+        options={**_THREE, "amnesia": "one empty"},
     ),
 )
 

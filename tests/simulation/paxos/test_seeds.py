@@ -28,6 +28,10 @@ PROBES = (
     "lock taken",
     "lease left to end",
     "lease lost",
+    "amnesia: empty",
+    "amnesia: old",
+    "amnesia: one empty",
+    "stopped by another history",
     *[f"fault: {fault}" for fault in SIMULATION.faults],
 )
 """The probes that a batch of seeds must hit to be meaningful."""

@@ -24,8 +24,8 @@ def complete(
         expected = options[name]
         if name == "schedule":
             fits = value is None or isinstance(value, list)
-        elif isinstance(expected, bool):
-            fits = isinstance(value, bool)
+        elif isinstance(expected, bool | str):
+            fits = isinstance(value, type(expected))
         elif isinstance(expected, float):
             fits = isinstance(value, int | float) and not isinstance(value, bool) and 0 <= value <= 1
         elif isinstance(expected, list):

@@ -9,6 +9,7 @@ from typing import Any, Final
 from quorate.errors import UsageError
 from quorate.simulation.engine import nemesis, swarm
 from quorate.simulation.engine.scheduler import MICROSECOND, MILLISECOND, RandomStream
+from quorate.simulation.paxos.amnesia import KINDS
 
 FAULTS: Final = (
     *nemesis.FAULTS,
@@ -63,6 +64,7 @@ def draw(seed: int) -> dict[str, Any]:
         "faults": stream.between(2, 40),
         "enabled": nemesis.enabled(seed, FAULTS),
         "core_only": stream.chance(0.4),
+        "amnesia": RandomStream(seed, "volumes").choice((*KINDS, *[""] * 7)),
         "schedule": None,
     }
 
@@ -76,6 +78,8 @@ def complete(seed: int, changes: Mapping[str, object] | None) -> dict[str, Any]:
     options = swarm.complete(draw, FAULTS, seed, changes)
     if not all(1 <= options[name] <= 9 for name in ("members", "groups", "sharing")):
         raise UsageError("simulation options members, groups and sharing: expected 1 to 9")
+    if options["amnesia"] not in ("", *KINDS):
+        raise UsageError(f"simulation option amnesia: expected one of {', '.join(KINDS)}, or nothing")
     return options
 
 
@@ -100,6 +104,7 @@ def smaller(options: Mapping[str, Any]) -> list[tuple[str, dict[str, Any]]]:
     change("no split data", split=0.0)
     change("no batching", batching=0.0)
     change("no quorum-only recovery", core_only=False)
+    change("no amnesia", amnesia="")
     change("no preallocation", preallocate=0)
     change("snapshots in one piece", chunk=1 << 20)
     change("no snapshots", snapshot_entries=100_000)

@@ -11,6 +11,7 @@ from quorate.simulation.engine.scheduler import SECOND, RandomStream
 from quorate.simulation.paxos import invariants
 from quorate.simulation.paxos import options as swarm
 from quorate.simulation.paxos.add_member import MemberAddition
+from quorate.simulation.paxos.amnesia import Amnesia
 from quorate.simulation.paxos.clients import KvClients
 from quorate.simulation.paxos.faults import Nemesis
 from quorate.simulation.paxos.lease_workload import TTL_MAX, LeaseWorkload
@@ -41,6 +42,8 @@ class Run(run.Run[World]):
             self._recover()
         if not world.failure:
             self._check_history()
+        if self.options["amnesia"] and not world.failure:
+            Amnesia(self).execute(self.options["amnesia"])
         lanes = [world.machines[sid].name for sid in sorted(world.started)] + sorted(world.callers)
         return self.result(self.nemesis.schedule, len(self.clients.history.operations), lanes)
 

@@ -43,6 +43,8 @@ SentMessage = tuple[int, int, Message]
 """(recipient, group, message)."""
 SPARE_MEMBERS = 4
 """The number of members that can be added during a run."""
+CONFLICT = "stopped by another history"
+"""The probe of a member that stops because of a conflict."""
 
 
 class AcceptorPromises:
@@ -144,7 +146,7 @@ class HostIncarnation:
             lambda reason: world.stopped(self, reason),
             watermark_disk=world.disks[self.sid].watermark,
         )
-        for group in host.groups.values():
+        for group in () if world.forgetful else host.groups.values():
             self._check(group)
             _Observer(self, group)
         self.host = host
@@ -272,6 +274,8 @@ class World(Cluster[HostIncarnation, WatermarkedVolumes]):
         """In a traced run, the clients that have called a member's service directly."""
         self.stranded: dict[int, int] = {}
         """For each lease holder, the only member that it can reach."""
+        self.forgetful = False
+        """True once members have lost their disks (``amnesia``). The invariants of Paxos then no longer hold."""
         for sid in self.sids:
             machine = self.machine(f"m{sid}", f"10.0.0.{sid}", f"machine {sid}")
             files = VirtualFiles(RandomStream(seed, f"files {sid}"))
@@ -301,6 +305,13 @@ class World(Cluster[HostIncarnation, WatermarkedVolumes]):
     def kill(self, sid: int, powered: bool, reason: str = "killed") -> None:
         self.snipers.pop(sid, None)
         super().kill(sid, powered, reason)
+
+    def stopped(self, incarnation: HostIncarnation, reason: str) -> None:
+        if self.forgetful and "two histories" in reason:
+            self.probe(CONFLICT)
+            self.scheduler.after(0, self._stop, incarnation, reason)
+        else:
+            super().stopped(incarnation, reason)
 
     def host(self, sid: int) -> Host | None:
         incarnation = self.incarnations.get(sid)
@@ -342,6 +353,8 @@ class World(Cluster[HostIncarnation, WatermarkedVolumes]):
     # ---- invariants
 
     def applied(self, sid: int, group: int, index: int, payload: bytes) -> None:
+        if self.forgetful:
+            return
         chosen = self.chosen[group]
         known = chosen.get(index)
         if known is None:
@@ -392,7 +405,7 @@ class World(Cluster[HostIncarnation, WatermarkedVolumes]):
         self.note(
             kinds.ROLE, sid, f"group {group}: {'leads' if leading else f'follows {leader}' if leader else 'looks'}"
         )
-        if leading and host is not None:
+        if leading and host is not None and not self.forgetful:
             self.probe("leads")
             ballot = host.groups[group].peer.acceptor.promised
             other = self.leaders.setdefault((group, ballot), sid)
