@@ -28,6 +28,7 @@ from quorate.zookeeper.persistence.compression import PLAIN, compress
 from quorate.zookeeper.persistence.recovery import (
     ACCEPTED_EPOCH,
     CURRENT_EPOCH,
+    TEMPORARY_PREFIX,
     Recovery,
     epoch_operations,
     snapshot_paths,
@@ -549,7 +550,8 @@ def _continuation(then: Callable[[], None], finished: Done) -> Done:
 
 
 def _folder_size(disk: Disk) -> int:
-    return sum(disk.size(f"{FOLDER}/{name}") for name in disk.list(FOLDER))
+    """Return the bytes in ``FOLDER``, without temporary files, which the disk's thread may rename at any moment."""
+    return sum(disk.size(f"{FOLDER}/{name}") for name in disk.list(FOLDER) if not name.startswith(TEMPORARY_PREFIX))
 
 
 def _as_storage_error(problem: QuorateError) -> StorageError:
