@@ -3,7 +3,7 @@
 import asyncio
 import os
 from collections.abc import Iterable
-from contextlib import closing
+from contextlib import ExitStack, closing
 from itertools import count
 
 from quorate.consensus import watermark
@@ -13,6 +13,8 @@ from quorate.node import config as nodeconfig
 from quorate.node.backup import sync
 from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.disk.secret_files import describe_access_error, switch_to_owner
+from quorate.zookeeper.config import environment as zoocfg
+from quorate.zookeeper.persistence.txn_log import FOLDER
 
 
 def kv(file: str) -> str:
@@ -25,6 +27,24 @@ def kv(file: str) -> str:
         disk.lock()
         # The watermark comes last: until then, it keeps the member from starting on a part of its files.
         return _set_aside(config.data_dir, (journal.FOLDER, "groups", watermark.FILE))
+
+
+def zookeeper(file: str) -> str:
+    """Set aside the data of a ZooKeeper member, and return a one-line summary. Raises UsageError or StorageError.
+
+    The watermark stays, so the member abstains from elections. Two such members would otherwise begin an empty history.
+    """
+    config = zoocfg.load(file)
+    if config.standalone:
+        raise UsageError(f"{file}: a standalone server has no other members whose history it could take")
+    switch_to_owner(config.data_dir)
+    # The log goes first: a snapshot without its log can start, but a log without its snapshot cannot.
+    folders = list({os.path.realpath(folder): folder for folder in (config.data_log_dir, config.data_dir)}.values())
+    with closing(asyncio.new_event_loop()) as loop, ExitStack() as disks:
+        for folder in folders:
+            disks.enter_context(closing(FileDisk(folder, loop))).lock()
+        present = [folder for folder in folders if os.path.lexists(f"{folder}/{FOLDER}")] or [config.data_dir]
+        return "; ".join([_set_aside(folder, (FOLDER,)) for folder in present])
 
 
 def _set_aside(folder: str, names: Iterable[str]) -> str:

@@ -8,7 +8,10 @@ from quorate.node import rejoin
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     services = parser.add_subparsers(dest="service", metavar="SERVICE", required=True)
-    for service, action, file, purpose in (("kv", rejoin.kv, "FILE.toml", "a member of a key-value store"),):
+    for service, action, file, purpose in (
+        ("zookeeper", rejoin.zookeeper, "zoo.cfg", "a member of a ZooKeeper ensemble"),
+        ("kv", rejoin.kv, "FILE.toml", "a member of a key-value store"),
+    ):
         sub = services.add_parser(service, help=purpose)
         sub.add_argument("config", metavar=file, help="the stopped node's configuration file")
         sub.set_defaults(action=action)
