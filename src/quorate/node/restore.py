@@ -24,7 +24,9 @@ from quorate.node.config import KvConfig
 from quorate.runtime.disk.file_disk import LOCK_FILE, FileDisk
 from quorate.runtime.disk.secret_files import describe_access_error, restrict_umask, switch_to_owner
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+from quorate.runtime.process import syscalls
 from quorate.zookeeper.config import environment as zoocfg
+from quorate.zookeeper.persistence import term_file
 from quorate.zookeeper.persistence.backup import BackupReader
 from quorate.zookeeper.persistence.snapshot import FUZZY, is_fuzzy, load_unnamed_snapshot
 from quorate.zookeeper.persistence.txn_log import FOLDER
@@ -108,6 +110,11 @@ def _zookeeper(file: str, backup: str, times: int) -> str:
         tree.renew()
     with _atomic_folder(config.data_dir, FOLDER) as folder:
         write(folder, tree)
+        if not config.standalone:
+            with open(os.path.join(folder, term_file.PATH), "xb", buffering=0) as terms:
+                terms.write(term_file.restored(tree, config.ensemble.voters))
+                syscalls.fsync(terms.fileno())
+            sync(os.path.join(folder, FOLDER))
     summary = f"{config.data_dir}: {len(tree.nodes)} znodes; the ensemble continues after zxid {tree.last_zxid:#x}"
     return summary + warning
 

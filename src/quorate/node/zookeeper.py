@@ -42,7 +42,9 @@ from quorate.zookeeper.config.dynamic_files import FALLBACK_ACTIVE, DynamicFiles
 from quorate.zookeeper.config.member_config import MemberConfig
 from quorate.zookeeper.persistence.purge import Purger
 from quorate.zookeeper.persistence.store import Store, StoreSettings
+from quorate.zookeeper.persistence.term_file import TermFile
 from quorate.zookeeper.persistence.watermark import HistoryWatermark
+from quorate.zookeeper.server.history_guard import HistoryGuard
 from quorate.zookeeper.server.member import Ports, ZooKeeperMember
 from quorate.zookeeper.server.stats import ServerStats
 
@@ -63,6 +65,7 @@ class MemberProcess:
     """The resources of a ZooKeeper member. The constructor starts it.
 
     A process that embeds the member passes ``ports``, which it secures itself, and gets the role in ``report_role``.
+    It also checks the identity of its cluster itself.
     ``open_disk`` opens the data directories if they do not consist of files.
     """
 
@@ -80,6 +83,7 @@ class MemberProcess:
         self._tls: list[ContextBuilder] = []
         self._admin = env
         report_role = report_role or env.report_role
+        embedded = ports is not None
         if ports is None:
             exposure.warn(open_ports(config))
             _warn_of_passwords(config)
@@ -110,6 +114,7 @@ class MemberProcess:
             lambda: report_role(report.role.value if self.member.role.serving else ELECTING),
             ports,
             self._dynamic_files() if config.reconfig_enabled and not config.standalone else None,
+            None if embedded else HistoryGuard(env, TermFile(env, data_disk, settings.data_folder)),
         )
         report.attach(self.member)
         env.advancing.append(self.member.age)

@@ -52,6 +52,10 @@ def test_local_sessions_and_read_only_mode_keep_invariants() -> None:
     assert "read-only" in totals.probes
 
 
+def test_members_that_compare_histories_find_no_false_conflict() -> None:
+    assert passed("zab", range(1, 13), terms=True).commits
+
+
 def test_trace_is_independent_of_hash_seed() -> None:
     program = (
         "from quorate.simulation.zookeeper.run import SIMULATION\n"

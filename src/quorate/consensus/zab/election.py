@@ -86,6 +86,8 @@ class Election:
         """The result, set when the election ends. ``peer`` consumes it."""
         self.incomplete = False
         """True if the member may have lost transactions that it acknowledged. ``peer`` sets it before each round."""
+        self.awaits_all_until = NEVER
+        """The time until which the first election also waits for unreachable voters, whose links may still open."""
         self._awaited: set[int] = set()
         """The voters whose notifications an incomplete member still awaits. It abstains while there are any."""
         self._abstain_until = NEVER
@@ -164,6 +166,7 @@ class Election:
             self.state = State.OBSERVING if self._replica.active.observes(self.sid) else State.FOLLOWING
         self.vote = vote
         self.decided = vote
+        self.awaits_all_until = NEVER
         self._finalize_at = self._resend_at = self._abstain_until = NEVER
         for sid in sorted({*self._joining(), *self._unanswered}):
             self.notify(sid)
@@ -346,7 +349,8 @@ class Election:
             return
         heard = self._received.keys() | {self.sid}
         elects_itself = self.vote.leader == self.sid and self._decides_alone()
-        if all(sid in heard for sid in self.voters if sid in self._reachable or elects_itself):
+        starting = self.awaits_all_until != NEVER and now < self.awaits_all_until
+        if all(sid in heard for sid in self.voters if sid in self._reachable or elects_itself or starting):
             self.settle(self.vote)
         elif self._finalize_at == NEVER:
             self._finalize_at = now + FINALIZE_WAIT

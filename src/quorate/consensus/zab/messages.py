@@ -110,9 +110,12 @@ class State:
 
 
 class Notification(Message):
-    """The sender's state and vote, on the election port. ``round`` is its logical clock (electionEpoch)."""
+    """The sender's state and vote, on the election port. ``round`` is its logical clock (electionEpoch).
 
-    __slots__ = ("config", "round", "state", "version", "vote")
+    ``trailer`` has the bytes after Apache's fields. They belong to the service.
+    """
+
+    __slots__ = ("config", "round", "state", "trailer", "version", "vote")
 
     def __init__(self, state: int, vote: Vote, round: int, version: int = 2, config: bytes = b"") -> None:
         self.state = state
@@ -120,6 +123,7 @@ class Notification(Message):
         self.round = round
         self.version = version
         self.config = config
+        self.trailer = b""
 
 
 class FollowerInfo(Message):
@@ -135,12 +139,13 @@ class FollowerInfo(Message):
 
 
 class LeaderInfo(Message):
-    """LEADERINFO: the epoch that the leader proposes."""
+    """LEADERINFO: the epoch that the leader proposes. ``trailer`` is as in :class:`Notification`."""
 
-    __slots__ = ("epoch",)
+    __slots__ = ("epoch", "trailer")
 
-    def __init__(self, epoch: int) -> None:
+    def __init__(self, epoch: int, trailer: bytes = b"") -> None:
         self.epoch = epoch
+        self.trailer = trailer
 
 
 class AckEpoch(Message):

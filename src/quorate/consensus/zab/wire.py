@@ -111,7 +111,7 @@ def encode_notification(n: Notification) -> bytes:
     """Encode a notification, with its length prefix."""
     vote = n.vote
     body = _NOTIFICATION.pack(n.state, vote.leader, vote.zxid, n.round, vote.epoch, n.version) + pack_buffer(n.config)
-    return INT.pack(len(body)) + body
+    return INT.pack(len(body) + len(n.trailer)) + body + n.trailer
 
 
 def decode_notification(body: bytes) -> Notification:
@@ -122,7 +122,7 @@ def decode_notification(body: bytes) -> Notification:
     size = len(body)
     if size < _NOTIFICATION_28.size:
         raise RemoteProtocolError(f"notification of {size} bytes, expected at least {_NOTIFICATION_28.size}")
-    version, config = 0, b""
+    version, config, trailer = 0, b"", b""
     if size == _NOTIFICATION_28.size:
         state, leader, zxid, round_ = _NOTIFICATION_28.unpack(body)
         epoch = epoch_of(zxid)
@@ -132,9 +132,12 @@ def decode_notification(body: bytes) -> Notification:
         state, leader, zxid, round_, epoch, version = _NOTIFICATION.unpack_from(body)
         if version > 1:
             config = Reader(body, _NOTIFICATION.size).buffer() or b""
+            trailer = body[_NOTIFICATION.size + INT.size + len(config) :]
     if not 0 <= state <= 3:
         raise RemoteProtocolError(f"notification with unknown state {state}")
-    return Notification(state, Vote(leader, zxid, epoch), round_, version, config)
+    notification = Notification(state, Vote(leader, zxid, epoch), round_, version, config)
+    notification.trailer = trailer
+    return notification
 
 
 # ===== quorum port =====
@@ -200,7 +203,7 @@ def encode(message: Message) -> bytes:
         info = _LEARNER_INFO.pack(message.sid, PROTOCOL_VERSION, message.config_version)
         return _pack(OBSERVERINFO if message.observer else FOLLOWERINFO, first_zxid(message.accepted_epoch), info)
     if isinstance(message, LeaderInfo):
-        return _pack(LEADERINFO, first_zxid(message.epoch), INT.pack(PROTOCOL_VERSION))
+        return _pack(LEADERINFO, first_zxid(message.epoch), INT.pack(PROTOCOL_VERSION) + message.trailer)
     if isinstance(message, AckEpoch):
         return _pack(ACKEPOCH, message.last_zxid, INT.pack(message.current_epoch))
     if isinstance(message, NewLeader):
@@ -501,7 +504,7 @@ def _decode_rare(type_: int, zxid: int, data: bytes | None) -> Packet:
         config_version = reader.int64() if reader.remaining() >= 8 else 0
         return FollowerInfo(sid, epoch_of(zxid), type_ == OBSERVERINFO, config_version)
     if type_ == LEADERINFO:
-        return LeaderInfo(epoch_of(zxid))
+        return LeaderInfo(epoch_of(zxid), (data or b"")[INT.size :])
     if type_ == ACKEPOCH:
         if data is None or len(data) < 4:
             raise RemoteProtocolError("ACKEPOCH without the current epoch")

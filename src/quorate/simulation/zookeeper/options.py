@@ -63,6 +63,7 @@ def draw(seed: int) -> dict[str, Any]:
         "lasting_watches": RandomStream(seed, "addWatch").chance(0.3),
         "spares": RandomStream(seed, "spares").between(1, 3 if voters < 5 else 1),
         "reconfigs": RandomStream(seed, "reconfigs").log_uniform(4, 40),
+        "terms": False,
         "schedule": None,
     }
     return options | _draw_sessions(RandomStream(seed, "local sessions"))
@@ -102,6 +103,7 @@ def smaller(options: Mapping[str, Any]) -> list[tuple[str, dict[str, Any]]]:
     change("no persistent watches", lasting_watches=False)
     change("no read-only mode", read_only=False)
     change("no local sessions", **GLOBAL_SESSIONS)
+    change("no comparison of histories", terms=False)
     change("honest votes", blind=False)
     change("no quorum-only recovery", core_only=False)
     change("no wait for sessions to expire", expiry=False)

@@ -56,8 +56,10 @@ from quorate.zookeeper.admin.four_letter_words import execute
 from quorate.zookeeper.admin.member_status import MemberStatus
 from quorate.zookeeper.persistence.purge import Purger
 from quorate.zookeeper.persistence.store import Store, StoreSettings
+from quorate.zookeeper.persistence.term_file import TermFile
 from quorate.zookeeper.persistence.watermark import HistoryWatermark
 from quorate.zookeeper.protocol.constants import CONFIG_NODE
+from quorate.zookeeper.server.history_guard import HistoryGuard
 from quorate.zookeeper.server.member import ZooKeeperMember
 from quorate.zookeeper.server.server import Server
 from quorate.zookeeper.tree.data_tree import DataTree
@@ -109,6 +111,7 @@ class MemberIncarnation:
             lambda word, argument, secure: execute(word, report, config.four_letter_words, argument, secure),
             self._failed,
             dynamic_files=dynamic_files,
+            histories=HistoryGuard(env, TermFile(env, data_disk, "")) if world.options["terms"] else None,
         )
         report.attach(member)
         if world.options["blind"] and member.peer is not None:

@@ -19,6 +19,7 @@ from quorate.consensus.driver import Driver
 from quorate.consensus.zab import validation
 from quorate.consensus.zab.configuration import WILDCARD, Address, Configuration, ServerSpec, version_of
 from quorate.consensus.zab.election_links import ElectionLinks
+from quorate.consensus.zab.learner import LearnerPhase
 from quorate.consensus.zab.listeners import Listeners
 from quorate.consensus.zab.message_format import STATES, describe
 from quorate.consensus.zab.messages import (
@@ -32,6 +33,7 @@ from quorate.consensus.zab.messages import (
     Packet,
     Ping,
     Proposals,
+    Snap,
     State,
     Trunc,
     ZabEntry,
@@ -64,6 +66,7 @@ from quorate.zookeeper.persistence.snapshot import SnapshotParser, snapshot_stre
 from quorate.zookeeper.persistence.store import Store
 from quorate.zookeeper.protocol.constants import Op
 from quorate.zookeeper.protocol.txns import reconfig_data, unpack_proposed
+from quorate.zookeeper.server.history_guard import HistoryGuard
 from quorate.zookeeper.server.membership import MembershipError, MembershipGuard, published_list
 from quorate.zookeeper.server.read_only import ReadOnlyMode
 from quorate.zookeeper.server.reconfig import Reconfigurer
@@ -77,6 +80,9 @@ _APPLY_BYTES = 256 << 10
 
 PACKET_MAX = 64 << 20
 """The maximum data bytes in a quorum packet. A closeSession that lists many ephemerals can exceed any request."""
+
+_STARTING: Final = 1000 * MILLISECOND
+"""The time after a start in which an election waits for unreachable voters, as Apache's always does."""
 
 _RECONFIG: Final = int(Op.RECONFIG)
 
@@ -102,6 +108,7 @@ class ZooKeeperMember(Driver):
         role_changed: Callable[[], None] = lambda: None,
         ports: Ports | None = None,
         dynamic_files: DynamicFiles | None = None,
+        histories: HistoryGuard | None = None,
     ) -> None:
         """Recover the member's state from ``store``.
 
@@ -111,10 +118,11 @@ class ZooKeeperMember(Driver):
             store: The member's durable state.
             run_command: Runs a four-letter word. It takes the word, its argument, and whether it came on the TLS port.
             failed: Called with the reason when the member must stop, because its disk failed, the ensemble has a
-                different member list, or it was elected and has no quorum port.
+                different member list or history, or it was elected and has no quorum port.
             role_changed: Called when the member starts or stops serving.
             ports: The environments of the ports, or None if no port has TLS.
             dynamic_files: The files for changes of the configuration. An ensemble with reconfigEnabled requires them.
+            histories: The guard against other histories. Without one, the member trusts zxids as Apache does.
         """
         super().__init__(env, failed)
         self._ports = ports or Ports(env, None, env)
@@ -160,6 +168,9 @@ class ZooKeeperMember(Driver):
         guard = MembershipGuard(config)
         self._guard = None if config.reconfig_enabled else guard
         self._dynamic_files = dynamic_files
+        self._histories = None if config.standalone else histories
+        self._linked: frozenset[int] = frozenset()
+        """The members that are connected on the election port."""
         self.myself = config.myself
         """This member's line in the newest active configuration that has one."""
         self.client_address, self.secure_address = config.client_address, config.secure_address
@@ -180,6 +191,8 @@ class ZooKeeperMember(Driver):
             if recovered.incomplete:
                 _check_repairable(config)
                 self.peer.replica.mark_incomplete()
+            if histories is not None:
+                histories.recover(self.peer.replica.history.last, recovered.current_epoch, self._written(lambda: None))
         self.election_links = ElectionLinks(
             self._ports.members,
             config.my_id,
@@ -242,6 +255,9 @@ class ZooKeeperMember(Driver):
         """Listen and start the core. Raises UsageError if a port is unavailable."""
         for listeners, addresses in self._listening():
             listeners.start(addresses)
+        if self.peer is not None and self._histories is not None:
+            # Two members that have lost their disks must not overrule a third one just because they connected first.
+            self.peer.election.awaits_all_until = self.env.now() + _STARTING
         self.core.start(self.env.now())
         self._connect_members()
         self.schedule()
@@ -250,6 +266,8 @@ class ZooKeeperMember(Driver):
         """Close all connections and stop. All acknowledged writes are already on disk."""
         super().stop()
         self.store.stop()
+        if self._histories is not None:
+            self._histories.stop()
         self._plain_port.close()
         self._secure_port.close()
         self.server.stop_serving()
@@ -272,6 +290,9 @@ class ZooKeeperMember(Driver):
             self._handle_events(events)
             if self._read_only is not None:
                 self.store.record_committed(server.tree.last_zxid)
+            histories, role = self._histories, self.role
+            if histories is not None and role.serving and histories.serving(role.epoch, server.tree.last_zxid):
+                self._compare_histories(histories)
         # Skip the check if this drain only has writes, because another drain follows them.
         if (events or not drained.writes) and server.serving and self.store.should_snapshot(server.tree.last_zxid):
             self._snapshot()
@@ -330,13 +351,28 @@ class ZooKeeperMember(Driver):
             if log.isEnabledFor(DEBUG):
                 self._log_sent(channel, messages)
             if channel >= 0:
-                self.election_links.send(channel, messages)
+                self._send_votes(channel, messages)
                 continue
             if following:
                 self._fill_pings(messages)
+            elif type(messages[0]) is LeaderInfo:  # it is the first packet of a link
+                self._fill_leader_info(channel, messages[0])
             elif len(messages) > 1:  # DIFF and TRUNC are never the only message
                 self.server.stats.diff_count += sum([isinstance(message, Diff | Trunc) for message in messages])
             self.quorum_links.send(channel, messages)
+
+    def _send_votes(self, sid: int, messages: list[Message]) -> None:
+        if self._histories is not None:
+            trailer = self._histories.vote_trailer()
+            for message in messages:
+                if isinstance(message, Notification):
+                    message.trailer = trailer
+        self.election_links.send(sid, messages)
+
+    def _fill_leader_info(self, link: int, info: LeaderInfo) -> None:
+        leader = None if self.peer is None else self.peer.leader
+        if self._histories is not None and leader is not None and link in leader.learners:
+            info.trailer = self._histories.leader_trailer(leader.learners[link].sid)
 
     def _log_sent(self, channel: int, messages: list[Message]) -> None:
         """Log the messages other than pings. A channel is a member's id, or a quorum link if it is negative."""
@@ -406,6 +442,37 @@ class ZooKeeperMember(Driver):
         for listeners, addresses in self._listening():
             listeners.move(addresses)
         self._connect_members()
+        if self._histories is not None:
+            self._compare_histories(self._histories)  # a new voter joins the term
+
+    # ---- other histories
+
+    def _compare_histories(self, histories: HistoryGuard, only: int = -1) -> None:
+        """Compare our history with those of the peers, or ``only`` one. Show it to any that is newly in conflict."""
+        known = set(histories.conflicts)
+        reason = histories.compare(self.configuration, self.role.serving, only)
+        self._show_history(sorted(histories.conflicts.keys() - known))
+        if reason:
+            self.failed(reason)
+
+    def _show_history(self, sids: Iterable[int]) -> None:
+        """Send our vote at once, because there is no further drain if this member stops."""
+        assert self.peer is not None
+        election, config = self.peer.election, self.configuration.text
+        for sid in sids:
+            self._send_votes(sid, [Notification(election.state, election.vote, election.round, config=config)])
+
+    def _accepts_history(self, histories: HistoryGuard, leader: int, packet: Packet) -> bool:
+        """Handle a leader's packet before the core does. Return False if the member stops instead."""
+        if isinstance(packet, LeaderInfo):
+            histories.offer(packet.trailer)
+        elif isinstance(packet, NewLeader):
+            histories.adopt()
+        elif isinstance(packet, Diff | Trunc | Snap) and (reason := histories.check_leader(leader)):
+            self._show_history(sorted(self._linked))
+            self.failed(reason)
+            return False
+        return True
 
     # ---- time
 
@@ -531,8 +598,13 @@ class ZooKeeperMember(Driver):
             log.warning("truncating the log after %#x, as the leader requests", write.zxid)
             self.store.truncate(write.zxid, done)
         elif isinstance(write, StoreAcceptedEpoch):
+            peer = self.peer
+            if self._histories is not None and peer is not None and peer.leader and peer.leader.epoch == write.epoch:
+                self._histories.propose(write.epoch, peer.replica.history.last, self.config.my_id)
             self.store.store_accepted_epoch(write.epoch, done)
         elif isinstance(write, StoreCurrentEpoch):
+            if self._histories is not None:
+                self._histories.adopt()
             self.store.store_current_epoch(write.epoch, done)
         elif isinstance(write, StoreConfiguration):
             self._configure(write, done)
@@ -584,6 +656,12 @@ class ZooKeeperMember(Driver):
         except MembershipError as error:
             self.failed(str(error))
             return
+        histories = self._histories
+        if histories is not None and not self._stopped:
+            histories.voted(sid, notification.trailer)
+            self._compare_histories(histories, sid)
+            if sid in histories.conflicts:
+                return
         self.peer.tick(self.env.now())
         self.peer.receive(sid, notification)
         self.schedule()
@@ -592,6 +670,11 @@ class ZooKeeperMember(Driver):
         assert self.peer is not None
         if self._guard is not None:
             self._guard.connected(sids)
+        appeared, self._linked = sids - self._linked, sids
+        if self._histories is not None:
+            self._histories.connected(sids)
+            if self.peer.election.state != State.LOOKING:  # Apache also repeats its last vote on a new link
+                self._show_history([sid for sid in self.configuration.voters if sid in appeared])
         self.peer.reachable(self.env.now(), sids)
         self.schedule()
 
@@ -613,6 +696,8 @@ class ZooKeeperMember(Driver):
     def link_received(self, link: int, packets: list[Packet]) -> None:
         peer = self.peer
         assert peer is not None
+        if self._stopped:
+            return
         self.schedule()
         peer.tick(self.env.now())
         wall_ms = self.env.wall_ms()
@@ -622,6 +707,9 @@ class ZooKeeperMember(Driver):
                 learner = peer.learner
                 if learner is not None and learner.link == link:
                     self._inspect(learner.leader, packet)
+                    histories = None if learner.phase == LearnerPhase.SERVING else self._histories
+                    if histories is not None and not self._accepts_history(histories, learner.leader, packet):
+                        return
                 elif type(packet) is FollowerInfo and self._guard is not None:
                     self._guard.admit_learner(packet.sid, packet.config_version)
                 peer.receive(link, packet)

@@ -1,0 +1,86 @@
+"""The file in which a member of an ensemble keeps the terms of its log (docs/decisions/0045).
+
+    "QUORTERM", u32 CRC-32 of the terms followed by the end, u64 end, terms (see ``consensus.terms``)
+
+The file is in ``version-2``, so it is copied, moved and removed together with the data. Apache ignores it. New terms
+replace it atomically. The end, a committed zxid, is overwritten in place, with a delay and without an fsync.
+"""
+
+import logging
+from hashlib import sha256
+from struct import Struct
+from typing import Final
+from zlib import crc32
+
+from quorate.common.disk import Disk, Done, Remove, Rename, Sync, Write
+from quorate.common.environment import Environment, Timer
+from quorate.consensus.terms import Term, TermHistory, Terms, unpack_terms
+from quorate.consensus.watermark import DELAY
+from quorate.consensus.zab.messages import LAST_COUNTER, epoch_of
+from quorate.zookeeper.persistence.recovery import TEMPORARY_PREFIX
+from quorate.zookeeper.persistence.txn_log import FOLDER
+from quorate.zookeeper.tree.data_tree import DataTree
+
+log = logging.getLogger(__name__)
+
+PATH: Final = f"{FOLDER}/quorate.terms"
+MAGIC: Final = b"QUORTERM"
+_TEMPORARY: Final = f"{FOLDER}/{TEMPORARY_PREFIX}quorate.terms"
+_HEADER: Final = Struct(">8sIQ")
+
+
+def _header(terms: bytes, end: int) -> bytes:
+    return _HEADER.pack(MAGIC, crc32(end.to_bytes(8), crc32(terms)), end)
+
+
+def restored(tree: DataTree, voters: tuple[int, ...]) -> bytes:
+    """Return the file for a restored tree. Members that restore the same backup get the same first term."""
+    zxid = tree.last_zxid
+    id_ = int.from_bytes(sha256(f"{zxid} {tree.digest}".encode()).digest()[:8])
+    terms = Term(1, id_, epoch_of(zxid), 0, voters).pack()
+    return _header(terms, zxid if zxid & LAST_COUNTER else 0) + terms
+
+
+class TermFile:
+    """Reads and writes the file on the disk of ``dataDir``. ``folder`` is the prefix of its name in messages."""
+
+    def __init__(self, env: Environment, disk: Disk, folder: str) -> None:
+        self.folder = folder + FOLDER
+        self._shown = folder + PATH
+        self._env = env
+        self._disk = disk
+        self._terms = b""
+        self._end = 0
+        self._pending: tuple[Timer, Done] | None = None
+
+    def read(self) -> TermHistory:
+        """Return the stored history, or an unknown one if the file is missing or damaged. Raises StorageError."""
+        if not self._disk.exists(PATH):
+            return TermHistory()
+        data = self._disk.read(PATH, 0, self._disk.size(PATH))
+        header, terms = data[: _HEADER.size], data[_HEADER.size :]
+        end = int.from_bytes(header[-8:])
+        if header != _header(terms, end):
+            log.warning("%s: offset 0: the file is damaged; this start cannot compare the log's history", self._shown)
+            return TermHistory()
+        self._terms = terms
+        return TermHistory(unpack_terms(terms), end)
+
+    def store(self, terms: Terms, end: int, done: Done) -> None:
+        """Replace the file. The next write of an epoch makes the new name durable."""
+        self._terms, self._end = b"".join([term.pack() for term in terms]), end
+        write = Write(_TEMPORARY, 0, [_header(self._terms, end), self._terms])
+        self._disk.submit([Remove(_TEMPORARY), write, Sync(_TEMPORARY), Rename(_TEMPORARY, PATH)], done)
+
+    def advance(self, end: int, done: Done) -> None:
+        """Write ``end`` after ``DELAY``. Calls in the meantime share that write, and their ``done`` is dropped."""
+        self._end = end
+        if self._pending is None:
+            self._pending = self._env.call_at(self._env.now() + DELAY, self.flush), done
+
+    def flush(self) -> None:
+        """Submit the delayed write now, if there is one."""
+        if self._pending is not None:
+            (timer, done), self._pending = self._pending, None
+            timer.cancel()
+            self._disk.submit([Write(PATH, 0, [_header(self._terms, self._end)])], done)

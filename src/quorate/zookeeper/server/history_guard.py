@@ -1,0 +1,182 @@
+"""Keeps two histories of an ensemble apart (docs/decisions/0045).
+
+An index is a zxid, and each epoch is a term. A term begins right after the last zxid that its leader had inherited, so
+it also covers the zxids of older epochs that the leader discarded.
+
+The histories travel as *trailers* of votes and of LEADERINFO. Apache reads only the fields before them
+(FastLeaderElection.WorkerReceiver, Learner.registerWithLeader). A member that follows a leader without a trailer
+forgets its terms, and an unknown history conflicts with no other.
+
+A vote shows only the terms of established epochs. Another leader may still commit what any other one has discarded.
+"""
+
+import logging
+from typing import Final
+
+from quorate.common.disk import Done
+from quorate.common.environment import Environment
+from quorate.consensus.terms import Term, TermHistory, Terms, appended, term_at, up_to
+from quorate.consensus.zab.configuration import Configuration
+from quorate.consensus.zab.messages import LAST_COUNTER, epoch_of
+from quorate.zookeeper.persistence.term_file import MAGIC, TermFile
+
+log = logging.getLogger(__name__)
+
+_ADVICE: Final = (
+    "they are never merged, and no transaction was changed. Mount the right volumes, or run quorate rejoin zookeeper"
+    " on the members whose history is given up (see docs/operations.md)"
+)
+
+
+def fork_of(one: TermHistory, other: TermHistory) -> int:
+    """Return the first zxid from which two histories cannot be merged, or 0."""
+    # An established term proves the loss of a committed zxid even before it has a transaction of its own.
+    discarded = [
+        term.first
+        for history, end in ((one, other.end), (other, one.end))
+        for term in history.terms
+        if term.first <= end and epoch_of(end) < term.epoch
+    ]
+    return min([zxid for zxid in (one.fork(other), *discarded) if zxid], default=0)
+
+
+def _decode(trailer: bytes) -> TermHistory | None:
+    return TermHistory.unpack(trailer[len(MAGIC) :]) if trailer.startswith(MAGIC) else None
+
+
+class HistoryGuard:
+    """The history of one member, and those of its peers. Methods that take a trailer raise RemoteProtocolError."""
+
+    def __init__(self, env: Environment, file: TermFile) -> None:
+        self._env = env
+        self._file = file
+        self._written: Done = lambda error: None
+        self._terms: Terms = ()
+        self._end = 0
+        self._established = False
+        """Whether the epoch of the last term is known to be established. Those of the others always are."""
+        self._offered: TermHistory | None = None
+        """The history of the prospective leader, which may be this member, until it is adopted."""
+        self._peers: dict[int, TermHistory | None] = {}
+        """The history in the last vote of each connected member, or None for Apache's servers."""
+        self.conflicts: dict[int, int] = {}
+        """The zxid of the fork, for each connected member that has another history."""
+
+    def recover(self, last: int, current_epoch: int, written: Done) -> None:
+        """Read the file, given the recovered last zxid and epoch. ``written`` gets the result of each later write."""
+        self._written = written
+        terms, end = self._file.read()
+        if not terms or current_epoch > terms[-1].epoch:
+            return  # an Apache server may have used the directory since
+        self._terms = terms
+        self._established = epoch_of(last) == terms[-1].epoch
+        if end <= last or (epoch_of(end) == epoch_of(last) and last & LAST_COUNTER):
+            self._end = min(end, last)
+
+    def stop(self) -> None:
+        self._file.flush()
+
+    @property
+    def history(self) -> TermHistory:
+        """The established terms, and the last zxid that is known to be committed."""
+        return TermHistory(self._terms if self._established else self._terms[:-1], self._end)
+
+    # ---- epochs
+
+    def propose(self, epoch: int, last: int, sid: int) -> None:
+        """Create the term of this member as the prospective leader of ``epoch``, with a log that ends at ``last``."""
+        terms = up_to(tuple([term for term in self._terms if term.epoch <= epoch_of(last)]), last)
+        if terms and terms[-1].epoch != epoch_of(last):
+            terms = ()  # they do not describe this log
+        term = Term(last + 1, int.from_bytes(self._env.secret(8)), epoch, self._env.wall_ms(), (sid,))
+        self._offered = TermHistory(appended(terms, term), self._end)
+
+    def leader_trailer(self, learner: int) -> bytes:
+        """Return the trailer of LEADERINFO. Apache's servers get none, because it may exceed their jute.maxbuffer."""
+        if learner in self._peers and self._peers[learner] is None:
+            return b""
+        return MAGIC + (self._offered or TermHistory(self._terms, self._end)).pack()
+
+    def offer(self, trailer: bytes) -> None:
+        """Remember the history in a leader's LEADERINFO."""
+        self._offered = _decode(trailer) or TermHistory()
+
+    def check_leader(self, sid: int) -> str:
+        """Return the reason to stop instead of accepting DIFF, TRUNC or SNAP, or "".
+
+        Only by then has a quorum confirmed that the leader must have every committed transaction.
+        """
+        theirs = self._offered or TermHistory()
+        fork = fork_of(self.history, theirs._replace(end=self._end))
+        return self._describe(sid, theirs, fork) if fork else ""
+
+    def adopt(self) -> None:
+        """Adopt the prospective leader's terms. Call it before its epoch is stored as the current one."""
+        offered, self._offered = self._offered, None
+        if offered is not None and offered.terms != self._terms:
+            self._terms, self._end = offered.terms, self._end if offered.terms else 0
+            self._established = bool(self._terms) and epoch_of(self._end) == self._terms[-1].epoch
+            self._file.store(self._terms, self._end, self._written)
+
+    def serving(self, epoch: int, zxid: int) -> bool:
+        """Record that ``epoch`` is established and ``zxid`` is committed. Return whether the former is new."""
+        if not self._terms or self._terms[-1].epoch != epoch:
+            return False
+        before = self._end
+        # A zxid with counter 0 comes from an Apache server's snapshot, and names no transaction.
+        if zxid > before and zxid & LAST_COUNTER:
+            self._end = zxid
+            self._file.advance(zxid, self._written)
+            if zxid >> 32 != before >> 32:
+                self._file.flush()
+        established, self._established = self._established, True
+        return not established
+
+    # ---- peers
+
+    def vote_trailer(self) -> bytes:
+        return MAGIC + self.history.pack()
+
+    def voted(self, sid: int, trailer: bytes) -> None:
+        """Remember the history in a member's vote. ``compare`` must follow."""
+        self._peers[sid] = _decode(trailer)
+
+    def connected(self, sids: frozenset[int]) -> None:
+        """Forget all members except ``sids``, because a member may reconnect with another disk."""
+        self._peers = {sid: theirs for sid, theirs in self._peers.items() if sid in sids}
+        self.conflicts = {sid: fork for sid, fork in self.conflicts.items() if sid in sids}
+
+    def compare(self, active: Configuration, serving: bool, only: int = -1) -> str:
+        """Compare our history with those of all peers, or ``only`` one. Return the reason to stop, or ""."""
+        ours, reason = self.history, ""
+        for sid, theirs in self._peers.items():
+            if only not in (-1, sid):
+                continue
+            fork = 0 if theirs is None else fork_of(ours, theirs)
+            if theirs is None or not fork:
+                self.conflicts.pop(sid, None)
+                if serving and sid in active.voters:
+                    self._record_voter(sid, 0 if theirs is None else theirs.end)
+                continue
+            known = sid in self.conflicts
+            self.conflicts[sid] = fork
+            left = [voter for voter in active.voters if voter not in self.conflicts]
+            if not active.is_quorum(left) or (sid in active.voters and not ours.has_heard(sid, fork)):
+                reason = self._describe(sid, theirs, fork)
+            elif not known:
+                log.warning("ignoring member %d, whose history differs from this member's from zxid %#x", sid, fork)
+        return reason
+
+    def _record_voter(self, sid: int, end: int) -> None:
+        """Record that the current term includes all that a member knows to be committed, which ends at ``end``."""
+        term = self._terms[-1] if self._terms and self._established else None
+        if term is not None and sid not in term.voters and epoch_of(end) <= term.epoch:
+            self._terms = (*self._terms[:-1], term._replace(voters=(*term.voters, sid)))
+            self._file.store(self._terms, self._end, self._written)
+
+    def _describe(self, sid: int, theirs: TermHistory, fork: int) -> str:
+        own, other = (f"{term_at(h.terms, fork)} (committed up to {h.end:#x})" for h in (self.history, theirs))
+        return (
+            f"{self._file.folder}: the ensemble has two histories from zxid {fork:#x} on: this member has {own}, but"
+            f" member {sid} has {other}; {_ADVICE}"
+        )
