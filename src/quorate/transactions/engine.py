@@ -96,6 +96,8 @@ class Engine:
         """The identity that each participant's server last reported."""
         self._identified: weakref.WeakKeyDictionary[Any, Participant] = weakref.WeakKeyDictionary()
         """The participant of each connection that has been identified."""
+        self.sweeps: dict[object, set[str]] = {}
+        """For each running sweep, the transactions that this process has ended since it began."""
         self._set_identity()
         for participant in participants:
             self.register(participant)
@@ -112,6 +114,7 @@ class Engine:
     def forked(self) -> None:
         """Reset the engine in a forked child. Participants and logs register for the fork themselves."""
         self._set_identity()
+        self.sweeps = {}
         self.metrics.forked()
         for pool in self.pools.values():
             pool.forked()
@@ -252,11 +255,17 @@ class Engine:
         return (yield from self.sweep_now())
 
     def sweep_now(self) -> Flow[SweepReport]:
+        began, key = time.time(), object()
+        released = self.sweeps[key] = set()
         try:
-            report = yield from sweep(self.participants, self.log, self.space, self.by, keep=self.keep)
+            report = yield from sweep(
+                self.participants, self.log, self.space, self.by, keep=self.keep, released=released
+            )
         except QuorateError:
             self.metrics.sweep_failed()
             raise
+        finally:
+            self.sweeps.pop(key, None)
         # Databases on the same server list each other's branches too.
         report.foreign = [
             (participant, name)
@@ -265,8 +274,8 @@ class Engine:
         ]
         self.metrics.swept(report, self.participants, (yield from self._measure(report)))
         entries = [
-            *[(logging.WARNING, "recovery committed %s at %s", of, at) for of, at in report.committed],
-            *[(logging.WARNING, "recovery rolled %s back at %s", of, at) for of, at in report.aborted],
+            *[(_recovery_level(of, began), "recovery committed %s at %s", of, at) for of, at in report.committed],
+            *[(_recovery_level(of, began), "recovery rolled %s back at %s", of, at) for of, at in report.aborted],
             *[
                 (logging.ERROR, f"%s was {what} at %s, against its decision", of, at)
                 for of, at, what in report.heuristic
@@ -296,6 +305,12 @@ class Engine:
             MEASURE_SECONDS,
         )
         return {name: result.value for name, result in zip(names, results, strict=True) if isinstance(result, Done)}
+
+
+def _recovery_level(text: str, sweep_began: float) -> int:
+    """Return the log level for a recovered branch. Before its deadline, a sweep may just overtake a healthy process."""
+    gtid = gtids.parse(text)
+    return logging.INFO if gtid is not None and sweep_began < gtid.deadline else logging.WARNING
 
 
 def database_of(part: EnlistedBranch) -> _Database:
@@ -695,6 +710,9 @@ class TransactionState:
 
     def let_go(self) -> None:
         """Release all branches. A connection that still holds one is closed, so that recovery can end the branch."""
+        if self.engine.sweeps:
+            for released in list(self.engine.sweeps.values()):
+                released.add(self.gtid.text)
         for part in self.parts:
             part.participant.let_go(part.branch)
         self.busy = False

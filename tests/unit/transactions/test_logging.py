@@ -9,8 +9,10 @@ from typing import Any
 import pytest
 from tests.unit.transactions.fake_participant import NO, FakeParticipant
 
-from quorate.transactions import AbortedError, Branch
+from quorate.transactions import AbortedError, Branch, Outcome, Prepared
 from quorate.transactions import gtid as gtids
+from quorate.transactions.protocol import recovery
+from quorate.transactions.protocol.records import Decision, DecisionRecord
 from quorate.transactions.sync import Coordinator
 
 
@@ -77,3 +79,47 @@ def test_recovery_logs_the_same_fields(lines: pytest.LogCaptureFixture, tmp_path
     warnings = [line for line in lines.records if "cannot reach" in line.getMessage()]
     # an extra field of the log record
     assert {(line.levelname, line.participant) for line in warnings} == {("WARNING", "gone")}  # type: ignore[attr-defined]
+
+
+class Idempotent(FakeParticipant):
+    """Like the store and Kafka, it ends a branch a second time without an error."""
+
+    def _end(self, branch: Branch, outcome: Outcome) -> None:
+        self.prepared.pop(branch.gtid.text, None)
+        self.outcomes[branch.gtid.text] = outcome
+
+
+@pytest.mark.parametrize(("end", "late"), [("commit", False), ("commit", True), ("rollback", True)])
+def test_transaction_that_ends_during_a_sweep_is_not_recovered(
+    lines: pytest.LogCaptureFixture, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, end: str, late: bool
+) -> None:
+    """With ``late``, the sweep is paused until after the deadline."""
+    one = Idempotent("one")
+    monkeypatch.setattr(recovery, "_is_late", lambda *_: late)
+    with Coordinator(tmp_path / "decisions", [one], sweep_every=None, timeout=600.0) as coordinator:
+        tx = coordinator.transaction()
+        tx.enlist(one)
+        tx.prepare()
+
+        def stale_list() -> list[Prepared]:
+            listed = FakeParticipant.recover(one)
+            if listed:
+                getattr(tx, end)()
+            return listed
+
+        monkeypatch.setattr(one, "recover", stale_list)
+        report = coordinator.sweep()
+    assert (report.committed, report.aborted) == ([], [])
+    assert [line.getMessage() for line in lines.records if line.levelno > logging.DEBUG] == []
+
+
+def test_overtaking_another_process_is_no_warning(lines: pytest.LogCaptureFixture, tmp_path: Path) -> None:
+    one = FakeParticipant("one")
+    gtid = gtids.new("default", time.time(), 600.0, 5)
+    one.prepared[gtid.text] = Branch(gtid, "one")
+    with Coordinator(tmp_path / "decisions", [one], sweep_every=None) as coordinator:
+        coordinator.engine.log.decide(DecisionRecord(gtid, Decision.COMMIT, [Branch(gtid, "one")], gtid.began, "other"))
+        coordinator.sweep()
+    assert [(line.levelname, line.getMessage()) for line in lines.records] == [
+        ("INFO", f"recovery committed {gtid} at one")
+    ]

@@ -13,7 +13,7 @@ Safety depends only on the compare-and-set and the horizon. Clocks determine onl
 records are kept. A wrong clock makes transactions abort early or late, but cannot break atomicity.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 
 from quorate.errors import RemoteProtocolError
 from quorate.kv.protocol.decisions import GRACE_SECONDS
@@ -72,16 +72,25 @@ class SweepReport:
 
 
 def sweep(
-    participants: Mapping[str, Participant], log: DecisionLog, space: str, by: str, *, keep: float = KEEP_SECONDS
+    participants: Mapping[str, Participant],
+    log: DecisionLog,
+    space: str,
+    by: str,
+    *,
+    keep: float = KEEP_SECONDS,
+    released: Container[str] = (),
 ) -> Flow[SweepReport]:
-    """Sweep all participants and all decisions once. Raises QuorateError if the log is unavailable."""
+    """Sweep all participants and all decisions once. Raises QuorateError if the log is unavailable.
+
+    The caller adds to ``released`` the transactions that its process ends during the sweep. They are left alone.
+    """
     report = SweepReport()
     known: dict[Gtid, DecisionRecord] = {
         record.gtid: record for record in (yield from invoke("sweep log: records", log, log.records))
     }
     report.unreadable = list(getattr(log, "unreadable", ()))
     results = yield from gather(
-        [_sweep_one(participant, log, space, by, known, report) for participant in participants.values()],
+        [_sweep_one(participant, log, space, by, known, report, released) for participant in participants.values()],
         REQUEST_SECONDS,
     )
     listed: dict[str, set[Gtid]] = {}
@@ -108,6 +117,7 @@ def _sweep_one(
     by: str,
     known: dict[Gtid, DecisionRecord],
     report: SweepReport,
+    released: Container[str],
 ) -> Flow[set[Gtid]]:
     """Sweep one participant, and return the transactions that are still prepared there afterwards."""
     name = participant.name
@@ -127,7 +137,8 @@ def _sweep_one(
                 if not again:
                     report.foreign.append((name, prepared.name))
                 continue
-            if (yield from _end(EnlistedBranch(branch, participant), prepared, log, by, known, report, time)):
+            part = EnlistedBranch(branch, participant)
+            if (yield from _end(part, prepared, log, by, known, report, time, released)):
                 ended += 1
             else:
                 left.add(branch.gtid)
@@ -162,6 +173,7 @@ def _end(
     known: dict[Gtid, DecisionRecord],
     report: SweepReport,
     time: float,
+    released: Container[str],
 ) -> Flow[bool]:
     """End a prepared branch if its transaction is decided or overdue. Return True if it has ended."""
     gtid = part.branch.gtid
@@ -172,7 +184,7 @@ def _end(
             # The list of records may be older than the decision.
             record = yield from invoke("sweep log: read", log, log.read, gtid)
         if record is None:
-            if not late:
+            if not late or gtid.text in released:
                 return False
             abort = DecisionRecord(gtid, Decision.ABORT, [part.branch], time, by, "undecided, and its time is up")
             record = yield from decide(log, abort, None, time)
@@ -183,6 +195,9 @@ def _end(
     known[gtid] = record
     if (prepared.live or part.participant.holds(part.branch)) and not late:
         # Its own coordinator is about to end it.
+        return False
+    if gtid.text in released:
+        # The list is stale. This check comes second, because a transaction is added before ``holds`` turns false.
         return False
     kept = record.branch(part.name)
     if kept is not None:
