@@ -296,6 +296,18 @@ def test_replaced_log_raises(path: Path, tmp_path: Path) -> None:
         log.decide(record(3))
 
 
+@pytest.mark.parametrize("emptied", [False, True])
+def test_log_overwritten_in_place_raises(path: Path, emptied: bool) -> None:
+    log = LocalLog(path)
+    log.decide(record(1))
+    old = b"" if emptied else path.read_bytes()
+    log.decide(record(2))
+    path.write_bytes(old)
+    with pytest.raises(StorageError, match="truncated or overwritten"):
+        log.decide(record(2, Decision.ABORT))
+    assert path.read_bytes() == old
+
+
 def test_os_errors_are_wrapped(path: Path) -> None:
     log = LocalLog(path)
     os.close(log._descriptor)

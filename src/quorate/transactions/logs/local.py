@@ -43,6 +43,7 @@ ENTRY_MAX = 2 << 20
 _REWRITE_BYTES = 4 << 20
 _PREALLOCATE_BYTES = 1 << 20
 _READ_BYTES = 1 << 12
+_TAIL_BYTES = 128
 _MAGIC = b"quorate transactions 2\n"
 _RECORD_PREFIX = f'{{"v":{VERSION},"gtid":"'.encode()
 """The prefix of an encoded record."""
@@ -77,6 +78,8 @@ class LocalLog:
         self._in_flush = False
         self._failed: OSError | None = None
         self._at = 0
+        self._tail = b""
+        """The last bytes before ``_at``. They change if the file is truncated or overwritten in place."""
         self._preallocated = 0
         self._durable = 0
         """The offset up to which the file is flushed, according to its entries."""
@@ -324,9 +327,14 @@ class LocalLog:
                     )
                 self._initialize_file()
                 return
-            self._at = len(_MAGIC)
-        elif not any(os.pread(self._descriptor, _HEAD.size, self._at)):
-            return
+            self._at, self._tail = len(_MAGIC), _MAGIC
+        else:
+            known = len(self._tail)
+            data = os.pread(self._descriptor, known + _HEAD.size, self._at - known)
+            if not data.startswith(self._tail):
+                raise StorageError(f"{self.path}: the decision log was truncated or overwritten while it was open")
+            if not any(data[known:]):
+                return
         data = self._read_appended()
         at = 0
         while True:
@@ -339,6 +347,7 @@ class LocalLog:
         if at < len(data):
             self._erase_torn_write(data, at)
         self._at += at
+        self._tail = data[max(0, at - _TAIL_BYTES) : at] or self._tail
         self._written += 1
         if not self._identity:
             raise CorruptionError(str(self.path), len(_MAGIC), "the decision log does not begin with its identity")
@@ -347,7 +356,7 @@ class LocalLog:
         if self._identity:
             raise StorageError(f"{self.path}: the decision log was replaced by an empty file")
         os.pwrite(self._descriptor, _MAGIC, 0)
-        self._at = len(_MAGIC)
+        self._at, self._tail = len(_MAGIC), _MAGIC
         self._append([(_IDENTITY, os.urandom(8).hex().encode(), None)])
 
     def _read_appended(self) -> bytes:
@@ -439,6 +448,7 @@ class LocalLog:
                 os.pwrite(self._descriptor, bytes(len(written)), self._at)
             raise StorageError(f"{self.path}: {error.strerror or error}") from error
         self._at += len(written)
+        self._tail = written[-_TAIL_BYTES:] or self._tail
         self._written += 1
         for kind, body, record in entries:
             self._apply(kind, body, record)
