@@ -71,7 +71,7 @@ def _chosen(survey: Survey, everything: bool) -> list[TransactionStatus]:
 def _row(status: TransactionStatus, survey: Survey) -> tuple[str, ...]:
     record = status.record
     if record is None:
-        decision, at, by = ("unknown" if survey.log_error else "undecided"), NOTHING, NOTHING
+        decision, at, by = ("unknown" if survey.log_error or not status.known else "undecided"), NOTHING, NOTHING
     else:
         decision, at, by = record.decision.value, f"{age(survey.time - record.at)} ago", record.by
     where = ", ".join(f"{name}{' (connected)' if one.live else ''}" for name, one in sorted(status.prepared.items()))
@@ -88,7 +88,7 @@ def survey_json(survey: Survey, everything: bool) -> dict[str, Any]:
         "transactions": [
             {
                 **_times(status.gtid, survey.time),
-                **_decision(status.record, bool(survey.log_error)),
+                **_decision(status.record, bool(survey.log_error) or not status.known),
                 "prepared": sorted(status.prepared),
                 "state": "unknown" if status.record is None and survey.log_error else status.state(survey.time),
                 "overdue": status.overdue(survey.time),
@@ -147,7 +147,9 @@ def examined_text(examined: TransactionReport) -> str:
         ("began", f"{clock(gtid.began)} ({age(time - gtid.began)} ago)"),
         ("deadline", f"{clock(gtid.deadline)} ({f'in {age(left)}' if left > 0 else f'{age(-left)} ago'})"),
     ]
-    if record is None:
+    if examined.orphaned:
+        lines.append(("decision", f"unknown: {examined.orphaned}"))
+    elif record is None:
         lines.append(("decision", "undecided"))
     elif examined.forgotten:
         lines.append(("decision", "no record: any prepared branch was aborted or never decided, and is rolled back"))
@@ -240,7 +242,8 @@ def examined_json(examined: TransactionReport) -> dict[str, Any]:
     return {
         **_times(examined.gtid, examined.time),
         "space": examined.gtid.space,
-        **_decision(None if examined.forgotten else examined.record),
+        **_decision(None if examined.forgotten else examined.record, bool(examined.orphaned)),
+        "orphaned": examined.orphaned or None,
         "forgotten": examined.forgotten,
         "branches": [_branch_json(found) for found in examined.branches],
         "unreachable": examined.unreachable,
@@ -353,6 +356,8 @@ def heuristics(report: SweepReport) -> list[tuple[str, str, str]]:
 def report_text(report: SweepReport) -> str:
     rows = report_rows(report)
     parts = [table([("what", "transaction", "participant"), *rows])] if rows else ["nothing to do\n"]
+    if report.orphaned:
+        parts.append(table([("left prepared", "why"), *[(gtid.text, why) for gtid, why in report.orphaned.items()]]))
     if report.unreachable:
         parts.append(_unreachable(report.unreachable))
     if report.forgotten:
@@ -371,6 +376,7 @@ def report_json(report: SweepReport) -> dict[str, Any]:
             {"gtid": g, "participant": name, "age_seconds": round(old, 3)} for g, name, old in report.in_doubt
         ],
         "heuristic": [{"gtid": gtid, "participant": name, "outcome": what} for gtid, name, what in heuristics(report)],
+        "orphaned": [{"gtid": gtid.text, "why": why} for gtid, why in report.orphaned.items()],
         "unknown": pairs(report.unknown),
         "foreign": [{"participant": name, "name": what} for name, what in report.foreign],
         "unreachable": report.unreachable,

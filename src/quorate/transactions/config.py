@@ -101,7 +101,7 @@ class Config:
         return created
 
     def check_log(self) -> None:
-        """Raise ConfigError if the log file is missing. Recovery against a new log would abort committed work."""
+        """Raise ConfigError if the log file is missing. A new log could recover nothing."""
         if isinstance(self.decisions, Path) and not self.decisions.exists():
             raise ConfigError(
                 f"transactions.decisions: there is no decision log at {self.decisions}; coordinators create it with "

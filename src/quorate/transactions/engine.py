@@ -46,6 +46,7 @@ from quorate.transactions.protocol.flow import Done, Failed, Flow, Value, gather
 from quorate.transactions.protocol.participant import Branch, LogBackedParticipant, Participant
 from quorate.transactions.protocol.records import Decision, DecisionRecord
 from quorate.transactions.protocol.recovery import SweepReport, sweep
+from quorate.transactions.protocol.terms import TermLostError, Terms
 from quorate.transactions.tracing import trace_of
 from quorate.transactions.write_set import WriteSet, ZnodeWriteSet
 
@@ -110,6 +111,7 @@ class Engine:
     def _set_identity(self) -> None:
         self.pid = os.getpid()
         self.by = f"{socket.gethostname()}:{self.pid}:{secrets.token_hex(3)}"
+        self.terms = Terms(self.log, lambda: secrets.randbits(gtids.TERM_BITS), _log_lost_term)
 
     def forked(self) -> None:
         """Reset the engine in a forked child. Participants and logs register for the fork themselves."""
@@ -136,7 +138,8 @@ class Engine:
 
     def new_gtid(self, timeout: float | None) -> gtids.Gtid:
         seconds = self.timeout if timeout is None else timeout
-        return gtids.new(self.space, time.time(), seconds, secrets.randbits(gtids.RANDOM_BITS))
+        began = time.time()
+        return gtids.new(self.space, began, seconds, secrets.randbits(gtids.RANDOM_BITS), self.terms.current(began))
 
     def find(self, what: Any, resource: Any) -> tuple[Participant | None, Session | None]:
         """Return the participant of ``what``, and its session if it is a connection.
@@ -287,6 +290,9 @@ class Engine:
         ]
         for level, message, gtid, participant in entries:
             log.log(level, message, gtid, participant, extra={"gtid": gtid, "participant": participant})
+        for orphan, why in report.orphaned.items():
+            message = "recovery leaves %s prepared: %s; bring back its log, or see `quorate txn resolve --force`"
+            log.error(message, orphan, why, extra={"gtid": orphan.text})
         for why in report.unreadable:
             log.error("the decision log holds an invalid record: %s", why)
         for participant, why in report.unreachable.items():
@@ -305,6 +311,10 @@ class Engine:
             MEASURE_SECONDS,
         )
         return {name: result.value for name, result in zip(names, results, strict=True) if isinstance(result, Done)}
+
+
+def _log_lost_term(error: TermLostError) -> None:
+    log.error("%s; `quorate txn list` shows the transactions that it can no longer decide", error)
 
 
 def _recovery_level(text: str, sweep_began: float) -> int:
@@ -529,7 +539,7 @@ class TransactionState:
         started = time.perf_counter()
         try:
             yield from self._split_writes()
-            flow = prepare(self.gtid, self.parts, self.engine.log, self.engine.by)
+            flow = prepare(self.gtid, self.parts, self.engine.log, self.engine.by, self.engine.terms)
             self.voted_yes = yield from self._observed(flow)
         except BaseException as error:
             # Only a commit decision could commit it, and only this process would write one.
@@ -571,7 +581,7 @@ class TransactionState:
             if was_prepared:
                 flow = commit_prepared(self.gtid, self.voted_yes, decisions, by, attached_writes, early)
             else:
-                flow = commit(self.gtid, self.parts, decisions, by, attached_writes, early)
+                flow = commit(self.gtid, self.parts, decisions, by, attached_writes, early, self.engine.terms)
             ended = yield from self._observed(flow)
             if ended.applied:
                 yield from self._end_readers()

@@ -1,11 +1,15 @@
-"""Global transaction ids: ``q.<space>.<time><random>.<timeout>``, such as ``q.shop.01jde0z3v5zk6y7w8x9a0b1c2d.4w8``.
+"""Global transaction ids: ``q.<space>.<time><random><term>.<timeout>``.
+
+An example is ``q.shop.01jde0z3v5zk6y7w8x9a0b1c2d7fq2m9xe.4w8``.
 
 The space identifies the owner: recovery touches no other spaces. The time and the timeout give the deadline, after
 which any process that finds the transaction prepared and undecided may write an abort decision. The clock affects only
 when that is tried, never safety.
 
-The time (10 characters) and the random part (16) form a ULID, and the timeout is in milliseconds. All three are in
-Crockford's base 32. An id has at most 64 bytes, which is the limit of X/Open XA for a global transaction id.
+The time (10 characters) and the random part (16) form a ULID, and the timeout is in milliseconds. The term (8) ties
+the transaction to its decision log (``protocol.terms``). An id that was made without a coordinator has no term, and any
+log may decide it. All parts are in Crockford's base 32. An id has at most 64 bytes, which is the limit of X/Open XA for
+a global transaction id.
 """
 
 import re
@@ -19,9 +23,13 @@ SPACE_MAX = 20
 _SPACE = re.compile(rf"[a-z0-9_-]{{1,{SPACE_MAX}}}\Z")
 NAME_MAX = 40
 _NAME = re.compile(rf"[a-z0-9_-]{{1,{NAME_MAX}}}\Z")
-_TEXT = re.compile(rf"q\.([a-z0-9_-]{{1,{SPACE_MAX}}})\.([{_DIGITS}]{{10}})([{_DIGITS}]{{16}})\.([{_DIGITS}]{{1,8}})\Z")
+_DIGIT = f"[{_DIGITS}]"
+_TEXT = re.compile(
+    rf"q\.([a-z0-9_-]{{1,{SPACE_MAX}}})\.({_DIGIT}{{10}}){_DIGIT}{{16}}({_DIGIT}{{8}})?\.({_DIGIT}{{1,8}})\Z"
+)
 TIMEOUT_MAX = 24 * 3600.0
 RANDOM_BITS = 80
+TERM_BITS = 40
 
 
 def _encode(number: int, width: int = 1) -> str:
@@ -61,15 +69,17 @@ class Gtid:
         space: The space that it belongs to.
         began: The start of the transaction, in seconds since the Unix epoch.
         deadline: The end of its time limit, in seconds since the Unix epoch.
+        term: The term of its coordinator, or "".
     """
 
-    __slots__ = ("began", "deadline", "space", "text")
+    __slots__ = ("began", "deadline", "space", "term", "text")
 
-    def __init__(self, text: str, space: str, began: float, deadline: float) -> None:
+    def __init__(self, text: str, space: str, began: float, deadline: float, term: str = "") -> None:
         self.text = text
         self.space = space
         self.began = began
         self.deadline = deadline
+        self.term = term
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Gtid) and other.text == self.text
@@ -84,8 +94,13 @@ class Gtid:
         return f"Gtid({self.text!r})"
 
 
-def new(space: str, now: float, timeout: float, random: int) -> Gtid:
-    """Create an id from the Unix time, the timeout in seconds, and 80 random bits.
+def new_term(random: int) -> str:
+    """Create a term from 40 random bits."""
+    return _encode(random % (1 << TERM_BITS), 8)
+
+
+def new(space: str, now: float, timeout: float, random: int, term: str = "") -> Gtid:
+    """Create an id from the Unix time, the timeout in seconds, 80 random bits, and the coordinator's term.
 
     Raises UsageError if the timeout is out of range.
     """
@@ -93,8 +108,8 @@ def new(space: str, now: float, timeout: float, random: int) -> Gtid:
         raise UsageError(f"a timeout of {timeout:g} s, expected 0.001 to {TIMEOUT_MAX:g}")
     began = int(now * 1000)
     lasting = int(timeout * 1000)
-    text = f"q.{space}.{_encode(began, 10)}{_encode(random, 16)}.{_encode(lasting)}"
-    return Gtid(text, space, began / 1000, (began + lasting) / 1000)
+    text = f"q.{space}.{_encode(began, 10)}{_encode(random, 16)}{term}.{_encode(lasting)}"
+    return Gtid(text, space, began / 1000, (began + lasting) / 1000, term)
 
 
 def parse(text: str) -> Gtid | None:
@@ -102,9 +117,9 @@ def parse(text: str) -> Gtid | None:
     found = _TEXT.match(text)
     if found is None:
         return None
-    space, time, _, timeout = found.groups()
+    space, time, term, timeout = found.groups("")
     began, lasting = _decode(time), _decode(timeout)
     if not 0 < lasting <= TIMEOUT_MAX * 1000:
         # Such a transaction might never be considered overdue.
         return None
-    return Gtid(text, space, began / 1000, (began + lasting) / 1000)
+    return Gtid(text, space, began / 1000, (began + lasting) / 1000, term)

@@ -138,9 +138,8 @@ def test_hooks_run_only_if_committed(pair: Pair, monkeypatch: pytest.MonkeyPatch
     assert pair.transact(hooked) == "aborted"
     pair.b.vote = Vote.YES
     monkeypatch.setattr("quorate.transactions.protocol.commit.DECISION_SECONDS", -60.0)
-    pair.log.down = True
+    pair.log.loses = ["before"]
     assert pair.transact(hooked) == "in doubt"
-    pair.log.down = False
     assert called == []
     monkeypatch.setattr("quorate.transactions.protocol.commit.APPLY_SECONDS", -60.0)
     pair.b.fails["commit"] = ConnectionBrokenError("lost")

@@ -1,7 +1,7 @@
 """``quorate txn``: inspects and resolves in-doubt transactions.
 
 Without a configuration file, ``list`` shows the branches that are prepared in the store of the running ``quorate up``.
-The other actions never use a discovered store, because recovery against the wrong decision log aborts committed work.
+The other actions never use a discovered store, because it may not hold the programs' decision log.
 
 The exit status is 1 in these cases:
 
@@ -32,6 +32,7 @@ from quorate.transactions.admin.operator import Operator
 from quorate.transactions.admin.survey import survey
 from quorate.transactions.config import Config, load
 from quorate.transactions.gtid import parse
+from quorate.transactions.protocol.records import Decision
 from quorate.transactions.protocol.recovery import SweepReport
 from quorate.transactions.sync import Coordinator
 
@@ -71,6 +72,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     how.add_argument("--commit", action="store_true", help="commit its prepared branches, if the decision is to commit")
     how.add_argument(
         "--acknowledge", action="store_true", help="confirm that a heuristic outcome has been repaired by hand"
+    )
+    resolve.add_argument(
+        "--force", action="store_true", help="with --commit or --abort: decide it although its decision log is lost"
     )
     resolve.add_argument("--reason", default="", metavar="TEXT", help="a note to store with the decision")
     actions.add_parser("sweep", parents=[common], help="run one round of recovery, and print the results")
@@ -168,7 +172,11 @@ def _resolve(coordinator: Coordinator, arguments: argparse.Namespace) -> int:
             outcomes = ", ".join(f"{name} {what}" for name, what in sorted(record.heuristic.items()))
             output.print_text(f"transaction {gtid} is closed: {outcomes}; acknowledged by {operator.by}\n")
         return 0
-    carried = coordinator.executor.run(operator.commit(gtid) if arguments.commit else operator.abort(gtid, reason))
+    if arguments.force:
+        flow = operator.force(gtid, Decision.COMMIT if arguments.commit else Decision.ABORT, reason)
+    else:
+        flow = operator.commit(gtid) if arguments.commit else operator.abort(gtid, reason)
+    carried = coordinator.executor.run(flow)
     if arguments.json:
         _print_json(txn_format.carried_json(carried))
     else:
@@ -191,7 +199,7 @@ def needs_operator(report: SweepReport, now: float) -> bool:
     for text, _, _ in report.in_doubt:
         gtid = parse(text)
         late = late or (gtid is not None and now > gtid.deadline + GRACE_SECONDS)
-    return bool(late or report.unreachable or report.unknown or txn_format.heuristics(report))
+    return bool(late or report.orphaned or report.unreachable or report.unknown or txn_format.heuristics(report))
 
 
 def _serve(config: Config, arguments: argparse.Namespace) -> int:

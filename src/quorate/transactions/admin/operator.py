@@ -3,6 +3,8 @@
 An operator may abort an undecided transaction at any time, with the same compare-and-set that coordinators use, so the
 first writer wins. An undecided transaction cannot be committed by hand: only the decision lists its participants, and
 one that has not prepared would lose its work. A stored decision is never changed.
+
+An orphan (``protocol.terms``) may have been decided in another log. The operator must find out how, and force it.
 """
 
 from collections.abc import Mapping, Sequence
@@ -17,6 +19,7 @@ from quorate.transactions.protocol.flow import Failed, Flow, gather, invoke, now
 from quorate.transactions.protocol.participant import Blocking, Branch, Listed, Outcome, Participant, Prepared
 from quorate.transactions.protocol.records import Decision, DecisionRecord, Resolution
 from quorate.transactions.protocol.recovery import REQUEST_SECONDS, ROUNDS
+from quorate.transactions.protocol.terms import OrphanCheck
 
 if TYPE_CHECKING:
     from quorate.transactions.participants.kafka.entries import IdEntry
@@ -57,15 +60,17 @@ class TransactionReport:
         forgotten: True if the transaction is so old that its record has been deleted.
         branches: The branches that the record names, and those that are prepared.
         unreachable: The error of each participant that may or may not have a branch.
+        orphaned: The reason why the log cannot decide the transaction, or "".
     """
 
-    __slots__ = ("branches", "forgotten", "gtid", "record", "time", "unreachable")
+    __slots__ = ("branches", "forgotten", "gtid", "orphaned", "record", "time", "unreachable")
 
     def __init__(self, gtid: Gtid, record: DecisionRecord | None, time: float) -> None:
         self.gtid = gtid
         self.forgotten = record is not None and record.reason == TOO_LATE
         self.record = record
         self.time = time
+        self.orphaned = ""
         self.branches: list[BranchStatus] = []
         self.unreachable: dict[str, str] = {}
 
@@ -149,6 +154,9 @@ class Operator:
                 status.branches.append(found)
             else:
                 status.unreachable[name] = why
+        if (record is None or status.forgotten) and status.prepared():
+            reachable = {name: one for name, one in self.participants.items() if name not in status.unreachable}
+            status.orphaned = yield from OrphanCheck(reachable, self.log).why(gtid)
         return status
 
     def _branch_status(self, name: str, gtid: Gtid, kept: Branch | None, locks: bool) -> Flow[BranchStatus | None]:
@@ -184,9 +192,10 @@ class Operator:
     def abort(self, gtid: Gtid, reason: str) -> Flow[CompletionReport]:
         """Write an abort decision if there is no decision, and apply it.
 
-        Raises UsageError if the transaction is committed or unknown.
+        Raises UsageError if the transaction is committed, unknown or an orphan.
         """
         status = yield from self.examine(gtid)
+        self._check_no_orphan(status)
         record = status.record
         if record is None:
             self._check_known(status)
@@ -209,6 +218,7 @@ class Operator:
     def commit(self, gtid: Gtid) -> Flow[CompletionReport]:
         """Apply an existing commit decision. Raises UsageError if there is none."""
         status = yield from self.examine(gtid)
+        self._check_no_orphan(status)
         record = status.record
         if record is None:
             self._check_known(status)
@@ -225,6 +235,36 @@ class Operator:
                 "final"
             )
         return (yield from self._complete(record))
+
+    def force(self, gtid: Gtid, decision: Decision, reason: str) -> Flow[CompletionReport]:
+        """Decide an orphan, and apply the decision. Any other transaction is treated as by ``commit`` or ``abort``."""
+        status = yield from self.examine(gtid)
+        if status.orphaned:
+            if not reason:
+                raise UsageError("--force needs a --reason, which is kept with the decision")
+            for name, why in status.unreachable.items():
+                raise QuorateError(f"{name} cannot be queried for its branches: {why}")
+            found = [one.branch for one in status.prepared() if one.branch is not None]
+            for name, participant in self.participants.items():
+                # Name the committed branches too, so that an abort records them as heuristic.
+                branch = Branch(gtid, name)
+                if (
+                    yield from invoke(f"{name}: outcome", participant, participant.outcome, branch)
+                ) is Outcome.COMMITTED:
+                    found.append(branch)
+            record = DecisionRecord(gtid, decision, found, status.time, self.by, reason)
+            stored = yield from decide(self.log, record, None, (yield from now()) + DECISION_SECONDS)
+            if stored.reason == TOO_LATE:
+                # The log takes no record below its horizon. Recovery leaves the branches alone, so none is needed.
+                return (yield from self._complete(record))
+        return (yield from self.commit(gtid) if decision is Decision.COMMIT else self.abort(gtid, reason))
+
+    def _check_no_orphan(self, status: TransactionReport) -> None:
+        if status.orphaned:
+            raise UsageError(
+                f"transaction {status.gtid} cannot be decided from here: {status.orphaned}; use its own log, or if "
+                "that is lost, check how its other branches ended and add --force"
+            )
 
     def _check_known(self, status: TransactionReport) -> None:
         if status.nothing and not status.unreachable:

@@ -13,6 +13,7 @@ from quorate.transactions.protocol.decision_log import DecisionLog
 from quorate.transactions.protocol.flow import Failed, Flow, gather, invoke, now
 from quorate.transactions.protocol.participant import Listed, Participant, Prepared
 from quorate.transactions.protocol.records import Decision, DecisionRecord
+from quorate.transactions.protocol.terms import knows
 
 REQUEST_SECONDS = 15.0
 """The time limit for one participant's list."""
@@ -21,12 +22,14 @@ REQUEST_SECONDS = 15.0
 class TransactionStatus:
     """A transaction's decision (``record``, or None), and its prepared branches by participant (``prepared``)."""
 
-    __slots__ = ("gtid", "prepared", "record")
+    __slots__ = ("gtid", "known", "prepared", "record")
 
     def __init__(self, gtid: Gtid, record: DecisionRecord | None) -> None:
         self.gtid = gtid
         self.record = record
         self.prepared: dict[str, Prepared] = {}
+        self.known = True
+        """False if the transaction belongs to another decision log, or to a newer copy of this one."""
 
     @property
     def unfinished(self) -> bool:
@@ -39,6 +42,8 @@ class TransactionStatus:
     def state(self, time: float) -> str:
         """Return a short description of the state."""
         record = self.record
+        if not self.known:
+            return "of another decision log, or a newer copy"
         if record is None:
             return "undecided, its time is up" if self.overdue(time) else "undecided, in its time"
         if record.waits_for_operator:
@@ -98,6 +103,12 @@ def survey(participants: Mapping[str, Participant], log: DecisionLog, space: str
             found.unreachable[name] = str(listed.error) or type(listed.error).__name__
             continue
         _take(found, statuses, name, listed.value, participants, space)
+    try:
+        for status in statuses.values():
+            if status.record is None and not found.log_error:
+                status.known = yield from knows(log, status.gtid)
+    except QuorateError as error:
+        found.log_error = str(error)
     found.transactions = sorted(statuses.values(), key=lambda status: (status.gtid.began, status.gtid.text))
     return found
 

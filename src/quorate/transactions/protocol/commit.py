@@ -10,6 +10,7 @@ out at their vote, and a single branch commits in one phase.
 
 Recovery relies on these rules:
 
+- The log knows a transaction (``terms``) before any branch is prepared.
 - COMMIT is durable in the log before a commit request is sent to any branch.
 - A coordinator that does not know whether its COMMIT was written sends nothing to any branch.
 - The deadline is checked before the decision, never after it.
@@ -38,6 +39,7 @@ from quorate.transactions.protocol.decision_log import TOO_LATE, DecisionLog
 from quorate.transactions.protocol.flow import Done, Failed, Flow, gather, invoke, now, sleep, with_timeout
 from quorate.transactions.protocol.participant import Branch, Outcome, Participant, Vote
 from quorate.transactions.protocol.records import Decision, DecisionRecord, amended
+from quorate.transactions.protocol.terms import TermLostError, Terms
 
 ROLLBACK_SECONDS = 5.0
 """The time limit for rolling back branches. Recovery handles those that are not reached."""
@@ -103,6 +105,7 @@ def commit(
     by: str,
     attached_writes: Any = None,
     early: bool = False,
+    terms: Terms | None = None,
 ) -> Flow[CommitResult]:
     """Commit a transaction.
 
@@ -113,6 +116,7 @@ def commit(
         by: The coordinator's name, for the record.
         attached_writes: Writes to the log's own store that commit with the decision, or None.
         early: If true, return at the decision. The caller must then ``apply`` it.
+        terms: The coordinator's terms. They are needed if the id has one.
 
     Raises:
         AbortedError: The transaction is rolled back.
@@ -125,7 +129,7 @@ def commit(
     if attached_writes is None and len(parts) == 1 and (yield from _can_decide(gtid, parts[0])):
         yield from _one_phase(gtid, parts[0], log, by)
         return CommitResult(None, parts, True)
-    voted_yes = yield from prepare(gtid, parts, log, by)
+    voted_yes = yield from prepare(gtid, parts, log, by, terms)
     return (yield from commit_prepared(gtid, voted_yes, log, by, attached_writes, early))
 
 
@@ -220,14 +224,18 @@ def _outcome_of(part: EnlistedBranch, until: float) -> Flow[Outcome]:
         pause = min(pause * 2, _RETRY_SECONDS_MAX)
 
 
-def prepare(gtid: Gtid, parts: Sequence[EnlistedBranch], log: DecisionLog, by: str) -> Flow[list[EnlistedBranch]]:
+def prepare(
+    gtid: Gtid, parts: Sequence[EnlistedBranch], log: DecisionLog, by: str, terms: Terms | None = None
+) -> Flow[list[EnlistedBranch]]:
     """Run the first phase, and return the branches that voted yes.
 
     If any branch does not agree, roll back all of them and raise AbortedError.
     """
-    left = gtid.deadline - (yield from now())
-    if left <= 0:
-        message = "the time was up before it was prepared"
+    message = ""
+    if terms is not None and not terms.covers(gtid) and not all(part.reads for part in parts):
+        message = yield from _extend_term(gtid, terms)
+    if message or gtid.deadline <= (yield from now()):
+        message = message or "the time was up before it was prepared"
         yield from abort_transaction(gtid, parts, log, by, message, parts)
         raise AbortedError(gtid.text, message)
     yield from _reserve(gtid, parts, log, by)
@@ -259,6 +267,23 @@ def prepare(gtid: Gtid, parts: Sequence[EnlistedBranch], log: DecisionLog, by: s
         yield from abort_transaction(gtid, staying, log, by, message, no)
         raise AbortedError(gtid.text, message) from against[0][1]
     return staying
+
+
+def _extend_term(gtid: Gtid, terms: Terms) -> Flow[str]:
+    """Make the log know the transaction, retrying until its deadline. Return the reason for a failure, or ""."""
+    pause = _RETRY_SECONDS
+    while True:
+        try:
+            yield from terms.extend(gtid)
+        except TermLostError as error:
+            return str(error)
+        except Exception as error:
+            if (yield from now()) + pause > gtid.deadline:
+                return f"the decision log does not respond ({describe([error])})"
+        else:
+            return ""
+        yield from sleep(pause)
+        pause = min(pause * 2, _RETRY_SECONDS_MAX)
 
 
 def _reserve(gtid: Gtid, parts: Sequence[EnlistedBranch], log: DecisionLog, by: str) -> Flow[None]:

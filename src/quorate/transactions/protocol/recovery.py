@@ -5,6 +5,9 @@ A branch of a decided transaction follows the decision. An undecided transaction
 coordinator that resumes after a pause loses. Then the branch is fenced against its old coordinator and rolled back. The
 participant is queried again afterwards, because a slow prepare may have arrived in between.
 
+A missing record proves nothing if the log is not the transaction's own, or is an old copy. Such an *orphan* is reported
+and stays prepared (``terms``).
+
 Recovery also checks in the other direction. For every COMMIT, it queries the participants that are not known to have
 applied it, which detects a branch that a participant has lost. Before an ABORT is closed, it queries all participants,
 in case an operator has committed a branch by hand.
@@ -21,8 +24,16 @@ from quorate.transactions.gtid import Gtid
 from quorate.transactions.protocol.commit import EnlistedBranch, against, decide, finish_once
 from quorate.transactions.protocol.decision_log import TOO_LATE, DecisionLog
 from quorate.transactions.protocol.flow import Done, Failed, Flow, gather, invoke, now
-from quorate.transactions.protocol.participant import Branch, IncompleteListError, Outcome, Participant, Prepared
+from quorate.transactions.protocol.participant import (
+    Branch,
+    IncompleteListError,
+    LogBackedParticipant,
+    Outcome,
+    Participant,
+    Prepared,
+)
 from quorate.transactions.protocol.records import Decision, DecisionRecord, amended
+from quorate.transactions.protocol.terms import UNKNOWN_TERM, OrphanCheck
 
 KEEP_SECONDS = 60.0
 """The time after its deadline for which a finished decision is kept."""
@@ -45,6 +56,7 @@ class SweepReport:
         committed: The branches that the sweep committed, as (gtid, participant).
         aborted: The branches that it rolled back, as (gtid, participant).
         in_doubt: The branches that are still prepared, as (gtid, participant, age in seconds).
+        orphaned: The reason why the log cannot decide a transaction in ``in_doubt``, by transaction.
         foreign: The prepared branches of other systems or spaces, as (participant, name).
         heuristic: The branches that ended against the decision, as (gtid, participant, outcome).
         unresolved: All heuristic outcomes, including old ones, that no operator has acknowledged.
@@ -58,6 +70,7 @@ class SweepReport:
         self.committed: list[tuple[str, str]] = []
         self.aborted: list[tuple[str, str]] = []
         self.in_doubt: list[tuple[str, str, float]] = []
+        self.orphaned: dict[Gtid, str] = {}
         self.foreign: list[tuple[str, str]] = []
         self.heuristic: list[tuple[str, str, str]] = []
         self.unreachable: dict[str, str] = {}
@@ -89,8 +102,9 @@ def sweep(
         record.gtid: record for record in (yield from invoke("sweep log: records", log, log.records))
     }
     report.unreadable = list(getattr(log, "unreadable", ()))
+    orphans = OrphanCheck(participants, log)
     results = yield from gather(
-        [_sweep_one(participant, log, space, by, known, report, released) for participant in participants.values()],
+        [_sweep_one(one, log, space, by, known, report, released, orphans) for one in participants.values()],
         REQUEST_SECONDS,
     )
     listed: dict[str, set[Gtid]] = {}
@@ -118,6 +132,7 @@ def _sweep_one(
     known: dict[Gtid, DecisionRecord],
     report: SweepReport,
     released: Container[str],
+    orphans: OrphanCheck,
 ) -> Flow[set[Gtid]]:
     """Sweep one participant, and return the transactions that are still prepared there afterwards."""
     name = participant.name
@@ -138,7 +153,7 @@ def _sweep_one(
                     report.foreign.append((name, prepared.name))
                 continue
             part = EnlistedBranch(branch, participant)
-            if (yield from _end(part, prepared, log, by, known, report, time, released)):
+            if (yield from _end(part, prepared, log, by, known, report, time, released, orphans)):
                 ended += 1
             else:
                 left.add(branch.gtid)
@@ -174,6 +189,7 @@ def _end(
     report: SweepReport,
     time: float,
     released: Container[str],
+    orphans: OrphanCheck,
 ) -> Flow[bool]:
     """End a prepared branch if its transaction is decided or overdue. Return True if it has ended."""
     gtid = part.branch.gtid
@@ -184,7 +200,7 @@ def _end(
             # The list of records may be older than the decision.
             record = yield from invoke("sweep log: read", log, log.read, gtid)
         if record is None:
-            if not late or gtid.text in released:
+            if not late or gtid.text in released or (yield from _is_orphan(gtid, orphans, report)):
                 return False
             abort = DecisionRecord(gtid, Decision.ABORT, [part.branch], time, by, "undecided, and its time is up")
             record = yield from decide(log, abort, None, time)
@@ -217,6 +233,10 @@ def _end(
                 )
             ) is Outcome.COMMITTED:
                 return True
+            # A branch that is listed from the log's own registers may outlive its finished decision.
+            listed_by_log = isinstance(part.participant, LogBackedParticipant)
+            if not listed_by_log and (yield from _is_orphan(gtid, orphans, report)):
+                return False
         elif kept is None or kept.token != part.branch.token:
             # Record the token, so that the outcome can be queried if the branch turns out to be gone.
             record = known[gtid] = amended(known[gtid], branches=[part.branch])
@@ -235,6 +255,14 @@ def _end(
         # Otherwise the list was stale: under load, coordinators end branches while a sweep runs.
         (report.committed if outcome is Outcome.COMMITTED else report.aborted).append((gtid.text, part.name))
     return True
+
+
+def _is_orphan(gtid: Gtid, orphans: OrphanCheck, report: SweepReport) -> Flow[bool]:
+    """Return True, and report it, if the log may have lost the transaction's decision."""
+    why = report.orphaned.get(gtid) or (yield from orphans.why(gtid))
+    if why:
+        report.orphaned[gtid] = why
+    return bool(why)
 
 
 def _report_heuristic(
@@ -357,7 +385,9 @@ def _forget(
 ) -> Flow[None]:
     """Delete old finished records, and tidy the participants. A heuristic outcome stays until it is acknowledged."""
     time = yield from now()
-    before = time - keep
+    # The horizon stays below a transaction that is partly committed, so that it does not pass for a finished one.
+    partial = [gtid.deadline - 1.0 for gtid, why in report.orphaned.items() if why != UNKNOWN_TERM]
+    before = min([time - keep, *partial])
     old = [
         record.gtid
         for record in known.values()
@@ -377,6 +407,8 @@ def _forget(
         # horizon now, but a coordinator with a slow clock may have written one since the sweep began.
         records: Sequence[DecisionRecord] = yield from invoke("sweep log: records again", log, log.records)
         horizon = min([horizon, *[record.gtid.deadline for record in records if not record.done]])
+    # An orphan's own log, or an operator, still needs the outcomes of its other branches.
+    horizon = min([horizon, *[gtid.deadline for gtid in report.orphaned]])
     for participant in tidying:
         (tidied,) = yield from gather(
             [invoke(f"sweep {participant.name}: tidy", participant, participant.tidy, horizon, space)], REQUEST_SECONDS

@@ -84,7 +84,7 @@ class Setup:
             else:
                 assert move(coordinator, ACCOUNTS, AMOUNT) == "committed"
         coordinator.close()
-        found = [point for point in dict.fromkeys(seen) if not point[1].endswith((": begin", "amend"))]
+        found = [point for point in dict.fromkeys(seen) if not point[1].endswith((": begin", "amend", "register"))]
         assert ("after", "log: decide") in found
         assert ("before", "stock: xa commit") in found
         assert len(found) < ACCOUNTS

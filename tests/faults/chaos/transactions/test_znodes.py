@@ -83,7 +83,7 @@ def test_coordinator_crash_at_every_point_of_znode_transfer(
         for _ in range(2):
             seen.clear()
             move_to_znode(coordinator, BANK, ACCOUNTS, AMOUNT)
-        points = [point for point in dict.fromkeys(seen) if not point[1].endswith((": begin", "amend"))]
+        points = [point for point in dict.fromkeys(seen) if not point[1].endswith((": begin", "amend", "register"))]
     for point in (("after", "log: commit"), ("before", "orders: commit"), ("before", "znodes: get")):
         assert point in points
     assert len(points) < ACCOUNTS

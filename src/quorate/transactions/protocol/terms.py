@@ -1,0 +1,155 @@
+"""The identity and the history of a decision log, as the terms of its coordinators (docs/decisions/0045).
+
+Presumed abort concludes from a missing record that a transaction was never committed. That is wrong if the log is
+another one, an empty one, or an old copy. So each coordinator process draws a random *term*, which its transaction ids
+carry. Before it prepares a transaction, it stores in the log that the term reaches beyond the transaction's start. One
+write covers ``EXTENSION_SECONDS``. A log *knows* a transaction if it has the term up to that point, and recovery aborts
+no other. A term that a log has lost is never extended, so the log cannot come to know what it has forgotten.
+
+The times of a term all come from its own process, so other clocks do not matter. Terms are kept in registers, so every
+``DecisionLog`` supports them.
+
+A copy that was made after a term's extension knows the transactions of that extension, but may lack their decisions.
+It looks exactly like the log of a coordinator that crashed. Only a participant that has committed can reveal it.
+"""
+
+import json
+from collections.abc import Callable, Mapping
+
+from quorate.errors import QuorateError, RemoteProtocolError
+from quorate.transactions.gtid import Gtid, new_term
+from quorate.transactions.protocol.decision_log import TOO_LATE, DecisionLog, Register
+from quorate.transactions.protocol.flow import Done, Flow, gather, invoke
+from quorate.transactions.protocol.participant import Branch, Outcome, Participant
+from quorate.transactions.protocol.records import DecisionRecord
+
+OWNER = "quorate-terms"
+"""The participant name under which the registers are stored. A register has the terms that begin with its name."""
+EXTENSION_SECONDS = 5.0
+IDLE_SECONDS = 3600.0
+"""The time after which an unused term is given up, because newer ones may have displaced it from its register."""
+TERMS_PER_REGISTER = 32
+"""With 1,024 registers, a log keeps about the last 32,000 terms."""
+QUERY_SECONDS = 5.0
+"""The time limit for asking the participants whether they have committed an undecided transaction."""
+UNKNOWN_TERM = "it belongs to another decision log, or to a newer copy of this one"
+_NAME_LENGTH = 2
+
+
+class TermLostError(QuorateError):
+    """The decision log no longer has what this process has stored in it."""
+
+    def __init__(self) -> None:
+        super().__init__("the decision log was emptied, replaced, or restored from an old copy")
+
+
+class Terms:
+    """The terms of one coordinator process.
+
+    Args:
+        log: The decision log.
+        random: Returns at least ``gtid.TERM_BITS`` random bits.
+        on_lost: Called when the log turns out to have lost a term.
+    """
+
+    def __init__(self, log: DecisionLog, random: Callable[[], int], on_lost: Callable[[TermLostError], None]) -> None:
+        self._log = log
+        self._random = random
+        self._on_lost = on_lost
+        self._ends: dict[str, float] = {}
+        """The time up to which the log is known to have each term, in seconds since the Unix epoch."""
+        self._lost: set[str] = set()
+        self._begin()
+
+    def _begin(self) -> None:
+        term = new_term(self._random())
+        self._ends[term] = 0.0
+        self._current = term
+
+    def current(self, time: float) -> str:
+        """Return the term for a transaction that begins at ``time``."""
+        end = self._ends[self._current]
+        # After the clock was set back, the term would cover a long time without a write.
+        if end and not end - 2 * EXTENSION_SECONDS < time < end + IDLE_SECONDS:
+            self._begin()
+        return self._current
+
+    def covers(self, gtid: Gtid) -> bool:
+        """Return True if the transaction may be prepared without ``extend``."""
+        return not gtid.term or (gtid.began < self._ends.get(gtid.term, 0.0) and gtid.term not in self._lost)
+
+    def extend(self, gtid: Gtid) -> Flow[None]:
+        """Make the log know the transaction. Raises TermLostError, or QuorateError if the log is unavailable."""
+        term, log = gtid.term, self._log
+        while not self.covers(gtid):
+            expected = self._ends.get(term, 0.0)
+            version, ends = yield from _read(log, term)
+            if ends.get(term, 0.0) < expected and term not in self._lost:
+                self._lost.add(term)
+                self._begin()
+                self._on_lost(TermLostError())
+            if term in self._lost:
+                raise TermLostError
+            end = ends.pop(term, 0.0)
+            if end <= gtid.began:
+                end = round(gtid.began + EXTENSION_SECONDS, 3)
+                value = json.dumps(dict([*ends.items(), (term, end)][-TERMS_PER_REGISTER:])).encode()
+                arguments = (OWNER, term[:_NAME_LENGTH], version, value)
+                if not (yield from invoke("log: write the term's register", log, log.write_register, *arguments)):
+                    continue
+            self._ends[term] = max(end, self._ends.get(term, 0.0))
+
+
+def _read(log: DecisionLog, term: str) -> Flow[tuple[int, dict[str, float]]]:
+    """Return the version of the term's register, and the end of each term in it."""
+    name = term[:_NAME_LENGTH]
+    register: Register | None = yield from invoke("log: read the term's register", log, log.read_register, OWNER, name)
+    if register is None:
+        return 0, {}
+    try:
+        return register.version, {one: float(end) for one, end in json.loads(register.value).items()}
+    except (ValueError, TypeError, AttributeError) as error:
+        raise RemoteProtocolError(f"the register {OWNER}/{name} of the decision log is invalid: {error!r}") from None
+
+
+def knows(log: DecisionLog, gtid: Gtid) -> Flow[bool]:
+    """Return True if the transaction was prepared under this log, and not under another one or a later state of it."""
+    if not gtid.term:
+        return True
+    _, ends = yield from _read(log, gtid.term)
+    return gtid.began < ends.get(gtid.term, 0.0)
+
+
+class OrphanCheck:
+    """Finds *orphans*: prepared transactions whose decision the log may have lost. It serves one sweep or command."""
+
+    def __init__(self, participants: Mapping[str, Participant], log: DecisionLog) -> None:
+        self._participants = dict(participants)
+        self._log = log
+
+    def why(self, gtid: Gtid) -> Flow[str]:
+        """Return the reason why a transaction without a record must not be presumed aborted, or "".
+
+        A participant that does not respond is not asked again, and does not prevent an abort. Otherwise its outage
+        would keep the locks of all others.
+        """
+        if not gtid.term:
+            return ""
+        queried = dict(self._participants)
+        results = yield from gather(
+            [invoke(f"sweep {name}: outcome", one, one.outcome, Branch(gtid, name)) for name, one in queried.items()],
+            QUERY_SECONDS,
+        )
+        committed = []
+        for name, result in zip(queried, results, strict=True):
+            if not isinstance(result, Done):
+                self._participants.pop(name, None)
+            elif result.value is Outcome.COMMITTED:
+                committed.append(name)
+        if committed:
+            # Its coordinator may have decided since the caller looked.
+            record: DecisionRecord | None = yield from invoke("sweep log: read", self._log, self._log.read, gtid)
+            if record is None or record.reason == TOO_LATE:
+                return f"it is committed at {', '.join(committed)}, but this decision log has no decision"
+            return ""
+        return "" if (yield from knows(self._log, gtid)) else UNKNOWN_TERM

@@ -1,0 +1,170 @@
+"""Recovery against a decision log that is another one, or an old copy. See ``protocol.terms``."""
+
+from copy import deepcopy
+from itertools import count
+
+import pytest
+from tests.unit.transactions.memory import Memory, MemoryLog, Store, World
+
+from quorate.errors import UsageError
+from quorate.transactions.admin.operator import Operator
+from quorate.transactions.errors import AbortedError
+from quorate.transactions.gtid import Gtid, new
+from quorate.transactions.protocol import terms
+from quorate.transactions.protocol.commit import EnlistedBranch, prepare
+from quorate.transactions.protocol.participant import Branch
+from quorate.transactions.protocol.records import Decision, DecisionRecord
+from quorate.transactions.protocol.recovery import SweepReport, sweep
+from quorate.transactions.protocol.terms import EXTENSION_SECONDS, TermLostError, Terms
+
+
+class Scene:
+    """A coordinator with the participants ``a``, which cannot be asked like PostgreSQL, and ``b``."""
+
+    def __init__(self) -> None:
+        self.world = World()
+        self.log = MemoryLog()
+        self.participants = {name: Memory(Store(name, name == "b")) for name in "ab"}
+        self.lost: list[TermLostError] = []
+        self._numbers = count()
+        self.restart()
+
+    def restart(self) -> None:
+        self.terms = Terms(self.log, self._numbers.__next__, self.lost.append)
+
+    def prepared(self) -> Gtid:
+        time = self.world.time
+        gtid = new("unit", time, 5.0, next(self._numbers), self.terms.current(time))
+        parts = [EnlistedBranch(Branch(gtid, name), one) for name, one in self.participants.items()]
+        self.world.run(prepare(gtid, parts, self.log, "me", self.terms))
+        return gtid
+
+    def state(self, gtid: Gtid) -> str:
+        return " ".join(one.store.branches[gtid.text] for one in self.participants.values())
+
+    def sweep(self, log: MemoryLog) -> SweepReport:
+        self.world.time += 10.0
+        report: SweepReport = self.world.run(sweep(self.participants, log, "unit", "sweeper"))
+        return report
+
+
+@pytest.fixture
+def scene() -> Scene:
+    return Scene()
+
+
+@pytest.mark.parametrize("down", [False, True])
+def test_ordinary_crash_is_aborted_even_if_a_participant_is_down(scene: Scene, down: bool) -> None:
+    gtid = scene.prepared()
+    scene.participants["b"].down = down
+    assert scene.sweep(scene.log).orphaned == {}
+    assert scene.state(gtid) == f"rolled back {'prepared' if down else 'rolled back'}"
+
+
+@pytest.mark.parametrize("horizon", [0.0, 2e9])
+@pytest.mark.parametrize("old", [False, True], ids=["empty", "old"])
+def test_orphan_stays_prepared_until_it_is_forced(scene: Scene, old: bool, horizon: float) -> None:
+    scene.prepared()
+    scene.sweep(scene.log)
+    wrong = deepcopy(scene.log) if old else MemoryLog()
+    wrong.horizon = horizon
+    gtid = scene.prepared()
+    scene.participants["a"].store.end_manually(gtid, "committed")
+    assert scene.sweep(wrong).orphaned == {gtid: terms.UNKNOWN_TERM}
+    operator = Operator(scene.participants, wrong, "unit", "operator")
+    with pytest.raises(UsageError, match="add --force"):
+        scene.world.run(operator.abort(gtid, "x"))
+    assert scene.state(gtid) == "committed prepared"
+    scene.world.run(operator.force(gtid, Decision.COMMIT, "x"))
+    assert scene.state(gtid) == "committed committed"
+
+
+def test_force_does_not_commit_a_transaction_that_the_log_knows(scene: Scene) -> None:
+    operator = Operator(scene.participants, scene.log, "unit", "operator")
+    with pytest.raises(UsageError, match="cannot be committed by hand"):
+        scene.world.run(operator.force(scene.prepared(), Decision.COMMIT, "x"))
+
+
+def test_committed_branch_reveals_a_recent_copy_and_holds_the_horizon(scene: Scene) -> None:
+    gtid = scene.prepared()
+    scene.participants["b"].store.end_manually(gtid, "committed")
+    later = scene.world.gtid(6.0)
+    scene.log.decide(DecisionRecord(later, Decision.COMMIT, [], 0.0, "me", done=True))
+    scene.world.time += 100.0
+    assert "it is committed at b" in scene.sweep(scene.log).orphaned[gtid]
+    assert scene.log.horizon == 0.0
+    scene.log.horizon = scene.world.time
+    assert "it is committed at b" in scene.sweep(scene.log).orphaned[gtid]
+    assert scene.state(gtid) == "prepared committed"
+
+
+def test_forced_abort_records_a_committed_branch(scene: Scene) -> None:
+    gtid = scene.prepared()
+    scene.participants["b"].store.end_manually(gtid, "committed")
+    scene.world.run(Operator(scene.participants, scene.log, "unit", "operator").force(gtid, Decision.ABORT, "x"))
+    assert scene.log.kept[gtid.text].heuristic == {"b": "committed"}
+
+
+def test_outcomes_of_an_orphan_are_kept(scene: Scene) -> None:
+    gtid, other = scene.prepared(), MemoryLog()
+    other.decide(DecisionRecord(scene.world.gtid(6.0), Decision.COMMIT, [], 0.0, "me", done=True))
+    scene.world.time += 100.0
+    assert scene.sweep(other).forgotten == 1
+    assert scene.participants["b"].store.tidied == [gtid.deadline]
+
+
+def test_decision_during_the_query_is_followed(scene: Scene) -> None:
+    gtid = scene.prepared()
+
+    def decide(method: str) -> None:
+        if method == "outcome" and not scene.log.kept:
+            scene.log.decide(DecisionRecord(gtid, Decision.COMMIT, [Branch(gtid, name) for name in "ab"], 0.0, "me"))
+            scene.participants["b"].store.end_manually(gtid, "committed")
+
+    scene.participants["b"].hook = decide
+    assert scene.sweep(scene.log).orphaned == {}
+    assert scene.state(gtid) == "committed committed"
+
+
+def test_running_coordinator_notices_an_old_copy_and_does_not_extend_its_term(scene: Scene) -> None:
+    scene.prepared()
+    snapshot = dict(scene.log.stored_registers)
+    scene.world.time += EXTENSION_SECONDS
+    forgotten = scene.prepared()
+    scene.log.stored_registers = snapshot
+    scene.world.time += EXTENSION_SECONDS
+    with pytest.raises(AbortedError, match="restored from an old copy"):
+        scene.prepared()
+    scene.prepared()
+    assert len(scene.lost) == 1
+    assert list(scene.sweep(scene.log).orphaned) == [forgotten]
+
+
+def test_nothing_is_prepared_that_the_log_does_not_know(scene: Scene) -> None:
+    scene.log.down = True
+    with pytest.raises(AbortedError, match="the decision log does not respond"):
+        scene.prepared()
+    assert "prepare" not in scene.participants["a"].calls
+
+
+def test_one_write_covers_many_transactions(scene: Scene) -> None:
+    for _ in range(10):
+        scene.prepared()
+        scene.world.time += EXTENSION_SECONDS / 20
+    assert scene.log.calls == ["read register", "write register"]
+
+
+@pytest.mark.parametrize("step", [-8 * 86400.0, 8 * 86400.0])
+def test_step_of_the_clock_begins_a_new_term(scene: Scene, step: float) -> None:
+    first = scene.prepared()
+    scene.world.time += step
+    assert scene.prepared().term != first.term
+    assert scene.world.run(terms.knows(scene.log, first))
+
+
+def test_register_keeps_its_latest_terms(scene: Scene) -> None:
+    gtids = []
+    for _ in range(terms.TERMS_PER_REGISTER + 1):
+        scene.restart()
+        gtids.append(scene.prepared())
+    assert [gtid for gtid in gtids if not scene.world.run(terms.knows(scene.log, gtid))] == gtids[:1]
