@@ -22,7 +22,7 @@ from quorate.transactions.participants.postgres import (
 )
 from quorate.transactions.participants.xa import XaParticipant
 from quorate.transactions.protocol import commit as commits
-from quorate.transactions.protocol import recovery
+from quorate.transactions.protocol import recovery, terms
 from quorate.transactions.protocol.commit import EnlistedBranch
 from quorate.transactions.protocol.decision_log import DecisionLog
 from quorate.transactions.protocol.flow import Flow, invoke, now, sleep
@@ -280,6 +280,16 @@ def _without_limit(seconds: float, flow: Flow[Any]) -> Flow[Any]:
     return (yield from flow)
 
 
+def _knows_unknown_terms(log: DecisionLog, gtid: Gtid) -> Flow[bool]:
+    _, ends = yield from terms._read(log, gtid.term)
+    return gtid.term not in ends or gtid.began < ends[gtid.term]
+
+
+def _knows_whole_terms(log: DecisionLog, gtid: Gtid) -> Flow[bool]:
+    _, ends = yield from terms._read(log, gtid.term)
+    return gtid.term in ends
+
+
 def _bug(*arguments: Any, options: Mapping[str, object] | None = None, **named: Any) -> Bug:
     """Define a bug that needs no Kafka."""
     return Bug(SIMULATION, *arguments, options={**(options or {}), "kafka": False}, **named)
@@ -287,6 +297,7 @@ def _bug(*arguments: Any, options: Mapping[str, object] | None = None, **named: 
 
 _SHORT: Final = {"timeout": 500 * MILLISECOND, "sweep_every": 500 * MILLISECOND, "faults": 30}
 _BOTH: Final = {"postgres": 1, "mariadb": 1, "read_only": 0.0}
+_SLOW_RECOVERY: Final = {**_SHORT, **_BOTH, "sweep_every": 5 * SECOND, "transactions": 60, "think": 200 * MILLISECOND}
 
 BUGS: Final = Catalog(
     _bug(
@@ -507,6 +518,22 @@ BUGS: Final = Catalog(
         issue="a former Quorate bug",
         faults=(),
         options={**_BOTH, "ends_itself": 0.1},
+    ),
+    _bug(
+        "any-log-may-abort",
+        "Recovery presumes an abort although its decision log has never seen the transaction's coordinator.",
+        Patch(terms, "knows", _knows_unknown_terms),
+        issue="a former Quorate bug",
+        faults=("empty_log", "die", "store_away"),
+        options=_SLOW_RECOVERY,
+    ),
+    _bug(
+        "old-log-may-abort",
+        "Recovery checks the identity of its decision log, but not its history.",
+        Patch(terms, "knows", _knows_whole_terms),
+        faults=("old_log", "sleep", "store_away"),
+        without=("die",),
+        options=_SLOW_RECOVERY,
     ),
     *KAFKA_BUGS,
 )

@@ -1,10 +1,13 @@
 """Simulates two-phase commit under faults. See ``support.simulation_seeds``."""
 
+from collections.abc import Sequence
+
 import pytest
 from tests.mutation.bugs import bugs
 from tests.support.simulation_seeds import passed
 
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
+from quorate.simulation.transactions.options import LOG_FAULTS
 from quorate.simulation.transactions.run import SIMULATION
 from quorate.transactions.participants.kafka.entries import Status
 
@@ -98,6 +101,19 @@ def test_retry_of_a_forgotten_commit_is_not_reported_as_aborted() -> None:
 def test_mysql_in_place_of_mariadb(seeds: range) -> None:
     for seed in seeds:
         assert not SIMULATION.run(seed, {"mysql": True, "kafka": False}).failure, seed
+
+
+@pytest.mark.parametrize(
+    "seeds", [(7, 9, 11, 72), pytest.param(range(25, 42), marks=pytest.mark.soak)], ids=["few", "many"]
+)
+def test_recovery_with_an_empty_or_old_log(seeds: Sequence[int]) -> None:
+    """With seed 72, a Kafka entry outlives its decision, and must not count as an orphan."""
+    orphaned = 0
+    for seed in seeds:
+        result = SIMULATION.run(seed, {"enabled": [*SIMULATION.options(seed)["enabled"], *LOG_FAULTS], "faults": 10})
+        assert not result.failure, seed
+        orphaned += result.probes.get("orphaned", 0)
+    assert orphaned
 
 
 def test_same_seed_gives_same_run() -> None:

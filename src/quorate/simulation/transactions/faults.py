@@ -1,8 +1,9 @@
 """The scheduled faults of coordinators, servers and the decision log. The models set the faults that are rates."""
 
+import math
 from collections.abc import Callable
-from functools import partialmethod
-from typing import Any
+from functools import partial, partialmethod
+from typing import Any, cast
 
 from quorate.simulation.engine import trace as kinds
 from quorate.simulation.engine.nemesis import BaseNemesis
@@ -10,9 +11,16 @@ from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStrea
 from quorate.simulation.transactions.kafka_cluster import BROKERS, SimKafka
 from quorate.simulation.transactions.options import KAFKA_FAULTS
 from quorate.simulation.transactions.processes import CoordinatorProcess
-from quorate.simulation.transactions.world import World
+from quorate.simulation.transactions.store import SimStore
+from quorate.simulation.transactions.world import SPACE, World
+from quorate.transactions.logs.kv import KvLog
+from quorate.transactions.protocol.flow import Done, Failed, Flow, sleep
+from quorate.transactions.protocol.participant import Listed
+from quorate.transactions.protocol.recovery import sweep
+from quorate.transactions.protocol.terms import EXTENSION_SECONDS
 
 _PROCESSES_MAX = 20
+_WRONG_SWEEP_SECONDS = 0.5
 
 
 class Nemesis(BaseNemesis):
@@ -25,6 +33,8 @@ class Nemesis(BaseNemesis):
         self._world = world
         self._processes = processes
         self._start_process = start_process
+        self._wrong_logs = 0
+        """The number of processes that were started on a wrong decision log."""
 
     def stop(self) -> None:
         """Stop injecting faults, and bring all servers up."""
@@ -85,6 +95,45 @@ class Nemesis(BaseNemesis):
     def _restore_store(self) -> None:
         self._world.store.unavailable = False
 
+    # ---- A host with the wrong decision log
+
+    def _draw_empty_log(self, stream: RandomStream) -> list[int]:
+        return [stream.between(1, 10)]
+
+    _draw_old_log = _draw_empty_log
+
+    def _empty_log(self, sweeps: int) -> None:
+        self._recover_with(self._new_store(), 0.0, sweeps)
+
+    def _old_log(self, sweeps: int) -> None:
+        """Copy the log, and use the copy later. It is only asked about transactions that it must not know."""
+        world, copy = self._world, self._new_store()
+        copy.items, copy.revision = dict(world.store.items), world.store.revision
+        age = EXTENSION_SECONDS + max(process.skew for process in self._processes) + 0.001
+        world.scheduler.after(round(age * SECOND), self._recover_with, copy, world.seconds() + age, sweeps)
+
+    def _new_store(self) -> SimStore:
+        world = self._world
+        return SimStore(world.scheduler, RandomStream(world.seed, f"log {world.scheduler.now}"), world.options["delay"])
+
+    def _recover_with(self, store: SimStore, since: float, sweeps: int) -> None:
+        """Start a process that recovers the transactions that began after ``since`` with the log in ``store``."""
+        self._wrong_logs += 1
+        process = CoordinatorProcess(self._world, 100 * _PROCESSES_MAX + self._wrong_logs)
+        databases = {server.name: process.participants[server.name] for server in self._world.servers}
+        for database in databases.values():
+            database.recover = partial(_begun_since, since, database.recover)
+
+        def work() -> Flow[None]:
+            log = KvLog(cast(Any, store), SPACE)
+            for _ in range(sweeps):
+                if self._active:
+                    report = yield from sweep(databases, log, SPACE, process.name, keep=math.inf)
+                    self._world.probes["orphaned"] += len(report.orphaned)
+                    yield from sleep(_WRONG_SWEEP_SECONDS)
+
+        process.executor.start(work(), _raise_failure)
+
     # ---- Kafka
 
     @property
@@ -138,3 +187,12 @@ class Nemesis(BaseNemesis):
 
     def _rebalance(self, shift: int) -> None:
         self._cluster.group.rebalance(shift)
+
+
+def _begun_since(since: float, recover: Callable[[], Flow[Listed]]) -> Flow[Listed]:
+    return [one for one in (yield from recover()) if one.branch is not None and one.branch.gtid.began >= since]
+
+
+def _raise_failure(result: Done[Any] | Failed) -> None:
+    if isinstance(result, Failed):
+        raise result.error

@@ -28,6 +28,8 @@ KAFKA_FAULTS: Final = (
     "rebalance",
 )
 """The faults that have an effect only with the option ``kafka``."""
+LOG_FAULTS: Final = ("empty_log", "old_log")
+"""The faults that no seed enables by itself. Only with one of them do transaction ids have terms."""
 FAULTS: Final = (
     "die",
     "sleep",
@@ -43,6 +45,7 @@ FAULTS: Final = (
     "silent",
     "locked",
     *KAFKA_FAULTS,
+    *LOG_FAULTS,
 )
 
 
@@ -82,7 +85,7 @@ def draw(seed: int) -> dict[str, Any]:
         "large_events": kafka.choice((0.0, 0.1)),
         "consumers": kafka.chance(0.7),
         "kafka_loss_rate": kafka.choice((0.005, 0.05)),
-        "enabled": nemesis.enabled(seed, FAULTS),
+        "enabled": [fault for fault in nemesis.enabled(seed, FAULTS) if fault not in LOG_FAULTS],
         "schedule": None,
     }
 

@@ -1,5 +1,6 @@
 """The coordinators: processes that run transactions and recovery sweeps with the production code."""
 
+from contextlib import suppress
 from functools import partial
 from typing import Any, cast
 
@@ -11,9 +12,11 @@ from quorate.simulation.engine.trace_format import Exchange
 from quorate.simulation.transactions.executor import PendingResult, VirtualExecutor
 from quorate.simulation.transactions.kafka_cluster import NAME as KAFKA
 from quorate.simulation.transactions.kafka_workload import KafkaWorkload
+from quorate.simulation.transactions.options import LOG_FAULTS
 from quorate.simulation.transactions.servers import SimDatabase, SimPostgres, SimSession
 from quorate.simulation.transactions.world import SPACE, World
 from quorate.transactions import gtid as gtids
+from quorate.transactions.admin.operator import Operator
 from quorate.transactions.engine import database_of, finished
 from quorate.transactions.errors import AbortedError, HeuristicOutcomeError, InDoubtError, NotYetAppliedError
 from quorate.transactions.logs.kv import KvLog, KvWrites
@@ -24,7 +27,9 @@ from quorate.transactions.participants.postgres import LOST, PostgresParticipant
 from quorate.transactions.protocol.commit import CommitResult, EnlistedBranch, abort, apply, commit
 from quorate.transactions.protocol.flow import Done, Failed, Flow, call, invoke, sleep, with_timeout
 from quorate.transactions.protocol.participant import Branch
+from quorate.transactions.protocol.records import Decision
 from quorate.transactions.protocol.recovery import SweepReport, sweep
+from quorate.transactions.protocol.terms import Terms
 
 LATE_SECONDS = 20.0
 """The application must get an outcome within this time after the deadline, even if servers are silent.
@@ -51,6 +56,10 @@ class CoordinatorProcess:
             participant = kind(server.name, pool, "db")
             self.participants[server.name] = participant
         self.log = KvLog(cast(Any, world.store), SPACE)
+        self.terms: Terms | None = None
+        if any(fault in world.options["enabled"] for fault in LOG_FAULTS):
+            random = partial(RandomStream(world.seed, f"terms {number}").between, 0, (1 << gtids.TERM_BITS) - 1)
+            self.terms = Terms(self.log, random, lambda error: world.report_violation(f"false alarm: {error}"))
         self.kafka = None if world.kafka is None else KafkaWorkload(world, world.kafka, self.name, self.log)
         if self.kafka is not None:
             self.participants[KAFKA] = self.kafka.participant
@@ -153,7 +162,8 @@ class CoordinatorProcess:
         """Run a transaction that processes ``inputs``. ``outcome`` resolves to the result of its commit."""
         world, options = self.world, self.world.options
         moment = world.seconds() + self.skew
-        gtid = gtids.new(SPACE, moment, options["timeout"] / SECOND, stream.between(0, (1 << 80) - 1))
+        term = "" if self.terms is None else self.terms.current(moment)
+        gtid = gtids.new(SPACE, moment, options["timeout"] / SECOND, stream.between(0, (1 << 80) - 1), term)
         parts: list[EnlistedBranch] = []
         wrote: list[str] = []
         sessions: list[SimSession] = []
@@ -232,7 +242,7 @@ class CoordinatorProcess:
             part.name: database_of(part).session_of(part.branch) for part in parts if part.name != KAFKA
         }
         try:
-            ended = yield from commit(gtid, parts, self.log, self.name, write_set, early)
+            ended = yield from commit(gtid, parts, self.log, self.name, write_set, early, self.terms)
             reported = "committed"
         except AbortedError as error:
             reported = "aborted"
@@ -314,5 +324,10 @@ class CoordinatorProcess:
             self._heuristic(gtid, {participant: what})
         if self.world.kafka is not None:
             self.world.kafka.alerts.update(gtid for gtid, participant in report.unknown if participant == KAFKA)
+        for orphan in report.orphaned:
+            if self.world.ended_outside_protocol(orphan.text):
+                operator = Operator(self.participants, self.log, SPACE, "operator")
+                with suppress(QuorateError):
+                    yield from operator.force(orphan, Decision.ABORT, "a branch was committed by hand")
         self.reports.append(report)
         return report
