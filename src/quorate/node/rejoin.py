@@ -5,9 +5,11 @@ import os
 from collections.abc import Iterable
 from contextlib import ExitStack, closing
 from itertools import count
+from pathlib import Path
 
 from quorate.consensus import watermark
 from quorate.consensus.paxos import journal
+from quorate.consensus.paxos.host import REJOINED
 from quorate.errors import StorageError, UsageError
 from quorate.node import config as nodeconfig
 from quorate.node.backup import sync
@@ -22,11 +24,15 @@ def kv(file: str) -> str:
     config = nodeconfig.load(file).kv
     if config is None:
         raise UsageError(f"{file}: there is no table kv, so there is no history to set aside")
+    if len(config.members) == 1:
+        raise UsageError(
+            f"{file}: kv.members has no other member to take a history from; list them, and set join = true"
+        )
     switch_to_owner(config.data_dir)
     with closing(asyncio.new_event_loop()) as loop, closing(FileDisk(config.data_dir, loop)) as disk:
         disk.lock()
         # The watermark comes last: until then, it keeps the member from starting on a part of its files.
-        return _set_aside(config.data_dir, (journal.FOLDER, "groups", watermark.FILE))
+        return _set_aside(config.data_dir, (journal.FOLDER, "groups", watermark.FILE), REJOINED)
 
 
 def zookeeper(file: str) -> str:
@@ -47,13 +53,18 @@ def zookeeper(file: str) -> str:
         return "; ".join([_set_aside(folder, (FOLDER,)) for folder in present])
 
 
-def _set_aside(folder: str, names: Iterable[str]) -> str:
-    """Move these entries of ``folder`` into a new subdirectory, in order. Raises UsageError or StorageError."""
+def _set_aside(folder: str, names: Iterable[str], marker: str = "") -> str:
+    """Create the file ``marker``, and move these entries of ``folder`` into a new subdirectory, in order.
+
+    Raises UsageError or StorageError.
+    """
     present = [name for name in names if os.path.lexists(f"{folder}/{name}")]
     if not present:
         raise UsageError(f"{folder}: there is no history to set aside")
     target = next(path for number in count(1) if not os.path.lexists(path := f"{folder}/set-aside-{number}"))
     try:
+        if marker:
+            Path(folder, marker).touch()
         os.mkdir(target)
         for name in present:
             os.rename(f"{folder}/{name}", f"{target}/{name}")

@@ -38,6 +38,8 @@ from quorate.errors import CorruptionError, RemoteProtocolError, UsageError
 
 log = logging.getLogger(__name__)
 
+REJOINED = "quorate.rejoined"
+"""An empty file beside the journal. The member has given up a history, and must not begin a new one with a majority."""
 _FRAME_BYTES = 128 << 10
 """A message of this size ends its frame, because the receiver handles a frame in one turn of the event loop."""
 _SEGMENTS = 3
@@ -237,6 +239,7 @@ class Host(Driver):
             terms=terms,
             new_term=self._new_term,
         )
+        group.peer.rejoins = journal_disk.exists(REJOINED)
         self._decided[number] = group.peer.acceptor.log.decided
         group.restored(index, sum(len(entry.payload) for entry in entries))
         return group
@@ -480,7 +483,7 @@ class Host(Driver):
             f" {ours.describe(fork)} here, and {theirs.describe(fork)} on {name}"
         )
         remedy = f"Mount the right volumes, or run `{self.settings.rejoin}` on each member whose history you give up"
-        if sid in sids and not ours.has_heard(sid, fork):
+        if (sid in sids or self.conflicts[sid]) and not ours.has_heard(sid, fork):
             self.failed(f"{problem}. This one was made without {name}, and may lack acknowledged writes. {remedy}")
         elif sids and left < max(group.peer.settings.quorums(len(sids))):
             self.failed(f"{problem}. This one has no quorum. {remedy}")

@@ -50,7 +50,7 @@ from quorate.errors import CorruptionError, RemoteProtocolError, StorageError, U
 
 FOLDER = "journal"
 MAGIC = b"QUORJRNL"
-VERSION = 1
+VERSION = 2
 HEADER = Struct(">8sII")
 """The magic, the version, and the segment's number."""
 RECORD = Struct(">IIBIII")

@@ -250,7 +250,9 @@ class PaxosLeader:
             return
         follower.synced = True
         # The AcceptSync must have the whole adopted log. Later entries may follow as if they were proposed only now.
-        last = self._chunk_end(max(first, self._first))
+        # An empty member counts in elections after it, so it must get back all that it may have acknowledged.
+        forgotten = log.decided if not promise.accepted and sid in log.sids else 0
+        last = self._chunk_end(max(first, self._first, forgotten))
         entries, previous = log.between(first, last), log.term_before(first)
         self._outbox.send(sid, AcceptSync(self.ballot, first, entries, min(log.decided, last), previous))
         while last < log.last:
@@ -311,10 +313,18 @@ class PaxosLeader:
                 f"entries up to {message.last} accepted, but only {self._acceptor.log.last} were sent"
             )
         if message.ballot == self.ballot and follower is not None and message.last > follower.accepted:
+            if not follower.accepted:
+                self._record_voter(sender)
             follower.accepted = message.last
             self._choose()
             if sender == self.transfer_target:
                 self._hand_over()
+
+    def _record_voter(self, sid: int) -> None:
+        """Log that a member has joined this history, if it has taken part in none of its elections."""
+        terms = self._acceptor.log.terms
+        if terms and not any(sid in term.voters for term in terms):
+            self.propose(PaxosEntry(Kind.NOOP, terms[-1]._replace(voters=(*terms[-1].voters, sid)).pack()))
 
     def persisted(self, now: int) -> None:
         durable = self._outbox.durable

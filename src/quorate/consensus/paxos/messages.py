@@ -50,7 +50,8 @@ class Kind(IntEnum):
     NOOP = 1
     """The first entry that a new leader proposes. Once it is chosen, all earlier entries are known to be chosen.
 
-    Its payload is the leader's term (``consensus.terms``), or empty in a group that keeps none.
+    Its payload is the leader's term (``consensus.terms``), or empty in a group that keeps none. The leader repeats the
+    term with one more voter when a member joins.
     """
     MEMBERS = 2
     """A new configuration; see ``members``."""

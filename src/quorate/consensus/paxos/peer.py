@@ -134,6 +134,8 @@ class PaxosPeer:
         """The ballot of the leader that this member follows, or 0 after an election timeout."""
         self.waiting_for: tuple[int, ...] = ()
         """The missing members, if a quorum elects no leader because some of it have no log."""
+        self.rejoins = False
+        """If true, this member waits for all members for as long as it is empty."""
         self._new_term = new_term
         self._started_at = now
         self._random = random
@@ -420,7 +422,7 @@ class PaxosPeer:
         accepted, age = acceptor.accepted, self._now - self._started_at
         if not settings.grace or acceptor.has_adopted or (accepted and age >= settings.grace):
             return ()
-        everyone = age < (settings.election_timeout if accepted else settings.grace)
+        everyone = age < settings.election_timeout if accepted else self.rejoins or age < settings.grace
         return tuple([sid for sid in acceptor.log.sids if sid != settings.sid and (everyone or sid in self._reachable)])
 
     def _prepare(self, ballot: int, released: int = 0, awaited: tuple[int, ...] = ()) -> None:

@@ -24,7 +24,7 @@ from quorate.consensus.terms import Terms, unpack_terms
 from quorate.errors import CorruptionError, RemoteProtocolError, StorageError, UsageError
 
 MAGIC = b"QUORSNAP"
-VERSION = 1
+VERSION = 2
 _HEAD = Struct(">8sIIQI")
 _U32 = Struct(">I")
 _PIECE = Struct(">II")

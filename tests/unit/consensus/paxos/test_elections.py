@@ -180,7 +180,7 @@ def test_first_message_has_the_whole_adopted_log(monkeypatch: pytest.MonkeyPatch
     solo.propose("cde")
     solo.persist()
     solo.receive(2, Accepted(ballot, 5))
-    solo.receive(3, empty(ballot))
+    solo.receive(3, Promise(ballot, OLD, 0, 0, 1, ()))
     assert solo.take(3) == [
         AcceptSync(ballot, 1, (*commands("ab"), NOOP, *commands("c")), 4),
         Accept(ballot, 5, commands("d"), 5),

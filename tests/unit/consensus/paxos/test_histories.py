@@ -3,8 +3,11 @@
 import pytest
 from tests.unit.consensus.paxos.harness import GROUP, NEW, OLD, Node, commands, only
 
+from quorate.common.disk import Write
 from quorate.consensus.paxos import wire
+from quorate.consensus.paxos.host import REJOINED
 from quorate.consensus.paxos.messages import (
+    Accepted,
     AcceptSync,
     Heartbeat,
     Kind,
@@ -73,8 +76,48 @@ def test_member_waits_for_those_that_have_to_stop() -> None:
 
 def test_stranger_cannot_stop_a_member() -> None:
     node = restarted_with_log(1, 2, 3)
-    announce(node, 4, 1, 4)
+    announce(node, 4, 4, 5)
     assert node.failures == []
+
+
+def test_founder_that_began_again_stops_for_a_member_that_it_has_forgotten() -> None:
+    node = restarted_with_log(1, 2, 3)
+    announce(node, 4, 1, 4)
+    assert "made without member 4" in node.failures[0]
+
+
+def test_member_that_joins_late_is_recorded_in_the_history() -> None:
+    node = Node()
+    node.host.link_down(3)
+    ballot = probe(node, 5000)
+    node.receive(2, ProbeReply(ballot, True, 0, empty=True))
+    node.receive(2, Promise(ballot, 0, 0, 0, 1, ()), Accepted(ballot, 1))
+    assert not node.log.history.has_heard(3, 1)
+    node.host.link_up(3)
+    node.receive(3, Promise(ballot, 0, 0, 0, 1, ()), Accepted(ballot, 1))
+    assert node.log.history.has_heard(3, 1)
+
+
+def test_empty_member_gets_all_chosen_entries_in_one_write() -> None:
+    node = Node()
+    ballot = node.lead()
+    for _ in range(5):
+        node.group.propose(b"x" * 100_000)
+    node.run()
+    node.receive(2, Accepted(ballot, 6))
+    node.host.link_down(3)
+    node.host.link_up(3)
+    node.receive(3, Promise(ballot, 0, 0, 0, 1, ()))
+    assert len(only(AcceptSync, node.take(3))[0].entries) == 6
+
+
+def test_member_that_has_given_up_a_history_begins_no_new_one_with_a_majority() -> None:
+    files = Node().files
+    files.execute(Write(REJOINED, 0, [b"\n"]))
+    node = Node(files)
+    node.host.link_down(3)
+    node.receive(2, ProbeReply(probe(node, 20_000), True, 0, empty=True))
+    assert node.group.peer.leader is None
 
 
 def test_entries_of_another_history_are_not_appended() -> None:

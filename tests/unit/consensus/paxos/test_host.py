@@ -256,9 +256,10 @@ def test_member_is_added_when_it_has_the_log_and_reported_when_that_is_chosen() 
     node.receive(4, Promise(ballot, 0, 0, 0, 1, ()))
     assert node.log.sids == (1, 2, 3)
     node.receive(4, Accepted(ballot, 1))
-    node.receive(4, Accepted(ballot, 2))
+    node.receive(4, Accepted(ballot, node.log.last))
+    node.receive(4, Accepted(ballot, node.log.last))
     assert (node.log.members, results) == (members(1, 2, 3, 4), [])
-    node.receive(2, Accepted(ballot, 2))
+    node.receive(2, Accepted(ballot, node.log.last))
     assert results == [None]
 
 

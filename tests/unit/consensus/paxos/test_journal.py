@@ -445,11 +445,11 @@ def test_segment_without_the_state_of_a_group_is_corruption() -> None:
         files.recover()
 
 
-@pytest.mark.parametrize("version", [0, 2])
+@pytest.mark.parametrize("version", [1, 3])
 def test_journal_of_another_format_is_refused(version: int) -> None:
     files, _ = three_segments()
     files.change(8, version.to_bytes(4))
-    with pytest.raises(UsageError, match=f"of format {version}, expected format 1"):
+    with pytest.raises(UsageError, match=f"of format {version}, expected format 2"):
         files.recover()
 
 
