@@ -60,8 +60,17 @@ AREAS = {
 """The description and the messages of each module. An API name stands for its request and its response."""
 
 EXTENSIONS = {
-    "BrokerRegistrationRequest": "seen_metadata_offset i64 #100 =-1\n  replaced_broker_epoch i64 #101 =-2",
-    "BrokerHeartbeatResponse": "metadata_offset i64 #100 =-1",
+    "BrokerRegistrationRequest": (
+        "metadata_positions bytes #100",
+        "replaced_broker_epoch i64 #101 =-2",
+        "has_unknown_logs bool #102",
+        "min_leader_epoch i32 #103",
+    ),
+    "BrokerRegistrationResponse": ("conflict bytes #102",),
+    "BrokerHeartbeatRequest": ("wall_time_ms i64 #100 =-1", "metadata_positions bytes #101"),
+    "BrokerHeartbeatResponse": ("metadata_offset i64 #100 =-1", "cluster_time_ms i64 #101 =-1", "conflict bytes #102"),
+    "FetchRequest": ("metadata_positions bytes 12+ #100",),
+    "FetchSnapshotRequest": ("metadata_positions bytes #100",),
 }
 """The tagged fields that Quorate appends to Kafka's messages."""
 EXTENSIONS_NOTE = (
@@ -172,8 +181,7 @@ def table(schema: dict[str, Any]) -> str:
         head += f" key {schema['apiKey']}"
     structs = {struct["name"]: struct["fields"] for struct in schema.get("commonStructs", ())}
     rows = [head, *lines(schema["fields"], structs, (oldest, newest), 1)]
-    if schema["name"] in EXTENSIONS:
-        rows.append(f"  {EXTENSIONS[schema['name']]}")
+    rows += [f"  {field}" for field in EXTENSIONS.get(schema["name"], ())]
     return "\n".join(rows)
 
 

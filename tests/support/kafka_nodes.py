@@ -1,6 +1,7 @@
 """Quorate's Kafka nodes in virtual time: real nodes on simulated machines, disks and network, and a blocking client."""
 
 from collections.abc import Callable, Sequence
+from copy import deepcopy
 from functools import partial
 from random import Random
 from typing import Any
@@ -169,6 +170,17 @@ class Nodes:
         if (node, folder) not in self._files:
             self._files[node, folder] = VirtualFiles(RandomStream(self.seed, f"files {node} {folder}"), folder)
         return self._files[node, folder]
+
+    def copy_volume(self, node: int, folder: str = "data") -> dict[str, VirtualFiles]:
+        """Return a copy of a stopped node's directory and those below it, for ``mount``."""
+        found = {name: files for (owner, name), files in self._files.items() if owner == node}
+        return deepcopy({name: files for name, files in found.items() if f"{name}/".startswith(f"{folder}/")})
+
+    def mount(self, node: int, copy: dict[str, VirtualFiles], folder: str = "data") -> None:
+        """Replace a stopped node's directory with a copy. An empty copy is a mount point without its volume."""
+        for name in self.copy_volume(node, folder):
+            del self._files[node, name]
+        self._files |= {(node, name): files for name, files in deepcopy(copy).items()}
 
     def _disk(self, node: int, env: SimulatedEnvironment, folder: str) -> LogDisk:
         files = self.files(node, folder)

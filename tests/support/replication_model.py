@@ -57,7 +57,7 @@ class Log:
         self.start_offset = 0
         self.high_watermark = 0
         self.durable_offset = 0
-        self.damaged = self.incomplete = self.truncating = False
+        self.damaged = self.incomplete = self.rejoined = self.truncating = False
         self.repair_offset = 0
 
     @property

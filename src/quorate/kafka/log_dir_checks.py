@@ -6,12 +6,13 @@ formatted. Quorate formats such a directory, unless it holds partitions.
 
 from collections.abc import Callable, Mapping
 from hashlib import blake2b
+from logging import getLogger
 from typing import TYPE_CHECKING, NamedTuple
 
 from quorate.common.disk import Disk, LogDisk, Remove, Rename, Sync, Write
 from quorate.common.environment import Environment
 from quorate.errors import StorageError, UsageError
-from quorate.kafka.log.file_names import TEMPORARY, parse_folder
+from quorate.kafka.log.file_names import METADATA_POSITION, REJOINED, TEMPORARY, parse_folder
 from quorate.kafka.log.meta_properties import (
     PROPERTIES,
     MetaProperties,
@@ -19,10 +20,13 @@ from quorate.kafka.log.meta_properties import (
     pack_meta_properties,
     read_meta_properties,
 )
+from quorate.kafka.metadata.position import MetadataPosition, unpack_position_file
 from quorate.kafka.quorum import kraft_import, member
 
 if TYPE_CHECKING:
     from quorate.kafka.config.server import ServerConfig
+
+log = getLogger(__name__)
 
 Disks = Callable[[str], LogDisk]
 """Returns a disk on a directory, which is created if it is missing. Each call returns a new disk with its own queue."""
@@ -47,6 +51,8 @@ class StorageDirectories:
         logs: The entries of ``log.dirs``, in order.
         metadata: A controller's ``metadata.log.dir``, and otherwise None.
         has_partitions: Whether a directory holds a partition.
+        positions: The metadata position of each directory that has one, by path. It is the default one if a directory
+            has partitions of an unknown history.
 
     Args:
         unusable: Log directories that the process could not create or lock, with the reasons.
@@ -64,6 +70,7 @@ class StorageDirectories:
         failures = dict(unusable)
         self._found: dict[str, MetaProperties] = {}
         self._with_partitions: list[str] = []
+        self.positions: dict[str, MetadataPosition] = {}
         for path, disk in opened.items():
             try:
                 if path not in failures:
@@ -120,6 +127,10 @@ class StorageDirectories:
             raise UsageError(f"{path}/{error}") from None
         if partitions:
             self._with_partitions.append(path)
+        if (position := _read_position(path, disk)) is not None:
+            self.positions[path] = position
+        elif not all(disk.exists(f"{name}/{REJOINED}") for name in partitions):
+            self.positions[path] = MetadataPosition()
         if identity is None:
             return
         if identity.node_id != config.node_id and (identity.version or identity.node_id >= 0):
@@ -176,6 +187,14 @@ class StorageDirectories:
         identity = MetaProperties(self._config.node_id, self.cluster_id, self._env.random.randbytes(16))
         identity.changed = True
         return identity
+
+
+def _read_position(path: str, disk: Disk) -> MetadataPosition | None:
+    content = disk.read(METADATA_POSITION) if disk.exists(METADATA_POSITION) else b""
+    position = unpack_position_file(content)
+    if content and position is None:
+        log.warning("%s/%s is damaged, and is treated as missing", path, METADATA_POSITION)
+    return position
 
 
 def _holds_metadata(disk: Disk) -> bool:

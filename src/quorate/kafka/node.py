@@ -107,17 +107,25 @@ class KafkaNode:
                 config,
                 cluster_id,
                 self.folders.metadata.identity.directory_id,
-                failed,
+                self._metadata_failed,
                 self._role_changed,
                 sweep_max,
                 has_partitions=self.folders.has_partitions,
             )
             self.dynamic.on_change(partial(self.metadata.configure_connections, self.dynamic.get))
         else:
-            self.metadata = MetadataObserver(self.transports.controllers, config, cluster_id)
+            self.metadata = MetadataObserver(
+                self.transports.controllers, config, cluster_id, self.folders.positions.values()
+            )
         self.metadata.listen(self.dynamic)
         if config.broker:
             self.broker = Broker(self, thresholds)
+
+    def _metadata_failed(self, reason: str) -> None:
+        """Stop without a controlled shutdown, during which the broker would serve on outdated metadata."""
+        if self.broker is not None and self.broker.lifecycle is not None:
+            self.broker.lifecycle.stop()
+        self._failed(reason)
 
     def _role_changed(self) -> None:
         """Call ``ready`` if there is an active controller after the change, and this node serves."""
@@ -294,7 +302,8 @@ class Broker:
             config.rack,
             [directory.identity.directory_id for directory in online],
             min(directory.broker_epoch for directory in online),
-            max(directory.metadata_offset for directory in online),
+            self._node.folders.positions,
+            self.replicas.log_dirs.min_leader_epoch(),
         )
         self.lifecycle = BrokerLifecycleManager(
             self.env,

@@ -2,17 +2,25 @@
 
 import asyncio
 import os
-from collections.abc import Iterable
-from contextlib import ExitStack, closing
+import socket
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, closing, contextmanager
 from itertools import count
 from pathlib import Path
 
+from quorate.common import properties
+from quorate.common.settings import IgnoredSettings, from_properties
 from quorate.consensus import watermark
-from quorate.consensus.paxos import journal
-from quorate.consensus.paxos.host import REJOINED
+from quorate.consensus.paxos import host, journal
 from quorate.errors import StorageError, UsageError
+from quorate.kafka.config import parser, variables
+from quorate.kafka.config.server import ServerConfig
+from quorate.kafka.log.file_names import METADATA_POSITION, REJOINED, parse_folder
+from quorate.kafka.quorum import kraft_import, member
 from quorate.node import config as nodeconfig
 from quorate.node.backup import sync
+from quorate.node.kafka import lock
+from quorate.node.kafka_export_state import GUARD, require_no_export
 from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.disk.secret_files import describe_access_error, switch_to_owner
 from quorate.zookeeper.config import environment as zoocfg
@@ -32,7 +40,7 @@ def kv(file: str) -> str:
     with closing(asyncio.new_event_loop()) as loop, closing(FileDisk(config.data_dir, loop)) as disk:
         disk.lock()
         # The watermark comes last: until then, it keeps the member from starting on a part of its files.
-        return _set_aside(config.data_dir, (journal.FOLDER, "groups", watermark.FILE), REJOINED)
+        return _set_aside(config.data_dir, (journal.FOLDER, "groups", watermark.FILE), host.REJOINED)
 
 
 def zookeeper(file: str) -> str:
@@ -53,6 +61,73 @@ def zookeeper(file: str) -> str:
         return "; ".join([_set_aside(folder, (FOLDER,)) for folder in present])
 
 
+def kafka_controller(file: str | None) -> str:
+    """Set aside a controller's metadata log, and rejoin its broker. Return and raise as ``kv`` does."""
+    with _stopped_kafka(file, "controller") as config:
+        require_no_export(config.metadata_dir)
+        log = os.path.basename(member.FOLDER)
+        folder = f"{config.metadata_dir}/{kraft_import.FOLDER}"
+        if not os.path.isdir(f"{folder}/{log}"):
+            raise UsageError(f"{folder}: there is no history to set aside")
+        if config.broker:
+            _rejoin_logs(config)
+        summary = _set_aside(folder, (log, GUARD))
+        if list(config.voters) != [config.node_id]:
+            with _storage_errors(folder):
+                os.mkdir(f"{folder}/{log}")
+                _mark(f"{folder}/{log}", host.REJOINED)
+                sync(folder)
+        return summary
+
+
+def kafka_broker(file: str | None) -> str:
+    """Let a broker accept the controllers' history. Return and raise as ``kv`` does."""
+    with _stopped_kafka(file, "broker") as config:
+        return f"the next start takes the controllers' history; rejoined logs: {_rejoin_logs(config)}"
+
+
+@contextmanager
+def _stopped_kafka(file: str | None, role: str) -> Iterator[ServerConfig]:
+    """Yield the configuration of a node with this role, and lock its directories meanwhile. Raises UsageError."""
+    ignored = IgnoredSettings(False)
+    if file is None:
+        image = variables.read(os.environ, [], ignored)
+        config = parser.build(image.settings, image.file, socket.gethostname(), image.environ, ignored)
+    else:
+        settings = [*from_properties(properties.read(file), file)]
+        config = parser.build(settings, file, socket.gethostname(), os.environ, ignored)
+    if not getattr(config, role):
+        raise UsageError(f"{config.file}: process.roles does not include {role}")
+    folders = [*(config.log_dirs if config.broker else ()), *([config.metadata_dir] if config.controller else ())]
+    for folder in folders:
+        if not os.path.isdir(folder):
+            raise UsageError(f"{folder}: no such directory; mount its volume, or remove it from {config.file}")
+    switch_to_owner(folders[0])
+    with ExitStack() as stack:
+        for folder in folders:
+            stack.callback(os.close, lock(folder))
+        yield config
+
+
+def _rejoin_logs(config: ServerConfig) -> int:
+    """Mark all partitions, set the broker's positions aside, and return the number of marks. Raises StorageError."""
+    marked = 0
+    for folder in config.log_dirs:
+        with _storage_errors(folder):
+            for path in Path(folder).iterdir():
+                if path.name != kraft_import.FOLDER and parse_folder(path.name) is not None and path.is_dir():
+                    _mark(str(path), REJOINED)
+                    marked += 1
+    # The positions come last: until then, they keep the broker from starting with a part of the marks.
+    for folder in config.log_dirs:
+        if os.path.exists(path := Path(folder, METADATA_POSITION)):
+            with _storage_errors(folder):
+                # Apache Kafka does not start with an unknown subdirectory here.
+                os.replace(path, f"{path}.set-aside")
+                sync(folder)
+    return marked
+
+
 def _set_aside(folder: str, names: Iterable[str], marker: str = "") -> str:
     """Create the file ``marker``, and move these entries of ``folder`` into a new subdirectory, in order.
 
@@ -62,14 +137,25 @@ def _set_aside(folder: str, names: Iterable[str], marker: str = "") -> str:
     if not present:
         raise UsageError(f"{folder}: there is no history to set aside")
     target = next(path for number in count(1) if not os.path.lexists(path := f"{folder}/set-aside-{number}"))
-    try:
+    with _storage_errors(folder):
         if marker:
-            Path(folder, marker).touch()
+            _mark(folder, marker)
         os.mkdir(target)
         for name in present:
             os.rename(f"{folder}/{name}", f"{target}/{name}")
             sync(target)
             sync(folder)
-    except OSError as error:
-        raise StorageError(f"{target}: {describe_access_error(target, error)}") from None
     return f"the history is now in {target}; the next start takes the history of the other nodes"
+
+
+def _mark(folder: str, name: str) -> None:
+    Path(folder, name).touch()
+    sync(folder)
+
+
+@contextmanager
+def _storage_errors(folder: str) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise StorageError(f"{folder}: {describe_access_error(folder, error)}") from None

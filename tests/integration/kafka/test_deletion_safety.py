@@ -21,7 +21,7 @@ from tests.support import corruption
 from tests.support.kafka import CLUSTER_ID, OURS, Cluster, Node
 from tests.support.processes import wait_until
 
-from quorate.kafka.log.file_names import METADATA_OFFSET
+from quorate.node import rejoin
 
 pytestmark = pytest.mark.slow
 
@@ -147,7 +147,7 @@ def test_metadata_from_an_older_backup_is_rejected(single: Cluster, tmp_path: Pa
     for _ in range(2):
         assert "restored from an older backup" in startup_error(node)
     assert partition_dirs(data, "newer") == ["newer-0"]
-    (data / METADATA_OFFSET).unlink()
+    rejoin.kafka_broker(str(node.config))
     start(single, node)
     wait_until(lambda: partition_dirs(data, "newer") == ["newer-0-stray"], TIMEOUT, "the unknown topic is set aside")
     assert "the cluster's metadata has no such topic" in node.log()
@@ -157,17 +157,43 @@ def test_metadata_from_an_older_backup_is_rejected(single: Cluster, tmp_path: Pa
 
 def test_records_of_a_new_producer_are_stored_after_a_restore(single: Cluster, tmp_path: Path) -> None:
     node = single.node(1)
-    data, metadata = node.folder / "data", node.folder / "data" / "__cluster_metadata-0"
+    metadata = node.folder / "data" / "__cluster_metadata-0"
     node.stop()
     corruption.copy(metadata, tmp_path / "backup")
     start(single, node)
     write(single, "orders")
     node.stop()
     corruption.swap_in(tmp_path / "backup", metadata)
-    (data / METADATA_OFFSET).unlink()
+    rejoin.kafka_broker(str(node.config))
     start(single, node)
     write(single, "orders")
     assert read(single, "orders") == RECORDS * 3
+
+
+def test_transaction_is_visible_after_a_restore(single: Cluster, tmp_path: Path) -> None:
+    """Each restart raises the coordinator's epoch, and a partition rejects markers with a lower one than it knows."""
+    node = single.node(1)
+    metadata = node.folder / "data" / "__cluster_metadata-0"
+
+    def commit_and_stop(value: bytes) -> None:
+        start(single, node)
+        producer = Producer({**client(single), "transactional.id": "shop"})
+        producer.init_transactions(TIMEOUT)
+        producer.begin_transaction()
+        producer.produce("orders", value)
+        producer.commit_transaction(TIMEOUT)
+        wait_until(lambda: value in read(single, "orders"), TIMEOUT, "the transaction is visible")
+        node.stop()
+
+    node.stop()
+    configure(node, {"transaction.state.log.min.isr": 1, "transaction.state.log.num.partitions": 1})
+    commit_and_stop(b"first")
+    corruption.copy(metadata, tmp_path / "backup")
+    commit_and_stop(b"second")
+    commit_and_stop(b"third")
+    corruption.swap_in(tmp_path / "backup", metadata)
+    rejoin.kafka_broker(str(node.config))
+    commit_and_stop(b"restored")
 
 
 def test_replica_move_and_failed_log_directory(single: Cluster) -> None:

@@ -5,7 +5,6 @@ tests/compat/kafka/test_takeover.py runs Apache Kafka on the result.
 
 import asyncio
 import itertools
-import os
 import shutil
 from collections.abc import Sequence
 from pathlib import Path
@@ -20,8 +19,7 @@ from quorate.common.disk import Operation
 from quorate.common.settings import IgnoredSettings, from_properties
 from quorate.errors import UsageError
 from quorate.kafka.config import parser
-from quorate.kafka.log.file_names import METADATA_OFFSET
-from quorate.node import kafka_export
+from quorate.node import kafka_export, rejoin
 from quorate.node.kafka_export_state import GUARD, require_no_export
 from quorate.runtime.disk.file_disk import FileDisk
 
@@ -152,14 +150,11 @@ def test_two_histories_are_refused_until_the_operator_chooses(tmp_path: Path) ->
         # As if Apache Kafka had run without an export, and had created the second topic.
         theirs = export(node)
         shutil.copytree(ours, folder(node), dirs_exist_ok=True)
-        (node.folder / "data" / METADATA_OFFSET).unlink()
         with pytest.raises(UsageError, match="two histories"):
             export(node)
         assert "two histories" in refusal(node)
         assert not [*node.folder.glob("data/*-stray")]
 
-        os.mkdir(tmp_path / "away")
-        for path in folder(node).glob("quorate*"):
-            path.rename(tmp_path / "away" / path.name)
+        rejoin.kafka_controller(str(node.config))
         assert theirs.exists()
         assert_serves(cluster, "first", "second")

@@ -5,8 +5,10 @@ from typing import Any
 from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.client_requests import create, fetch, leader_of, produce, values
 
+from quorate.common.disk import Write
 from quorate.kafka.controller.features import SAFE_DOWNGRADE, UPGRADE
 from quorate.kafka.controller.result_builder import ELR_FEATURE
+from quorate.kafka.log.file_names import METADATA_POSITION, REJOINED, parse_folder
 from quorate.kafka.log.partition import PartitionLog
 from quorate.kafka.metadata.partition_state import PartitionState
 from quorate.kafka.protocol import Api
@@ -94,6 +96,16 @@ def restart(nodes: Nodes, *numbers: int) -> None:
         nodes.start(node)
     nodes.serve()
     nodes.advance(3)
+
+
+def rejoin_broker(nodes: Nodes, node: int) -> None:
+    """Change a stopped node's files as ``quorate rejoin kafka-broker`` does."""
+    nodes.stopped.pop(node, None)
+    for directory in nodes.log_dirs:
+        files = nodes.files(node, directory)
+        for name in filter(parse_folder, files.list("")):
+            files.execute(Write(f"{name}/{REJOINED}", 0, [b""]))
+        files.remove(METADATA_POSITION)
 
 
 def delete_topic(nodes: Nodes) -> None:

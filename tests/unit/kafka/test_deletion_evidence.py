@@ -18,6 +18,7 @@ from tests.unit.kafka.cluster_operations import (
     log_of,
     partition_state,
     read_records,
+    rejoin_broker,
     restart,
     start_cluster,
 )
@@ -25,7 +26,6 @@ from tests.unit.kafka.cluster_operations import (
 from quorate.common.disk import Write
 from quorate.errors import UsageError
 from quorate.kafka.controller import metadata_fetch
-from quorate.kafka.log.file_names import METADATA_OFFSET
 from quorate.kafka.log.loader import pack_topic_id
 from quorate.kafka.metadata.image import BROKER, TOPIC
 from quorate.kafka.protocol import Api, ErrorCode
@@ -193,11 +193,11 @@ def test_brokers_reject_controllers_that_have_lost_their_metadata() -> None:
     for node in (1, 2, 3):
         nodes.start(node)
     nodes.until(lambda: len(nodes.stopped) == 3)
-    assert all(f"remove {METADATA_OFFSET}" in reason for reason in nodes.stopped.values())
+    assert all("quorate rejoin kafka-broker" in reason for reason in nodes.stopped.values())
     for node in (1, 2, 3):
         assert folders(nodes, node) == ["t-0"]
         nodes.stop(node)
-        nodes.files(node).remove(METADATA_OFFSET)
+        rejoin_broker(nodes, node)
     restart(nodes, 1, 2, 3)
     assert [folders(nodes, node) for node in (1, 2, 3)] == [["t-0-stray"]] * 3
 

@@ -5,15 +5,21 @@ import argparse
 from quorate.cli import output
 from quorate.node import rejoin
 
+_KAFKA_FILE = "SERVER.PROPERTIES"
+
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     services = parser.add_subparsers(dest="service", metavar="SERVICE", required=True)
     for service, action, file, purpose in (
         ("zookeeper", rejoin.zookeeper, "zoo.cfg", "a member of a ZooKeeper ensemble"),
         ("kv", rejoin.kv, "FILE.toml", "a member of a key-value store"),
+        ("kafka-controller", rejoin.kafka_controller, _KAFKA_FILE, "a Kafka controller, and its broker if it has one"),
+        ("kafka-broker", rejoin.kafka_broker, _KAFKA_FILE, "a Kafka broker, which accepts the controllers' history"),
     ):
         sub = services.add_parser(service, help=purpose)
-        sub.add_argument("config", metavar=file, help="the stopped node's configuration file")
+        # As for `quorate kafka`, the variables of Kafka's container images can replace the file.
+        optional = "?" if file == _KAFKA_FILE else None
+        sub.add_argument("config", metavar=file, nargs=optional, help="the stopped node's configuration file")
         sub.set_defaults(action=action)
         output.add_argument(sub)
 

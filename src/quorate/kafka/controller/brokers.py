@@ -20,6 +20,8 @@ SHUTTING_DOWN = 1
 ANY_EPOCH = -2
 """The ``replaced_broker_epoch`` of a request without that field. As in Apache Kafka, it has no condition."""
 
+_MIN_LEADER_EPOCH_MAX = 1 << 30
+"""The highest leader epoch that a broker can ask for. A damaged one must not use up the range."""
 _DEFAULT_FEATURE_RANGES = {"metadata.version": (1, 1)}
 """The supported range of a feature that a broker does not list. For any other feature it is (0, 0)."""
 
@@ -38,9 +40,6 @@ def register(builder: ResultBuilder, request: Message) -> Message:
             ErrorCode.INCONSISTENT_CLUSTER_ID,
             f"Expected cluster ID {image.cluster_id}, but got cluster ID {request['cluster_id']}",
         )
-    if request["seen_metadata_offset"] > image.offset:
-        # The controllers have lost metadata, or run on a backup. Their topics and configs would destroy newer data.
-        raise KafkaError(ErrorCode.OFFSET_OUT_OF_RANGE, f"Broker {id_} has seen newer metadata than the controllers.")
     known = image.brokers.get(id_)
     same = known is not None and known.incarnation == incarnation
     if known is not None and not same and builder.has_session(id_):
@@ -53,7 +52,10 @@ def register(builder: ResultBuilder, request: Message) -> Message:
         if not 0 <= (protocol := listener["security_protocol"]) < len(PROTOCOLS):
             reason = f"Unknown security protocol {protocol} of a listener, expected 0 to {len(PROTOCOLS) - 1}"
             raise KafkaError(ErrorCode.INVALID_REGISTRATION, reason)
-    if known is not None and not same:
+    if not same and (min_epoch := min(request["min_leader_epoch"], _MIN_LEADER_EPOCH_MAX)) > 0:
+        # The broker has rejoined. Its logs may lack records, and have leader epochs of another history.
+        builder.update_leaders_and_isr(lambda state: id_ in state.replicas, crashed=id_, min_epoch=min_epoch)
+    elif known is not None and not same:
         if known.epoch == request["previous_broker_epoch"]:
             builder.update_leaders_and_isr(lambda state: id_ in state.isr, gone=id_)
         else:

@@ -1,10 +1,11 @@
 """Fetch and FetchSnapshot on the controller listener, by which broker-only nodes get the metadata.
 
 Both are Kafka's requests, for partition 0 of ``__cluster_metadata``. Any controller serves them from the entries that
-it has applied, which are committed.
+it has applied, which are committed, but only to a broker whose positions are in that history (``metadata.position``).
 
-The payload has Quorate's own format. For Fetch it is log entries, each preceded by the offset of its first record (i64)
-and its length (u32). For FetchSnapshot it is a part of a snapshot (``kafka.metadata.snapshot``).
+The payload has Quorate's own format, and begins with the position that it leads to. For Fetch, log entries follow, each
+preceded by the offset of its first record (i64) and its length (u32). For FetchSnapshot, it is a snapshot
+(``kafka.metadata.snapshot``), in parts.
 """
 
 from collections import deque
@@ -13,8 +14,10 @@ from functools import partial
 from struct import Struct
 
 from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.consensus.terms import TermHistory
 from quorate.errors import RemoteProtocolError
-from quorate.kafka.metadata.image import MetadataImage
+from quorate.kafka.metadata.image import NO_LEADER, MetadataImage
+from quorate.kafka.metadata.position import MetadataPosition, position_of, unpack_positions
 from quorate.kafka.metadata.snapshot import snapshot
 from quorate.kafka.network.request import Handler, Request, RequestChannel
 from quorate.kafka.protocol import Api, ErrorCode, Message, decode_request
@@ -33,10 +36,11 @@ _NOT_REPORTED = -2
 
 
 class _DelayedFetch:
-    __slots__ = ("offset", "request", "timer")
+    __slots__ = ("offset", "positions", "request", "timer")
 
-    def __init__(self, request: Request, offset: int) -> None:
+    def __init__(self, request: Request, offset: int, positions: list[MetadataPosition]) -> None:
         self.request = request
+        self.positions = positions
         self.offset = offset
         self.timer: Timer | None = None
 
@@ -45,6 +49,7 @@ class MetadataFetchApis:
     """The handlers of Fetch and FetchSnapshot.
 
     ``leader()`` returns the active controller, or -1. ``voters()`` returns the controllers' addresses by node id.
+    ``history()`` returns the history of the image.
     """
 
     def __init__(
@@ -53,13 +58,15 @@ class MetadataFetchApis:
         image: MetadataImage,
         leader: Callable[[], int],
         voters: Callable[[], Mapping[int, tuple[str, int]]],
+        history: Callable[[], TermHistory],
     ) -> None:
+        self._history = history
         self._env = env
         self._image = image
         self._leader = leader
         self._voters = voters
-        self._entries: deque[tuple[int, bytes]] = deque()
-        """The most recent entries, each with the offset of its first record."""
+        self._entries: deque[tuple[int, int, bytes]] = deque()
+        """The most recent entries, each after the offset of its first record and its index."""
         self._bytes = 0
         self._replaced = False
         """Whether the entries follow a snapshot. An imported one can have content although it ends at offset 0."""
@@ -78,12 +85,12 @@ class MetadataFetchApis:
 
     # ---- calls from the controller
 
-    def applied(self, first: int, entry: bytes) -> None:
+    def applied(self, first: int, index: int, entry: bytes) -> None:
         """Keep an entry that was applied to the image. ``first`` is the offset of its first record."""
-        self._entries.append((first, entry))
+        self._entries.append((first, index, entry))
         self._bytes += len(entry)
         while self._bytes > KEPT_BYTES and len(self._entries) > 1:
-            self._bytes -= len(self._entries.popleft()[1])
+            self._bytes -= len(self._entries.popleft()[2])
 
     def replaced(self) -> None:
         """Drop the kept entries, because the image was replaced by a snapshot."""
@@ -101,12 +108,16 @@ class MetadataFetchApis:
         """Complete the waiting fetches that have data now. Called after a batch of entries is applied."""
         waiting, self._waiting = self._waiting, {}
         for fetch in waiting:
-            if fetch.offset <= self._image.offset:
+            if fetch.offset <= self._image.offset and self._confirms(fetch.positions):
                 self._end(fetch)
             else:
                 self._waiting[fetch] = None
 
     # ---- requests
+
+    def _confirms(self, positions: list[MetadataPosition]) -> bool:
+        history = self._history()
+        return all(position.is_in(history, self._image) for position in positions)
 
     def _fetch(self, request: Request) -> None:
         message = decode_request(request.header, request.frame, request.body_offset)
@@ -120,10 +131,11 @@ class MetadataFetchApis:
         if connection not in self._reported:
             self._reported[connection] = _NOT_REPORTED
             connection.close_callbacks[partial(self._closed, connection)] = None
-        if offset <= self._image.offset or self._reported[connection] != self._leader():
-            self._respond(request, offset)
+        waiting = _DelayedFetch(request, offset, unpack_positions(message["metadata_positions"]))
+        has_data = offset <= self._image.offset and self._confirms(waiting.positions)
+        if has_data or self._reported[connection] != self._leader():
+            self._end(waiting)
             return
-        waiting = _DelayedFetch(request, offset)
         wait = min(max(message["max_wait_ms"], 0), _WAIT_MAX_MS) * MILLISECOND
         waiting.timer = self._env.call_at(self._env.now() + wait, lambda: self._expire(waiting))
         self._waiting[waiting] = None
@@ -139,20 +151,23 @@ class MetadataFetchApis:
     def _end(self, waiting: _DelayedFetch) -> None:
         if waiting.timer is not None:
             waiting.timer.cancel()
-        self._respond(waiting.request, waiting.offset)
+        self._respond(waiting.request, waiting.offset, waiting.positions)
 
-    def _respond(self, request: Request, offset: int) -> None:
-        image = self._image
+    def _respond(self, request: Request, offset: int, positions: list[MetadataPosition]) -> None:
+        image, history = self._image, self._history()
+        missing = [position for position in positions if not position.is_in(history, image)]
+        # This controller may be the one with the wrong history. Without a leader, the broker turns to another one.
+        leader = NO_LEADER if any(position.is_contradicted_by(history) for position in missing) else self._leader()
         if request.connection in self._reported:
             self._reported[request.connection] = self._leader()
         partition: Message = {
             "partition_index": 0,
             "error_code": ErrorCode.NONE,
             "high_watermark": image.offset + 1,
-            "current_leader": {"leader_id": self._leader(), "leader_epoch": 0},
+            "current_leader": {"leader_id": leader, "leader_epoch": 0},
             "records": b"",
         }
-        if offset <= image.offset:
+        if offset <= image.offset and not missing:
             if self._entries and self._entries[0][0] <= offset and (offset or not self._replaced):
                 partition["records"] = self._entries_from(offset)
             else:
@@ -167,16 +182,18 @@ class MetadataFetchApis:
         )
 
     def _entries_from(self, offset: int) -> bytes:
-        """Return the encoded entries from ``offset`` on, which must be the start of an entry."""
+        """Return the encoded entries from ``offset`` on, which must be the start of an entry, after their position."""
         found: list[bytes] = []
-        size = 0
-        for first, entry in self._entries:
+        history = self._history()
+        size, end = 0, position_of(history, self._image)
+        for first, index, entry in self._entries:
             if first >= offset:
                 if found and size + len(entry) > PART_BYTES:
+                    end = MetadataPosition(*history.position(index - 1), first - 1, end.kraft_epoch)
                     break
                 found += (ENTRY.pack(first, len(entry)), entry)
                 size += len(entry)
-        return b"".join(found)
+        return b"".join([end.pack(), *found])
 
     def _fetch_snapshot(self, request: Request) -> None:
         try:
@@ -188,9 +205,13 @@ class MetadataFetchApis:
             epoch, end, data = self.kraft_snapshot
             self._respond_with_snapshot(request, epoch, end, data, position, self.kraft_epoch)
             return
+        if not self._confirms(unpack_positions(request.message["metadata_positions"])):
+            self._respond_with_snapshot(request, 0, end, b"", position)
+            return
         if position == 0 and self._snapshot[0] != end:
             # A newer snapshot than requested is fine. The node does not fetch its extra records again.
-            self._snapshot = (self._image.offset + 1, b"".join(snapshot(self._image)))
+            head = position_of(self._history(), self._image).pack()
+            self._snapshot = (self._image.offset + 1, b"".join([head, *snapshot(self._image)]))
         cached_end, data = self._snapshot
         if position and cached_end != end:
             position = len(data)

@@ -1,13 +1,14 @@
 """Collects the metadata records of one request, like Kafka's ``ControllerResult``. The image is not changed."""
 
 from collections.abc import Callable, Collection, Iterator, Sequence
+from dataclasses import replace
 from random import Random
 from typing import Any
 
 from quorate.kafka.controller.partition_change import ChangeRules, Election, change
 from quorate.kafka.metadata.image import BROKER, NO_LEADER, TOPIC, BrokerRegistration, MetadataImage, TopicImage
 from quorate.kafka.metadata.partition_state import MIGRATING, UNASSIGNED, PartitionState
-from quorate.kafka.metadata.replay import MetadataRecord, change_record
+from quorate.kafka.metadata.replay import MetadataRecord, change_record, partition_record
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
 
 MIN_ISR = "min.insync.replicas"
@@ -182,11 +183,12 @@ class ResultBuilder:
         gone: int = NO_BROKER,
         back: int = NO_BROKER,
         crashed: int = NO_BROKER,
+        min_epoch: int = 0,
     ) -> None:
         """Recompute the leader and the ISR of the partitions that ``where`` selects. This is a ``sweep``.
 
         ``gone`` is a broker that stops serving, ``back`` one that serves again, and ``crashed`` one that may have lost
-        records.
+        records. A leader epoch below ``min_epoch`` is raised to it.
         """
         out = (gone, crashed)
 
@@ -196,7 +198,11 @@ class ResultBuilder:
         for topic, number, state in self.sweep(where):
             isr = tuple(replica for replica in state.isr if replica not in out)
             rules = self.rules(topic, state, active=active)
-            self.change(topic, number, state, rules, isr=isr, crashed=() if crashed == NO_BROKER else (crashed,))
+            lossy = () if crashed == NO_BROKER else (crashed,)
+            new = self.change(topic, number, state, rules, isr=isr, crashed=lossy) or state
+            if new.leader_epoch < min_epoch:
+                new = replace(new, leader_epoch=min_epoch, partition_epoch=new.partition_epoch + 1)
+                self.records.append(partition_record(topic.id, number, new))
 
 
 def result(error: KafkaError | None = None) -> Message:

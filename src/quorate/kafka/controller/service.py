@@ -30,6 +30,7 @@ from quorate.kafka.controller.quotas_and_credentials import add_scram_user
 from quorate.kafka.controller.result_builder import SWEEP_MAX, ResultBuilder, SweepIncompleteError
 from quorate.kafka.metadata.image import MetadataDelta, MetadataImage, MetadataListener
 from quorate.kafka.metadata.interfaces import ResponseCallback
+from quorate.kafka.metadata.position import MetadataPosition, position_of, unpack_positions
 from quorate.kafka.metadata.records import pack_entry, unpack_entry
 from quorate.kafka.metadata.replay import MetadataRecord, replay
 from quorate.kafka.metadata.snapshot import SnapshotLoader, restore, snapshot
@@ -114,7 +115,9 @@ class QuorumController:
         self.replica = replica
         self.image = MetadataImage(settings.cluster_id)
         self.listeners: list[MetadataListener] = []
-        self.fetch_apis = MetadataFetchApis(env, self.image, lambda: node_of(replica.leader), voters)
+        self.fetch_apis = MetadataFetchApis(
+            env, self.image, lambda: node_of(replica.leader), voters, lambda: replica.history
+        )
         self._settings = settings
         self._missing = missing
         self.voters = voters
@@ -169,6 +172,8 @@ class QuorumController:
             return
         if api in self.leader_handlers:
             self.leader_handlers[api](message, callback)
+        elif (missing := self._find_missing(message)) is not None:
+            self.replica.read(_Read(partial(self._reject, missing, callback)))
         elif api is Api.BROKER_HEARTBEAT:
             self._decide(self._heartbeat, message, callback)
         elif api is Api.BROKER_REGISTRATION:
@@ -295,6 +300,34 @@ class QuorumController:
         self.replica.propose(payload)
 
     # ---- brokers
+
+    @property
+    def position(self) -> MetadataPosition:
+        return position_of(self.replica.history, self.image)
+
+    def _find_missing(self, request: Message) -> MetadataPosition | None:
+        """Return a position in a broker's request that is not in this controller's history, or None.
+
+        The position of logs whose history is unknown, such as Apache Kafka's, is the default one. They belong to this
+        history if it was imported, or if it knows one of the broker's directories.
+        """
+        image = self._pending_image
+        assert image is not None
+        if request.get("has_unknown_logs") and not image.kraft_epoch:
+            known = image.brokers.get(request["broker_id"])
+            if known is None or set(known.directories).isdisjoint(request["log_dirs"]):
+                return MetadataPosition()
+        positions = unpack_positions(request.get("metadata_positions", b""))
+        return next((each for each in positions if not each.is_in(self.replica.history, image)), None)
+
+    def _reject(self, missing: MetadataPosition, callback: ResponseCallback, confirmed: bool) -> None:
+        """Report a conflict if a quorum has confirmed this leader. A deposed one may simply be behind the broker."""
+        own = self.position
+        has_arrived = missing.entry > 0 and missing.is_in(self.replica.history, self.image)
+        if not (confirmed and self.leading) or own.offset < 0 or has_arrived or missing.term == own.term:
+            callback(KafkaError(ErrorCode.NOT_CONTROLLER))
+        else:
+            callback({"error_code": ErrorCode.INCONSISTENT_CLUSTER_ID, "conflict": missing.pack() + own.pack()})
 
     def _register(self, builder: ResultBuilder, request: Message) -> Message:
         response = brokers.register(builder, request)
@@ -432,7 +465,7 @@ class QuorumController:
         else:
             records = unpack_entry(payload)
         replay(self.image, records, self._delta)
-        self.fetch_apis.applied(first, payload)
+        self.fetch_apis.applied(first, index, payload)
 
     def role_changed(self, leader: int, leading: bool) -> None:
         if leading:

@@ -11,6 +11,9 @@ from quorate.errors import StorageError
 from quorate.kafka.log.file_names import TEMPORARY
 from quorate.kafka.log.volume import Steps, Volume
 
+AWAIT_SYNCS = Remove(TEMPORARY)
+"""An operation that removes nothing, but makes the disk complete the syncs before it continues."""
+
 
 class CheckpointFile:
     """A file that is replaced through a temporary file. Saves during a write are coalesced into the newest one."""
@@ -86,8 +89,7 @@ def write_barrier(contents: Iterable[tuple[str, bytes]], folder: str = "") -> li
         temporary = f"{path}.first{TEMPORARY}"
         operations += Remove(temporary), Write(temporary, 0, [content]), Sync(temporary)
         renames.append(Rename(temporary, path))
-    # The last operation removes nothing, but it makes the disk complete the sync before it continues.
-    return [*operations, *renames, Sync(folder), Remove(TEMPORARY)]
+    return [*operations, *renames, Sync(folder), AWAIT_SYNCS]
 
 
 def replace(volume: Volume, path: str, content: bytes, superseded: Callable[[], bool] = lambda: False) -> Steps:

@@ -5,18 +5,26 @@ from functools import partial
 from logging import getLogger
 from typing import Any, Final
 
-from quorate.common.disk import LogDisk, Operation, Remove, Rename, Sync
+from quorate.common.disk import LogDisk, Operation, Remove, Rename, Sync, Write
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.errors import StorageError
-from quorate.kafka.log.checkpoints import CheckpointFile, pack_offsets, replace, unpack_offsets, write_barrier
+from quorate.kafka.log.checkpoints import (
+    AWAIT_SYNCS,
+    CheckpointFile,
+    pack_offsets,
+    replace,
+    unpack_offsets,
+    write_barrier,
+)
 from quorate.kafka.log.cleaner.cleaner import clean_if_dirty, dirty_ratio
 from quorate.kafka.log.file_names import (
     CLEAN_SHUTDOWN,
     CLEANED_OFFSETS,
     DELETE,
     HIGH_WATERMARKS,
-    METADATA_OFFSET,
+    METADATA_POSITION,
     RECOVERY_POINTS,
+    REJOINED,
     START_OFFSETS,
     STRAY,
     TEMPORARY,
@@ -55,7 +63,6 @@ Offsets = dict[tuple[str, int], int]
 
 _METADATA_TOPIC: Final = "__cluster_metadata"
 """The topic of the metadata log, which Kafka's controllers keep among the partition logs."""
-_METADATA_PARTITION: Final = (_METADATA_TOPIC, 0)
 LOGS_PER_TURN: Final = 200
 """The number of logs that a background job visits in one turn of the event loop."""
 PRODUCERS_PER_TURN: Final = 5000
@@ -117,8 +124,8 @@ class LogDirectory:
         """Their checkpoint, or None if it must be encoded again."""
         self.broker_epoch = -1
         """The broker epoch at the previous shutdown if that was clean, or -1."""
-        self.metadata_offset = -1
-        """The highest metadata offset that was applied to the logs. The broker raises it, and it is checkpointed."""
+        self._position = self._synced_position = b""
+        """The content of ``METADATA_POSITION`` that this process has last written, and last synced."""
         self._env = env
         self._confirm: Step = confirm or (lambda done: done(env.wall_ms()))
         self._volume = Volume(env, disk, failed)
@@ -133,7 +140,6 @@ class LogDirectory:
         self._recovery_points = CheckpointFile(self._volume, RECOVERY_POINTS)
         self._start_offsets = CheckpointFile(self._volume, START_OFFSETS)
         self._cleaned_offsets = CheckpointFile(self._volume, CLEANED_OFFSETS)
-        self._metadata_offset = CheckpointFile(self._volume, METADATA_OFFSET)
         self._topic_ids_file = CheckpointFile(self._volume, TOPIC_IDS)
         self.scrubber = Scrubber(self._volume, self.logs, schedule.scrub_rate)
         self._deleted: list[tuple[PartitionLog, str]] = []
@@ -221,7 +227,6 @@ class LogDirectory:
             if len(names) > LOGS_PER_TURN:
                 yield volume.pause
         recovery_points, starts, high_watermarks, cleaned, self._topic_ids = checkpoints
-        self.metadata_offset = self._read_offsets(METADATA_OFFSET).get(_METADATA_PARTITION, -1)
         present = set(map(parse_folder, names))
         self.missing = {key: offset for key, offset in high_watermarks.items() if key not in present}
         lowered = False
@@ -240,6 +245,7 @@ class LogDirectory:
                     cleaned.get(key, -1),
                 )
                 loaded = self.logs[key] = yield from load(volume, *key, self._settings(key[0]), known)
+                loaded.health.rejoined = disk.exists(f"{name}/{REJOINED}")
                 if name in self._salvage:
                     yield from salvage(loaded)
                 lowered = lowered or loaded.recovery_point.offset < known.recovery_point
@@ -275,10 +281,10 @@ class LogDirectory:
             done(StorageError(str(volume.error)))
             return
         self._delete()
+        self.sync_position()
         try:
             yield volume.gather([partition.close() for partition in self.logs.values()])
             yield volume.submit(*self._checkpoint_barrier())
-            yield volume.submit(*write_barrier([self._metadata_offset.supersede(self._pack_metadata_offset())]))
             yield from replace(volume, CLEAN_SHUTDOWN, pack_clean_shutdown(broker_epoch))
         except StorageError as error:
             volume.fail(error)
@@ -287,6 +293,21 @@ class LogDirectory:
         volume.close()
         done(None)
 
+    # ---- the position in the metadata log
+
+    def write_position(self, content: bytes) -> None:
+        """Overwrite ``METADATA_POSITION``. The file is smaller than a sector, so that is atomic."""
+        if content != self._position and self._active:
+            self._position = content
+            self._volume.enqueue([Write(METADATA_POSITION, 0, [content])], self._volume.check)
+
+    def sync_position(self) -> None:
+        """Make the position durable before any later write. Call it before the metadata has an effect on a log."""
+        if self._position != self._synced_position and not self.offline:
+            folder = [] if self._synced_position else [Sync("")]
+            self._synced_position = self._position
+            self._volume.enqueue([Sync(METADATA_POSITION), *folder, AWAIT_SYNCS], self._volume.check)
+
     # ---- logs
 
     def create(self, topic: str, partition: int, topic_id: bytes) -> PartitionLog:
@@ -294,6 +315,7 @@ class LogDirectory:
         volume = self._volume
         if volume.error is not None:
             raise volume.failure()
+        self.sync_position()
         self._delete()
         settings = self._settings(topic)
         segment = LogSegment(folder_of(topic, partition), 0, settings.index_interval_bytes)
@@ -340,6 +362,7 @@ class LogDirectory:
         key = (partition.topic, partition.partition)
         if self.logs.get(key) is not partition:
             return ""
+        self.sync_position()
         del self.logs[key]
         self._packed_topic_ids = None
         partition.retire()
@@ -422,7 +445,7 @@ class LogDirectory:
     def _save_high_watermarks(self) -> None:
         self._topic_ids_file.save(self._pack_topic_ids())
         self._high_watermarks.save(self._pack_high_watermarks())
-        self._metadata_offset.save(self._pack_metadata_offset())
+        self.sync_position()
 
     def _pack_high_watermarks(self) -> bytes:
         return pack_offsets(self.missing | {key: _stored_high_watermark(each) for key, each in self.logs.items()})
@@ -434,9 +457,6 @@ class LogDirectory:
             }
             self._packed_topic_ids = pack_offsets(self._topic_ids)
         return self._packed_topic_ids
-
-    def _pack_metadata_offset(self) -> bytes:
-        return pack_offsets({_METADATA_PARTITION: self.metadata_offset})
 
     def _save_recovery_points(self) -> None:
         self._recovery_points.save(self._pack_recovery_points())

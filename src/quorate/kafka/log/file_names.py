@@ -30,14 +30,16 @@ WRITTEN_EPOCH: Final = "quorate-epoch" + DELETED
 """The file with evidence for the batch fields that no CRC covers: the last leader epoch, and the end of the last
 gap.
 """
+REJOINED: Final = "quorate-rejoined"
+"""The empty file with which ``quorate rejoin`` marks a log that was written under another history of the metadata."""
 
 CLEAN_SHUTDOWN: Final = ".kafka_cleanshutdown"
 HIGH_WATERMARKS: Final = "replication-offset-checkpoint"
 RECOVERY_POINTS: Final = "recovery-point-offset-checkpoint"
 START_OFFSETS: Final = "log-start-offset-checkpoint"
 CLEANED_OFFSETS: Final = "cleaner-offset-checkpoint"
-METADATA_OFFSET: Final = "quorate-metadata-offset"
-"""A file that only Quorate has: the highest metadata offset that was applied to the directory's logs."""
+METADATA_POSITION: Final = "quorate-metadata-position"
+"""A file that only Quorate has: the position of the newest metadata that was applied to the directory's logs."""
 TOPIC_IDS: Final = "quorate-topic-ids"
 """A file that only Quorate has: the topic id for each entry of the other checkpoints."""
 

@@ -9,10 +9,12 @@ from logging import getLogger
 from struct import Struct
 from typing import Final
 
+from quorate.common.disk import Remove, Sync
 from quorate.errors import StorageError, TooManyOpenFilesError
 from quorate.kafka.log import truncation
+from quorate.kafka.log.checkpoints import AWAIT_SYNCS
 from quorate.kafka.log.damage import Damage, DamageError
-from quorate.kafka.log.file_names import folder_of
+from quorate.kafka.log.file_names import REJOINED, folder_of
 from quorate.kafka.log.files.log_files import LoadedLog, LogFiles
 from quorate.kafka.log.producer_state import EndTxnMarker, read_marker
 from quorate.kafka.log.reader import EMPTY_SLICE, FileSlice, find, missing, read_stored_batch
@@ -132,8 +134,13 @@ class PartitionLog(LogFiles):
 
     @property
     def incomplete(self) -> bool:
-        """Whether records were lost from the end of the log."""
-        return self.health.expected_end >= 0
+        """Whether records were lost from the end of the log, or may be because it has rejoined."""
+        return self.health.expected_end >= 0 or self.health.rejoined
+
+    @property
+    def rejoined(self) -> bool:
+        """See ``LogHealth.rejoined``."""
+        return self.health.rejoined
 
     @property
     def last_epoch(self) -> int:
@@ -510,6 +517,13 @@ class PartitionLog(LogFiles):
 
         If their offsets are known, they stay unused, so that consumers get an error there instead of other records.
         """
+        if self.health.rejoined:
+            self.health.rejoined = False
+            self.volume.enqueue(
+                [Remove(f"{self.folder}/{REJOINED}"), Sync(self.folder), AWAIT_SYNCS], self.volume.check
+            )
+            if not self.incomplete:
+                return
         end, expected = self.end_offset, self.health.accept_loss()
         logger.error("%s: no replica has the lost records; the log continues at offset %d", self.folder, expected)
         if expected > end:

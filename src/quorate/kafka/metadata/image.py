@@ -125,6 +125,7 @@ class MetadataImage:
         "features",
         "features_epoch",
         "kraft_epoch",
+        "kraft_offset",
         "next_producer_id",
         "offset",
         "quotas",
@@ -154,6 +155,8 @@ class MetadataImage:
         self.features_epoch = 0
         self.kraft_epoch = 0
         """The epoch that Apache Kafka's quorum had reached when the metadata was imported, or 0 without an import."""
+        self.kraft_offset = -1
+        """The offset of the last imported record, or -1."""
         self.next_producer_id = 0
         self.quotas: dict[tuple[tuple[str, str | None], ...], dict[str, float]] = {}
         """The client quotas by entity.
@@ -177,7 +180,7 @@ class MetadataImage:
         clone.configs = dict(self.configs)
         clone.features = dict(self.features)
         clone.features_epoch = self.features_epoch
-        clone.kraft_epoch = self.kraft_epoch
+        clone.kraft_epoch, clone.kraft_offset = self.kraft_epoch, self.kraft_offset
         clone.next_producer_id = self.next_producer_id
         clone.quotas = dict(self.quotas)
         clone.scram = dict(self.scram)

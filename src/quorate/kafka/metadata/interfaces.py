@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import Protocol
 
 from quorate.kafka.metadata.image import MetadataImage, MetadataListener
+from quorate.kafka.metadata.position import MetadataPosition
 from quorate.kafka.protocol.apis import Api
 from quorate.kafka.protocol.errors import KafkaError
 from quorate.kafka.protocol.messages import Message
@@ -39,6 +40,10 @@ class MetadataSource(Protocol):
 
     image: MetadataImage
     """The image, which is always the same object."""
+
+    @property
+    def position(self) -> MetadataPosition:
+        """The position of the image in the metadata log."""
 
     @property
     def controllers(self) -> ControllerClient: ...

@@ -1,8 +1,8 @@
 """Snapshots of the metadata log: an image as the records that rebuild it.
 
 A snapshot starts with a header for the state that no record holds (``u8 version, i64 offset, i64 offset of the last
-feature change``). Imported metadata has version 2, which adds ``u32 kraft_epoch``. Entries in the format of the log
-follow.
+feature change``). Imported metadata has version 2, which adds ``u32 kraft_epoch, i64 kraft_offset``. Entries in the
+format of the log follow.
 """
 
 from collections.abc import Iterator
@@ -17,7 +17,7 @@ from quorate.kafka.metadata.replay import PROTOCOLS, MetadataRecord, partition_r
 VERSION = 1
 _IMPORTED = 2
 _HEAD = Struct(">Bqq")
-_IMPORTED_HEAD = Struct(">BqqI")
+_IMPORTED_HEAD = Struct(">BqqIq")
 _LENGTH = Struct(">I")
 _ENTRY_RECORDS = 500
 """The maximum number of records in an entry."""
@@ -94,7 +94,7 @@ def _broker_record(broker: BrokerRegistration) -> MetadataRecord:
 def snapshot(image: MetadataImage) -> Iterator[bytes]:
     """Yield the chunks of a snapshot. ``image`` must not change until the iteration ends."""
     if image.kraft_epoch:
-        yield _IMPORTED_HEAD.pack(_IMPORTED, image.offset, image.features_epoch, image.kraft_epoch)
+        yield _IMPORTED_HEAD.pack(_IMPORTED, image.offset, image.features_epoch, image.kraft_epoch, image.kraft_offset)
     else:
         yield _HEAD.pack(VERSION, image.offset, image.features_epoch)
     records = []
@@ -164,4 +164,5 @@ class SnapshotLoader:
                 "metadata snapshot", 0, f"truncated: {len(self._buffer)} bytes of an incomplete header or entry"
             )
         version, self.image.offset, self.image.features_epoch = self._head[:3]
-        self.image.kraft_epoch = self._head[3] if version == _IMPORTED else 0
+        if version == _IMPORTED:
+            self.image.kraft_epoch, self.image.kraft_offset = self._head[3:]

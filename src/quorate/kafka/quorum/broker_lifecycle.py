@@ -5,16 +5,17 @@ as soon as its image contains its own registration, and it stops as soon as othe
 leaderships.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from functools import partial
 from logging import getLogger
 
 from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.kafka.controller.bootstrap import SUPPORTED
 from quorate.kafka.controller.cluster_clock import UNKNOWN
-from quorate.kafka.log.file_names import METADATA_OFFSET
 from quorate.kafka.metadata.image import Endpoint, MetadataDelta, MetadataImage
 from quorate.kafka.metadata.interfaces import MetadataSource
+from quorate.kafka.metadata.position import MetadataPosition, unpack_positions
 from quorate.kafka.metadata.replay import PROTOCOLS
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 
@@ -32,34 +33,25 @@ _FATAL_ERRORS = frozenset(
 """The registration errors that a retry cannot resolve."""
 
 
+@dataclass(slots=True)
 class RegistrationData:
     """The data that a broker registers with.
 
     Attributes:
         previous_epoch: The broker epoch of the last clean shutdown, or -1 after a crash.
         directories: The ids (16 bytes) of its log directories.
-        metadata_offset: The highest metadata offset that was applied to these directories, or -1 if unknown.
+        positions: ``StorageDirectories.positions``.
+        min_leader_epoch: 0, or if it has rejoined logs, the lowest leader epoch that their partitions may have.
     """
 
-    __slots__ = ("broker", "cluster_id", "directories", "listeners", "metadata_offset", "previous_epoch", "rack")
-
-    def __init__(
-        self,
-        broker: int,
-        cluster_id: str,
-        listeners: dict[str, Endpoint],
-        rack: str | None,
-        directories: Sequence[bytes],
-        previous_epoch: int = -1,
-        metadata_offset: int = -1,
-    ) -> None:
-        self.broker = broker
-        self.cluster_id = cluster_id
-        self.listeners = listeners
-        self.rack = rack
-        self.directories = tuple(directories)
-        self.previous_epoch = previous_epoch
-        self.metadata_offset = metadata_offset
+    broker: int
+    cluster_id: str
+    listeners: dict[str, Endpoint]
+    rack: str | None
+    directories: Sequence[bytes]
+    previous_epoch: int
+    positions: Mapping[str, MetadataPosition]
+    min_leader_epoch: int
 
 
 class BrokerLifecycleManager:
@@ -189,7 +181,7 @@ class BrokerLifecycleManager:
     def shut_down(self, done: Callable[[], None]) -> None:
         """Start a controlled shutdown. ``done`` is called when this broker leads no partition, or after the timeout."""
         self._done = done
-        if self.epoch < 0:
+        if self.epoch < 0 or self._stopped:
             self._finish_shutdown()
             return
         self._shutdown_timer = self._env.call_at(self._env.now() + self._shutdown_timeout, self._finish_shutdown)
@@ -202,6 +194,7 @@ class BrokerLifecycleManager:
             done()
 
     def stop(self) -> None:
+        """Send no more requests. A later ``shut_down`` ends at once."""
         self._stopped = True
         for timer in (self._timer, self._shutdown_timer):
             if timer is not None:
@@ -235,6 +228,8 @@ class BrokerLifecycleManager:
             if code == ErrorCode.NONE and not isinstance(response, KafkaError):
                 self._backoff = _BACKOFF_MIN
                 callback(response)
+            elif isinstance(response, dict) and len(conflict := unpack_positions(response["conflict"])) == 2:
+                self._on_conflict(*conflict)
             elif isinstance(response, dict) and response.get("broker_epoch", -1) >= 0:
                 # The registration did not name the epoch that it replaces.
                 self._replaced_epoch = response["broker_epoch"]
@@ -244,17 +239,19 @@ class BrokerLifecycleManager:
 
         self._metadata.controllers.request(api, message, on_response, self._interval)
 
+    def _on_conflict(self, ours: MetadataPosition, theirs: MetadataPosition) -> None:
+        self.stop()
+        where = ", ".join(path for path, position in self._registration.positions.items() if position == ours)
+        name = ours if ours.entry else "that of Apache Kafka or of another cluster"
+        self._failed(
+            f"the metadata has two histories: {name} in {where or 'this broker'}, and {theirs} on the controllers,"
+            " which may be restored from an older backup, or lack their volumes. Mount the right volumes, or run"
+            " `quorate rejoin kafka-broker FILE` to accept the controllers' history"
+        )
+
     def _on_error(self, api: Api, code: ErrorCode, reason: str) -> None:
         if api == Api.BROKER_REGISTRATION and code in _FATAL_ERRORS:
             self._failed(f"the controllers refuse to register this broker: {reason}")
-            return
-        if api == Api.BROKER_REGISTRATION and code == ErrorCode.OFFSET_OUT_OF_RANGE:
-            self._failed(
-                f"the logs of this broker have seen the metadata up to offset {self._registration.metadata_offset},"
-                " and the controllers are behind: their metadata was lost, or restored from an older backup."
-                f" Restore the current metadata. To accept the older one, remove {METADATA_OFFSET} from every log"
-                " directory; its retention settings then apply, and topics that it lacks are set aside"
-            )
             return
         if code == ErrorCode.STALE_BROKER_EPOCH:
             # The cause is UnregisterBroker, or another process with this node id. As in Kafka, only a restart registers
@@ -267,6 +264,9 @@ class BrokerLifecycleManager:
 
     def _wait(self, delay: int) -> None:
         self._timer = self._env.call_at(self._env.now() + delay, self._send_next)
+
+    def _positions(self) -> bytes:
+        return b"".join(each.pack() for each in (*self._registration.positions.values(), self._metadata.position))
 
     def _register(self) -> Message:
         own = self._registration
@@ -290,7 +290,9 @@ class BrokerLifecycleManager:
             "rack": own.rack,
             "log_dirs": [directory for directory in own.directories if directory not in self._offline_dirs],
             "previous_broker_epoch": own.previous_epoch,
-            "seen_metadata_offset": own.metadata_offset,
+            "metadata_positions": self._positions(),
+            "has_unknown_logs": bool(own.positions) and not any(each.entry for each in own.positions.values()),
+            "min_leader_epoch": own.min_leader_epoch,
             "replaced_broker_epoch": self._replaced_epoch,
         }
 
@@ -307,6 +309,7 @@ class BrokerLifecycleManager:
             "want_fence": self.want_fence,
             "want_shut_down": self._done is not None,
             "offline_log_dirs": self._offline_dirs,
+            "metadata_positions": self._positions(),
             "wall_time_ms": max(self._env.wall_ms(), 0),
         }
 

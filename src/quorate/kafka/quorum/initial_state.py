@@ -8,7 +8,7 @@ may be killed or started alone in each:
     between. A leader asks the others for their copies (FetchSnapshot for ``KRAFT_SNAPSHOT``), and proposes the most
     advanced one. All that Kafka had committed is on a majority, so a majority of *copies* is enough. A controller
     without a copy may have lost it, and does not count: the leader then waits for more copies, or for all controllers.
-    A new cluster begins if a majority has no trace of an earlier one.
+    A new cluster begins if a majority has no trace of an earlier one, and neither has any other connected controller.
 *Imported*
     It has applied metadata that continues its own copy. The file ``IMPORTED`` records this, with the epoch in Kafka's
     ``quorum-state``. Later starts skip the copy, unless Kafka has changed that epoch.
@@ -74,15 +74,23 @@ class InitialState:
 
     ``own`` is this node's copy. ``voters`` are the addresses of all controllers, including this one. ``epoch`` is
     the highest epoch of Kafka's quorum that this node has seen. It is positive if there is any trace of a cluster.
+    ``is_connected`` returns whether a controller is known to run.
     """
 
     def __init__(
-        self, env: Environment, node: int, voters: Mapping[int, tuple[str, int]], own: KraftMetadata | None, epoch: int
+        self,
+        env: Environment,
+        node: int,
+        voters: Mapping[int, tuple[str, int]],
+        own: KraftMetadata | None,
+        epoch: int,
+        is_connected: Callable[[int], bool],
     ) -> None:
         self.data = b"" if own is None else b"".join(snapshot(own.image))
         """The snapshot that this controller offers to the others."""
         self.log_end = (-1, -1) if own is None else (own.epoch, own.end)
         self.epoch = epoch
+        self.is_connected = is_connected
         self._env = env
         self._node = node
         self._voters = voters
@@ -116,6 +124,7 @@ class _Search:
         """The controllers that have not responded."""
         self._copies = int(initial.log_end[1] > 0)
         self._epoch = initial.epoch
+        self._is_connected = initial.is_connected
         self._log_end, self._best = initial.log_end, initial.data
         self._links: dict[int, NodeConnection] = {}
         self._stopped = False
@@ -126,6 +135,8 @@ class _Search:
                 self._fetch_from(other, address)
 
     def _fetch_from(self, other: int, address: tuple[str, int]) -> None:
+        if not self._stopped and self._has_enough():
+            self._end()  # The controller that was awaited has gone.
         if self._stopped:
             return
         parts: list[bytes] = []
@@ -166,11 +177,17 @@ class _Search:
         link = self._links[other] = NodeConnection(self._env, address, f"node-{self._node}", lost, _RESPONSE_TIMEOUT)
         fetch_next_part()
 
+    def _has_enough(self) -> bool:
+        if not self._missing:
+            return True
+        if self._epoch > 0:
+            return 2 * self._copies > self._voters
+        return 2 * len(self._missing) < self._voters and not any(map(self._is_connected, self._missing))
+
     def _decide(self) -> None:
-        responses = self._voters - len(self._missing)
-        if not self._missing or 2 * (self._copies if self._epoch > 0 else responses) > self._voters:
+        if self._has_enough():
             self._end()
-        elif 2 * responses > self._voters:
+        elif self._epoch > 0 and 2 * len(self._missing) < self._voters:
             log.warning(
                 "waiting for the controllers %s: this cluster has run before, but only %d of %d controllers are known"
                 " to have Apache Kafka's metadata, so the newest copy may be missing",
@@ -181,7 +198,7 @@ class _Search:
         self.stop()
         if self._best:
             image = restore(self._best, "")
-            image.kraft_epoch = self._epoch
+            image.kraft_epoch, image.kraft_offset = self._epoch, image.offset
             self._best = b"".join(snapshot(image))
         self._env.call_soon(lambda: self._found(self._best))
 

@@ -102,7 +102,7 @@ def conflict(own: KraftMetadata | None, image: MetadataImage, root: str) -> str:
     return (
         f"{root}/{FOLDER}: the metadata has two histories: Apache Kafka's reaches epoch {own.epoch} and offset"
         f" {own.end - 1}, but Quorate's {origin}, and reaches offset {image.offset}. Stop all nodes. To keep Apache"
-        f" Kafka's, move {FOLDER}/quorate* away on every controller. To keep Quorate's, move the other files away"
+        " Kafka's, run `quorate rejoin` on every node. To keep Quorate's, move Apache Kafka's files away"
     )
 
 

@@ -20,6 +20,7 @@ from quorate.kafka.controller.node_ids import node_of, sid_of
 from quorate.kafka.controller.result_builder import SWEEP_MAX
 from quorate.kafka.controller.service import ControllerSettings, QuorumController
 from quorate.kafka.metadata.image import MetadataListener
+from quorate.kafka.metadata.position import MetadataPosition
 from quorate.kafka.protocol import Message
 from quorate.kafka.quorum import kraft_import
 from quorate.kafka.quorum.authentication import AuthenticatingEnvironment, restricts_access
@@ -103,7 +104,7 @@ class ControllerMember:
                 " a node that is to join a running cluster has controller.quorum.auto.join.enable=true"
             )
         epoch = max(quorum_epoch, 0 if own is None else own.epoch, int(has_partitions))
-        self._initial_state = InitialState(env, config.node_id, config.voters, own, epoch)
+        self._initial_state = InitialState(env, config.node_id, config.voters, own, epoch, self._is_connected)
         self._guard = AuthenticatingEnvironment(env, config) if restricts_access(config) else None
         self._host = _Host(
             self._guard or env,
@@ -196,6 +197,10 @@ class ControllerMember:
     def leader(self) -> int:
         return node_of(self.service.replica.leader)
 
+    @property
+    def position(self) -> MetadataPosition:
+        return self.service.position
+
     def listen(self, listener: MetadataListener) -> None:
         self.service.listen(listener)
 
@@ -263,6 +268,7 @@ def _host_settings(config: "ServerConfig", cluster_id: str) -> HostSettings:
         segment=segment,
         preallocate=min(segment, _PREALLOCATE),
         folder=f"{config.metadata_dir}/{FOLDER}",
+        rejoin="quorate rejoin kafka-controller FILE",
         # As in Kafka, a static quorum's addresses come from the configuration.
         override_addresses=bool(get("controller.quorum.voters")),
     )

@@ -1,6 +1,6 @@
 """The metadata of a node that is only a broker. It fetches from one controller, and switches when that one fails."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from logging import getLogger
 from typing import TYPE_CHECKING
 
@@ -9,6 +9,7 @@ from quorate.errors import CorruptionError, RemoteProtocolError
 from quorate.kafka.controller.metadata_fetch import ENTRY, TOPIC, TOPIC_ID
 from quorate.kafka.controller.versions import VERSIONS
 from quorate.kafka.metadata.image import NO_LEADER, MetadataDelta, MetadataImage, MetadataListener
+from quorate.kafka.metadata.position import SIZE, MetadataPosition, unpack_positions
 from quorate.kafka.metadata.records import unpack_entry
 from quorate.kafka.metadata.replay import replay
 from quorate.kafka.metadata.snapshot import SnapshotLoader
@@ -33,10 +34,18 @@ _BEYOND_THE_END = (1 << 63) - 1
 
 
 class MetadataObserver:
-    """The ``MetadataSource`` of a broker-only node. It follows the metadata log with Fetch and FetchSnapshot."""
+    """The ``MetadataSource`` of a broker-only node. It follows the metadata log with Fetch and FetchSnapshot.
 
-    def __init__(self, env: Environment, config: "ServerConfig", cluster_id: str) -> None:
+    ``stored`` are the positions in the log directories. The image gets nothing from a history that lacks one.
+    """
+
+    def __init__(
+        self, env: Environment, config: "ServerConfig", cluster_id: str, stored: Iterable[MetadataPosition]
+    ) -> None:
         self.image = MetadataImage(cluster_id)
+        self.position = MetadataPosition()
+        self._stored = b"".join(position.pack() for position in stored)
+        self._snapshot_position = self.position
         self.controllers = ControllerChannel(
             env, config.node_id, config.voters, lambda: self.leader, None, self._catch_up
         )
@@ -120,9 +129,12 @@ class MetadataObserver:
             self._restorer = None
             self._timer = self._env.call_at(self._env.now() + _RETRY_BACKOFF, self._connect)
 
+    def _positions(self) -> Message:
+        return {"metadata_positions": self._stored + self.position.pack()}
+
     def _fetch(self) -> None:
         assert self._link is not None
-        request = _fetch_request(self.image.offset + 1, _WAIT_MS)
+        request = _fetch_request(self.image.offset + 1, _WAIT_MS) | self._positions()
         self._link.send_request(Api.FETCH, VERSIONS[Api.FETCH], request, self._on_fetch)
 
     def _on_fetch(self, response: Message | None) -> None:
@@ -155,7 +167,7 @@ class MetadataObserver:
     def _apply(self, entries: bytes) -> None:
         """Apply fetched log entries. Raises RemoteProtocolError if they are malformed or not consecutive."""
         delta = MetadataDelta()
-        at = 0
+        at = SIZE
         while at < len(entries):
             first, length = ENTRY.unpack_from(entries, at)
             at += ENTRY.size
@@ -163,6 +175,8 @@ class MetadataObserver:
                 raise RemoteProtocolError(f"metadata from offset {first}, expected {self.image.offset + 1}")
             replay(self.image, unpack_entry(entries[at : at + length]), delta)
             at += length
+        if entries:
+            self.position = _position_before(entries)
         self._publish(delta)
 
     def _publish(self, delta: MetadataDelta) -> None:
@@ -176,7 +190,7 @@ class MetadataObserver:
     def _fetch_snapshot(self, end: int, position: int) -> None:
         assert self._link is not None
         partition = {"partition": 0, "snapshot_id": {"end_offset": end, "epoch": 0}, "position": position}
-        request = {"replica_id": self._node, "topics": [{"name": TOPIC, "partitions": [partition]}]}
+        request = {"replica_id": self._node, "topics": [{"name": TOPIC, "partitions": [partition]}]} | self._positions()
         self._link.send_request(Api.FETCH_SNAPSHOT, VERSIONS[Api.FETCH_SNAPSHOT], request, self._on_snapshot)
 
     def _on_snapshot(self, response: Message | None) -> None:
@@ -191,6 +205,8 @@ class MetadataObserver:
             return
         data = partition["unaligned_records"]
         position = partition["position"] + len(data)
+        if not partition["position"]:
+            self._snapshot_position, data = _position_before(data), data[SIZE:]
         try:
             restorer.feed(data)
             if position < partition["size"]:
@@ -201,10 +217,18 @@ class MetadataObserver:
             raise RemoteProtocolError(str(error)) from None
         self._restorer = None
         self.image.replace_with(restorer.image)
+        self.position = self._snapshot_position
         delta = MetadataDelta()
         delta.is_snapshot = True
         self._publish(delta)
         self._fetch()
+
+
+def _position_before(payload: bytes) -> MetadataPosition:
+    """Return the position with which a controller's payload begins. Raises RemoteProtocolError."""
+    if len(payload) < SIZE:
+        raise RemoteProtocolError(f"metadata of {len(payload)} bytes, expected at least {SIZE}")
+    return unpack_positions(payload[:SIZE])[0]
 
 
 def _fetch_request(offset: int, wait_ms: int) -> Message:

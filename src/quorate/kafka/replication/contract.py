@@ -63,6 +63,10 @@ class ReplicaLog(Protocol):
         """Whether the log has lost records at its end."""
 
     @property
+    def rejoined(self) -> bool:
+        """Whether the log was written under another history of the metadata. It is then damaged and incomplete."""
+
+    @property
     def repair_offset(self) -> int:
         """The offset at which a repair begins. The records before it are valid, as far as is known."""
 
@@ -94,7 +98,7 @@ class FetchPosition:
         self.offset = offset
         """The follower's log end offset."""
         self.last_fetched_epoch = last_fetched_epoch
-        """The leader epoch of the follower's last record, or -1 if it has none."""
+        """The leader epoch of the follower's last record, or -1 if it has none. See also ``rejoined_epoch``."""
         self.leader_epoch = leader_epoch
         """The leader epoch that the follower expects (``current_leader_epoch``)."""
 
@@ -128,6 +132,8 @@ class FollowerAction(IntEnum):
     """Do nothing, and fetch again after the backoff. The response is stale, or has a retriable error."""
     REPAIR = 4
     """Call ``repair()``, and fetch again. The leader can serve the log from this offset on."""
+    SET_ASIDE = 5
+    """Set the rejoined log aside, and begin an empty one. Its leader epochs cannot show where it has diverged."""
 
 
 class HighWatermark:

@@ -36,6 +36,8 @@ Key = tuple[str, int]
 _TIMEOUT: Final = 30_000 * MILLISECOND
 _RETRY_BACKOFF: Final = 1_000 * MILLISECOND
 _REPLACED: Final = "its log directory was replaced or removed"
+_EPOCH_MARGIN: Final = 10_000
+"""An allowance for leader epochs that have no records, but that clients and transaction markers may carry."""
 _CHUNK_BYTES: Final = 1 << 20
 _POLL_INTERVAL: Final = MILLISECOND
 """The interval at which a copy that has caught up polls for more, until the last writes are in the file."""
@@ -99,6 +101,11 @@ class LogDirManager:
     def online(self) -> list[LogDirectory]:
         """Return the directories that have not failed."""
         return [each for each in self.all if not each.offline]
+
+    def min_leader_epoch(self) -> int:
+        """Return a leader epoch above all that the history of the rejoined logs has used, or 0 if there are none."""
+        logs = (found for each in self.online() for found in each.logs.values() if found.rejoined)
+        return max((found.last_epoch + _EPOCH_MARGIN for found in logs), default=0)
 
     def is_offline(self, state: PartitionState) -> bool:
         """Return whether the metadata places this broker's replica in a directory that may have failed.

@@ -38,7 +38,7 @@ from quorate.kafka.replication.contract import (
     ReplicaLog,
 )
 from quorate.kafka.replication.isr import LeaderState, find_divergence
-from quorate.kafka.replication.unclean_recovery import UncleanRecovery
+from quorate.kafka.replication.unclean_recovery import UncleanRecovery, rejoined_epoch
 
 
 class Partition:
@@ -301,7 +301,7 @@ class Partition:
         Raises:
             KafkaError: As ``check_leader``. UNKNOWN_LEADER_EPOCH if ``follower`` is not a known replica,
                 NOT_LEADER_OR_FOLLOWER if that broker has restarted since, LEADER_NOT_AVAILABLE during an unclean
-                recovery.
+                recovery, INCONSISTENT_CLUSTER_ID if the follower's log has rejoined.
         """
         if self._recovery is not None and leader_epoch == self.leader_epoch:
             if 0 <= log_start <= fetch_offset:  # A repair fetch does not show the follower's log end.
@@ -311,9 +311,10 @@ class Partition:
                 raise KafkaError(
                     ErrorCode.LEADER_NOT_AVAILABLE, "the leader is still comparing logs with its followers"
                 )
-        diverging = self._require_leader(leader_epoch).on_fetch(
-            now, follower, broker_epoch, fetch_offset, last_fetched_epoch, log_start
-        )
+        leader_state = self._require_leader(leader_epoch)
+        if last_fetched_epoch < -1:
+            raise KafkaError(ErrorCode.INCONSISTENT_CLUSTER_ID, "the follower's log is from another history")
+        diverging = leader_state.on_fetch(now, follower, broker_epoch, fetch_offset, last_fetched_epoch, log_start)
         if log_start >= fetch_offset and self._log.damaged:
             self.events.append(Poll())  # This follower may be the last to show that it lacks the oldest segments.
         return diverging
@@ -390,7 +391,10 @@ class Partition:
         state, log = self.state, self._log
         if state is None or state.leader in (-1, self.broker) or log.durable_offset < log.end_offset:
             return None
-        repairs = log.damaged and self._compared_in != state.leader_epoch
+        damaged = log.damaged
+        if damaged and log.rejoined:
+            return FetchPosition(log.end_offset, rejoined_epoch(log.last_epoch), state.leader_epoch)
+        repairs = damaged and self._compared_in != state.leader_epoch
         if log.truncating or (repairs and not self._may_repair(log.repair_offset)):
             return None
         self._counted = True
@@ -431,6 +435,8 @@ class Partition:
     def _on_damaged_fetch_response(
         self, position: FetchPosition, error: ErrorCode, log_start: int
     ) -> tuple[FollowerAction, int]:
+        if self._log.rejoined:
+            return FollowerAction.SET_ASIDE if error == ErrorCode.INCONSISTENT_CLUSTER_ID else FollowerAction.WAIT, 0
         head_end = self._log.missing_head_end() if position.repair else -1
         if error == ErrorCode.LEADER_NOT_AVAILABLE and position.repair:
             self._compared_in = position.leader_epoch

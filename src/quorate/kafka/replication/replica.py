@@ -80,6 +80,8 @@ class ReplicaHost(Protocol):
 
     def propose(self, replica: "PartitionReplica", proposal: ProposeIsr) -> None: ...
 
+    def replace_log(self, replica: "PartitionReplica") -> None: ...
+
 
 class _Write:
     """An append that waits for the file or for the replicas. It is an operation in the purgatory."""
@@ -239,6 +241,10 @@ class PartitionReplica:
         """Update the core after a follower's log has been truncated."""
         self.partition.stored(self._manager.env.now())
         self.drain()
+
+    def set_aside(self) -> None:
+        """Replace a follower's rejoined log with an empty one, in a later turn."""
+        self._manager.env.call_soon(partial(self._manager.replace_log, self))
 
     def drain(self) -> None:
         """Process the core's events."""

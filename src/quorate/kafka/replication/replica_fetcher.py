@@ -423,6 +423,9 @@ def _apply(replica: PartitionReplica, position: FetchPosition, row: ReceivedRow)
     elif action == FollowerAction.REPAIR and not own.volume.full:
         own.repair()
         return False
+    elif action == FollowerAction.SET_ASIDE:
+        replica.set_aside()
+        return False
     else:
         if error == ErrorCode.CORRUPT_MESSAGE and position.leader_epoch == replica.partition.leader_epoch:
             own.refill(position.leader_epoch)

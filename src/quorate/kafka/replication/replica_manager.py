@@ -14,6 +14,7 @@ from quorate.kafka.log.directory import LogDirectory
 from quorate.kafka.metadata.image import BROKER, TOPIC, MetadataDelta, MetadataImage, TopicImage
 from quorate.kafka.metadata.interfaces import MetadataSource
 from quorate.kafka.metadata.partition_state import DAMAGED, PartitionState
+from quorate.kafka.metadata.position import pack_position_file
 from quorate.kafka.network.counters import BrokerTopicStats
 from quorate.kafka.network.purgatory import Purgatory
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
@@ -68,6 +69,7 @@ class ReplicaManager:
         self.isr_expands = 0
         self.isr_failures = 0
         """The number of ISR changes that failed."""
+        self._metadata = metadata
         self._controllers = metadata.controllers
         self._settings = settings
         self._lag_time = lag_time
@@ -131,8 +133,7 @@ class ReplicaManager:
         self.log_dirs.deleted_topics.update(delta.deleted)
         if self.stopped or not (self._registered or self._is_registered()):
             return
-        for directory in self.log_dirs.all:
-            directory.metadata_offset = max(directory.metadata_offset, image.offset)
+        self._write_position()
         if delta.is_snapshot or not self._registered:
             self._registered = True
             self._replace(image)
@@ -152,6 +153,11 @@ class ReplicaManager:
             elif type_ == TOPIC and name in image.topics:
                 due.update(dict.fromkeys((name, number) for number in range(len(image.topics[name].partitions))))
         self._update_some()
+
+    def _write_position(self) -> None:
+        content = pack_position_file(self._metadata.position)
+        for directory in self.log_dirs.all:
+            directory.write_position(content)
 
     def _is_registered(self) -> bool:
         own = self.image.brokers.get(self.broker)
@@ -219,6 +225,16 @@ class ReplicaManager:
                 self.log_dirs.delete(replica.log)
         self.log_dirs.discard(key)
 
+    def replace_log(self, replica: PartitionReplica) -> None:
+        """Set a follower's rejoined log aside, and let it begin with an empty one."""
+        directory = self.log_dirs.of(replica.log)
+        if self.stopped or replica.gone or directory is None or directory.offline or not replica.log.rejoined:
+            return
+        self._drop(replica, KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER))
+        directory.set_aside(replica.log, "this broker has rejoined, and copies the leader's log instead")
+        self._due[replica.log.topic, replica.log.partition] = None
+        self._update_some()
+
     def detach(self, replica: PartitionReplica) -> None:
         """Stop serving the partition until ``attach``, because its log is about to be replaced."""
         self._detached[replica.log.topic, replica.log.partition] = replica
@@ -267,6 +283,8 @@ class ReplicaManager:
         self._apply_state(replica, state)
 
     def _apply_state(self, replica: PartitionReplica, state: PartitionState) -> None:
+        if state is not replica.partition.state and (directory := self.log_dirs.of(replica.log)) is not None:
+            directory.sync_position()
         # Settings and state change together: the min.insync.replicas of one image is unsafe with the ISR of another.
         settings = self._settings(replica.log.topic)
         replica.log.settings, replica.partition.settings = settings.log, settings.replication

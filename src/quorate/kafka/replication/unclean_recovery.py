@@ -6,6 +6,9 @@ to the shorter log.
 
 Each follower's Fetch carries the leader epoch and the offset at which its log ends. The replica with the most complete
 log takes over. This is the balanced strategy of KIP-966, which Kafka 4.4 does not implement.
+
+A *rejoined* log was written under a history of the metadata that the operator has given up. That history may have used
+the same leader epochs for other records. So such a log leads only if no other kind has records, and it never follows.
 """
 
 from typing import Final
@@ -15,6 +18,16 @@ from quorate.kafka.replication.contract import BrokerEpochLookup, ReplicaLog
 
 TIMEOUT: Final = 5_000_000_000
 """Nanoseconds that a leader waits for absent replicas, unless it knows that it has lost records."""
+
+
+def rejoined_epoch(epoch: int) -> int:
+    """Convert between the last leader epoch of a rejoined log and the value in its Fetch, which is below -1."""
+    return -3 - epoch
+
+
+def _rank(epoch: int, end: int) -> tuple[bool, bool, int, int]:
+    """Return the sort key of a log among rejoined ones, from the fields of its Fetch."""
+    return end > 0, epoch >= -1, max(epoch, rejoined_epoch(epoch)), end
 
 
 class UncleanRecovery:
@@ -48,7 +61,10 @@ class UncleanRecovery:
         }
         if len(ends) < len(others) and (now < self._deadline or (log.incomplete and not unclean)):
             return None
-        own = (log.last_epoch, log.end_offset)
+        own = (rejoined_epoch(log.last_epoch) if log.rejoined else log.last_epoch, log.end_offset)
+        if log.rejoined or (not log.end_offset and any(epoch < -1 for epoch, _ in ends.values())):
+            ends = {self._broker: own} | ends
+            return max(ends, key=lambda replica: _rank(*ends[replica]))
 
         def is_better(end: tuple[int, int]) -> bool:
             if end[0] >= state.leader_epoch or end[1] < log.high_watermark:

@@ -3,9 +3,8 @@
 import pytest
 from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.client_requests import create, produce
-from tests.unit.kafka.cluster_operations import read_records, restart, start_cluster
+from tests.unit.kafka.cluster_operations import read_records, rejoin_broker, restart, start_cluster
 
-from quorate.kafka.log.file_names import METADATA_OFFSET
 from quorate.kafka.protocol import Api, ErrorCode
 from quorate.kafka.protocol.batches import Record, build
 from quorate.kafka.quorum import member
@@ -81,6 +80,6 @@ def test_ids_are_not_issued_again_after_the_metadata_is_lost() -> None:
         nodes.stop(node)
     for node in (1, 2, 3):
         nodes.files(node, f"data/{member.FOLDER}").wipe()
-        nodes.files(node).remove(METADATA_OFFSET)
+        rejoin_broker(nodes, node)
     restart(nodes, 1, 2, 3)
     assert len(before | new_ids()) == 6

@@ -34,7 +34,7 @@ def registration(broker: int, incarnation: int = 0, **others: Any) -> Message:
         "rack": None,
         "log_dirs": [bytes((broker, 255)) * 8],
         "previous_broker_epoch": -1,
-        "seen_metadata_offset": -1,
+        "min_leader_epoch": 0,
         "replaced_broker_epoch": brokers.ANY_EPOCH,
         **others,
     }

@@ -7,6 +7,7 @@ from tests.support.clock import Clock
 from tests.unit.kafka.controller.metadata_bench import registration, settings
 
 from quorate.common.environment import MILLISECOND
+from quorate.consensus.terms import TermHistory
 from quorate.kafka.controller.broker_heartbeats import GRACE
 from quorate.kafka.controller.result_builder import SWEEP_MAX
 from quorate.kafka.controller.service import ControllerSettings, QuorumController
@@ -20,6 +21,7 @@ class Log:
     group = 1
     leader = 1
     applied = 0
+    history = TermHistory()
 
     def __init__(self) -> None:
         self.leading = False

@@ -14,6 +14,8 @@ from quorate.kafka.quorum import kraft_import
 FOLDER = f"data/{kraft_import.FOLDER}"
 SEGMENT = f"{0:020}.log"
 ALL = (1, 2, 3)
+PAST_THE_GRACE = 8
+"""Seconds after which a majority has elected its first leader without the other controllers."""
 
 
 def batch(offset: int) -> bytes:
@@ -26,11 +28,11 @@ def batch(offset: int) -> bytes:
 
 
 class Stopped(Nodes):
-    """Three nodes that have never run."""
+    """Three combined nodes and ``brokers`` further brokers, which have never run."""
 
-    def __init__(self, seed: int = 1) -> None:
+    def __init__(self, seed: int = 1, brokers: int = 0) -> None:
         self._built = False
-        super().__init__(3, seed)
+        super().__init__(3, seed, brokers=brokers)
         self._built = True
 
     def start(self, node: int) -> None:
@@ -98,7 +100,7 @@ def test_controller_without_a_copy_does_not_count(trace: str, node: int, caplog:
         nodes.files(node).make_folder("t1-0")
     else:
         nodes.apache((node,), 1)
-    nodes.run(1, 2)
+    nodes.run(1, 2, seconds=PAST_THE_GRACE)
     assert not nodes.ready
     assert "waiting for the controllers 3:" in caplog.text
     nodes.run(3)
@@ -108,8 +110,16 @@ def test_controller_without_a_copy_does_not_count(trace: str, node: int, caplog:
 def test_only_copy_is_imported_once_all_controllers_run() -> None:
     nodes = Stopped()
     nodes.apache((1,), 1)
-    nodes.run(1, 2)
+    nodes.run(1, 2, seconds=PAST_THE_GRACE)
     nodes.run(3)
+    nodes.assert_serves(1)
+
+
+@pytest.mark.parametrize("node", ALL)
+def test_new_cluster_asks_all_running_controllers(node: int) -> None:
+    nodes = Stopped()
+    nodes.apache((node,), 1)
+    nodes.run(*ALL)
     nodes.assert_serves(1)
 
 
@@ -118,7 +128,7 @@ def test_uncommitted_epoch_of_a_late_controller_is_no_conflict() -> None:
     nodes.apache((1,), 1)
     nodes.apache((2,), 1, voted=3)
     nodes.apache((3,), 2)
-    nodes.run(1, 2)
+    nodes.run(1, 2, seconds=PAST_THE_GRACE)
     nodes.run(3)
     nodes.assert_serves(1)
 
@@ -126,7 +136,7 @@ def test_uncommitted_epoch_of_a_late_controller_is_no_conflict() -> None:
 def test_late_controller_with_the_only_copy_stops() -> None:
     nodes = Stopped()
     nodes.apache((3,), 2)
-    nodes.run(1, 2)
+    nodes.run(1, 2, seconds=PAST_THE_GRACE)
     for _ in range(2):
         nodes.run(3)
         assert "two histories" in nodes.stopped.pop(3)
@@ -143,6 +153,33 @@ def test_controllers_stop_if_apache_has_run_since_the_import() -> None:
         nodes.run(*ALL)
         assert all("epoch 3 and offset 2, but Quorate's was imported at epoch 2" in nodes.stopped[n] for n in ALL)
         nodes.kill_all()
+
+
+def test_broker_keeps_apaches_partitions_from_a_new_cluster() -> None:
+    nodes = Stopped(brokers=1)
+    nodes.run(4)
+    nodes.kill_all()
+    nodes.files(4).make_folder("t1-0")
+    nodes.apache((3,), 1)
+    nodes.run(1, 2, 4, seconds=PAST_THE_GRACE)
+    assert "two histories: that of Apache Kafka" in nodes.stopped.get(4, "")
+    assert "t1-0" in nodes.files(4).list("")
+
+
+@pytest.mark.parametrize(("topics", "voted", "continues"), [(40, 0, True), (2, 50, False)], ids=["newer", "shorter"])
+def test_broker_follows_an_import_that_continues_its_metadata(topics: int, voted: int, continues: bool) -> None:
+    nodes = Stopped(brokers=1)
+    nodes.apache(ALL, 1)
+    nodes.run(*ALL, 4)
+    nodes.kill_all()
+    for node in ALL:
+        nodes.mount(node, {})
+    nodes.apache(ALL, topics, voted)
+    nodes.run(*ALL)
+    # The offset of the import counts, and not how far the log has grown since.
+    create(Client(nodes, 1), "large", num_partitions=30)
+    nodes.run(4)
+    assert (4 in nodes.ready, 4 in nodes.stopped) == (continues, not continues)
 
 
 def test_imported_copy_is_not_read_again() -> None:

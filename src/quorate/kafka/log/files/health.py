@@ -29,6 +29,7 @@ class LogHealth:
         "expected_end",
         "loss_unbounded",
         "previous_end",
+        "rejoined",
         "set_aside",
         "unresolved",
     )
@@ -47,6 +48,8 @@ class LogHealth:
         """Whether the loader found that records may be lost even after ``previous_end``."""
         self.credible_epoch: int | None = None
         """The last valid leader epoch if the newer ones are corrupt, or None."""
+        self.rejoined = False
+        """Whether the log has the file ``REJOINED``. It may lack records, or have others in the same leader epochs."""
         self.set_aside: tuple[SetAsideSegments, ...] = ()
         """The segments that repairs have set aside since this process started."""
         self._reported: set[tuple[str, int]] = set()

@@ -148,8 +148,8 @@ class LogFiles:
 
     @property
     def damaged(self) -> bool:
-        """Whether the log has lost records, at any offset."""
-        return self.health.damage is not None or self.health.expected_end >= 0
+        """Whether the log has lost records, at any offset, or may have because it has rejoined."""
+        return self.health.damage is not None or self.health.expected_end >= 0 or self.health.rejoined
 
     @property
     def repair_offset(self) -> int:

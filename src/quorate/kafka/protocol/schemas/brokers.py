@@ -21,13 +21,16 @@ BrokerRegistrationRequest 0-4 flexible 0+
   is_migrating_zk_broker bool 1+
   log_dirs [uuid] 2+ ~
   previous_broker_epoch i64 3+ ~ =-1
-  seen_metadata_offset i64 #100 =-1
+  metadata_positions bytes #100
   replaced_broker_epoch i64 #101 =-2
+  has_unknown_logs bool #102
+  min_leader_epoch i32 #103
 
 BrokerRegistrationResponse 0-4 flexible 0+
   throttle_time_ms i32
   error_code i16
   broker_epoch i64 =-1
+  conflict bytes #102
 
 BrokerHeartbeatRequest 0-2 flexible 0+
   broker_id i32
@@ -38,6 +41,7 @@ BrokerHeartbeatRequest 0-2 flexible 0+
   offline_log_dirs [uuid] 1+ #0
   cordoned_log_dirs [uuid] 2+? #1 =null
   wall_time_ms i64 #100 =-1
+  metadata_positions bytes #101
 
 BrokerHeartbeatResponse 0-2 flexible 0+
   throttle_time_ms i32
@@ -47,6 +51,7 @@ BrokerHeartbeatResponse 0-2 flexible 0+
   should_shut_down bool
   metadata_offset i64 #100 =-1
   cluster_time_ms i64 #101 =-1
+  conflict bytes #102
 
 AlterPartitionRequest 2-3 flexible 0+
   broker_id i32
@@ -122,6 +127,7 @@ FetchSnapshotRequest 0-1 flexible 0+
         epoch i32
       position i64
       replica_directory_id uuid 1+ #0 ~
+  metadata_positions bytes #100
 
 FetchSnapshotResponse 0-1 flexible 0+
   throttle_time_ms i32 ~

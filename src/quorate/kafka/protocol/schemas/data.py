@@ -1,4 +1,7 @@
-"""Reading, writing and finding records."""
+"""Reading, writing and finding records.
+
+Fields with tags from 100 are Quorate's own (see ``quorum.broker_lifecycle``). Apache Kafka skips unknown tags.
+"""
 
 TABLE = """
 ProduceRequest 3-13 flexible 9+
@@ -65,6 +68,7 @@ FetchRequest 4-18 flexible 12+
     topic_id uuid 13+ ~
     partitions [i32]
   rack_id string 11+ ~
+  metadata_positions bytes 12+ #100
 
 FetchResponse 4-18 flexible 12+
   throttle_time_ms i32 ~
