@@ -87,6 +87,18 @@ def test_data_folder_of_another_member_is_rejected(store: Store) -> None:
     store.run(".", lambda _, path: swap_in(other, path), Outcome.REFUSES, "belongs to member 2")
 
 
+def test_damaged_member_can_rejoin(store: Store) -> None:
+    store.run("journal", remove, Outcome.REFUSES, SHORT)
+    store.restore(LAGGING, ABSENT)
+    rejoin = [sys.executable, "-m", "quorate", "rejoin", "kv", str(store.root / f"{DAMAGED}.toml")]
+    subprocess.run(rejoin, check=True, timeout=TIMEOUT)
+    try:
+        store.start(*REPLICAS)
+        store.check(*REPLICAS)
+    finally:
+        store.kill_all()
+
+
 def test_damaged_member_can_be_replaced(store: Store) -> None:
     store.run("journal", remove, Outcome.REFUSES, SHORT)
     store.restore(LAGGING, ABSENT)

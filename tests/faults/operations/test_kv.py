@@ -52,6 +52,21 @@ def test_member_from_before_a_restore_is_left_out(store: OperatedStore) -> None:
 
 
 @pytest.mark.soak
+def test_history_that_was_given_up_can_be_restored(store: OperatedStore) -> None:
+    store.restore(*REPLICAS)
+    quorate = [sys.executable, "-m", "quorate"]
+    subprocess.run([*quorate, "rejoin", *store.rejoin_arguments(1)], check=True, timeout=TIMEOUT)
+    backup = (store.folder(1) / "data/set-aside-1").rename(store.root / "given-up")
+    store.empty(*REPLICAS)
+    for replica in REPLICAS:
+        subprocess.run([*quorate, "restore", "kv", store.root / f"{replica}.toml", backup], check=True, timeout=TIMEOUT)
+    try:
+        store.recover()
+    finally:
+        store.kill_all()
+
+
+@pytest.mark.soak
 @pytest.mark.parametrize("days", [8, -8])
 def test_wrong_clock_changes_nothing(store: OperatedStore, days: int, monkeypatch: pytest.MonkeyPatch) -> None:
     program = f"""if True:
