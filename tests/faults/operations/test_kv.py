@@ -42,7 +42,7 @@ def test_member_from_before_a_restore_is_left_out(store: OperatedStore) -> None:
     store.restore(*REPLICAS)
     store.empty(2, 3)
     for replica in (2, 3):
-        arguments = ["restore", "kv", store.root / f"{replica}.toml", store.copy_of(CURRENT, 3) / "data"]
+        arguments = ["restore", "kv", f"{store.root}/{replica}.toml", f"{store.copy_of(CURRENT, 3)}/data"]
         subprocess.run([sys.executable, "-m", "quorate", *arguments], check=True, timeout=TIMEOUT)
     try:
         assert store.refusing() == [1]
