@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, cast
 
 from quorate.errors import QuorateError, UsageError
+from quorate.kv.protocol.decisions import GRACE_SECONDS
 from quorate.transactions import gtid as gtids
 from quorate.transactions.admin.survey import why_foreign_name
 from quorate.transactions.drivers import session_for
@@ -45,7 +46,7 @@ from quorate.transactions.protocol.decision_log import DecisionLog
 from quorate.transactions.protocol.flow import Done, Failed, Flow, Value, gather, invoke, with_timeout
 from quorate.transactions.protocol.participant import Branch, LogBackedParticipant, Participant
 from quorate.transactions.protocol.records import Decision, DecisionRecord
-from quorate.transactions.protocol.recovery import SweepReport, sweep
+from quorate.transactions.protocol.recovery import AHEAD_SECONDS, SweepReport, sweep
 from quorate.transactions.protocol.terms import TermLostError, Terms
 from quorate.transactions.tracing import trace_of
 from quorate.transactions.write_set import WriteSet, ZnodeWriteSet
@@ -262,7 +263,7 @@ class Engine:
         released = self.sweeps[key] = set()
         try:
             report = yield from sweep(
-                self.participants, self.log, self.space, self.by, keep=self.keep, released=released
+                self.participants, self.log, self.space, self.by, keep=self.keep, released=released, clock=self._clock
             )
         except QuorateError:
             self.metrics.sweep_failed()
@@ -298,6 +299,21 @@ class Engine:
         for participant, why in report.unreachable.items():
             log.warning("recovery cannot reach %s: %s", participant, why, extra={"participant": participant})
         return report
+
+    def _clock(self) -> Flow[float]:
+        """Return a time that all responding databases have about reached, or 0 if none of them responds."""
+        asked, databases = time.time(), self.databases
+        if not databases:
+            return asked
+        results = yield from gather([one.clock() for one in databases], MEASURE_SECONDS)
+        clocks: dict[str, float] = {
+            one.name: result.value for one, result in zip(databases, results, strict=True) if isinstance(result, Done)
+        }
+        for name, there in clocks.items():
+            if asked - there > AHEAD_SECONDS:
+                message = "this host's clock is ahead of that of %s by %d s, so finished decisions are kept longer"
+                log.warning(message, name, asked - there, extra={"participant": name})
+        return min(clocks.values()) + GRACE_SECONDS if clocks else 0.0
 
     def _measure(self, report: SweepReport) -> Flow[dict[str, Mapping[str, float]]]:
         """Return the gauges of the reachable participants."""

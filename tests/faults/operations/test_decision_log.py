@@ -19,11 +19,10 @@ from tests.support.bank_fixtures import bank, servers
 from tests.support.processes import ROOT
 
 from quorate.errors import StorageError
-from quorate.transactions import AbortedError, Branch, Postgres
+from quorate.transactions import Branch, Postgres
 from quorate.transactions.gtid import parse
 from quorate.transactions.logs.local import LocalLog
 from quorate.transactions.protocol import terms
-from quorate.transactions.protocol.decision_log import TOO_LATE
 from quorate.transactions.sync import Coordinator
 
 __all__ = ["bank", "servers"]
@@ -201,15 +200,16 @@ def test_recovery_with_a_wrong_clock(shop: Application, skew: float) -> None:
     shop.bank.check(moved=AMOUNT)
 
 
-@pytest.mark.soak
-def test_coordinator_with_a_wrong_clock(shop: Application, monkeypatch: pytest.MonkeyPatch) -> None:
-    """MariaDB refuses such a coordinator. Without MariaDB, a clock that is ahead raises the log's horizon."""
+def test_coordinator_with_a_wrong_clock(
+    shop: Application, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    """MariaDB refuses such a coordinator. Without MariaDB it commits, but cannot raise the log's horizon."""
     correct = time.time
 
-    def transact(skew: float, log: Path = shop.log) -> None:
+    def transact(skew: float) -> None:
         monkeypatch.setattr(time, "time", lambda: correct() + skew)
         participants = [Postgres(name, shop.bank.postgres.conninfo) for name in ("out", "in")]
-        with Coordinator(log, participants, sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
+        with Coordinator(shop.log, participants, sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
             coordinator.sweep()
             with coordinator.transaction() as tx:
                 tx.enlist("out").execute("update accounts set balance = balance - 1 where id = 1")
@@ -219,11 +219,22 @@ def test_coordinator_with_a_wrong_clock(shop: Application, monkeypatch: pytest.M
         transact(skew)
     with shop.coordinator() as coordinator:
         assert move(coordinator, 3, AMOUNT) == "aborted"
-    with pytest.raises(AbortedError, match=TOO_LATE):
-        transact(0.0)
+    transact(0.0)
+    assert "is ahead of that of" in caplog.text
     assert shop.run("list")[1] == "nothing is unfinished\n"
-    transact(0.0, shop.volume / "new")
     shop.bank.check(moved=0)
+
+
+def test_sweep_with_a_fast_clock_keeps_a_decision_whose_deadline_is_ahead(
+    shop: Application, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with Coordinator.from_file(shop.file, sweep_every=None, timeout=3600.0) as coordinator:
+        assert move(coordinator, 1, AMOUNT) == "committed"
+    with monkeypatch.context() as patch:
+        patch.setattr(time, "time", lambda correct=time.time: correct() + EIGHT_DAYS)
+        assert shop.json("sweep")[1]["forgotten"] == 0
+    with shop.coordinator() as coordinator:
+        assert move(coordinator, 2, AMOUNT) == "committed"
 
 
 def test_full_disk(shop: Application) -> None:

@@ -41,6 +41,8 @@ class DatabaseParticipant(Participant, Generic[AnyBranch]):
     """The kind of server, as in ``Session.kind``."""
     identifies: str
     """The query of ``identity``."""
+    tells_time: str
+    """The query of ``clock``."""
     bound_to_session = False
     """True if a prepared branch can be ended only on its own connection, or after that is closed."""
     unknown_for_now = False
@@ -72,6 +74,11 @@ class DatabaseParticipant(Participant, Generic[AnyBranch]):
         else:
             result = yield from self._execute(session, self.identifies, "identity")
         return " ".join([str(value) for value in result.rows[0]])
+
+    def clock(self) -> Flow[float]:
+        """Return the server's time, in seconds since the Unix epoch."""
+        result = yield from self._execute_pooled(self.tells_time, "clock")
+        return float(result.rows[0][0])
 
     def check_server(self) -> Flow[None]:
         """Check that the server can take part. Raises ConfigurationError."""

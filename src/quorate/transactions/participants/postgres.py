@@ -156,6 +156,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
 
     kind = sessions.POSTGRES
     identifies = "select pg_postmaster_start_time()::text, current_database()::text"
+    tells_time = "select extract(epoch from clock_timestamp())"
     _setup: PostgresSetup
 
     def __init__(self, name: str, pool: Pool, database: str) -> None:

@@ -111,6 +111,7 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
     kind = sessions.MYSQL
     # ``begin_on`` verifies that it really is the same server.
     identifies = "SELECT CONCAT_WS(' ', @@hostname, @@port, @@socket, @@datadir, @@pid_file, DATABASE())"
+    tells_time = "SELECT UNIX_TIMESTAMP()"
     bound_to_session = True
     unknown_for_now = True
     _guards_own_steps: bool

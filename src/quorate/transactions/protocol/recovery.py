@@ -16,7 +16,7 @@ Safety depends only on the compare-and-set and the horizon. Clocks determine onl
 records are kept. A wrong clock makes transactions abort early or late, but cannot break atomicity.
 """
 
-from collections.abc import Container, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 
 from quorate.errors import RemoteProtocolError
 from quorate.kv.protocol.decisions import GRACE_SECONDS
@@ -92,10 +92,12 @@ def sweep(
     *,
     keep: float = KEEP_SECONDS,
     released: Container[str] = (),
+    clock: Callable[[], Flow[float]] = now,
 ) -> Flow[SweepReport]:
     """Sweep all participants and all decisions once. Raises QuorateError if the log is unavailable.
 
     The caller adds to ``released`` the transactions that its process ends during the sweep. They are left alone.
+    A record is deleted only if it is old by ``clock`` too.
     """
     report = SweepReport()
     known: dict[Gtid, DecisionRecord] = {
@@ -120,7 +122,7 @@ def sweep(
         if record.waits_for_operator
         for participant, what in record.heuristic.items()
     ]
-    yield from _forget(participants, log, space, known, report, keep)
+    yield from _forget(participants, log, space, known, report, keep, clock)
     return report
 
 
@@ -382,9 +384,13 @@ def _forget(
     known: Mapping[Gtid, DecisionRecord],
     report: SweepReport,
     keep: float,
+    clock: Callable[[], Flow[float]],
 ) -> Flow[None]:
     """Delete old finished records, and tidy the participants. A heuristic outcome stays until it is acknowledged."""
     time = yield from now()
+    if any(record.done and record.gtid.deadline < time - keep for record in known.values()):
+        # A horizon in the future would abort every transaction until then.
+        time = min(time, (yield from clock()))
     # The horizon stays below a transaction that is partly committed, so that it does not pass for a finished one.
     partial = [gtid.deadline - 1.0 for gtid, why in report.orphaned.items() if why != UNKNOWN_TERM]
     before = min([time - keep, *partial])
