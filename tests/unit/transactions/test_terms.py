@@ -2,6 +2,7 @@
 
 from copy import deepcopy
 from itertools import count
+from types import SimpleNamespace
 
 import pytest
 from tests.unit.transactions.memory import Memory, MemoryLog, Store, World
@@ -16,6 +17,7 @@ from quorate.transactions.protocol.participant import Branch
 from quorate.transactions.protocol.records import Decision, DecisionRecord
 from quorate.transactions.protocol.recovery import SweepReport, sweep
 from quorate.transactions.protocol.terms import EXTENSION_SECONDS, TermLostError, Terms
+from quorate.transactions.sqlalchemy import manual_recovery
 
 
 class Scene:
@@ -77,6 +79,16 @@ def test_orphan_stays_prepared_until_it_is_forced(scene: Scene, old: bool, horiz
     assert scene.state(gtid) == "committed prepared"
     scene.world.run(operator.force(gtid, Decision.COMMIT, "x"))
     assert scene.state(gtid) == "committed committed"
+
+
+def test_commit_prepared_of_sqlalchemy_refuses_a_transaction_of_another_log(scene: Scene) -> None:
+    gtid = scene.prepared()
+    scene.participants["a"].store.end_manually(gtid, "rolled back")
+    engine = SimpleNamespace(participants=scene.participants, log=MemoryLog(), space="unit", by="script")
+    coordinator = SimpleNamespace(engine=engine, executor=scene.world)
+    with pytest.raises(UsageError, match="add --force"):
+        manual_recovery.resolve(coordinator, gtid, Decision.COMMIT)
+    assert scene.state(gtid) == "rolled back prepared"
 
 
 def test_force_does_not_commit_a_transaction_that_the_log_knows(scene: Scene) -> None:

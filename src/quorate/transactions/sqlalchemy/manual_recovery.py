@@ -20,6 +20,7 @@ from quorate.transactions.protocol.flow import Flow, invoke, now, with_timeout
 from quorate.transactions.protocol.participant import Branch, Participant, Prepared
 from quorate.transactions.protocol.records import Decision, DecisionRecord
 from quorate.transactions.protocol.recovery import REQUEST_SECONDS
+from quorate.transactions.protocol.terms import knows
 
 REASON = "decided by hand, through SQLAlchemy"
 
@@ -40,7 +41,7 @@ def resolve(coordinator: Any, gtid: Gtid, decision: Decision) -> None:
     """Decide a transaction by hand, and apply the decision.
 
     Raises:
-        UsageError: The transaction has the opposite decision, has nothing prepared, or is in another space.
+        UsageError: The transaction has the opposite decision, has nothing prepared, or is of another space or log.
         NotYetAppliedError: A participant has not applied the decision.
         HeuristicOutcomeError: A branch was ended against the decision.
         InDoubtError: It is unknown whether the decision was written.
@@ -60,7 +61,7 @@ def _resolve(engine: Engine, gtid: Gtid, decision: Decision) -> Flow[CompletionR
     if decision is Decision.ABORT:
         return (yield from operator.abort(gtid, REASON))
     record: DecisionRecord | None = yield from invoke("by hand: read", engine.log, engine.log.read, gtid)
-    if record is None:
+    if record is None and (yield from knows(engine.log, gtid)):
         branches = yield from _branches(engine, gtid)
         if branches:
             time = yield from now()
