@@ -527,7 +527,7 @@ class PaxosPeer:
             acceptor.accept_sync(sender, message)
             self._note_leader_message(sender, message.ballot)
         elif isinstance(message, Prepare):
-            if acceptor.prepare(now, sender, message):
+            if not self._begins_another_history(message) and acceptor.prepare(now, sender, message):
                 self._follow(message.ballot)
         elif isinstance(message, Promise):
             if self.leader is not None:
@@ -554,6 +554,13 @@ class PaxosPeer:
                 self._count_grants()
         else:
             self._receive_nack(sender, message)
+
+    def _begins_another_history(self, prepare: Prepare) -> bool:
+        """Return whether a promise could begin an empty history without the member that this one is to rejoin."""
+        acceptor = self.acceptor
+        if not self.rejoins or acceptor.accepted or prepare.accepted:
+            return False
+        return any(sid != self.settings.sid and sid not in self._reachable for sid in acceptor.log.sids)
 
     def _note_leader_message(self, sender: int, ballot: int) -> None:
         if ballot == self.acceptor.promised and proposer_of(ballot) == sender:

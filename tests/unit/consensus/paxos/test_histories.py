@@ -120,6 +120,19 @@ def test_member_that_has_given_up_a_history_begins_no_new_one_with_a_majority() 
     assert node.group.peer.leader is None
 
 
+def test_member_that_has_given_up_a_history_follows_no_empty_one_while_another_is_missing() -> None:
+    files = Node().files
+    files.execute(Write(REJOINED, 0, [b"\n"]))
+    node = Node(files)
+    node.host.link_down(3)
+    node.run(20_000)
+    node.receive(2, Prepare(OLD, 0, 0, 0))
+    assert only(Promise, node.take(2)) == []
+    node.host.link_up(3)
+    node.receive(2, Prepare(OLD, 0, 0, 0))
+    assert len(only(Promise, node.take(2))) == 1
+
+
 def test_entries_of_another_history_are_not_appended() -> None:
     node = restarted_with_log(1, 2, 3)
     node.receive(3, Prepare(NEW, 0, 0, 0))
