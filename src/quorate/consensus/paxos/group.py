@@ -49,12 +49,13 @@ class Limits:
         snapshot_bytes: The bytes of log after which a snapshot is due.
         snapshot_entries: The number of entries after which a snapshot is due.
         kept_entries: The number of entries before a snapshot that are kept for lagging members, until a restart.
+        kept_bytes: The limit on their size. An empty member gets the whole log in one frame, if it needs no snapshot.
         chunk_bytes: The bytes of a snapshot that are sent in one message.
         held_bytes: The bytes, beyond the snapshot's size, by which the log may grow while a member downloads it. 0
             means four times ``snapshot_bytes``.
     """
 
-    __slots__ = ("chunk_bytes", "held_bytes", "kept_entries", "snapshot_bytes", "snapshot_entries")
+    __slots__ = ("chunk_bytes", "held_bytes", "kept_bytes", "kept_entries", "snapshot_bytes", "snapshot_entries")
 
     def __init__(
         self,
@@ -62,12 +63,14 @@ class Limits:
         snapshot_bytes: int = 64 << 20,
         snapshot_entries: int = 200_000,
         kept_entries: int = 2_000,
+        kept_bytes: int = 32 << 20,
         chunk_bytes: int = 1 << 20,
         held_bytes: int = 0,
     ) -> None:
         self.snapshot_bytes = snapshot_bytes
         self.snapshot_entries = snapshot_entries
         self.kept_entries = kept_entries
+        self.kept_bytes = kept_bytes
         self.chunk_bytes = chunk_bytes
         self.held_bytes = held_bytes or 4 * snapshot_bytes
 
@@ -327,7 +330,7 @@ class Group:
             return
         self._snapshot = max(self._snapshot, index)
         self._notify_backups()
-        self._trim(index - self._limits.kept_entries)
+        self._trim(self._kept_after(index))
 
     def back_up(self, callback: Callable[[int], None]) -> None:
         """Ensure a snapshot of everything applied so far.
@@ -374,6 +377,17 @@ class Group:
 
     def _held(self) -> set[int]:
         return self._holds.indices(self._logged)
+
+    def _kept_after(self, snapshot: int) -> int:
+        """Return the index after which the entries before a snapshot are kept."""
+        entries, limits = self.peer.acceptor.log, self._limits
+        base, size = snapshot, 0
+        while base > max(entries.base, snapshot - limits.kept_entries):
+            size += len(entries.between(base, base)[0].payload)
+            if size > limits.kept_bytes:
+                break
+            base -= 1
+        return base
 
     def _trim(self, base: int) -> None:
         base = min([base, *self._held()])
@@ -573,7 +587,7 @@ class Group:
             self._log_wait()
         self.peer.tick(now)
         if self._holds.expire(now, timeout):
-            self._trim(self._snapshot - self._limits.kept_entries)
+            self._trim(self._kept_after(self._snapshot))
         download = self._download
         if download is not None and now - download.request_time >= timeout:
             download.request()

@@ -65,6 +65,12 @@ def test_restart_continues_after_the_snapshot() -> None:
     assert (node.service.state, node.service.indices) == ("abcd", [4, 5])
 
 
+def test_entries_before_a_snapshot_are_limited_in_size() -> None:
+    node = Node(snapshot_entries=5, kept_bytes=2)
+    node.follow(OLD, commands("abcde"), 5)
+    assert node.log.after(node.log.base) == commands("de")
+
+
 def test_log_is_trimmed_only_when_the_snapshot_is_durable() -> None:
     node = Node(snapshot_entries=2, kept_entries=0)
     node.snapshot_disk.held = True
