@@ -11,12 +11,15 @@ from pathlib import Path
 from quorate.common import properties
 from quorate.common.settings import IgnoredSettings, from_properties
 from quorate.consensus import watermark
-from quorate.consensus.paxos import host, journal
-from quorate.errors import StorageError, UsageError
+from quorate.consensus.paxos import host, journal, offline
+from quorate.errors import QuorateError, StorageError, UsageError
 from quorate.kafka.config import parser, variables
 from quorate.kafka.config.server import ServerConfig
 from quorate.kafka.log.file_names import METADATA_POSITION, REJOINED, parse_folder
+from quorate.kafka.metadata.position import unpack_position_file
+from quorate.kafka.metadata.snapshot import SnapshotLoader
 from quorate.kafka.quorum import kraft_import, member
+from quorate.kafka.quorum.voters import GROUP
 from quorate.node import config as nodeconfig
 from quorate.node.backup import sync
 from quorate.node.kafka import lock
@@ -62,14 +65,14 @@ def zookeeper(file: str) -> str:
 
 
 def kafka_controller(file: str | None) -> str:
-    """Set aside a controller's metadata log, and rejoin its broker. Return and raise as ``kv`` does."""
+    """Set aside a controller's metadata log, and rejoin its broker if needed. Return and raise as ``kv`` does."""
     with _stopped_kafka(file, "controller") as config:
         require_no_export(config.metadata_dir)
         log = os.path.basename(member.FOLDER)
         folder = f"{config.metadata_dir}/{kraft_import.FOLDER}"
         if not os.path.isdir(f"{folder}/{log}"):
             raise UsageError(f"{folder}: there is no history to set aside")
-        if config.broker:
+        if config.broker and _has_followed(config):
             _rejoin_logs(config)
         summary = _set_aside(folder, (log, GUARD))
         if list(config.voters) != [config.node_id]:
@@ -107,6 +110,33 @@ def _stopped_kafka(file: str | None, role: str) -> Iterator[ServerConfig]:
         for folder in folders:
             stack.callback(os.close, lock(folder))
         yield config
+
+
+def _has_followed(config: ServerConfig) -> bool:
+    """Return whether the broker's logs may have been written under the history of this node's controller.
+
+    If not, they may be the only complete copies in the history that is kept. They keep their positions, which the
+    controllers check. Raises StorageError.
+    """
+    contents = []
+    for folder in config.log_dirs:
+        if os.path.exists(path := Path(folder, METADATA_POSITION)):
+            with _storage_errors(folder):
+                contents.append(path.read_bytes())
+    positions = [*filter(None, map(unpack_position_file, contents))]
+    if not positions:
+        return True
+    root = f"{config.metadata_dir}/{member.FOLDER}"
+    with closing(asyncio.new_event_loop()) as loop, closing(FileDisk(root, loop)) as disk:
+        try:
+            found = journal.Journal(disk).recover(watermark.read(disk, 0, root))[0].get(GROUP, journal.GroupLog())
+            history, _, _ = offline.read(disk, GROUP, found, SnapshotLoader(""), root)
+        except QuorateError:
+            return False  # The log is damaged.
+    # A controller may apply entries of its last term before they are on its own disk.
+    return bool(history.terms) and not all(
+        each.is_contradicted_by(history._replace(end=max(history.end, each.entry))) for each in positions
+    )
 
 
 def _rejoin_logs(config: ServerConfig) -> int:

@@ -21,6 +21,7 @@ from tests.support import corruption
 from tests.support.kafka import CLUSTER_ID, OURS, Cluster, Node
 from tests.support.processes import wait_until
 
+from quorate.kafka.log.file_names import METADATA_POSITION, REJOINED
 from quorate.node import rejoin
 
 pytestmark = pytest.mark.slow
@@ -153,6 +154,24 @@ def test_metadata_from_an_older_backup_is_rejected(single: Cluster, tmp_path: Pa
     assert "the cluster's metadata has no such topic" in node.log()
     assert has_records(next(data.glob("newer-0*")))
     assert read(single, "orders") == RECORDS
+
+
+def test_rejoin_marks_only_logs_of_the_history_that_it_sets_aside(single: Cluster, tmp_path: Path) -> None:
+    """A marked log loses to any unmarked replica, even to one that lags."""
+    node = single.node(1)
+    data, metadata = node.folder / "data", node.folder / "data" / "__cluster_metadata-0"
+    node.stop()
+    corruption.copy(metadata, tmp_path / "backup")
+    start(single, node)
+    node.stop()
+    corruption.copy(metadata, tmp_path / "current")
+    corruption.swap_in(tmp_path / "backup", metadata)
+    assert "two histories" in startup_error(node)
+    rejoin.kafka_controller(str(node.config))
+    assert ((data / "orders-0" / REJOINED).exists(), (data / METADATA_POSITION).exists()) == (False, True)
+    corruption.swap_in(tmp_path / "current", metadata)
+    rejoin.kafka_controller(str(node.config))
+    assert ((data / "orders-0" / REJOINED).exists(), (data / METADATA_POSITION).exists()) == (True, False)
 
 
 def test_records_of_a_new_producer_are_stored_after_a_restore(single: Cluster, tmp_path: Path) -> None:
