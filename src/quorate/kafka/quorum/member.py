@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from quorate.common.disk import Disk
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.consensus.paxos.group import Limits
-from quorate.consensus.paxos.host import Host, HostSettings
+from quorate.consensus.paxos.host import REJOINED, Host, HostSettings
 from quorate.consensus.paxos.members import PEER, PaxosMember
 from quorate.consensus.state_machine import LogReplica
 from quorate.errors import UsageError
@@ -95,7 +95,10 @@ class ControllerMember:
         if not is_imported(journal, quorum_epoch) or config.node_id not in config.voters:
             own = kraft_import.read(kraft, cluster_id, disks(config.metadata_dir))
             if own is not None and own.voters and not config.values.get("controller.quorum.voters"):
-                config.voters = own.voters
+                # After a rejoin, a controller that was formatted with --standalone must not begin another cluster.
+                standalone = not own.end and list(own.voters) == [config.node_id]
+                if not (standalone and journal.exists(REJOINED)):
+                    config.voters = own.voters
         joins = config.node_id not in config.voters
         if joins and not journal.list("") and not config.get("controller.quorum.auto.join.enable"):
             raise UsageError(

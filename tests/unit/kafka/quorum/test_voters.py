@@ -3,10 +3,13 @@
 from tests.support.kafka_nodes import CONTROLLER_PORT, PORT, Client, Nodes
 
 from quorate.common.disk import Write
+from quorate.consensus.paxos.host import REJOINED
 from quorate.kafka.config.server import Listener, ServerConfig
 from quorate.kafka.controller.metadata_fetch import TOPIC
 from quorate.kafka.log.meta_properties import MetaProperties, pack_meta_properties
-from quorate.kafka.protocol import Api, ErrorCode, Message
+from quorate.kafka.protocol import Api, ErrorCode, Message, pack
+from quorate.kafka.protocol.batches import CONTROL, Record, build
+from quorate.kafka.quorum import kraft_import, member
 from quorate.simulation.engine.disk.files import VirtualFiles
 from quorate.simulation.engine.scheduler import RandomStream
 
@@ -175,3 +178,24 @@ def test_controller_joins_after_the_ports_have_changed() -> None:
     nodes.start(4)
     nodes.serve()
     assert set(voters(nodes, 4)) == {1, 2, 3, 4, 5}
+
+
+def test_rejoined_standalone_controller_does_not_begin_another_cluster() -> None:
+    """``kafka-storage format --standalone`` has named controller 1 as the only voter."""
+    nodes = GrowingCluster()
+    nodes.serve()
+    nodes.kill(1)
+    nodes.joining = frozenset({1})
+    endpoint = {"name": "CONTROLLER", "host": nodes.address(1), "port": CONTROLLER_PORT}
+    voter = {"voter_id": 1, "voter_directory_id": bytes([1]) * 16, "endpoints": [endpoint]}
+    record = Record(bytes([0, 0, 0, 6]), pack("VotersRecord", 0, {"voters": [voter]})[2:])
+    checkpoint = Write(f"{0:020}-{0:010}.checkpoint", 0, [bytes(build([record], attributes=CONTROL))])
+    nodes.files(1, f"data/{kraft_import.FOLDER}").execute(checkpoint)
+    nodes.mount(1, {}, f"data/{member.FOLDER}")
+    nodes.files(1, f"data/{member.FOLDER}").execute(Write(REJOINED, 0, [b""]))
+    for _ in range(2):
+        nodes.start(1)
+        nodes.advance(3)
+        assert not nodes.stopped
+        assert nodes.nodes[1].metadata.image.offset == nodes.nodes[2].metadata.image.offset
+        nodes.kill(1)
