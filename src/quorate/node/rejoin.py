@@ -71,7 +71,10 @@ def kafka_controller(file: str | None) -> str:
         log = os.path.basename(member.FOLDER)
         folder = f"{config.metadata_dir}/{kraft_import.FOLDER}"
         if not os.path.isdir(f"{folder}/{log}"):
-            raise UsageError(f"{folder}: there is no history to set aside")
+            if not any(Path(folder).glob(f"set-aside-*/{log}")):
+                raise UsageError(f"{folder}: there is no history to set aside")
+            with _storage_errors(folder):
+                os.mkdir(f"{folder}/{log}")  # An earlier run may have been interrupted before it left its mark.
         if config.broker and _has_followed(config):
             _rejoin_logs(config)
         summary = _set_aside(folder, (log, GUARD))

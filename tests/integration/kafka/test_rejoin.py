@@ -1,0 +1,40 @@
+"""Tests for the files that ``quorate rejoin kafka-controller`` leaves."""
+
+from pathlib import Path
+
+import pytest
+
+from quorate.consensus.paxos.host import REJOINED
+from quorate.node import rejoin
+from quorate.node.kafka_export_state import GUARD
+
+
+class KilledError(Exception):
+    pass
+
+
+@pytest.mark.parametrize("syncs", range(6))
+def test_interrupted_rejoin_can_be_repeated(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, syncs: int) -> None:
+    folder, file = tmp_path / "__cluster_metadata-0", tmp_path / "server.properties"
+    (folder / "quorate").mkdir(parents=True)
+    (folder / "quorate" / "old").touch()
+    (folder / GUARD).touch()
+    file.write_text(
+        f"process.roles=controller\nnode.id=1\nlog.dirs={tmp_path}\nlisteners=CONTROLLER://localhost:9093\n"
+        "controller.listener.names=CONTROLLER\ncontroller.quorum.voters=1@a:9093,2@b:9093,3@c:9093\n"
+    )
+    remaining = [*range(syncs)]
+
+    def sync(_: str) -> None:
+        if not remaining:
+            raise KilledError
+        remaining.pop()
+
+    with monkeypatch.context() as patch:
+        patch.setattr(rejoin, "sync", sync)
+        with pytest.raises(KilledError):
+            rejoin.kafka_controller(str(file))
+    rejoin.kafka_controller(str(file))
+    assert [path.name for path in (folder / "quorate").iterdir()] == [REJOINED]
+    assert (folder / "set-aside-1" / "quorate" / "old").exists()
+    assert not (folder / GUARD).exists()
