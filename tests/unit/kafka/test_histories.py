@@ -193,6 +193,41 @@ def test_most_complete_replica_leads_on_older_metadata(order: tuple[int, ...]) -
     assert_replicated(nodes, [*RECORDS, "new", "last"])
 
 
+@pytest.mark.parametrize("order", [(2, 3, 4), (4, 3, 2)], ids=["first", "last"])
+@pytest.mark.parametrize("stale", ["stays down", "leads", "writes", "is emptied"])
+def test_runbook_keeps_the_records_that_a_stale_broker_lacks(stale: str, order: tuple[int, ...]) -> None:
+    """Broker 2 is in the ISR of the backup, and was down from then on. So it is the only one that does not complain."""
+    nodes = start_cluster(1, brokers=3)
+    create_filled_topic(nodes, [2, 3, 4])
+    nodes.kill(2)
+    backup = nodes.copy_volume(1, METADATA)
+    nodes.until(lambda: 2 not in partition_state(nodes).isr)
+    nodes.advance(1)
+    write(nodes, "new")
+    kill_all(nodes)
+    nodes.mount(1, backup, METADATA)
+    rejoin_broker(nodes, 1)
+    if stale in ("leads", "writes"):
+        restart(nodes, 1, 2)
+        nodes.until(lambda: list(partition_state(nodes).isr) == [2])
+        nodes.advance(6)  # It waits for the logs of the others in vain.
+        assert read_records(nodes) == RECORDS
+        if stale == "writes":
+            write(nodes, "given", "up")
+        nodes.stop(2)
+        kill_all(nodes)
+    elif stale == "is emptied":
+        nodes.mount(2, {})
+    if stale == "writes":
+        nodes.files(2).rename("t-0", "given-up")
+        nodes.files(2).make_folder("t-0")
+    for node in order:
+        rejoin_broker(nodes, node)
+    for node in (1, *order):
+        run(nodes, node)
+    assert_replicated(nodes, [*RECORDS, "new"])
+
+
 @pytest.mark.parametrize("lost", [1, 5], ids=["shorter", "longer"])
 @pytest.mark.parametrize("replicas", [[1, 2, 3], [3, 2, 1]], ids=str)
 def test_rejoined_replicas_take_the_records_of_the_other_history(replicas: list[int], lost: int) -> None:

@@ -246,7 +246,8 @@ class BrokerLifecycleManager:
         self._failed(
             f"the metadata has two histories: {name} in {where or 'this broker'}, and {theirs} on the controllers,"
             " which may be restored from an older backup, or lack their volumes. Mount the right volumes, or run"
-            " `quorate rejoin kafka-broker FILE` to accept the controllers' history"
+            " `quorate rejoin kafka-broker FILE` to accept the controllers' history. Follow the runbook: a broker that"
+            " has not rejoined wins its partitions, however far it lags"
         )
 
     def _on_error(self, api: Api, code: ErrorCode, reason: str) -> None:
