@@ -302,17 +302,17 @@ class Engine:
 
     def _clock(self) -> Flow[float]:
         """Return a time that all responding databases have about reached, or 0 if none of them responds."""
-        asked, databases = time.time(), self.databases
+        began, databases = time.time(), self.databases
         if not databases:
-            return asked
+            return began
         results = yield from gather([one.clock() for one in databases], MEASURE_SECONDS)
         clocks: dict[str, float] = {
             one.name: result.value for one, result in zip(databases, results, strict=True) if isinstance(result, Done)
         }
         for name, there in clocks.items():
-            if asked - there > AHEAD_SECONDS:
+            if began - there > AHEAD_SECONDS:
                 message = "this host's clock is ahead of that of %s by %d s, so finished decisions are kept longer"
-                log.warning(message, name, asked - there, extra={"participant": name})
+                log.warning(message, name, began - there, extra={"participant": name})
         return min(clocks.values()) + GRACE_SECONDS if clocks else 0.0
 
     def _measure(self, report: SweepReport) -> Flow[dict[str, Mapping[str, float]]]:
