@@ -16,6 +16,7 @@ import pymysql
 import pytest
 from tests.support.bank import ACCOUNTS, START, TRANSACTION_TIMEOUT, Bank, until
 from tests.support.bank_fixtures import only_mariadb
+from tests.support.decisions import stored_records
 
 from quorate.transactions import AbortedError, Outcome
 from quorate.transactions.errors import ConnectionBrokenError
@@ -238,7 +239,7 @@ def test_branch_without_writes_is_still_prepared(bank: Bank, decisions: Path) ->
             assert connection.execute("select pg_current_xact_id_if_assigned()").fetchall() == [(None,)]
             with tx.enlist("stock").cursor() as cursor:
                 cursor.execute("select * from accounts")
-        (record,) = coordinator.engine.log.records()
+        (record,) = stored_records(coordinator)
         assert {branch.participant for branch in record.branches} == {"orders", "stock"}
     bank.check(moved=0)
 
@@ -249,7 +250,7 @@ def test_single_writer_needs_no_decision(bank: Bank, decisions: Path) -> None:
             tx.enlist("orders").execute(PG_OUT)
         with coordinator.transaction() as tx, tx.enlist("stock").cursor() as cursor:
             cursor.execute(MY_IN)
-        assert coordinator.engine.log.records() == []
+        assert stored_records(coordinator) == []
     bank.check(moved=7)
 
 
@@ -260,7 +261,7 @@ def test_outcomes_can_be_queried_after_completion(bank: Bank, decisions: Path) -
     with Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
         with coordinator.transaction() as tx:
             transfer(tx)
-        (record,) = coordinator.engine.log.records()
+        (record,) = stored_records(coordinator)
         for branch in record.branches:
             assert run(coordinator.engine.participants[branch.participant], "outcome", branch) is Outcome.COMMITTED
         tx = coordinator.transaction()

@@ -25,6 +25,7 @@ import transaction
 from sqlalchemy.orm import Session
 from tests.support.bank import START, TRANSACTION_TIMEOUT, Bank, until
 from tests.support.clusters import running_cluster
+from tests.support.decisions import stored_records
 from transaction.interfaces import IRetryDataManager, ISavepointDataManager, TransactionFailedError
 from transaction.tests import savepointsample, test__manager, test_savepoint
 from zope.interface.verify import verifyObject
@@ -337,7 +338,7 @@ def test_decision_is_the_last_vote(coordinator: blocking.Coordinator) -> None:
     decided: list[tuple[str, int]] = []
     peer = [RecordingDataManager(BEFORE), RecordingDataManager(AFTER), RecordingDataManager("~sqlalchemy:1")]
     for one in peer:
-        one.at = lambda step: decided.append((step, len(list(coordinator.engine.log.records()))))
+        one.at = lambda step: decided.append((step, len(stored_records(coordinator))))
         transaction.get().join(one)
     move(join(coordinator))
     transaction.commit()
@@ -360,7 +361,7 @@ def test_failure_of_another_data_manager_aborts(
     assert not peer.finished
     transaction.abort()
     bank.check(moved=0)
-    assert list(coordinator.engine.log.records()) == []
+    assert stored_records(coordinator) == []
 
 
 def test_failed_tpc_finish_of_another_data_manager_keeps_the_decision(
@@ -526,7 +527,7 @@ def test_single_participant_commits_in_one_phase(bank: Bank, coordinator: blocki
         dm = join(coordinator)
         dm.enlist("orders").execute("update accounts set balance = balance + 1 where id = 1")
     assert dm.state == "committed"
-    assert list(coordinator.engine.log.records()) == []
+    assert stored_records(coordinator) == []
     assert bank.pg_run("select balance from accounts where id = 1") == [(START + 1,)]
 
 

@@ -15,7 +15,7 @@ from pathlib import Path
 from quorate.cli import logs
 from quorate.transactions import MariaDB, Postgres
 from quorate.transactions.errors import AbortedError
-from quorate.transactions.protocol.flow import invoke
+from quorate.transactions.protocol.decision_log import all_records
 from quorate.transactions.sync import Coordinator
 
 KEEP = 1.0
@@ -77,10 +77,7 @@ def main(postgres: str, mariadb: str, store: str, ensemble: str, file: str) -> N
             coordinator = coordinators[space]
             if action == "records":
                 result = " ".join(
-                    record.gtid.text
-                    for record in coordinator.executor.run(
-                        invoke("records", coordinator.engine.log, coordinator.engine.log.records)
-                    )
+                    record.gtid.text for record in coordinator.executor.run(all_records(coordinator.engine.log))
                 )
             else:
                 result = (crash if action.startswith("crash") else transact)(coordinator, space, action, int(number))

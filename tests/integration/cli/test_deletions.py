@@ -114,3 +114,4 @@ def test_sweep_compacts_the_decision_log(tmp_path: Path, monkeypatch: pytest.Mon
     assert path.stat().st_size < limit
     with contextlib.closing(LocalLog(path)) as log:
         assert not log.records()
+        assert not log.finished("", 1)

@@ -29,10 +29,10 @@ from quorate.transactions.gtid import Gtid, new
 from quorate.transactions.logs.kv import KvLog
 from quorate.transactions.logs.local import LocalLog
 from quorate.transactions.logs.zookeeper import ZooKeeperLog
-from quorate.transactions.protocol.decision_log import REGISTER_BYTES_MAX, TOO_LATE, Register
+from quorate.transactions.protocol.decision_log import REGISTER_BYTES_MAX, TOO_LATE, Register, all_records
 from quorate.transactions.protocol.flow import invoke
 from quorate.transactions.protocol.participant import Branch
-from quorate.transactions.protocol.records import Decision, DecisionRecord
+from quorate.transactions.protocol.records import Decision, DecisionRecord, Resolution, amended
 
 BEGAN = 1_800_000_000.0
 TIMEOUT = 5.0
@@ -107,6 +107,66 @@ def abort(gtid: Gtid, by: str = "another") -> DecisionRecord:
 
 def packed(records: Sequence[DecisionRecord]) -> list[bytes]:
     return sorted(record.pack() for record in records)
+
+
+def settle(log: Any, gtids: Sequence[Gtid]) -> list[DecisionRecord]:
+    records = [amended(do(log, "decide", commit(gtid)), done=True) for gtid in gtids]
+    do(log, "amend", records)
+    return records
+
+
+class TestSettledRecords:
+    def test_they_are_paged_in_the_order_of_their_start(self, place: LogStorage) -> None:
+        log, open_ = place.open(), commit(place.gtid(BEGAN + 2))
+        gtids = [place.gtid(BEGAN + later) for later in (0, 0, 0.001, 1, 40, 2000, 2000.5, 9e4, 4e7)]
+        do(log, "decide", open_)
+        settle(log, gtids[::-1])
+        for at, after in enumerate(["", *[gtid.text for gtid in gtids]]):
+            assert [record.gtid for record in do(place.open(), "finished", after, 3)] == gtids[at : at + 3]
+        assert [record.gtid for record in do(log, "finished", open_.gtid.text, 100)] == gtids[4:]
+        assert packed(do(log, "records")) == packed([open_])
+        do(log, "forget", gtids[:5], 0.0)
+        assert [record.gtid for record in do(log, "finished", "", 100)] == gtids[5:]
+
+    def test_they_are_not_decided_again(self, place: LogStorage) -> None:
+        log, late, gtid = place.open(), place.open(), place.gtid()
+        do(late, "decide", commit(place.gtid()))
+        (record,) = settle(log, [gtid])
+        do(log, "records")
+        for other in (late, log, place.open()):
+            assert packed([do(other, "decide", abort(gtid)), do(other, "read", gtid)]) == packed([record] * 2)
+
+    def test_heuristic_outcome_unsettles_one_until_it_is_acknowledged(self, place: LogStorage) -> None:
+        log = place.open()
+        first, second = settle(log, [place.gtid(), place.gtid()])
+        do(log, "records")
+        lost = amended(first, heuristic={"orders": "aborted"})
+        do(log, "amend", [lost])
+        do(log, "amend", [first])
+        assert packed(do(place.open(), "records")) == packed([do(log, "read", first.gtid)]) == packed([lost])
+        assert packed(do(log, "finished", "", 1)) == packed([second])
+        acknowledged = amended(lost, resolved=Resolution("operator", BEGAN, "repaired"))
+        do(log, "amend", [acknowledged])
+        assert list(do(log, "records")) == []
+        assert packed(do(log, "finished", "", 5)) == packed([acknowledged, second])
+
+    def test_outcome_that_arrives_during_a_listing_is_kept(self, place: LogStorage) -> None:
+        log, another = place.open(), place.open()
+        for step in count():
+            (record,) = settle(log, [place.gtid()])
+            lost, steps = amended(record, heuristic={"orders": "aborted"}), count()
+
+            def amend(*_: Any, step: int = step, lost: DecisionRecord = lost, steps: Any = steps) -> None:
+                if next(steps) == step:
+                    assert do(another, "decide", abort(lost.gtid)).decision is Decision.COMMIT
+                    do(another, "amend", [lost])
+
+            do(log, "records", watch=amend)
+            if next(steps) <= step:
+                break
+            assert packed(do(log, "records")) == packed([lost])
+            do(log, "amend", [amended(lost, resolved=Resolution("operator", BEGAN, "repaired"))])
+            assert list(do(log, "records")) == []
 
 
 class TestRegisters:
@@ -208,13 +268,13 @@ class TestContract:
             record.done = True
         records[7].heuristic["stock"] = "rolled back"
         do(log, "amend", records)
-        assert packed(do(place.open(), "records")) == packed(records)
+        assert packed(BlockingExecutor().run(all_records(place.open()))) == packed(records)
         assert do(place.open(), "read", records[7].gtid).heuristic == {"stock": "rolled back"}
         horizon = records[0].gtid.deadline + 1
         # Another instance has just forgotten some of the records.
         do(place.open(), "forget", [record.gtid for record in records[10:20]], horizon)
         do(log, "forget", [record.gtid for record in records[1:]], horizon)
-        assert packed(do(place.open(), "records")) == packed(records[:1])
+        assert packed(BlockingExecutor().run(all_records(place.open()))) == packed(records[:1])
 
     def test_transactions_below_the_horizon_are_presumed_aborted(self, place: LogStorage) -> None:
         one, another = place.open(), place.open()

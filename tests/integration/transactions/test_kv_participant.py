@@ -18,6 +18,7 @@ import pytest
 from tests.support import snippets
 from tests.support.bank import TRANSACTION_TIMEOUT, Bank
 from tests.support.clusters import http_addresses, running_cluster, store_client
+from tests.support.decisions import stored_records
 from tests.support.kv_status import group_status
 from tests.support.processes import wait_until
 from tests.support.shards import SHARD_STARTS, SPACE, Steps
@@ -401,7 +402,7 @@ def test_store_participant_with_a_file_log(kv: Client, cluster: KvService, tmp_p
             one.enlist("inventory").put("a", b"one")
         report = co.sweep()
         assert (report.unreachable, report.heuristic, report.in_doubt, report.foreign) == ({}, [], [], [])
-        (record,) = [found for found in co.engine.log.records() if found.gtid.text == tx.gtid]
+        (record,) = [found for found in stored_records(co) if found.gtid.text == tx.gtid]
     assert {branch.participant: branch.token for branch in record.branches} == {"inventory": "1,2,4"}
     assert values(kv) == [b"one", b"new", b"new"]
 

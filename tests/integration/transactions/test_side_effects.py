@@ -17,6 +17,7 @@ from sqlalchemy import create_engine, text
 from tests.support.bank import INNODB_SECONDS, TRANSACTION_TIMEOUT, Bank, until
 from tests.support.bank_fixtures import only_mariadb
 from tests.support.databases import Postgres
+from tests.support.decisions import stored_records
 from tests.unit.transactions.memory import Memory, Store
 
 from quorate.transactions import AbortedError, MariaDB, Vote
@@ -159,7 +160,7 @@ def test_read_only_branch_keeps_its_locks_and_is_not_prepared(ledger: Bank, deci
                 cursor.execute(MY_IN.replace("+", "-"))
         assert free == {"log: decide": False, "stock: commit": False}
         assert ledger.pg_run("select pg_try_advisory_lock(61)") == [(True,)]
-        (record,) = coordinator.engine.log.records()
+        (record,) = stored_records(coordinator)
         assert [branch.participant for branch in record.branches] == ["stock"]
         with coordinator.transaction() as tx:
             for name in ("orders", "stock"):
@@ -167,7 +168,7 @@ def test_read_only_branch_keeps_its_locks_and_is_not_prepared(ledger: Bank, deci
                     cursor.execute("select * from accounts")
         with coordinator.transaction() as tx, tx.enlist("stock", read_only=True).cursor() as cursor:
             cursor.execute("select * from accounts")
-        assert len(coordinator.engine.log.records()) == 1
+        assert len(stored_records(coordinator)) == 1
         for name, message in (("orders", "read-only transaction"), ("stock", "READ ONLY transaction")):
             with pytest.raises(Exception, match=message), coordinator.transaction() as tx:
                 tx.enlist(name, read_only=True).cursor().execute(PG_OUT)

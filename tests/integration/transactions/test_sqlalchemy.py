@@ -21,6 +21,7 @@ from sqlalchemy.ext.asyncio import AsyncEngine, AsyncSession, async_sessionmaker
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, sessionmaker
 from sqlalchemy.orm.attributes import instance_state
 from tests.support.bank import START, Bank, until
+from tests.support.decisions import stored_records
 
 from quorate import transactions
 from quorate.errors import UsageError
@@ -103,7 +104,7 @@ class Shop:
 
     @property
     def records(self) -> list[Any]:
-        return list(self.coordinator.engine.log.records())
+        return stored_records(self.coordinator)
 
     def assert_clean(self) -> None:
         """Check that every connection is back in its pool and works, and that no participant tracks a branch."""
@@ -919,7 +920,7 @@ def test_async_two_phase(bank: Bank, decisions: Path, drivers: tuple[str, str]) 
             with pytest.raises(AbortedError, match=r"orders: (a statement failed|current transaction is aborted)"):
                 await session.commit()
         await shop.coordinator._write_completed()
-        records = shop.coordinator.engine.log.records()
+        records = stored_records(shop.coordinator)
         assert [len(record.branches) for record in records] == [2]
         await shop.assert_clean()
         await shop.close()
@@ -976,7 +977,7 @@ def test_cancelled_commit_stays_atomic(
                     call("outcome", shop.coordinator.engine.participants[branch.participant].outcome, branch)
                 ),
             )
-            for record in shop.coordinator.engine.log.records()
+            for record in stored_records(shop.coordinator)
             for branch in record.branches
             if record.decision is Decision.COMMIT or branch.token or branch.participant == "stock"
         }

@@ -167,7 +167,7 @@ def _committed_if_not_listed(self: XaParticipant, branch: Branch) -> Flow[Outcom
 def _forget_without_horizon(self: KvLog, gtids: Sequence[Gtid], horizon: float) -> Flow[None]:
     from quorate.kv.client.records import delete
 
-    yield from self._call("forget", self._store.commit, [], [delete(self.key(gtid)) for gtid in gtids])
+    yield from self._call("forget", self._store.commit, [], [delete(self._settled_key(gtid)) for gtid in gtids])
 
 
 def _all_followed(
@@ -238,11 +238,11 @@ def _tidy_by_the_clock(
     participants: Mapping[str, Any],
     log: DecisionLog,
     space: str,
-    known: Mapping[Gtid, DecisionRecord],
     report: recovery.SweepReport,
     keep: float,
+    clock: Any,
 ) -> Flow[None]:
-    yield from _forget(participants, log, space, known, report, keep)
+    yield from _forget(participants, log, space, report, keep, clock)
     before = (yield from now()) - keep
     for participant in participants.values():
         if hasattr(participant, "tidy"):

@@ -21,7 +21,7 @@ def record(number: int, decision: Decision = Decision.COMMIT, reason: str = "") 
 
 
 def decisions(log: LocalLog) -> dict[str, str]:
-    return {found.gtid.text: found.decision.value for found in log.records()}
+    return {found.gtid.text: found.decision.value for found in [*log.records(), *log.finished("", 1 << 30)]}
 
 
 def entries(path: Path) -> list[int]:

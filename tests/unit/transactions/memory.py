@@ -176,7 +176,13 @@ class MemoryLog:
 
     def records(self) -> list[DecisionRecord]:
         self._called("records")
-        return [amended(record) for record in self.kept.values()]
+        return [amended(record) for record in self.kept.values() if not record.settled]
+
+    def finished(self, after: str, limit: int) -> list[DecisionRecord]:
+        self._called("finished")
+        return [amended(record) for text, record in sorted(self.kept.items()) if record.settled and text > after][
+            :limit
+        ]
 
     def amend(self, records: Sequence[DecisionRecord]) -> None:
         self._called("amend")

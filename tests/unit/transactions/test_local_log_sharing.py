@@ -24,7 +24,7 @@ def record(number: int, tokens: int = 1) -> DecisionRecord:
 
 
 def names(log: LocalLog) -> set[str]:
-    return {found.gtid.text for found in log.records()}
+    return {found.gtid.text for found in [*log.records(), *log.finished("", 1 << 30)]}
 
 
 @pytest.mark.parametrize("seed", range(3))

@@ -500,3 +500,23 @@ def test_unreadable_record_does_not_block_other_transactions(scene: Scene) -> No
     assert scene.state(good) == "rolled back rolled back"
     assert scene.state(bad) == "prepared prepared"
     assert "invalid decision record" in report.unreachable["a"]
+
+
+def test_sweep_reads_few_of_the_settled_records_that_it_keeps(monkeypatch: pytest.MonkeyPatch) -> None:
+    scene = Scene()
+    for number in range(3000):
+        # The first has a long timeout, and must not hold up the deletion of the others.
+        gtid = new("unit", EPOCH + number / 100, 5.0 if number else 3600.0, number)
+        scene.decided(gtid).done = True
+    read: list[DecisionRecord] = []
+    finished = scene.log.finished
+
+    def counting(after: str, limit: int) -> list[DecisionRecord]:
+        page = finished(after, limit)
+        read.extend(page)
+        return page
+
+    monkeypatch.setattr(scene.log, "finished", counting)
+    assert scene.sweep(skew=KEEP_SECONDS).forgotten == 0
+    assert len(read) <= 32
+    assert scene.sweep(skew=KEEP_SECONDS + 100).forgotten == 2999

@@ -114,7 +114,7 @@ def _operator(coordinator: Coordinator) -> Operator:
 
 def _list(coordinator: Coordinator, arguments: argparse.Namespace) -> int:
     engine = coordinator.engine
-    found = coordinator.executor.run(survey(engine.participants, engine.log, engine.space))
+    found = coordinator.executor.run(survey(engine.participants, engine.log, engine.space, arguments.all))
     if arguments.json:
         _print_json(txn_format.survey_json(found, arguments.all))
     else:

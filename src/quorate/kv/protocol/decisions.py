@@ -4,6 +4,7 @@ The decision log (``transactions.logs.kv``) writes them. Clients and members tha
 record the abort of an overdue transaction (``intent_resolver``)::
 
     quorate/txn/<space>/d/<gtid>    the decision record, JSON (docs/formats.md)
+    quorate/txn/<space>/f/<gtid>    the record once it is settled, so that recovery need not list it
     quorate/txn/<space>/horizon     Unix time; a transaction with an earlier deadline can no longer be decided
     quorate/txn/<space>/sweep       the time and the coordinator of the last sweep
     quorate/txn/<space>/r/<participant>/<name>    a participant's register; its version is that of the key
@@ -12,6 +13,9 @@ A record is written once, on two conditions: no record exists, and the horizon i
 compared with. So the first writer decides. A transaction that has no record and a deadline before the horizon is
 aborted. To conclude that, a reader must read the horizon first and the record *afterwards*. In the other order, the
 record could be written, and the horizon raised past it, between the two reads.
+
+A record moves from ``d/`` to ``f/`` in one commit, and stays there until it is deleted. If it becomes unsettled again,
+it is under both. So a reader that tries ``d/`` and then ``f/`` cannot miss it.
 """
 
 import json
@@ -37,6 +41,10 @@ def key_of(prefix: str, gtid: str) -> str:
     return f"{prefix}d/{gtid}"
 
 
+def settled_key_of(prefix: str, gtid: str) -> str:
+    return f"{prefix}f/{gtid}"
+
+
 def register_prefix_of(prefix: str, participant: str) -> str:
     """Return the prefix of the keys of a participant's registers."""
     return f"{prefix}r/{participant}/"
@@ -45,11 +53,12 @@ def register_prefix_of(prefix: str, participant: str) -> str:
 class DecisionKeys:
     """The keys of a transaction's decision record and of its space's horizon."""
 
-    __slots__ = ("gtid", "horizon", "key")
+    __slots__ = ("gtid", "horizon", "key", "settled")
 
     def __init__(self, prefix: str, gtid: str) -> None:
         self.gtid = gtid
         self.key = key_of(prefix, gtid).encode()
+        self.settled = settled_key_of(prefix, gtid).encode()
         self.horizon = f"{prefix}horizon".encode()
 
 
@@ -79,6 +88,7 @@ def undecided(keys: DecisionKeys, horizon_revision: int) -> list[Condition]:
     """Return the conditions under which a decision may be written."""
     return [
         Condition(commands.VERSION, keys.key, 0),
+        Condition(commands.VERSION, keys.settled, 0),
         Condition(commands.MODIFIED, keys.horizon, horizon_revision),
     ]
 

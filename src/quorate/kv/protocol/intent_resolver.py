@@ -122,10 +122,17 @@ def settle(locker: Locker, group: int, by: str) -> Work[bool]:
     return True
 
 
+def _record(keys: decisions.DecisionKeys) -> Work[StoredItem | None]:
+    record = yield from _get(keys.key)
+    if record is None:
+        record = yield from _get(keys.settled)
+    return record
+
+
 def _decision(keys: decisions.DecisionKeys, deadline: float, by: str) -> Work[bool | None]:
     """Return True if the transaction is committed, False if it is aborted, and None if it is undecided."""
     while True:
-        record = yield from _get(keys.key)
+        record = yield from _record(keys)
         if record is not None:
             return decisions.is_commit(record)
         time = yield from _clock()
@@ -134,7 +141,7 @@ def _decision(keys: decisions.DecisionKeys, deadline: float, by: str) -> Work[bo
         revision, horizon = decisions.horizon_of((yield from _get(keys.horizon)))
         if deadline < horizon:
             # Below the horizon, no record can be written any more, so this read is final.
-            record = yield from _get(keys.key)
+            record = yield from _record(keys)
             return record is not None and decisions.is_commit(record)
         body = commands.commit_body(decisions.undecided(keys, revision), [decisions.abort(keys, time, by)])
         result = yield from _submit(commands.COMMIT, body, 0, keys.key)

@@ -50,9 +50,11 @@ class SimStore:
     def get(self, key: str) -> PendingResult:
         return self._request(lambda: self._get(key_bytes(key)))
 
-    def list(self, prefix: str) -> PendingResult:
-        start = key_bytes(prefix)
-        return self._request(lambda: [Item(self.items[key]) for key in sorted(self.items) if key.startswith(start)])
+    def list(self, prefix: str = "", *, start: bytes = b"", end: str = "", limit: int = 0) -> PendingResult:
+        low, high = (key_bytes(prefix), key_bytes(prefix) + b"\xff") if prefix else (start, key_bytes(end))
+        return self._request(
+            lambda: [Item(self.items[key]) for key in sorted(self.items) if low <= key < high][: limit or None]
+        )
 
     def commit(
         self, conditions: Sequence[Condition], writes: Sequence[Write], *, timeout: float = 0.0, transaction: str = ""

@@ -14,6 +14,7 @@ _VERB: Final = re.compile(
     r"prepare transaction|(?:commit|rollback) prepared|^(?:begin|commit|rollback)\b|XA (?!END)[A-Z]+|ONE PHASE"
 )
 _GTID: Final = re.compile(r"'(q\.[^'/]+)/|XA \w+ X'([0-9a-f]+)'")
+_RECORD: Final = re.compile(rb"/[df]/q\.")
 _PREPARES: Final = ("PREPARE TRANSACTION", "XA PREPARE")
 
 
@@ -31,7 +32,7 @@ def describe_request(point: str, request: Any) -> str:
         verbs = " ".join(_VERB.findall(request)).upper() or step
         gtid = _GTID.search(request)
         return verbs if gtid is None else f"{verbs} {gtid[1] or bytes.fromhex(gtid[2]).decode()}"
-    records = [unpack(write.value) for write in request or () if write.kind == PUT and b"/d/" in write.key]
+    records = [unpack(write.value) for write in request or () if write.kind == PUT and _RECORD.search(write.key)]
     decisions = [f"{one.decision.name}{' done' if one.done else ''} {one.gtid.text}" for one in records]
     return f"write decision {', '.join(decisions)}" if decisions else step
 

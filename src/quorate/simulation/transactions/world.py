@@ -2,6 +2,7 @@
 
 from typing import Any
 
+from quorate.kv.protocol.decisions import DecisionKeys, prefix_of
 from quorate.simulation.engine import trace as kinds
 from quorate.simulation.engine import world
 from quorate.simulation.engine.scheduler import SECOND, RandomStream
@@ -63,7 +64,8 @@ class World(world.World):
         self.trace.note(self.scheduler.now, kinds.CLIENT, where, text=text)
 
     def record(self, gtid: str) -> DecisionRecord | None:
-        item = self.store.items.get(f"quorate/txn/{SPACE}/d/{gtid}".encode())
+        keys = DecisionKeys(prefix_of(SPACE), gtid)
+        item = self.store.items.get(keys.key) or self.store.items.get(keys.settled)
         return None if item is None else unpack(item.value)
 
     def end_manually(self, server: SimDatabase, number: int, committed: bool) -> None:

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from quorate.errors import QuorateError
 from quorate.kv.protocol.decisions import GRACE_SECONDS
 from quorate.transactions.gtid import Gtid, parse
-from quorate.transactions.protocol.decision_log import DecisionLog
+from quorate.transactions.protocol.decision_log import TOO_LATE, DecisionLog, all_records
 from quorate.transactions.protocol.flow import Failed, Flow, gather, invoke, now
 from quorate.transactions.protocol.participant import Listed, Participant, Prepared
 from quorate.transactions.protocol.records import Decision, DecisionRecord
@@ -86,7 +86,10 @@ class Survey:
         self.log_error = ""
 
 
-def survey(participants: Mapping[str, Participant], log: DecisionLog, space: str) -> Flow[Survey]:
+def survey(
+    participants: Mapping[str, Participant], log: DecisionLog, space: str, settled: bool = False
+) -> Flow[Survey]:
+    """List the transactions. Settled ones without a prepared branch are included only with ``settled``."""
     lists = yield from gather(
         [invoke(f"{name}: recover", participant, participant.recover) for name, participant in participants.items()],
         REQUEST_SECONDS,
@@ -94,7 +97,7 @@ def survey(participants: Mapping[str, Participant], log: DecisionLog, space: str
     found = Survey((yield from now()))
     statuses: dict[Gtid, TransactionStatus] = {}
     try:
-        for record in (yield from invoke("log: records", log, log.records)):
+        for record in (yield from all_records(log) if settled else invoke("log: records", log, log.records)):
             statuses[record.gtid] = TransactionStatus(record.gtid, record)
     except QuorateError as error:
         found.log_error = str(error)
@@ -106,7 +109,11 @@ def survey(participants: Mapping[str, Participant], log: DecisionLog, space: str
     try:
         for status in statuses.values():
             if status.record is None and not found.log_error:
-                status.known = yield from knows(log, status.gtid)
+                stored: DecisionRecord | None = yield from invoke("log: read", log, log.read, status.gtid)
+                if stored is not None and stored.reason != TOO_LATE:
+                    status.record = stored
+                else:
+                    status.known = yield from knows(log, status.gtid)
     except QuorateError as error:
         found.log_error = str(error)
     found.transactions = sorted(statuses.values(), key=lambda status: (status.gtid.began, status.gtid.text))

@@ -157,13 +157,10 @@ class Ensemble:
 
     def multi(self, operations: Sequence[Operation]) -> Rejection | None:
         """Apply the operations atomically. Return the rejection, or None on success. Raises EnsembleError."""
-        return self._several([operations])[0]
+        return self.several([operations])[0]
 
-    def one_by_one(self, operations: Sequence[Operation]) -> list[Rejection | None]:
-        """Apply each operation separately, and return its rejection or None. Raises EnsembleError."""
-        return self._several([[operation] for operation in operations])
-
-    def _several(self, multis: Sequence[Sequence[Operation]]) -> list[Rejection | None]:
+    def several(self, multis: Sequence[Sequence[Operation]]) -> list[Rejection | None]:
+        """Apply each multi separately, and return its rejection or None. Raises EnsembleError."""
         results = self.request(*multis)
         for operations, result in zip(multis, results, strict=True):
             if not isinstance(result, Rejection) and len(result) != len(operations):

@@ -7,13 +7,14 @@ vote, its writes and the decision are one entry of one log.
 
 import json
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, ParamSpec, cast
 
 from quorate.errors import RemoteProtocolError
 from quorate.kv.client.aio import Client as AsyncClient
 from quorate.kv.client.errors import ConflictError, LockedError
-from quorate.kv.client.records import Item, delete, modified_at, put, version_is
+from quorate.kv.client.records import Item, delete, key_bytes, modified_at, put, version_is
 from quorate.kv.client.sync import Client
 from quorate.kv.protocol import decisions
 from quorate.kv.protocol.commands import Condition, Write
@@ -25,7 +26,7 @@ from quorate.transactions.protocol.records import DecisionRecord, merged, unpack
 
 Arguments = ParamSpec("Arguments")
 
-_CHUNK = 500
+_CHUNK = 250
 _TIMEOUT_SECONDS_MIN = 0.05
 
 
@@ -63,6 +64,15 @@ class KvLog:
         """Return the key of a transaction's decision."""
         return decisions.key_of(self.prefix, gtid.text)
 
+    def _settled_key(self, gtid: Gtid) -> str:
+        return decisions.settled_key_of(self.prefix, gtid.text)
+
+    def _puts(self, record: DecisionRecord) -> list[Write]:
+        """Return the writes that store a record which has not been settled before."""
+        if record.settled:
+            return [delete(self.key(record.gtid)), put(self._settled_key(record.gtid), record.pack())]
+        return [put(self.key(record.gtid), record.pack())]
+
     def _call(
         self, point: str, method: Callable[Arguments, Any], *arguments: Arguments.args, **named: Arguments.kwargs
     ) -> Flow[Any]:
@@ -83,7 +93,7 @@ class KvLog:
                 found = yield from self.read(record.gtid)
                 return found or presumed_abort(record.gtid, record.at, record.by)
             conditions = decisions.undecided(decisions.DecisionKeys(self.prefix, record.gtid.text), revision)
-            writes = [put(key, record.pack())]
+            writes = self._puts(record)
             named: dict[str, Any] = {}
             if attached_writes is not None:
                 conditions += attached_writes.conditions
@@ -97,7 +107,7 @@ class KvLog:
                 raise VotedNoError(str(error)) from error
             except ConflictError as conflict:
                 keys = {found.key.decode("utf-8", "surrogateescape") for found in conflict.conflicts}
-                if key in keys:
+                if key in keys or self._settled_key(record.gtid) in keys:
                     stored = yield from self.read(record.gtid)
                     if stored is not None:
                         return stored
@@ -107,14 +117,20 @@ class KvLog:
                     raise VotedNoError(str(conflict)) from conflict
 
     def read(self, gtid: Gtid) -> Flow[DecisionRecord | None]:
-        item: Item | None = yield from self._call("read", self._store.get, self.key(gtid))
+        item = yield from self._get(gtid)
         if item is None:
             _, horizon = yield from self._see_horizon()
             if gtid.deadline >= horizon:
                 return None
             # It may have been decided in the meantime, and the horizon raised past it.
-            item = yield from self._call("read", self._store.get, self.key(gtid))
+            item = yield from self._get(gtid)
         return presumed_abort(gtid, horizon, "recovery") if item is None else unpack(item.value)
+
+    def _get(self, gtid: Gtid) -> Flow[Item | None]:
+        item: Item | None = yield from self._call("read", self._store.get, self.key(gtid))
+        if item is None:
+            item = yield from self._call("read", self._store.get, self._settled_key(gtid))
+        return item
 
     def records(self) -> Flow[Sequence[DecisionRecord]]:
         items: Sequence[Item] = yield from self._call("list", self._store.list, self.prefix + "d/")
@@ -128,37 +144,62 @@ class KvLog:
         self.unreadable = unreadable
         return found
 
+    def finished(self, after: str, limit: int) -> Flow[Sequence[DecisionRecord]]:
+        found: list[DecisionRecord] = []
+        start, end = decisions.settled_key_of(self.prefix, after).encode(), self.prefix + "f0"
+        while len(found) < limit:
+            items: Sequence[Item] = yield from self._call(
+                "list settled", self._store.list, start=start + b"\0", end=end, limit=limit
+            )
+            for item in items:
+                with suppress(RemoteProtocolError):
+                    record = unpack(item.value)
+                    if record.settled:
+                        found.append(record)
+            if len(items) < limit:
+                break
+            start = key_bytes(items[-1].key)
+        return found[:limit]
+
     def amend(self, records: Sequence[DecisionRecord]) -> Flow[None]:
         """Amend the records.
 
-        Most records are still at version 1, and are overwritten in batches. A record that another process has changed
-        is read and merged first, and a deleted one stays deleted.
+        Most records are still as they were decided, and are overwritten in batches. A record that another process has
+        changed is read and merged first, and a deleted one stays deleted.
         """
         for at in range(0, len(records), _CHUNK):
-            chunk = {self.key(record.gtid): record for record in records[at : at + _CHUNK]}
+            chunk = {record.gtid.text: record for record in records[at : at + _CHUNK]}
             while chunk:
                 try:
-                    conditions = [version_is(key, 1) for key in chunk]
-                    writes = [put(key, record.pack()) for key, record in chunk.items()]
+                    conditions = [version_is(self.key(record.gtid), 1) for record in chunk.values()]
+                    conditions += [version_is(self._settled_key(record.gtid), 0) for record in chunk.values()]
+                    writes = [write for record in chunk.values() for write in self._puts(record)]
                     yield from self._call("amend", self._store.commit, conditions, writes)
                     break
                 except ConflictError as conflict:
                     for changed in conflict.conflicts:
-                        record = chunk.pop(changed.key.decode("utf-8", "surrogateescape"), None)
+                        record = chunk.pop(changed.key.decode("utf-8", "surrogateescape").rpartition("/")[2], None)
                         if record is not None:
                             yield from self._amend_one(record)
 
     def _amend_one(self, record: DecisionRecord) -> Flow[None]:
-        key = self.key(record.gtid)
+        key, settled_key = self.key(record.gtid), self._settled_key(record.gtid)
         while True:
             item: Item | None = yield from self._call("read before it is amended", self._store.get, key)
-            if item is None:
+            settled: Item | None = yield from self._call("read before it is amended", self._store.get, settled_key)
+            stored = item or settled
+            if stored is None:
                 return
-            change = merged(unpack(item.value), record)
+            change = merged(unpack(stored.value), record)
+            writes = self._puts(change)
+            if settled is not None and not change.settled:
+                writes.append(put(settled_key, change.pack()))
+            conditions = [
+                modified_at(key, 0 if item is None else item.modified),
+                modified_at(settled_key, 0 if settled is None else settled.modified),
+            ]
             try:
-                yield from self._call(
-                    "amend one", self._store.commit, [modified_at(key, item.modified)], [put(key, change.pack())]
-                )
+                yield from self._call("amend one", self._store.commit, conditions, writes)
             except ConflictError:
                 continue
             return
@@ -179,7 +220,7 @@ class KvLog:
             except ConflictError:
                 continue
         for at in range(0, len(gtids), _CHUNK):
-            writes = [delete(self.key(gtid)) for gtid in gtids[at : at + _CHUNK]]
+            writes = [delete(of(gtid)) for gtid in gtids[at : at + _CHUNK] for of in (self.key, self._settled_key)]
             yield from self._call("forget", self._store.commit, [], writes)
 
     def claim_sweep(self, by: str, now: float, every: float) -> Flow[bool]:

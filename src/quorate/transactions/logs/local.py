@@ -24,6 +24,7 @@ import stat
 import struct
 import threading
 import zlib
+from bisect import bisect_left, bisect_right, insort
 from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
@@ -34,7 +35,7 @@ from quorate.errors import CorruptionError, StorageError
 from quorate.runtime.process import fork, syscalls
 from quorate.transactions.gtid import Gtid, check_space
 from quorate.transactions.protocol.decision_log import Register, check_register, presumed_abort
-from quorate.transactions.protocol.records import VERSION, DecisionRecord, merged, unpack
+from quorate.transactions.protocol.records import VERSION, DecisionRecord, is_settled, merged, unpack
 
 _HEAD = struct.Struct(">II")
 _KIND = struct.Struct(">BQ")
@@ -65,6 +66,9 @@ class LocalLog:
         self.path = Path(path)
         self._records: dict[str, DecisionRecord | bytes] = {}
         """The records, by transaction id. Those of other processes are decoded on demand, which is rare."""
+        self._unsettled: dict[str, None] = {}
+        self._settled: list[str] = []
+        """The ids of the settled records, sorted. The others are the keys of ``_unsettled``."""
         self._space = check_space(space)
         self._registers: dict[str, tuple[int, bytes]] = {}
         """The version and the entry's body of each register, by ``<space>/<participant>/<name>``."""
@@ -198,7 +202,16 @@ class LocalLog:
     def records(self) -> Sequence[DecisionRecord]:
         with self._locked():
             self._catch_up()
-            found = [record for name in self._records if (record := self._record(name)) is not None]
+            found = [record for name in self._unsettled if (record := self._record(name)) is not None]
+            mark = self._written
+        self._flush(mark)
+        return found
+
+    def finished(self, after: str, limit: int) -> Sequence[DecisionRecord]:
+        with self._locked():
+            self._catch_up()
+            at = bisect_right(self._settled, after)
+            found = [record for name in self._settled[at : at + limit] if (record := self._record(name)) is not None]
             mark = self._written
         self._flush(mark)
         return found
@@ -311,6 +324,8 @@ class LocalLog:
 
     def _reset_state(self) -> None:
         self._records.clear()
+        self._unsettled.clear()
+        self._settled.clear()
         self._sizes.clear()
         self._registers.clear()
         self._horizon, self._swept = 0.0, (0.0, "")
@@ -402,9 +417,15 @@ class LocalLog:
             name = _name_of(body) if record is None else record.gtid.text
             self._live_bytes += len(body) - self._sizes.get(name, 0)
             self._sizes[name] = len(body)
+            self._unlist(name)
             self._records[name] = record or body
+            if is_settled(body):
+                insort(self._settled, name)
+            else:
+                self._unsettled[name] = None
         elif kind == _REMOVE:
             name = body.decode()
+            self._unlist(name)
             self._records.pop(name, None)
             self._live_bytes -= self._sizes.pop(name, 0)
         elif kind == _REGISTER:
@@ -421,6 +442,12 @@ class LocalLog:
         elif kind == _SWEEP:
             time, by = json.loads(body)
             self._swept = (float(time), str(by))
+
+    def _unlist(self, name: str) -> None:
+        if name in self._unsettled:
+            del self._unsettled[name]
+        elif name in self._records:
+            del self._settled[bisect_left(self._settled, name)]
 
     def _check_writable(self) -> None:
         if self._failed is not None:

@@ -3,6 +3,7 @@
 The layout is::
 
     /quorate/txn/<space>/d/<bucket>/<gtid>    the record; one of 256 buckets, by the CRC-32 of the id
+    /quorate/txn/<space>/f/<a>/<b>/<c>/<gtid>    the record once it is settled, by the digits of its start
     /quorate/txn/<space>/horizon              a transaction with an earlier deadline can no longer be decided
     /quorate/txn/<space>/sweep                the time and the coordinator of the last sweep
     /quorate/txn/<space>/r/<participant>/<name>    a register: its version as 8 bytes, and its value
@@ -15,15 +16,22 @@ The record is created first in the multi, because ZooKeeper reports only the fir
 lost response must learn that the record exists, rather than fail on a znode that its own first attempt changed.
 
 The buckets are needed because a list of children is one message, and clients accept at most jute.maxbuffer (1 MiB),
-which is about 15,000 names.
+which is about 15,000 names. A folder of the archive ``f`` covers one second.
+
+A listing moves the settled records that it finds to the archive, so that it reads each only once. A multi cannot check
+that a znode is missing. So the horizon's znode also has the latest start of an archived transaction, and one that began
+no later is looked up in the archive before it is decided. A move copies the records, then writes that znode, and then
+deletes the originals: a decision either fails on the original or on the horizon's version, or has seen the copy. A copy
+stays until the record is deleted, and gets every amendment. A record that is unsettled again is in both places.
 """
 
 import json
 import struct
 import zlib
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 from quorate.errors import RemoteProtocolError, UsageError
 from quorate.transactions.drivers.ensemble import (
@@ -54,6 +62,8 @@ ROOT = "/quorate/txn"
 REQUEST_MAX = 1_000_000
 """The default size limit in bytes. A server disconnects a client that exceeds jute.maxbuffer (default: 1,048,575)."""
 _BUCKETS = 256
+_FOLDERS = (slice(0, 4), slice(4, 6), slice(6, 8))
+"""The digits of a transaction's start that name its folders in the archive."""
 _CHUNK = 500
 _CHUNK_BYTES = 200_000
 _WINDOW = 250
@@ -72,6 +82,26 @@ class ZnodeWrites:
 
     def __init__(self, operations: Sequence[Operation]) -> None:
         self.operations = list(operations)
+
+
+class _Horizon(NamedTuple):
+    """The horizon's znode. ``archived`` is the latest start of a transaction in the archive."""
+
+    version: int
+    deadline: float
+    archived: float
+
+
+def _horizon_of(found: Any) -> _Horizon:
+    value, stat = found
+    deadline, _, archived = value.partition(b" ")
+    return _Horizon(stat.version, float(deadline), float(archived or 0))
+
+
+def _folders_of(text: str) -> list[str]:
+    """Return the names of the archive's folders for an id, or for the beginning of one."""
+    digits = "".join(text.split(".")[2:3])
+    return [digits[part] for part in _FOLDERS]
 
 
 class ZooKeeperLog:
@@ -103,11 +133,19 @@ class ZooKeeperLog:
         self.request_max = request_max
         self.unreadable: list[str] = []
         """The znodes that held no valid record in the last listing, each with the error."""
-        self._horizon: tuple[int, float] | None = None
-        """The horizon's version and value, as last read."""
+        self._horizon: _Horizon | None = None
+        """The horizon, as last read."""
 
     def _path(self, gtid: Gtid) -> str:
         return f"{self.root}/d/{zlib.crc32(gtid.text.encode()) % _BUCKETS:02x}/{gtid.text}"
+
+    def _archived(self, gtid: Gtid) -> str:
+        return "/".join([self.root, "f", *_folders_of(gtid.text), gtid.text])
+
+    def _folders(self, gtids: Sequence[Gtid]) -> list[str]:
+        """Return the archive's folders for these transactions, each before those inside it."""
+        names = {tuple(_folders_of(gtid.text)[:depth]) for gtid in gtids for depth in range(1, len(_FOLDERS) + 1)}
+        return ["/".join([self.root, "f", *folder]) for folder in sorted(names)]
 
     def _call(self, point: str, function: Callable[..., Any], *arguments: Any) -> Flow[Any]:
         return (yield from call(f"log: {point}", function, *arguments, blocks=True))
@@ -119,11 +157,13 @@ class ZooKeeperLog:
         operations = [] if attached_writes is None else attached_writes.operations
         while True:
             # If the cached horizon is stale, so is its version, and the multi's check fails.
-            version, horizon = self._horizon or (yield from self._see_horizon())
+            version, horizon, archived = self._horizon or (yield from self._see_horizon())
             if record.gtid.deadline < horizon:
                 found = yield from self.read(record.gtid)
                 if found is None:
                     raise EnsembleError("ZooKeeper returned an older state than before")
+                return found
+            if record.gtid.began <= archived and (found := (yield from self.read(record.gtid))) is not None:
                 return found
             writes = [create(path, record.pack()), check(self.root + "/horizon", version), *operations]
             self._check_size(writes)
@@ -163,21 +203,20 @@ class ZooKeeperLog:
         reads are monotonic. If the horizon was already past the deadline, nothing can have been decided between the two
         reads.
         """
-        path = self._path(gtid)
-        horizon, found = yield from self._synced("read", get(self.root + "/horizon"), get(path))
-        if not isinstance(found, Rejection):
-            return unpack(found[0])
-        if found.code != Code.NO_NODE:
-            raise EnsembleError(f"the decision cannot be read: {describe_rejection(check(path), found)}")
+        reads = [get(self._path(gtid)), get(self._archived(gtid))]
+        horizon, *results = yield from self._synced("read", get(self.root + "/horizon"), *reads)
+        for found in _present(reads, results):
+            if found is not None:
+                return unpack(found[0])
         if isinstance(horizon, Rejection):
             # The log has not been created yet.
             yield from self._see_horizon()
             return None
-        at = float(horizon[0])
+        at = _horizon_of(horizon).deadline
         return presumed_abort(gtid, at, "recovery") if gtid.deadline < at else None
 
     def records(self) -> Flow[Sequence[DecisionRecord]]:
-        """Return all records. Those that are written during the listing may be missing.
+        """Return the unsettled records, and archive the others. Those written during the listing may be missing.
 
         The reads are synced, because recovery lets participants delete outcomes that are older than the oldest
         unfinished decision that it sees.
@@ -191,6 +230,7 @@ class ZooKeeperLog:
             elif found.code != Code.NO_NODE:
                 raise EnsembleError(f"the decisions cannot be listed: {describe_rejection(check(bucket), found)}")
         records: list[DecisionRecord] = []
+        settled: list[tuple[DecisionRecord, int]] = []
         unreadable: list[str] = []
         for at in range(0, len(paths), _WINDOW):
             window = paths[at : at + _WINDOW]
@@ -198,14 +238,73 @@ class ZooKeeperLog:
             for path, item in zip(window, items, strict=True):
                 if not isinstance(item, Rejection):
                     try:
-                        records.append(unpack(item[0]))
+                        record = unpack(item[0])
                     except RemoteProtocolError as error:
                         # One invalid record must not block the recovery of other transactions.
                         unreadable.append(f"{path}: {error}")
+                        continue
+                    if record.settled:
+                        settled.append((record, item[1].version))
+                    else:
+                        records.append(record)
                 elif item.code != Code.NO_NODE:
                     raise EnsembleError(f"the decision cannot be read: {describe_rejection(check(path), item)}")
         self.unreadable = unreadable
+        if settled:
+            yield from self._archive(settled)
         return records
+
+    def _archive(self, settled: Sequence[tuple[DecisionRecord, int]]) -> Flow[None]:
+        """Move records, each with its znode's version, to the archive. One that changes meanwhile is moved later."""
+        folders = [self.root + "/f", *self._folders([record.gtid for record, _ in settled])]
+        yield from self._in_batches("make", [[create(folder)] for folder in folders], alone=True)
+        copies = [
+            [check(self._path(record.gtid), version), create(self._archived(record.gtid), record.pack())]
+            for record, version in settled
+        ]
+        rejected = yield from self._in_batches("archive", copies)
+        moves = []
+        for at, (record, version) in enumerate(settled):
+            copy_version = 0
+            if at in rejected:
+                # An earlier move may have made the copy.
+                original, copy = yield from self._both(record.gtid)
+                if original is None or copy is None or not unpack(original[0]).settled:
+                    continue
+                version, copy_version = original[1].version, copy[1].version
+                if copy[0] != original[0]:
+                    yield from self._amend_one(unpack(original[0]))
+                    version, copy_version = version + 1, copy_version + 1
+            moves.append([check(self._archived(record.gtid), copy_version), delete(self._path(record.gtid), version)])
+        yield from self._write_horizon(0.0, max(record.gtid.began for record, _ in settled))
+        yield from self._in_batches("archive", moves)
+
+    def finished(self, after: str, limit: int) -> Flow[Sequence[DecisionRecord]]:
+        unsettled = {record.gtid.text for record in (yield from self.records())}
+        found: list[DecisionRecord] = []
+        start = "/".join([self.root, "f", *_folders_of(after), after]).rstrip("/")
+        # The znodes that are still to be read, the next one last.
+        left = [self.root + "/f"]
+        deepest = left[0].count("/") + len(_FOLDERS) + 1
+        while left and len(found) < limit:
+            depth = left[-1].count("/")
+            # Folders are listed one by one, because each may have many records.
+            most = min(limit - len(found), _WINDOW) if depth == deepest else 1
+            paths: list[str] = []
+            while left and len(paths) < most and left[-1].count("/") == depth:
+                paths.append(left.pop())
+            reads = [get(path) if depth == deepest else children(path) for path in paths]
+            results = yield from self._synced("list settled", *reads)
+            for path, result in zip(paths, _present(reads, results), strict=True):
+                if result is not None and depth < deepest:
+                    below = sorted([f"{path}/{name}" for name in result[0]], reverse=True)
+                    left += [one for one in below if one > start or (depth + 1 < deepest and start.startswith(one))]
+                elif result is not None:
+                    with suppress(RemoteProtocolError):
+                        record = unpack(result[0])
+                        if record.settled and record.gtid.text not in unsettled:
+                            found.append(record)
+        return found
 
     def amend(self, records: Sequence[DecisionRecord]) -> Flow[None]:
         """Amend the records.
@@ -213,39 +312,54 @@ class ZooKeeperLog:
         Most records are still at version 0, and are overwritten in batches. A record that another process has changed
         is read and merged first.
         """
-        by_path = {self._path(record.gtid): record for record in records}
-        changed = yield from self._all_there(
-            "amend", [replace(path, record.pack(), 0) for path, record in by_path.items()]
-        )
-        for path in changed:
-            yield from self._amend_one(path, by_path[path])
+        changes = [[replace(self._path(record.gtid), record.pack(), 0)] for record in records]
+        for at in (yield from self._in_batches("amend", changes)):
+            yield from self._amend_one(records[at])
 
-    def _amend_one(self, path: str, record: DecisionRecord) -> Flow[None]:
+    def _both(self, gtid: Gtid) -> Flow[tuple[Any, Any]]:
+        """Return the record's znode and that of its copy in the archive, or None for a missing one."""
+        reads = [get(self._archived(gtid)), get(self._path(gtid)), get(self._archived(gtid))]
+        before, original, after = _present(reads, (yield from self._synced("read before it is amended", *reads)))
+        # A copy that has changed since the original was read makes the caller's write fail.
+        return original, before or after
+
+    def _amend_one(self, record: DecisionRecord) -> Flow[None]:
+        path = self._path(record.gtid)
         while True:
-            (found,) = yield from self._synced("read before it is amended", get(path))
-            if isinstance(found, Rejection):
-                if found.code == Code.NO_NODE:
-                    return
-                raise EnsembleError(f"the decision cannot be read: {describe_rejection(check(path), found)}")
-            value, stat = found
-            change = [replace(path, merged(unpack(value), record).pack(), stat.version)]
-            refused = yield from self._call("amend one", self.ensemble.multi, change)
-            if refused is None or refused.code == Code.NO_NODE:
+            original, copy = yield from self._both(record.gtid)
+            if original is None and copy is None:
                 return
-            if refused.code != Code.BAD_VERSION:
-                raise EnsembleError(f"the decision log cannot be changed: {describe_rejection(change[0], refused)}")
+            change = merged(unpack((original or copy)[0]), record)
+            value = change.pack()
+            writes = [] if copy is None else [replace(self._archived(record.gtid), value, copy[1].version)]
+            if original is not None:
+                writes.append(replace(path, value, original[1].version))
+            elif not change.settled:
+                # At version 0, ``amend`` would overwrite it.
+                writes += [create(path), replace(path, value, 0)]
+            refused = yield from self._call("amend one", self.ensemble.multi, writes)
+            if refused is None:
+                return
+            _check_raced(writes, refused)
 
     def forget(self, gtids: Sequence[Gtid], horizon: float) -> Flow[None]:
-        path = self.root + "/horizon"
+        if (yield from self._see_horizon()).deadline < horizon:
+            yield from self._write_horizon(horizon, 0.0)
+        missing = yield from self._in_batches("forget", [[delete(self._archived(gtid))] for gtid in gtids])
+        yield from self._in_batches("forget", [[delete(self._path(gtids[at]))] for at in missing])
+        yield from self._in_batches("forget", [[delete(one)] for one in reversed(self._folders(gtids))], alone=True)
+
+    def _write_horizon(self, deadline: float, archived: float) -> Flow[None]:
+        """Give the horizon a new version, and at least these values."""
         while True:
-            version, stored = yield from self._see_horizon()
-            if stored >= horizon:
-                break
-            change = [replace(path, repr(horizon).encode(), version)]
+            stored = yield from self._see_horizon()
+            value = f"{max(stored.deadline, deadline)!r} {max(stored.archived, archived)!r}".encode()
+            change = [replace(self.root + "/horizon", value, stored.version)]
             refused = yield from self._call("raise the horizon", self.ensemble.multi, change)
-            if refused is not None and refused.code != Code.BAD_VERSION:
+            if refused is None:
+                return
+            if refused.code != Code.BAD_VERSION:
                 raise EnsembleError(f"the horizon cannot be raised: {describe_rejection(change[0], refused)}")
-        yield from self._all_there("forget", [delete(self._path(gtid)) for gtid in gtids])
 
     def claim_sweep(self, by: str, now: float, every: float) -> Flow[bool]:
         """Return True if this coordinator may sweep now. If the response is lost, this sweep is skipped.
@@ -338,12 +452,9 @@ class ZooKeeperLog:
         session. The multi changes nothing, but it needs a quorum, whether its check holds or not.
         """
         _, *results = yield from self._call(point, self.ensemble.request, [check(self.root)], *reads)
-        for read, result in zip(reads, results, strict=True):
-            if isinstance(result, Rejection) and result.code != Code.NO_NODE:
-                raise EnsembleError(f"the decision log cannot be read: {describe_rejection(read, result)}")
-        return [None if isinstance(result, Rejection) else result for result in results]
+        return _present(reads, results)
 
-    def _see_horizon(self) -> Flow[tuple[int, float]]:
+    def _see_horizon(self) -> Flow[_Horizon]:
         path = self.root + "/horizon"
         (found,) = yield from self._synced("horizon", get(path))
         if isinstance(found, Rejection) and found.code == Code.NO_NODE:
@@ -353,8 +464,7 @@ class ZooKeeperLog:
             raise EnsembleError(
                 f"the horizon is missing, so no decision can be written: {describe_rejection(check(path), found)}"
             )
-        value, stat = found
-        self._horizon = (stat.version, float(value))
+        self._horizon = _horizon_of(found)
         return self._horizon
 
     def _make(self) -> Flow[None]:
@@ -387,25 +497,38 @@ class ZooKeeperLog:
                 f"the decision log cannot be created: {describe_rejection(whole[refused.index], refused)}"
             )
 
-    def _all_there(self, point: str, operations: Sequence[Operation]) -> Flow[list[str]]:
-        """Apply the operations in batches, skipping missing znodes. Return the paths whose version did not match.
+    def _in_batches(self, point: str, changes: Sequence[list[Operation]], alone: bool = False) -> Flow[set[int]]:
+        """Apply each change atomically. Return the indexes of those that another process's changes have prevented.
 
-        A batch that fails is repeated one operation at a time.
+        A batch is tried as one multi first, unless ``alone`` says that some of its changes are expected to fail.
         """
-        left = list(operations)
-        changed: list[str] = []
-        while left:
-            size = count = 0
-            while count < min(len(left), _CHUNK) and (not count or size + left[count].size() <= _CHUNK_BYTES):
-                size += left[count].size()
-                count += 1
-            chunk, left = left[:count], left[count:]
-            refused = yield from self._call(point, self.ensemble.multi, chunk)
-            if refused is None:
-                continue
-            for one, why in zip(chunk, (yield from self._call(point, self.ensemble.one_by_one, chunk)), strict=True):
-                if why is not None and why.code == Code.BAD_VERSION:
-                    changed.append(one.path)
-                elif why is not None and why.code != Code.NO_NODE:
-                    raise EnsembleError(f"the decision log cannot be changed: {describe_rejection(one, why)}")
-        return changed
+        rejected: set[int] = set()
+        end = 0
+        while end < len(changes):
+            start, size = end, 0
+            while end < min(len(changes), start + _CHUNK) and size < _CHUNK_BYTES:
+                size += sum(operation.size() for operation in changes[end])
+                end += 1
+            batch = changes[start:end]
+            whole = [operation for change in batch for operation in change]
+            if alone or (yield from self._call(point, self.ensemble.multi, whole)) is not None:
+                for at, refused in enumerate((yield from self._call(point, self.ensemble.several, batch)), start):
+                    if refused is not None:
+                        _check_raced(changes[at], refused)
+                        rejected.add(at)
+        return rejected
+
+
+def _check_raced(operations: Sequence[Operation], refused: Rejection) -> None:
+    """Raise EnsembleError unless another process's change explains the rejection."""
+    if refused.code not in (Code.BAD_VERSION, Code.NO_NODE, Code.NODE_EXISTS, Code.NOT_EMPTY):
+        why = describe_rejection(operations[refused.index], refused)
+        raise EnsembleError(f"the decision log cannot be changed: {why}")
+
+
+def _present(reads: Sequence[Operation], results: Sequence[Any]) -> list[Any]:
+    """Return the results of reads, with None for a missing znode. Raises EnsembleError for other rejections."""
+    for read, result in zip(reads, results, strict=True):
+        if isinstance(result, Rejection) and result.code != Code.NO_NODE:
+            raise EnsembleError(f"the decision log cannot be read: {describe_rejection(read, result)}")
+    return [None if isinstance(result, Rejection) else result for result in results]

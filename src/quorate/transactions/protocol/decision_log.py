@@ -18,11 +18,14 @@ from typing import Any, NamedTuple, Protocol
 
 from quorate.errors import UsageError
 from quorate.transactions.gtid import Gtid
+from quorate.transactions.protocol.flow import Flow, invoke
 from quorate.transactions.protocol.records import Decision, DecisionRecord
 
 TOO_LATE = "its time was up long ago, and its record is forgotten"
 REGISTER_BYTES_MAX = 900_000
 """The size limit of a register's value. It fits in one ZooKeeper request and in one value of the key-value store."""
+PAGE = 1000
+"""The number of settled records that a caller who needs many reads at once."""
 _REGISTER_NAME = re.compile(r"[a-z0-9]{1,32}\Z")
 
 
@@ -60,16 +63,22 @@ class DecisionLog(Protocol):
         """Return the transaction's ``DecisionRecord``, a presumed abort if it is before the horizon, or None."""
 
     def records(self) -> Any:
-        """Return a sequence of all records.
+        """Return a sequence of the records that are not ``settled``, at a cost that the others do not add to.
 
         Invalid entries are skipped. A log may list them, each with its error, in an attribute ``unreadable``.
+        """
+
+    def finished(self, after: str, limit: int) -> Any:
+        """Return the first ``limit`` settled records whose id sorts after ``after``, in the order of the ids.
+
+        That is the order of their start. Fewer are returned only at the end. Invalid entries are skipped.
         """
 
     def amend(self, records: Sequence[DecisionRecord]) -> Any:
         """Merge ``done``, ``heuristic`` and ``branches`` into the stored records (see ``records.amended``).
 
         Other processes' amendments are kept, and deleted records stay deleted. The change need not be durable on
-        return.
+        return. A new heuristic outcome makes a settled record unsettled again.
         """
 
     def forget(self, gtids: Sequence[Gtid], horizon: float) -> Any:
@@ -99,6 +108,18 @@ class DecisionLog(Protocol):
         """
 
     def close(self) -> Any: ...
+
+
+def all_records(log: DecisionLog) -> Flow[list[DecisionRecord]]:
+    """Return all records, settled or not, in the order of their ids."""
+    found = {record.gtid.text: record for record in (yield from invoke("log: records", log, log.records))}
+    after = ""
+    while True:
+        page: Sequence[DecisionRecord] = yield from invoke("log: finished", log, log.finished, after, PAGE)
+        found.update({record.gtid.text: record for record in page})
+        if len(page) < PAGE:
+            return [found[text] for text in sorted(found)]
+        after = page[-1].gtid.text
 
 
 def check_register(name: str, value: bytes) -> None:

@@ -80,6 +80,11 @@ class DecisionRecord:
     def waits_for_operator(self) -> bool:
         return bool(self.heuristic) and self.resolved is None
 
+    @property
+    def settled(self) -> bool:
+        """True if neither recovery nor an operator has anything left to do."""
+        return self.done and not self.waits_for_operator
+
     def branch(self, participant: str) -> Branch | None:
         for branch in self.branches:
             if branch.participant == participant:
@@ -176,6 +181,11 @@ def unpack(data: bytes) -> DecisionRecord:
         )
     except (ValueError, KeyError, TypeError, AttributeError, OverflowError, RecursionError) as error:
         raise RemoteProtocolError(f"invalid decision record: {error!r} in {data[:200]!r}") from None
+
+
+def is_settled(data: bytes) -> bool:
+    """Return ``settled`` of a record that ``pack`` has encoded, without decoding it. Strings escape their quotes."""
+    return b'"done":true' in data and (b'"heuristic":{' not in data or b'"resolved":{' in data)
 
 
 def _resolution(found: Any) -> Resolution | None:

@@ -22,7 +22,7 @@ from quorate.errors import RemoteProtocolError
 from quorate.kv.protocol.decisions import GRACE_SECONDS
 from quorate.transactions.gtid import Gtid
 from quorate.transactions.protocol.commit import EnlistedBranch, against, decide, finish_once
-from quorate.transactions.protocol.decision_log import TOO_LATE, DecisionLog
+from quorate.transactions.protocol.decision_log import PAGE, TOO_LATE, DecisionLog
 from quorate.transactions.protocol.flow import Done, Failed, Flow, gather, invoke, now
 from quorate.transactions.protocol.participant import (
     Branch,
@@ -42,6 +42,8 @@ RESOLVED_KEEP_SECONDS = 7 * 86400.0
 REQUEST_SECONDS = 30.0
 """The time limit for one participant's part of a sweep."""
 ROUNDS = 3
+_FIRST_PAGE = 32
+"""The number of settled records that a sweep reads if none of them is old."""
 AHEAD_SECONDS = 60.0
 """A transaction that began more than this far in the future had a wrong clock.
 
@@ -94,7 +96,7 @@ def sweep(
     released: Container[str] = (),
     clock: Callable[[], Flow[float]] = now,
 ) -> Flow[SweepReport]:
-    """Sweep all participants and all decisions once. Raises QuorateError if the log is unavailable.
+    """Sweep all participants and all unsettled decisions once. Raises QuorateError if the log is unavailable.
 
     The caller adds to ``released`` the transactions that its process ends during the sweep. They are left alone.
     A record is deleted only if it is old by ``clock`` too.
@@ -122,7 +124,7 @@ def sweep(
         if record.waits_for_operator
         for participant, what in record.heuristic.items()
     ]
-    yield from _forget(participants, log, space, known, report, keep, clock)
+    yield from _forget(participants, log, space, report, keep, clock)
     return report
 
 
@@ -381,24 +383,20 @@ def _forget(
     participants: Mapping[str, Participant],
     log: DecisionLog,
     space: str,
-    known: Mapping[Gtid, DecisionRecord],
     report: SweepReport,
     keep: float,
     clock: Callable[[], Flow[float]],
 ) -> Flow[None]:
     """Delete old finished records, and tidy the participants. A heuristic outcome stays until it is acknowledged."""
     time = yield from now()
-    if any(record.done and record.gtid.deadline < time - keep for record in known.values()):
+    expired = yield from _expired(log, time - keep)
+    if expired:
         # A horizon in the future would abort every transaction until then.
         time = min(time, (yield from clock()))
     # The horizon stays below a transaction that is partly committed, so that it does not pass for a finished one.
     partial = [gtid.deadline - 1.0 for gtid, why in report.orphaned.items() if why != UNKNOWN_TERM]
     before = min([time - keep, *partial])
-    old = [
-        record.gtid
-        for record in known.values()
-        if record.done and record.gtid.deadline < before and not _kept_for_operators(record, time)
-    ]
+    old = [record.gtid for record in expired if record.gtid.deadline < before and not _kept_for_operators(record, time)]
     horizon = 0.0
     if old:
         # Raise the horizon no further than necessary: it aborts all undecided transactions below it, and a clock may be
@@ -426,8 +424,23 @@ def _forget(
             )
 
 
+def _expired(log: DecisionLog, before: float) -> Flow[list[DecisionRecord]]:
+    """Return settled records whose deadline is before ``before``.
+
+    The search ends at a page without one. So transactions with a long timeout can delay the deletion of later ones, by
+    that timeout at most.
+    """
+    found: list[DecisionRecord] = []
+    after, limit = "", _FIRST_PAGE
+    while True:
+        page: Sequence[DecisionRecord] = yield from invoke("sweep log: finished", log, log.finished, after, limit)
+        expired = [record for record in page if record.gtid.deadline < before]
+        found += expired
+        if not expired or len(page) < limit or page[-1].gtid.began >= before:
+            return found
+        after, limit = page[-1].gtid.text, min(4 * limit, PAGE)
+
+
 def _kept_for_operators(record: DecisionRecord, time: float) -> bool:
-    """Return True if operators still need the record, to acknowledge it or to see who did."""
-    return record.waits_for_operator or (
-        record.resolved is not None and time < record.resolved.at + RESOLVED_KEEP_SECONDS
-    )
+    """Return True if operators may still want to see who has acknowledged the record."""
+    return record.resolved is not None and time < record.resolved.at + RESOLVED_KEEP_SECONDS
