@@ -71,6 +71,7 @@ nav:
       - Optimistic locking: optimistic.md
       - Transactions:
           - Overview: transactions.md
+          - transactions/database-log.md
           - transactions/kafka.md
           - transactions/mysql.md
           - transactions/sqlalchemy.md

@@ -1,10 +1,19 @@
-"""Reads a coordinator's decision log."""
+"""Helpers for decision logs."""
 
 from typing import Any
+
+from tests.support.bank import Bank
 
 from quorate.transactions.executors.blocking import BlockingExecutor
 from quorate.transactions.protocol.decision_log import all_records
 from quorate.transactions.protocol.records import DecisionRecord
+
+
+def drop_database_logs(bank: Bank) -> None:
+    """Remove the decision logs inside the bank's databases."""
+    bank.pg_run("drop table if exists quorate_decisions, quorate_registers; drop sequence if exists quorate_horizon")
+    bank.pg_run("drop function if exists quorate_decide")
+    bank.my_run("drop table if exists quorate_decisions, quorate_registers")
 
 
 def stored_records(coordinator: Any) -> list[DecisionRecord]:

@@ -7,6 +7,8 @@ participant's part of a global transaction.
     The API for asyncio. ``sync`` has the same classes for blocking code.
 ``databases``
     PostgreSQL, MariaDB and MySQL. ``participants`` has their protocols, and ``drivers`` adapts their connections.
+``database_log``
+    The decision log inside one of those databases.
 ``kafka``
     Kafka's events and consumer offsets. ``participants.kafka`` has the protocol.
 ``participants.kv``

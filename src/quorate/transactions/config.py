@@ -4,7 +4,8 @@ Applications create a coordinator from it, and ``quorate txn`` uses it to manage
 
     [transactions]
     space = "shop"                               # the same for all coordinators that share these databases
-    decisions = "10.0.0.1:7002,10.0.0.2:7002"    # the key-value store, "zookeeper://host:2181,...", or "./file"
+    decisions = "10.0.0.1:7002,10.0.0.2:7002"    # the key-value store, "zookeeper://host:2181,...", "./file",
+                                                 # or the name of a database among the participants, as "orders"
     key = "coordinators.key"                     # for a store on other machines
     timeout = 5.0                                # the time limit of a transaction, in seconds
     acknowledge = "applied"                      # or "decided"
@@ -111,16 +112,18 @@ class Config:
 
     def options(self, changed: Mapping[str, Any]) -> dict[str, Any]:
         """Return the coordinator's arguments, with those in ``changed`` overriding the file. Raises ConfigError."""
+        participants = list(changed["participants"]) if "participants" in changed else self.participants()
+        named = [one for one in participants if getattr(one, "name", None) == self.decisions]
         return {
-            "decisions": self.decisions,
+            "decisions": named[0] if named else self.decisions,
             "key": self.key,
-            "participants": self.participants(),
             "space": self.space,
             "timeout": self.timeout,
             "acknowledge": self.acknowledge,
             "sweep_every": self.sweep_every,
             "keep": self.keep,
             **changed,
+            "participants": participants,
         }
 
 
@@ -140,7 +143,7 @@ def load(file: str | Path) -> Config:
     config = Config(
         file=name,
         space=_checked(general, "space", check_space),
-        decisions=_decisions(general),
+        decisions=_decisions(general, top),
         specifications=_participants(top),
         timeout=general.seconds("timeout", 0.001, TIMEOUT_MAX, 5.0),
         acknowledge=general.one_of("acknowledge", ACKNOWLEDGE, "applied"),
@@ -169,8 +172,14 @@ def _key(table: Table) -> str | Path:
     return _resolve_path(table, table.text("key")) if table.has("key") else ""
 
 
-def _decisions(table: Table) -> str | Path:
+def _decisions(table: Table, top: Table) -> str | Path:
     text = table.text("decisions")
+    if any(
+        one.text("name") == text and one.text("kind") in ("postgres", "mariadb", "mysql")
+        for one in top.tables("participants")
+        if one.has("name") and one.has("kind")
+    ):
+        return text
     if text.startswith(SCHEME) or ("@" not in text and all(is_host_port(part) for part in text.split(","))):
         return text
     # A path needs an explicit prefix, so that an address without a port does not create a file.
@@ -179,7 +188,7 @@ def _decisions(table: Table) -> str | Path:
     text = _LOGIN.sub(r"\1***@", text)
     raise ConfigError(
         f'{table.key("decisions")}: expected "host:port" or a comma-separated list of them, '
-        '"zookeeper://host:port", '
+        '"zookeeper://host:port", the name of a database participant, '
         f'or the path of a file, which begins with / or ./, found {text!r}',
         table.file,
     )  # fmt: skip

@@ -11,6 +11,7 @@ from quorate.kv.client.aio import Client as AsyncClient
 from quorate.kv.client.sync import Client
 from quorate.runtime.process import fork
 from quorate.transactions import config
+from quorate.transactions.database_log.log import DatabaseLog
 from quorate.transactions.drivers.ensemble import Ensemble
 from quorate.transactions.drivers.zookeeper import SCHEME
 from quorate.transactions.engine import OPEN, SWEEP_SECONDS, Engine, TransactionState
@@ -20,6 +21,7 @@ from quorate.transactions.gtid import Gtid
 from quorate.transactions.logs.kv import KvLog
 from quorate.transactions.logs.local import LocalLog
 from quorate.transactions.logs.zookeeper import ZooKeeperLog
+from quorate.transactions.participants.database import DatabaseParticipant
 from quorate.transactions.protocol.commit import CommitResult
 from quorate.transactions.protocol.decision_log import DecisionLog
 from quorate.transactions.protocol.flow import Flow, invoke
@@ -46,7 +48,7 @@ class BaseCoordinator(ABC, Generic[ClientT, ExecutorT]):
 
     def __init__(
         self,
-        decisions: str | Path | DecisionLog,
+        decisions: DatabaseParticipant[Any] | str | Path | DecisionLog,
         participants: Iterable[Any] = (),  # mypy infers list[object] for a list of different databases
         *,
         key: str | Path = "",
@@ -60,9 +62,11 @@ class BaseCoordinator(ABC, Generic[ClientT, ExecutorT]):
         """Create a coordinator.
 
         Args:
-            decisions: The decision log: the "host:port" of members of the key-value store, the address of a ZooKeeper
-                ensemble (``zookeeper://host:port,host:port/chroot``), the ``Path`` of a file, or a ``DecisionLog``.
-            participants: Every participant that a transaction may enlist. Recovery sweeps all of them.
+            decisions: The decision log: a ``Postgres``, ``MariaDB`` or ``MySQL`` participant, the "host:port" of
+                members of the key-value store, the address of a ZooKeeper ensemble
+                (``zookeeper://host:port,host:port/chroot``), the ``Path`` of a file, or a ``DecisionLog``.
+            participants: Every participant that a transaction may enlist, besides one that holds the decision log.
+                Recovery sweeps all of them.
             key: The path of the coordinators' key, if the decisions are in a store on another machine.
             space: The namespace of transaction ids. All coordinators that share these databases and this decision
                 log must use the same one.
@@ -80,7 +84,11 @@ class BaseCoordinator(ABC, Generic[ClientT, ExecutorT]):
         """
         self._client: ClientT | None = None
         decision_log: DecisionLog
-        if isinstance(decisions, Path):
+        if isinstance(decisions, DatabaseParticipant):
+            decision_log = DatabaseLog(decisions, space)
+        elif isinstance(decisions, Participant):
+            raise UsageError(f"{decisions.name} cannot hold the decision log, expected PostgreSQL, MariaDB or MySQL")
+        elif isinstance(decisions, Path):
             decision_log = LocalLog(decisions, space)
         elif isinstance(decisions, str) and decisions.startswith(SCHEME):
             decision_log = ZooKeeperLog(decisions, space)

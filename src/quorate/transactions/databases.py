@@ -43,7 +43,10 @@ def _at_least_one(name: str, max_open: int) -> int:
 
 
 class Postgres(PostgresParticipant):
-    """A PostgreSQL database (version 13 or later) as a participant. It needs ``max_prepared_transactions`` above 0."""
+    """A PostgreSQL database (version 13 or later) as a participant.
+
+    It needs ``max_prepared_transactions`` above 0, unless it holds the decision log.
+    """
 
     def __init__(self, name: str, conninfo: str, *, max_open: int = MAX_OPEN, **options: Any) -> None:
         """Describe the database. No connection is opened yet.

@@ -2,6 +2,7 @@
 
 import inspect
 import logging
+import math
 import os
 import secrets
 import socket
@@ -15,6 +16,8 @@ from quorate.errors import QuorateError, UsageError
 from quorate.kv.protocol.decisions import GRACE_SECONDS
 from quorate.transactions import gtid as gtids
 from quorate.transactions.admin.survey import why_foreign_name
+from quorate.transactions.database_log.log import DatabaseLog
+from quorate.transactions.database_log.losses import LossCheck
 from quorate.transactions.drivers import session_for
 from quorate.transactions.drivers.session import BROKEN, DEFAULT_OPTIONS, IDLE, BranchOptions, Session
 from quorate.transactions.errors import (
@@ -101,6 +104,10 @@ class Engine:
         self.sweeps: dict[object, set[str]] = {}
         """For each running sweep, the transactions that this process has ended since it began."""
         self._set_identity()
+        self._losses: LossCheck | None = None
+        if isinstance(decisions, DatabaseLog):
+            self._losses = LossCheck(decisions, space)
+            self.register(decisions.last_resource)
         for participant in participants:
             self.register(participant)
         self.store: Kv | None = None
@@ -119,6 +126,8 @@ class Engine:
         self._set_identity()
         self.sweeps = {}
         self.metrics.forked()
+        if self._losses is not None:
+            self._losses.forked()
         for pool in self.pools.values():
             pool.forked()
 
@@ -226,9 +235,7 @@ class Engine:
         An unreachable one is logged, and checked on first use.
         """
         servers: list[_Database | LogBackedParticipant] = [*self.databases, *self._log_backed]
-        results = yield from gather(
-            [invoke(f"{one.name}: check the server", one, one.check_server) for one in servers], CHECK_SECONDS
-        )
+        results = yield from gather([self._check_server(one) for one in servers], CHECK_SECONDS)
         for participant, result in zip(servers, results, strict=True):
             name = participant.name
             if isinstance(participant, DatabaseParticipant):
@@ -238,12 +245,23 @@ class Engine:
                     raise result.error
                 log.warning("%s cannot be checked now: %s", name, result.error, extra={"participant": name})
 
+    def _check_server(self, participant: _Database | LogBackedParticipant) -> Flow[None]:
+        yield from invoke(f"{participant.name}: check the server", participant, participant.check_server)
+        yield from self.check_log_in(participant)
+
+    def check_log_in(self, participant: Participant) -> Flow[None]:
+        """Create the tables of the decision log, if it is in this participant. Raises ConfigurationError."""
+        if isinstance(self.log, DatabaseLog) and participant is self.log.last_resource:
+            yield from self.log.check()
+
     @property
     def _log_backed(self) -> list[LogBackedParticipant]:
         return [one for one in self.participants.values() if isinstance(one, LogBackedParticipant)]
 
     def release(self) -> Flow[None]:
         """Free what the participants hold in the decision log. If that fails, a later sweep does it."""
+        if self._losses is not None:
+            yield from gather([self._losses.own_commits()], CHECK_SECONDS)
         yield from gather([invoke(f"{one.name}: release", one, one.release) for one in self._log_backed], CHECK_SECONDS)
 
     # ---- Recovery
@@ -255,6 +273,8 @@ class Engine:
                 "sweep log: claim", self.log, self.log.claim_sweep, self.by, now(), self.sweep_every
             )
             if not claimed:
+                if self._losses is not None:
+                    yield from self._losses.own_commits()
                 return None
         return (yield from self.sweep_now())
 
@@ -262,8 +282,9 @@ class Engine:
         began, key = time.time(), object()
         released = self.sweeps[key] = set()
         try:
+            keep = self.keep if (yield from self._restore_lost_commits()) else math.inf
             report = yield from sweep(
-                self.participants, self.log, self.space, self.by, keep=self.keep, released=released, clock=self._clock
+                self.participants, self.log, self.space, self.by, keep=keep, released=released, clock=self._clock
             )
         except QuorateError:
             self.metrics.sweep_failed()
@@ -299,6 +320,17 @@ class Engine:
         for participant, why in report.unreachable.items():
             log.warning("recovery cannot reach %s: %s", participant, why, extra={"participant": participant})
         return report
+
+    def _restore_lost_commits(self) -> Flow[bool]:
+        """Look for commits that the log's database has lost. Return False if the evidence must be kept for later."""
+        if self._losses is not None:
+            yield from self._losses.own_commits()
+            try:
+                yield from self._losses.witnesses(self.participants, self.by)
+            except QuorateError as error:
+                log.warning("the decision log cannot be compared with the participants now: %s", error)
+                return False
+        return True
 
     def _clock(self) -> Flow[float]:
         """Return a time that all responding databases have about reached, or 0 if none of them responds."""
@@ -504,6 +536,8 @@ class TransactionState:
     def _begin_on(self, part: EnlistedBranch, session: Session, modes: BranchOptions) -> Flow[None]:
         try:
             database = database_of(part)
+            # A transaction cannot use tables that are newer than its snapshot.
+            yield from self.engine.check_log_in(database)
             yield from database.begin_on(part.branch, session, self.left(), modes)
             part.reads = database.reads(part.branch)
         except BaseException:

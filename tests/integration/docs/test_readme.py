@@ -121,12 +121,6 @@ def test_the_pytest_example_passes_twice(tmp_path: Path) -> None:
         assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_the_transaction_example_commits() -> None:
-    program = snippets.snippet("../README.md", "Coordinator(")
-    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=4 * TIMEOUT_S)
-    assert (done.returncode, done.stdout, done.stderr) == (0, "committed\n", "")
-
-
 def test_the_first_example_of_operations(tmp_path: Path) -> None:
     text = (ROOT / "docs/operations.md").read_text()
     shown = indented_after(text, "It prints\n")

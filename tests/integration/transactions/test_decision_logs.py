@@ -1,4 +1,4 @@
-"""Tests of the decision log contract for a file, Quorate's store, and Apache's and Quorate's ZooKeeper.
+"""Tests of the decision log contract for a file, databases, Quorate's store, and Apache's and Quorate's ZooKeeper.
 
 Each user of a log opens its own instance, as separate processes would.
 """
@@ -13,7 +13,9 @@ from typing import Any
 
 import pytest
 from kazoo.client import KazooClient
+from tests.support.bank import Bank
 from tests.support.clusters import running_cluster, running_ensemble, store_client
+from tests.support.decisions import drop_database_logs
 from tests.support.ensembles import OURS, THEIRS
 from tests.support.processes import wait_until
 
@@ -22,6 +24,7 @@ from quorate.kv.client.errors import CompactedError
 from quorate.kv.client.sync import Client
 from quorate.kv.server.retention import DECISION_LOG_BYTES
 from quorate.testing import KvService
+from quorate.transactions.database_log.log import DatabaseLog
 from quorate.transactions.drivers.ensemble import replace
 from quorate.transactions.executors.aio import StepHook, no_hook
 from quorate.transactions.executors.blocking import BlockingExecutor
@@ -78,11 +81,21 @@ def theirs(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 ON_APACHE = pytest.param("theirs", marks=pytest.mark.compat)
 
 
-@pytest.fixture(params=["local", "store", "ours", ON_APACHE])
+@pytest.fixture(params=["local", "store", "ours", ON_APACHE, "orders", "stock"])
 def place(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[LogStorage]:
     with ExitStack() as ended:
         if request.param == "local":
             yield LogStorage(lambda space: LocalLog(tmp_path / "decisions", space), ended)
+        elif request.param in ("orders", "stock"):
+            bank = Bank(*request.getfixturevalue("servers"))
+            ended.callback(drop_database_logs, bank)
+
+            def open_in_database(space: str) -> DatabaseLog:
+                (database,) = [one for one in bank.participants() if one.name == request.param]
+                ended.callback(database.close)
+                return DatabaseLog(database, space)
+
+            yield LogStorage(open_in_database, ended)
         elif request.param == "store":
             cluster: KvService = request.getfixturevalue("store")
             yield LogStorage(lambda space: KvLog(ended.enter_context(store_client(cluster)), space), ended)
@@ -222,7 +235,7 @@ class TestRegisters:
         points: set[str] = set()
         for name, version in (("a", 1), ("b", 0)):
             assert do(log, "write_register", "events", name, version, b"", watch=lambda _, point: points.add(point))
-        assert points <= {"write_register", "log: write register"}
+        assert {point.rpartition(": ")[2] for point in points} <= {"write_register", "write register"}
 
 
 class TestContract:

@@ -17,6 +17,7 @@ from quorate.transactions.protocol.flow import Call, Flow
 from quorate.transactions.protocol.participant import Branch, Participant
 
 AnyBranch = TypeVar("AnyBranch", bound=ActiveBranch)
+OVERTAKEN = "its time was up, and the decision log no longer accepts its commit"
 
 
 class Setup(Protocol):

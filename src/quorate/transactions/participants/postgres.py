@@ -42,7 +42,7 @@ from quorate.transactions.errors import (
 )
 from quorate.transactions.executors.semaphore import Slots
 from quorate.transactions.gtid import parse
-from quorate.transactions.participants.database import DatabaseParticipant
+from quorate.transactions.participants.database import OVERTAKEN, DatabaseParticipant
 from quorate.transactions.participants.pool import Pool
 from quorate.transactions.participants.postgres_setup import INCARNATION, PostgresSetup
 from quorate.transactions.protocol.flow import Flow, now, sleep
@@ -53,6 +53,7 @@ _NOT_ALLOWED = "42501"
 _NO_SUCH_STATEMENT = "26000"
 _PREPARED_OFF = _BUSY = "55000"
 """The same SQLSTATE means "disabled" for PREPARE TRANSACTION, and "busy" for COMMIT and ROLLBACK PREPARED."""
+_REFUSED_ROW = ("23502", "23505")
 _TOO_MANY = "53200"
 _NUMBER_IS_AHEAD = "22023"
 WHOLE_NUMBER = "x - (((x - transaction::text::bigint + 2147483648) & 4294967295) - 2147483648)"
@@ -89,6 +90,8 @@ _VOTE_QUERY = (
 
 It fails if this is not the transaction that was begun, or if the lock was released, so that no other work is committed.
 """
+VOTE_IN_FUNCTION = _VOTE_QUERY.format(key="$1", name="$2").replace("select", "perform", 1)
+"""The same in PL/pgSQL, for a function of the branch's lock key and name."""
 _PREPARE_QUERIES = (
     f"prepare quorate_first(bigint, text) as {_BEGIN_QUERY.format(key='$1', name='$2')}; "
     f"prepare quorate_last(bigint, text) as {_VOTE_QUERY.format(key='$1', name='$2')}"
@@ -319,6 +322,34 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
             result = yield from self._execute(session, "commit", "commit")
         except SqlError as error:
             raise VotedNoError(str(error), error.code) from error
+        self._expect("COMMIT", result)
+        self._release(branch)
+
+    def never_prepares(self) -> None:
+        """Accept a server without slots for prepared transactions, because the decision log is in this database."""
+        self._setup.prepares = False
+
+    def commit_with(self, branch: Branch, function: str, arguments: str) -> Flow[None]:
+        """Call a function that inserts a decision, and commit, in one request.
+
+        Args:
+            branch: The branch.
+            function: The name of the function. It begins with ``VOTE_IN_FUNCTION``.
+            arguments: Its arguments after those of the vote.
+
+        Raises:
+            VotedNoError: The branch is not committed.
+        """
+        begun = self._begun[branch.gtid.text]
+        self._still_open(begun)
+        begun.vote_requested = True
+        statement = f"select {function}({lock_key(branch)}, '{gid(branch)}', {arguments}); commit"
+        try:
+            result = yield from self._execute(begun.session, statement, "commit with the decision")
+        except SqlError as error:
+            begun.ended = _NOT_OURS in str(error)
+            overtaken = error.code in _REFUSED_ROW and "quorate_decisions" in str(error)
+            raise VotedNoError(OVERTAKEN if overtaken else _describe(error), error.code) from error
         self._expect("COMMIT", result)
         self._release(branch)
 

@@ -78,6 +78,8 @@ class PostgresSetup:
         self._checking = Semaphore(1)
         """Lets concurrent first transactions share one check of the server."""
         self._seen: weakref.WeakKeyDictionary[Any, ServerInfo] = weakref.WeakKeyDictionary()
+        self.prepares = True
+        """False if the database holds the decision log, so that its branches are never prepared."""
         self.slots: Slots | None = None
         """The server's slots, or None until the server has been checked."""
 
@@ -152,7 +154,7 @@ class PostgresSetup:
             )
         if standby in _YES:
             raise ConfigurationError(f"{self._name}: the server is a standby, which cannot prepare transactions")
-        if int(slots) == 0:
+        if int(slots) == 0 and self.prepares:
             raise ConfigurationError(
                 f"{self._name}: max_prepared_transactions is 0, so PostgreSQL refuses to prepare transactions; "
                 "set it to the number of connections or more and restart the server"

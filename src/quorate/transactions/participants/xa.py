@@ -33,8 +33,8 @@ from quorate.transactions.drivers.session import (
     guard_message,
 )
 from quorate.transactions.errors import ConnectionBrokenError, ParticipantError, UnknownBranchError, VotedNoError
-from quorate.transactions.gtid import parse
-from quorate.transactions.participants.database import DatabaseParticipant
+from quorate.transactions.gtid import Gtid, parse
+from quorate.transactions.participants.database import OVERTAKEN, DatabaseParticipant
 from quorate.transactions.participants.pool import Pool
 from quorate.transactions.participants.xa_setup import XaSetup
 from quorate.transactions.protocol.flow import Flow, now, sleep
@@ -50,6 +50,8 @@ _NULL_VALUE = "1048"
 LOCK_WAIT = "1205"
 NO_SUCH_TABLE = "1146"
 _IN_TRANSACTION = ("1399", "1400")
+_NOT_INSERTED = ("1142", "1143", "1399", NO_SUCH_TABLE)
+"""The errors of a missing privilege, of a branch that a deadlock has rolled back, and of a missing table."""
 _NOT_UNDERSTOOD = ("1064", "1305", "1370")
 _NO_SUCH_THREAD = "1094"
 STATEMENT_MAX = 200
@@ -269,6 +271,20 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
             raise
         self._release(branch)
 
+    def commit_with(self, branch: Branch, insert: str) -> Flow[None]:
+        """Insert a decision and commit, in one request. Raises VotedNoError if that is refused."""
+        session, name = self._begun[branch.gtid.text].session, xid(branch)
+        ending = (f"XA END {name}", f"XA COMMIT {name} ONE PHASE", self._after(branch))
+        try:
+            yield from self._execute(session, self._script(*self._guard, insert, *ending), "commit with the decision")
+        except SqlError as error:
+            if error.code in (_DUPLICATE, _NULL_VALUE):
+                raise VotedNoError(f"{OVERTAKEN}, or the connection was reset", error.code) from error
+            if error.code in (*_ROLLED_BACK, *_NOT_INSERTED) or _READ_ONLY in str(error):
+                raise self._voted_no(error) from error
+            raise
+        self._release(branch)
+
     # ---- Commit and rollback
 
     def commit(self, branch: Branch) -> Flow[None]:
@@ -400,6 +416,17 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
             raise
         return any(int(count) for (count,) in result.rows)
 
+    def committed_branches(self, space: str, since: float) -> Flow[list[Gtid]]:
+        """Return the space's transactions with a deadline from ``since`` on that have committed a prepared branch."""
+        result = yield from self._on_source(
+            "witnesses",
+            f"SELECT gtrid FROM {self._table} WHERE until >= {round(since * 1000)} AND kind = {BRANCH_ROW} "
+            f"AND branch = {literal(self.name)}",
+            ignore=(NO_SUCH_TABLE,),
+        )
+        gtids = [parse(text.decode("ascii", "replace")) for (text,) in result.rows]
+        return [gtid for gtid in gtids if gtid is not None and gtid.space == space]
+
     def _expired(self, before: float, space: str) -> str:
         """Return the query for the keys of the space's witness rows that are no longer needed.
 
@@ -447,6 +474,24 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
 
     def _execute_pooled(self, statement: str, what: str) -> Flow[StatementResult]:
         return self._on_source(what, statement)
+
+    def execute_on_source(self, session: Session, what: str, *statements: str) -> Flow[StatementResult]:
+        """Execute statements on a pooled session.
+
+        Args:
+            session: The session.
+            what: The name of the step.
+            *statements: The statements, which are sent as one request.
+
+        Raises:
+            ConnectionBrokenError: The server is read only.
+        """
+        try:
+            return (yield from self._execute(session, self._script(self._writable, *statements), what))
+        except SqlError as error:
+            if _READ_ONLY in str(error):
+                raise ConnectionBrokenError(str(error), error.code) from error
+            raise
 
     def _on_source(self, what: str, *statements: str, ignore: Sequence[str] = ()) -> Flow[StatementResult]:
         """Execute statements on a pooled session, unless its server is read only.

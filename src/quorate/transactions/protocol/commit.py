@@ -6,7 +6,8 @@ themselves, so all votes go into one log entry.
 
 The protocol uses presumed abort (Mohan, Lindsay and Obermarck, 1986): there is no record before the decision, and the
 transaction's own coordinator need not record an abort, because only it ever writes a COMMIT. Read-only branches drop
-out at their vote, and a single branch commits in one phase.
+out at their vote, and a single branch commits in one phase. If the log is in a participant's database, that branch is
+not prepared, but commits together with the decision (``database_log.log``).
 
 Recovery relies on these rules:
 
@@ -144,24 +145,41 @@ def commit_prepared(
     """Run the second phase on the branches that ``prepare`` returned. The errors are those of ``commit``."""
     if not voted_yes and attached_writes is None:
         return CommitResult(None, [], True)
+    last, prepared = _split_last(voted_yes, log)
     time = yield from now()
     if time >= gtid.deadline:
         message = f"the time was up after {time - gtid.began:.3f} s, before it was decided"
-        yield from abort_transaction(gtid, voted_yes, log, by, message)
+        yield from abort_transaction(gtid, voted_yes, log, by, message, last)
         raise AbortedError(gtid.text, message)
-    record = DecisionRecord(gtid, Decision.COMMIT, [part.branch for part in voted_yes], time, by)
+    if last and not prepared:
+        yield from _one_phase(gtid, last[0], log, by)
+        return CommitResult(None, last, True)
+    if last:
+        attached_writes = last[0].branch
+    record = DecisionRecord(gtid, Decision.COMMIT, [part.branch for part in prepared], time, by)
     try:
         stored = yield from decide(log, record, attached_writes, gtid.deadline + DECISION_SECONDS)
     except VotedNoError as error:
-        yield from abort_transaction(gtid, voted_yes, log, by, str(error))
+        yield from abort_transaction(gtid, voted_yes, log, by, str(error), last)
         raise AbortedError(gtid.text, str(error)) from error
     if stored.decision is Decision.ABORT:
-        yield from abort_transaction(gtid, voted_yes, log, by, stored.reason)
+        yield from abort_transaction(gtid, voted_yes, log, by, stored.reason, last)
         raise AbortedError(gtid.text, f"aborted by {stored.by}: {stored.reason}")
     if early:
-        return CommitResult(stored, voted_yes, False)
-    yield from apply(stored, voted_yes, log)
-    return CommitResult(stored, voted_yes, True)
+        return CommitResult(stored, prepared, False)
+    yield from apply(stored, prepared, log)
+    return CommitResult(stored, prepared, True)
+
+
+def _split_last(
+    parts: Sequence[EnlistedBranch], log: DecisionLog
+) -> tuple[list[EnlistedBranch], Sequence[EnlistedBranch]]:
+    """Return the branch that commits with the decision instead of being prepared, if there is one, and the others."""
+    database = getattr(log, "last_resource", None)
+    if database is None:
+        return [], parts
+    last = [part for part in parts if part.participant is database and not part.reads]
+    return last, [part for part in parts if part not in last]
 
 
 def _can_decide(gtid: Gtid, part: EnlistedBranch) -> Flow[bool]:
@@ -227,7 +245,7 @@ def _outcome_of(part: EnlistedBranch, until: float) -> Flow[Outcome]:
 def prepare(
     gtid: Gtid, parts: Sequence[EnlistedBranch], log: DecisionLog, by: str, terms: Terms | None = None
 ) -> Flow[list[EnlistedBranch]]:
-    """Run the first phase, and return the branches that voted yes.
+    """Run the first phase, and return the branches that voted yes or will commit with the decision.
 
     If any branch does not agree, roll back all of them and raise AbortedError.
     """
@@ -238,15 +256,16 @@ def prepare(
         message = message or "the time was up before it was prepared"
         yield from abort_transaction(gtid, parts, log, by, message, parts)
         raise AbortedError(gtid.text, message)
+    last, voting = _split_last(parts, log)
     yield from _reserve(gtid, parts, log, by)
     left = gtid.deadline - (yield from now())
     votes = yield from gather(
-        [invoke(f"{part.name}: prepare", part.participant, part.participant.prepare, part.branch) for part in parts],
+        [invoke(f"{part.name}: prepare", part.participant, part.participant.prepare, part.branch) for part in voting],
         left,
     )
     against: list[tuple[EnlistedBranch, Exception]] = []
-    staying: list[EnlistedBranch] = []
-    for part, vote in zip(parts, votes, strict=True):
+    staying = list(last)
+    for part, vote in zip(voting, votes, strict=True):
         if isinstance(vote, Done) and vote.value is Vote.READ_ONLY:
             continue
         staying.append(part)
@@ -264,7 +283,7 @@ def prepare(
             # Its token may not have reached the disk. PostgreSQL reuses such an xid after a crash, and the token would
             # then give another transaction's outcome.
             part.branch.token = ""
-        yield from abort_transaction(gtid, staying, log, by, message, no)
+        yield from abort_transaction(gtid, staying, log, by, message, no + last)
         raise AbortedError(gtid.text, message) from against[0][1]
     return staying
 
@@ -292,7 +311,7 @@ def _reserve(gtid: Gtid, parts: Sequence[EnlistedBranch], log: DecisionLog, by: 
     All slots of a server are acquired at once, and the servers in a fixed order, so that transactions cannot deadlock.
     """
     servers: dict[Any, list[EnlistedBranch]] = {}
-    for part in parts:
+    for part in _split_last(parts, log)[1]:
         slots = None if part.reads else part.participant.slots
         if slots is not None:
             servers.setdefault(slots, []).append(part)

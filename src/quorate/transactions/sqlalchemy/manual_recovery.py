@@ -12,6 +12,7 @@ from typing import Any
 from sqlalchemy.util import await_only
 
 from quorate.transactions.admin.operator import CompletionReport, Operator
+from quorate.transactions.database_log.log import DatabaseLog
 from quorate.transactions.engine import Engine
 from quorate.transactions.errors import HeuristicOutcomeError, NotYetAppliedError
 from quorate.transactions.gtid import Gtid
@@ -61,7 +62,8 @@ def _resolve(engine: Engine, gtid: Gtid, decision: Decision) -> Flow[CompletionR
     if decision is Decision.ABORT:
         return (yield from operator.abort(gtid, REASON))
     record: DecisionRecord | None = yield from invoke("by hand: read", engine.log, engine.log.read, gtid)
-    if record is None and (yield from knows(engine.log, gtid)):
+    # If the log is in a database, the branch there was not prepared, and only its coordinator could commit it.
+    if record is None and not isinstance(engine.log, DatabaseLog) and (yield from knows(engine.log, gtid)):
         branches = yield from _branches(engine, gtid)
         if branches:
             time = yield from now()

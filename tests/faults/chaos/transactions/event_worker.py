@@ -82,12 +82,13 @@ class Steps:
 
 
 def coordinator_of(task: Task, watch: Callable[[str, str], None] = lambda when, step: None) -> Coordinator:
-    participants = [
+    participants: list[Any] = [
         transactions.Postgres("orders", task["postgres"]),
         transactions.MySQL("stock", **task["mysql"]),
         transactions.Kafka("events", task["kafka"], transaction_timeout=task["kafka_timeout"]),
     ]
     decisions = Path(task["decisions"], task["space"]) if task["decisions"].startswith("/") else task["decisions"]
+    decisions = next((one for one in participants if one.name == decisions), decisions)
     return Coordinator(
         decisions, participants, space=task["space"], timeout=task["timeout"], sweep_every=None, watch=watch
     )

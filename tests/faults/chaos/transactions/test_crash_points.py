@@ -15,6 +15,7 @@ from tests.faults.chaos.transactions.transfer_worker import AMOUNT, coordinator_
 from tests.support.bank import ACCOUNTS, START, Bank, until
 from tests.support.clusters import running_cluster, steady_leader
 from tests.support.databases import Postgres, why_no_mariadb, why_no_postgres, xa_server
+from tests.support.decisions import drop_database_logs
 from tests.support.ensembles import OURS, THEIRS, Ensemble
 
 from quorate.errors import QuorateError
@@ -24,6 +25,7 @@ from quorate.transactions.protocol.recovery import SweepReport
 TIMEOUT = 2.0
 AT_ONCE = 6
 """The number of transactions started in parallel. It is small because their timeout is short."""
+LATER = ("zope", "postgres", "mariadb")
 Point = tuple[str, str]
 
 
@@ -83,10 +85,11 @@ class Setup:
                 move_by_zope(coordinator, ACCOUNTS, AMOUNT)
             else:
                 assert move(coordinator, ACCOUNTS, AMOUNT) == "committed"
+        incidental = (": begin", "amend", "register", "register, durably", ": connect")
+        found = [point for point in dict.fromkeys(list(seen)) if not point[1].endswith(incidental)]
         coordinator.close()
-        found = [point for point in dict.fromkeys(seen) if not point[1].endswith((": begin", "amend", "register"))]
         assert ("after", "log: decide") in found
-        assert ("before", "stock: xa commit") in found
+        assert ("before", "orders: commit prepared" if calm["decisions"] == "stock" else "stock: xa commit") in found
         assert len(found) < ACCOUNTS
         return found
 
@@ -171,6 +174,20 @@ def crash_at_every_point(stage: Setup) -> None:
     balances = stage.bank.balances()
     assert balances[points.index(decided[0])][0] == START - AMOUNT
     assert balances[points.index(("before", "log: decide"))][0] == START
+
+
+@pytest.mark.parametrize("home", ["orders", pytest.param("stock", marks=pytest.mark.soak)])
+@pytest.mark.parametrize("fault", ["crash", "pause", *[pytest.param(one, marks=pytest.mark.soak) for one in LATER]])
+def test_log_inside_a_database_at_every_point(bank: Bank, home: str, fault: str) -> None:
+    drop_database_logs(bank)
+    stage = Setup(bank, home)
+    if fault == "pause":
+        test_coordinator_paused_at_every_point_until_after_recovery(stage)
+    elif fault in ("postgres", "mariadb"):
+        test_database_crash_at_every_point(stage, fault)
+    else:
+        stage.task |= {"zope": True} if fault == "zope" else {}
+        crash_at_every_point(stage)
 
 
 class BlockedTransfers:

@@ -394,6 +394,27 @@ def test_rows_and_events_match_after_a_fault_at_every_point(
     stage.verify_transfers()
 
 
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize(
+    ("home", "scenario", "fault"),
+    [
+        ("orders", "commit", coordinator_dies),
+        pytest.param("stock", "commit", coordinator_pauses_until_after_recovery, marks=pytest.mark.soak),
+        pytest.param("orders", "commit", postgres_dies, marks=pytest.mark.soak),
+    ],
+)
+def test_decision_log_inside_a_database(
+    bank: Bank,
+    brokers: SharedCluster,
+    tmp_path: Path,
+    home: str,
+    scenario: str,
+    fault: Callable[[Stage, list[Task]], list[Task]],
+) -> None:
+    stage = Stage(bank, brokers.get(OURS, 1), home, tmp_path, False)
+    test_rows_and_events_match_after_a_fault_at_every_point(stage, scenario, fault)
+
+
 @pytest.mark.parametrize(
     ("stage", "takeover"),
     [

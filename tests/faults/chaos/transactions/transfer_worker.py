@@ -36,6 +36,7 @@ def coordinator_of(task: dict[str, Any], watch: Callable[[str, str], None] = lam
         participants.append(XaDatabase("stock", **task["mariadb"]))
     decisions = task["decisions"]
     chosen = Path(decisions) if decisions.startswith("/") else decisions
+    chosen = next((one for one in participants if one.name == decisions), chosen)
     return Coordinator(
         chosen, participants, timeout=task.get("timeout", 2.0), sweep_every=task.get("sweep_every"), watch=watch
     )

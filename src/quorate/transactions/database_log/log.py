@@ -1,0 +1,368 @@
+"""The decision log in two tables of a participant's database: the logging last resource (docs/decisions/0047).
+
+That participant's branch is not prepared. After the others have voted, it inserts the COMMIT record and commits, so its
+work and the decision are one local transaction. A transaction without such a branch inserts the record by itself.
+
+The primary key is the compare-and-set. A missing row is no evidence of an abort, because it may be uncommitted or on
+its way. So recovery, and a coordinator that has lost the response to its commit, insert ABORT. That waits for an
+uncommitted COMMIT, and makes a later one fail.
+
+A row can be visible before a synchronous replica has it, for example after a restart. So a read that finds something is
+followed by a write, which returns only when the replica has everything before it.
+"""
+
+import json
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from typing import Any, TypeVar
+
+from quorate.errors import QuorateError, RemoteProtocolError
+from quorate.transactions.database_log.sql import dialect_of
+from quorate.transactions.drivers.session import Session, SqlError
+from quorate.transactions.errors import ConfigurationError, ParticipantError, VotedNoError
+from quorate.transactions.gtid import Gtid, check_space
+from quorate.transactions.participants.database import DatabaseParticipant
+from quorate.transactions.protocol.decision_log import Register, check_register, presumed_abort
+from quorate.transactions.protocol.flow import Flow, now, with_timeout
+from quorate.transactions.protocol.participant import Branch
+from quorate.transactions.protocol.records import Decision, DecisionRecord, merged, unpack
+
+Value = TypeVar("Value")
+Rows = Sequence[Sequence[Any]]
+
+OWNER = "quorate-log"
+"""The participant name of the log's own registers."""
+REQUEST_SECONDS = 5.0
+REMEMBERED_MAX = 20_000
+"""The number of its own latest commits that a process can restore after a failover (``database_log.losses``)."""
+_CHUNK = 200
+
+
+class DatabaseLog:
+    """A ``DecisionLog`` in a PostgreSQL, MariaDB or MySQL participant, whose recovery connections it shares.
+
+    Attributes:
+        last_resource: That participant.
+        commits: This process's commits that have not been checked yet: the id, the encoded record, and whether the
+            participant had a branch.
+    """
+
+    def __init__(self, database: DatabaseParticipant[Any], space: str = "default") -> None:
+        self.last_resource = database
+        self.commits: deque[tuple[Gtid, bytes, bool]] = deque(maxlen=REMEMBERED_MAX)
+        self.unreadable: list[str] = []
+        """The rows that held no valid record in the last listing, each with the error."""
+        self._space = check_space(space)
+        self._sql = dialect_of(database)
+        self._ready = False
+        self._is_horizon = self._is_register(OWNER, "horizon")
+        self._in_space = f"gtid > {self._sql.text(f'q.{space}.')} and gtid < {self._sql.text(f'q.{space}/')}"
+
+    def _register_key(self, participant: str, name: str) -> str:
+        return self._sql.text(f"{self._space}/{participant}/{name}")
+
+    def _is_register(self, participant: str, name: str) -> str:
+        return f"name = {self._register_key(participant, name)}"
+
+    def _among(self, gtids: Sequence[Gtid]) -> str:
+        return f"gtid in ({', '.join([self._sql.text(gtid.text) for gtid in gtids])})"
+
+    # ---- Requests
+
+    def check(self) -> Flow[None]:
+        """Create the tables if necessary, and check the privileges on them, once. Raises ConfigurationError."""
+        if not self._ready:
+            yield from with_timeout(REQUEST_SECONDS, self.last_resource.pool.use(self._set_up))
+            self._ready = True
+
+    def _set_up(self, session: Session) -> Flow[None]:
+        sql, name = self._sql, self.last_resource.name
+        try:
+            if not (yield from sql.locate(session)):
+                yield from sql.create(session)
+            for table in (sql.decisions, sql.registers):
+                for statement in (
+                    f"insert into {table} select * from {table} where 1 = 0",
+                    f"update {table} set version = 0 where 1 = 0",
+                    f"delete from {table} where 1 = 0",
+                ):
+                    yield from sql.run(session, "check the log's rights", statement)
+            for register in ("horizon", "barrier"):
+                query = f"select version from {sql.registers} where {self._is_register(OWNER, register)}"
+                if not (yield from sql.run(session, "check the log", query)).rows:
+                    yield from self._insert_register(session, OWNER, register, b"")
+        except SqlError as error:
+            if error.code not in sql.denied:
+                raise
+            raise ConfigurationError(
+                f"{name}: the tables of the decision log cannot be created or used ({error}); let an administrator "
+                f"run: {'; '.join(sql.definitions())}; {sql.grants()};"
+            ) from error
+
+    def _use(self, work: Callable[[Session], Flow[Value]]) -> Flow[Value]:
+        yield from self.check()
+        try:
+            return (yield from with_timeout(REQUEST_SECONDS, self.last_resource.pool.use(work)))
+        except SqlError:
+            # The tables may be gone.
+            self._ready = False
+            raise
+
+    def _write(self, work: Callable[[Session], Flow[bool]]) -> Flow[bool]:
+        """Run a compare-and-set. False means that it has changed nothing."""
+        sessions: list[Session] = []
+
+        def attempt(session: Session) -> Flow[bool]:
+            sessions.append(session)
+            return work(session)
+
+        written = yield from self._use(attempt)
+        if not written and len(sessions) > 1:
+            # The pool has tried again on another connection, and may have met its own first attempt.
+            raise ParticipantError(f"{self.last_resource.name}: the connection was lost during a write")
+        return written
+
+    def _run(self, what: str, statement: Callable[[], str]) -> Flow[Rows]:
+        """Run a statement. It is built after ``check``, which finds the names of the tables."""
+        return (yield from self._use(lambda session: self._sql.run(session, what, statement()))).rows
+
+    def _read(self, what: str, query: Callable[[], str], matters: Callable[[Rows], bool] = bool) -> Flow[Rows]:
+        """Return the rows of a query. If they matter, they are as durable as a write."""
+
+        def work(session: Session) -> Flow[Rows]:
+            rows = (yield from self._sql.run(session, what, query())).rows
+            if matters(rows):
+                barrier = self._is_register(OWNER, "barrier")
+                update = f"update {self._sql.registers} set version = version + 1 where {barrier}"
+                yield from self._sql.run(session, f"{what}, durably", update)
+            return rows
+
+        return self._use(work)
+
+    def _inserted(self, session: Session, what: str, *statements: str) -> Flow[bool]:
+        try:
+            yield from self._sql.run(session, what, *statements)
+        except SqlError as error:
+            if error.code not in (self._sql.duplicate, self._sql.null):
+                raise
+            return False
+        return True
+
+    # ---- Decisions
+
+    def decide(self, record: DecisionRecord, attached_writes: Branch | None = None) -> Flow[DecisionRecord]:
+        """Store a decision. ``attached_writes`` is the branch of ``last_resource``, which commits with it."""
+        sql, gtid, packed = self._sql, record.gtid, record.pack()
+        row = (f"{sql.text(gtid.text)}, 0, {int(record.settled)}", sql.text(packed.decode()), self._is_horizon)
+        until = round(gtid.deadline * 1000)
+        stored: DecisionRecord | None = record
+        if attached_writes is not None:
+            yield from self._commit(attached_writes, row, until)
+        elif not (yield from self._write(lambda session: self._inserted(session, "insert", *sql.insert(*row, until)))):
+            stored = yield from self.read(gtid)
+        if stored is None:
+            raise ParticipantError(f"{self.last_resource.name}: the decision was refused, but there is no other")
+        if stored.decision is Decision.ABORT:
+            # A slow coordinator can no longer commit its branch here, but that still has its locks.
+            with suppress(QuorateError):
+                database = self.last_resource
+                yield from with_timeout(REQUEST_SECONDS, database.fence(Branch(gtid, database.name)))
+        elif record.decision is Decision.COMMIT:
+            self.commits.append((gtid, packed, attached_writes is not None))
+        elif stored.by == record.by:
+            # This is the commit of a branch whose response was lost.
+            self.commits.append((gtid, stored.pack(), True))
+        return stored
+
+    def _commit(self, branch: Branch, row: tuple[str, str, str], until: int) -> Flow[None]:
+        database = self.last_resource
+        if not database.holds(branch):
+            raise VotedNoError(f"{database.name}: the connection was lost, or did not respond in time")
+        try:
+            yield from with_timeout(
+                branch.gtid.deadline - (yield from now()), self._sql.commit_with(branch, *row, until)
+            )
+        except VotedNoError as error:
+            raise VotedNoError(f"{database.name}: {error}", error.code) from error
+        except Exception:
+            # The caller tries again, gets the error above, and then finds the outcome by writing an abort.
+            database.let_go(branch)
+            raise
+
+    def read(self, gtid: Gtid) -> Flow[DecisionRecord | None]:
+        sql, until = self._sql, round(gtid.deadline * 1000)
+        # One query has one snapshot, and a horizon is visible only after all inserts below it.
+        rows = yield from self._read(
+            "read",
+            lambda: (
+                f"select version, (select record from {sql.decisions} where {self._among([gtid])}) "
+                f"from {sql.registers} where {self._is_horizon}"
+            ),
+            lambda rows: any(found is not None or until < int(horizon) for horizon, found in rows),
+        )
+        horizon, found = self._horizon_row(rows)
+        if found is not None:
+            return unpack(_bytes(found))
+        return presumed_abort(gtid, int(horizon) / 1000, "recovery") if until < int(horizon) else None
+
+    def _horizon_row(self, rows: Rows) -> Sequence[Any]:
+        if not rows:
+            self._ready = False
+            raise ParticipantError(f"{self.last_resource.name}: the decision log was emptied")
+        return rows[0]
+
+    def horizon(self) -> Flow[float]:
+        """Return the horizon, in seconds since the Unix epoch."""
+        rows = yield from self._run(
+            "horizon", lambda: f"select version from {self._sql.registers} where {self._is_horizon}"
+        )
+        return int(self._horizon_row(rows)[0]) / 1000
+
+    def not_committed(self, gtids: Sequence[Gtid]) -> Flow[list[Gtid]]:
+        """Return those of the transactions that have no COMMIT record."""
+        commit = self._sql.text('%"decision":"commit"%')
+        found: set[str] = set()
+        for chunk in _chunks(gtids):
+            rows = yield from self._select("check commits", "gtid", f"{self._among(chunk)} and record like {commit}")
+            found.update([_bytes(text).decode() for (text,) in rows])
+        return [gtid for gtid in gtids if gtid.text not in found]
+
+    def _select(self, what: str, columns: str, condition: str) -> Flow[Rows]:
+        return self._run(what, lambda: f"select {columns} from {self._sql.decisions} where {condition}")
+
+    def records(self) -> Flow[Sequence[DecisionRecord]]:
+        rows = yield from self._read(
+            "list", lambda: f"select gtid, record from {self._sql.decisions} where settled = 0 and {self._in_space}"
+        )
+        found, self.unreadable = _unpack_rows(rows)
+        return found
+
+    def finished(self, after: str, limit: int) -> Flow[Sequence[DecisionRecord]]:
+        found: list[DecisionRecord] = []
+        while len(found) < limit:
+            condition = f"settled = 1 and {self._in_space} and gtid > {self._sql.text(after)}"
+            rows = yield from self._select("list settled", "gtid, record", f"{condition} order by gtid limit {limit}")
+            found += _unpack_rows(rows)[0]
+            if len(rows) < limit:
+                break
+            after = _bytes(rows[-1][0]).decode()
+        return found[:limit]
+
+    def amend(self, records: Sequence[DecisionRecord]) -> Flow[None]:
+        """Amend the records.
+
+        Most records are still as they were decided, and are overwritten in batches. The others are read and merged.
+        """
+        for settled in (True, False):
+            for chunk in _chunks([record for record in records if record.settled is settled]):
+                if (yield from self._replace(chunk, 0)) < len(chunk):
+                    yield from self._merge(chunk)
+
+    def _replace(self, records: Sequence[DecisionRecord], version: int) -> Flow[int]:
+        """Replace the records that have this version, and return their number. All or none of them are settled."""
+        sql = self._sql
+        cases = " ".join([f"when {sql.text(one.gtid.text)} then {sql.text(one.pack().decode())}" for one in records])
+        change = (
+            f"set version = {version + 1}, settled = {int(records[0].settled)}, record = case gtid {cases} end "
+            f"where version = {version} and {self._among([one.gtid for one in records])}"
+        )
+        return self._use(lambda session: sql.count(session, "amend", f"update {sql.decisions} {change}"))
+
+    def _merge(self, records: Sequence[DecisionRecord]) -> Flow[None]:
+        while records:
+            among = self._among([record.gtid for record in records])
+            rows = yield from self._select("read before it is amended", "gtid, version, record", among)
+            stored = {_bytes(text).decode(): (int(version), _bytes(packed)) for text, version, packed in rows}
+            left = []
+            for record in records:
+                if record.gtid.text in stored:
+                    version, packed = stored[record.gtid.text]
+                    change = merged(unpack(packed), record)
+                    if change.pack() != packed and not (yield from self._replace([change], version)):
+                        left.append(record)
+            records = left
+
+    def forget(self, gtids: Sequence[Gtid], horizon: float) -> Flow[None]:
+        sql, until = self._sql, round(horizon * 1000)
+
+        def raise_horizon(session: Session) -> Flow[Any]:
+            update = f"update {sql.registers} set version = {until} where {self._is_horizon} and version < {until}"
+            return sql.run(session, "raise the horizon", *sql.before_raising(until), update)
+
+        yield from self._use(raise_horizon)
+        for chunk in _chunks(gtids):
+            yield from self._delete(self._among(chunk))
+
+    def _delete(self, condition: str) -> Flow[Rows]:
+        return self._run("forget", lambda: f"delete from {self._sql.decisions} where {condition}")
+
+    def claim_sweep(self, by: str, now: float, every: float) -> Flow[bool]:
+        found = yield from self._registers(self._is_register(OWNER, "sweep"), lambda rows: False)
+        if found and (last := json.loads(found[0].value)[0]) <= now < last + every:
+            return False
+        version = found[0].version if found else 0
+        return (yield from self.write_register(OWNER, "sweep", version, json.dumps([now, by]).encode()))
+
+    # ---- Registers
+
+    def registers(self, participant: str) -> Flow[Sequence[Register]]:
+        low, high = self._register_key(participant, ""), self._register_key(participant, "~")
+        return self._registers(f"name > {low} and name < {high} order by name")
+
+    def read_register(self, participant: str, name: str) -> Flow[Register | None]:
+        found = yield from self._registers(self._is_register(participant, name))
+        return found[0] if found else None
+
+    def _registers(self, condition: str, matters: Callable[[Rows], bool] = bool) -> Flow[list[Register]]:
+        sql = self._sql
+        rows = yield from self._read(
+            "read register",
+            lambda: f"select name, version, {sql.hex('value')} from {sql.registers} where {condition}",
+            matters,
+        )
+        return [
+            Register(_bytes(key).decode().rpartition("/")[2], int(version), bytes.fromhex(_bytes(value).decode()))
+            for key, version, value in rows
+        ]
+
+    def write_register(self, participant: str, name: str, version: int, value: bytes) -> Flow[bool]:
+        check_register(name, value)
+        sql = self._sql
+
+        def write(session: Session) -> Flow[bool]:
+            if not version:
+                return (yield from self._insert_register(session, participant, name, value))
+            update = (
+                f"update {sql.registers} set version = {version + 1}, value = {sql.data(value)} "
+                f"where {self._is_register(participant, name)} and version = {version}"
+            )
+            return bool((yield from sql.count(session, "write register", update)))
+
+        return (yield from self._write(write))
+
+    def _insert_register(self, session: Session, participant: str, name: str, value: bytes) -> Flow[bool]:
+        row = f"{self._register_key(participant, name)}, 1, {self._sql.data(value)}"
+        return self._inserted(session, "write register", f"insert into {self._sql.registers} values ({row})")
+
+    def close(self) -> None:
+        """Do nothing, because the participant owns the connections."""
+
+
+def _bytes(value: str | bytes) -> bytes:
+    return value.encode("utf-8", "surrogateescape") if isinstance(value, str) else value
+
+
+def _chunks(values: Sequence[Value]) -> Iterator[Sequence[Value]]:
+    return (values[at : at + _CHUNK] for at in range(0, len(values), _CHUNK))
+
+
+def _unpack_rows(rows: Rows) -> tuple[list[DecisionRecord], list[str]]:
+    """Return the valid records, and the errors of the others, which must not block recovery."""
+    found, unreadable = [], []
+    for text, packed in rows:
+        try:
+            found.append(unpack(_bytes(packed)))
+        except RemoteProtocolError as error:
+            unreadable.append(f"{_bytes(text).decode(errors='replace')}: {error}")
+    return found, unreadable

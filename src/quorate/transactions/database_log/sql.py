@@ -1,0 +1,276 @@
+"""The SQL of the decision log inside a database (``database_log.log``), as far as it differs between the servers.
+
+An insert of a decision must see the latest horizon, whatever the isolation level of the application's transaction, and
+the horizon must not rise until that insert has committed. InnoDB's shared row lock does both. PostgreSQL's would abort
+a transaction at REPEATABLE READ whenever the horizon has changed. So a shared advisory lock holds the horizon there,
+and a branch reads it from a sequence, which has no snapshots. All spaces share that sequence. It is never ahead of the
+server's clock by much, so it refuses only transactions that are overdue anyway.
+"""
+
+from abc import ABC, abstractmethod
+from collections.abc import Sequence
+from typing import Any
+
+from quorate.errors import UsageError
+from quorate.transactions.drivers.session import Session, SqlError, StatementResult
+from quorate.transactions.errors import ConnectionBrokenError
+from quorate.transactions.participants.database import DatabaseParticipant
+from quorate.transactions.participants.postgres import VOTE_IN_FUNCTION, PostgresParticipant
+from quorate.transactions.participants.xa import XaParticipant
+from quorate.transactions.protocol.flow import Flow
+from quorate.transactions.protocol.participant import Branch
+
+DECISIONS, REGISTERS, HORIZON = "quorate_decisions", "quorate_registers", "quorate_horizon"
+FUNCTION = "quorate_decide"
+LOCK_SECONDS = 2
+_HORIZON_LOCK = int.from_bytes(b"quorate!")
+_READ_ONLY = "25006"
+_DURABLE = "case current_setting('synchronous_commit') when 'off' then set_config('synchronous_commit', 'on', true) end"
+"""Makes PostgreSQL's commit durable, even if the application does not ask for that. Other branches rely on it."""
+
+
+class Dialect(ABC):
+    """The statements for one database. ``decisions`` and ``registers`` are the qualified names of the tables."""
+
+    duplicate: str
+    """The error code for a key that exists."""
+    null: str
+    """The error code for a missing value, by which an insert below the horizon fails."""
+    denied: tuple[str, ...]
+    """The error codes for a missing privilege."""
+    decisions: str
+    registers: str
+
+    @abstractmethod
+    def text(self, value: str) -> str:
+        """Return the literal of an ASCII string."""
+
+    @abstractmethod
+    def data(self, value: bytes) -> str:
+        """Return the literal of a register's value."""
+
+    @abstractmethod
+    def hex(self, column: str) -> str:
+        """Return the expression for a column's bytes as hex digits."""
+
+    @abstractmethod
+    def run(self, session: Session, what: str, *statements: str) -> Flow[StatementResult]:
+        """Execute and commit statements at READ COMMITTED, on a pooled session. Only the last one may write.
+
+        A server that is read only raises ConnectionBrokenError, so that the pool connects again.
+        """
+
+    @abstractmethod
+    def count(self, session: Session, what: str, update: str) -> Flow[int]:
+        """Run an update, and return the number of rows that it has changed."""
+
+    @abstractmethod
+    def locate(self, session: Session) -> Flow[bool]:
+        """Find the tables, or the place for them. Return True if they exist."""
+
+    @abstractmethod
+    def definitions(self) -> list[str]:
+        """Return the statements that create the tables."""
+
+    @abstractmethod
+    def create(self, session: Session) -> Flow[None]:
+        """Create the tables, even if another process does so too."""
+
+    @abstractmethod
+    def grants(self) -> str:
+        """Return the statements that give a user the necessary privileges."""
+
+    @abstractmethod
+    def insert(self, key: str, record: str, horizon: str, until: int) -> Sequence[str]:
+        """Return the statements that insert a decision, unless the horizon is after ``until``.
+
+        Args:
+            key: The values of the columns before the record.
+            record: The record's literal.
+            horizon: The condition for the register whose version is the horizon.
+            until: The deadline in Unix milliseconds.
+        """
+
+    @abstractmethod
+    def commit_with(self, branch: Branch, key: str, record: str, horizon: str, until: int) -> Flow[None]:
+        """Like ``insert``, but in a branch, which is then committed. Only VotedNoError means that it was not."""
+
+    def before_raising(self, horizon: int) -> Sequence[str]:
+        """Return the statements that precede the update of the horizon."""
+        return ()
+
+
+class PostgresDialect(Dialect):
+    """PostgreSQL. The tables are found on the search path of recovery's connection."""
+
+    duplicate, null, denied = "23505", "23502", ("42501",)
+
+    def __init__(self, database: PostgresParticipant) -> None:
+        self._database = database
+        self._use_schema("public")
+        database.never_prepares()
+
+    def _use_schema(self, schema: str) -> None:
+        self.decisions, self.registers, self._horizon = (f"{schema}.{name}" for name in (DECISIONS, REGISTERS, HORIZON))
+        self._function = f"{schema}.{FUNCTION}"
+
+    def text(self, value: str) -> str:
+        return "E'" + value.replace("\\", "\\\\").replace("'", "''") + "'"
+
+    def data(self, value: bytes) -> str:
+        return f"decode('{value.hex()}', 'hex')"
+
+    def hex(self, column: str) -> str:
+        return f"encode({column}, 'hex')"
+
+    def run(self, session: Session, what: str, *statements: str) -> Flow[StatementResult]:
+        return self._run(session, what, f"delete from {self.registers} where false", *statements)
+
+    def _run(self, session: Session, what: str, *statements: str) -> Flow[StatementResult]:
+        # The statements of one message are one transaction.
+        first = (
+            f"set transaction isolation level read committed; set local lock_timeout = '{LOCK_SECONDS}s'; "
+            f"select where {_DURABLE} = ''"
+        )
+        try:
+            return (yield from self._database._execute(session, "; ".join([first, *statements]), what))
+        except SqlError as error:
+            if error.code == _READ_ONLY:
+                raise ConnectionBrokenError("the server is read only, expected the primary", error.code) from error
+            raise
+
+    def count(self, session: Session, what: str, update: str) -> Flow[int]:
+        return int((yield from self.run(session, what, update)).tag.rpartition(" ")[2])
+
+    def locate(self, session: Session) -> Flow[bool]:
+        result = yield from self._run(
+            session,
+            "check the log",
+            f"select coalesce((select relnamespace::regnamespace::text from pg_class where oid = "
+            f"to_regclass('{DECISIONS}')), quote_ident(current_schema()), 'public'), "
+            f"num_nulls(to_regclass('{DECISIONS}'), to_regclass('{REGISTERS}'), to_regclass('{HORIZON}'), "
+            f"to_regproc('{FUNCTION}'))",
+        )
+        ((schema, missing),) = result.rows
+        self._use_schema(schema)
+        return not int(missing)
+
+    def definitions(self) -> list[str]:
+        return [
+            f'create table if not exists {self.decisions} (gtid text collate "C" primary key, '
+            "version bigint not null, settled smallint not null, record text not null)",
+            f"create index if not exists quorate_unsettled on {self.decisions} (gtid) where settled = 0",
+            f'create table if not exists {self.registers} (name text collate "C" primary key, '
+            "version bigint not null, value bytea not null)",
+            f"create sequence if not exists {self._horizon}",
+            # A function keeps its plans, with every driver and behind a pooler.
+            f"create or replace function {self._function}(bigint, text, text, int, int, text, bigint) returns void "
+            f"language plpgsql as $$ begin {VOTE_IN_FUNCTION}, pg_advisory_xact_lock_shared({_HORIZON_LOCK}), "
+            f"{_DURABLE}; insert into {self.decisions} values ($3, $4, $5, "
+            f"(select $6 from {self._horizon} where last_value <= $7)); end $$",
+        ]
+
+    def create(self, session: Session) -> Flow[None]:
+        lock = f"select pg_advisory_xact_lock({_HORIZON_LOCK})"
+        yield from self._run(session, "check: create the log", lock, *self.definitions())
+
+    def grants(self) -> str:
+        return (
+            f"grant select, insert, update, delete on {self.decisions}, {self.registers} to USER; "
+            f"grant select, update on {self._horizon} to USER"
+        )
+
+    def insert(self, key: str, record: str, horizon: str, until: int) -> Sequence[str]:
+        return (
+            f"select pg_advisory_xact_lock_shared({_HORIZON_LOCK})",
+            f"insert into {self.decisions} values ({key}, "
+            f"(select {record} from {self.registers} where {horizon} and version <= {until}))",
+        )
+
+    def commit_with(self, branch: Branch, key: str, record: str, horizon: str, until: int) -> Flow[None]:
+        return self._database.commit_with(branch, self._function, f"{key}, {record}, {until}")
+
+    def before_raising(self, horizon: int) -> Sequence[str]:
+        return (
+            f"select pg_advisory_xact_lock({_HORIZON_LOCK})",
+            f"select setval({self.text(self._horizon)}, {horizon}) from {self._horizon} where last_value < {horizon}",
+        )
+
+
+class XaDialect(Dialect):
+    """MariaDB and MySQL. The tables are in the participant's database."""
+
+    duplicate, null, denied = "1062", "1048", ("1142", "1143", "1044")
+
+    def __init__(self, database: XaParticipant) -> None:
+        self._database = database
+        schema = f"`{database.database.replace('`', '``')}`"
+        self.decisions, self.registers = f"{schema}.{DECISIONS}", f"{schema}.{REGISTERS}"
+
+    def text(self, value: str) -> str:
+        return self.data(value.encode())
+
+    def data(self, value: bytes) -> str:
+        return f"X'{value.hex()}'"
+
+    def hex(self, column: str) -> str:
+        return f"hex({column})"
+
+    def run(self, session: Session, what: str, *statements: str) -> Flow[StatementResult]:
+        # At this level, InnoDB locks no gaps, in which the applications' inserts would wait.
+        return self._database.execute_on_source(
+            session,
+            what,
+            f"SET SESSION innodb_lock_wait_timeout = {LOCK_SECONDS}",
+            "SET TRANSACTION ISOLATION LEVEL READ COMMITTED",
+            *statements,
+        )
+
+    def count(self, session: Session, what: str, update: str) -> Flow[int]:
+        return int((yield from self.run(session, what, update, "SELECT ROW_COUNT()")).rows[0][0])
+
+    def locate(self, session: Session) -> Flow[bool]:
+        result = yield from self.run(
+            session,
+            "check the log",
+            f"SELECT COUNT(*) FROM information_schema.TABLES WHERE TABLE_SCHEMA = {self.text(self._database.database)} "
+            f"AND TABLE_NAME IN ('{DECISIONS}', '{REGISTERS}')",
+        )
+        return int(result.rows[0][0]) == 2
+
+    def definitions(self) -> list[str]:
+        return [
+            f"create table if not exists {self.decisions} (gtid varbinary(64) primary key, version bigint not null, "
+            "settled tinyint not null, record mediumblob not null, key (settled)) engine = InnoDB",
+            f"create table if not exists {self.registers} (name varbinary(128) primary key, version bigint not null, "
+            "value mediumblob not null) engine = InnoDB",
+        ]
+
+    def create(self, session: Session) -> Flow[None]:
+        yield from self.run(session, "check: create the log", *self.definitions())
+
+    def grants(self) -> str:
+        tables = (self.decisions, self.registers)
+        return "; ".join(f"grant select, insert, update, delete on {table} to USER" for table in tables)
+
+    def insert(self, key: str, record: str, horizon: str, until: int) -> Sequence[str]:
+        # Newer versions of MariaDB would refuse to lock a row that has changed since the transaction's snapshot.
+        return (
+            f"/*M!110602 SET STATEMENT innodb_snapshot_isolation = OFF FOR */ insert into {self.decisions} values "
+            f"({key}, (select {record} from {self.registers} where {horizon} and version <= {until} "
+            "lock in share mode))",
+        )
+
+    def commit_with(self, branch: Branch, key: str, record: str, horizon: str, until: int) -> Flow[None]:
+        # A session that was reset or reconnected has lost its branch and this variable.
+        (insert,) = self.insert(key, record, f"{horizon} and @quorate_wait is not null", until)
+        return self._database.commit_with(branch, insert)
+
+
+def dialect_of(database: DatabaseParticipant[Any]) -> Dialect:
+    """Return the dialect of a participant. Raises UsageError."""
+    if isinstance(database, PostgresParticipant):
+        return PostgresDialect(database)
+    if isinstance(database, XaParticipant):
+        return XaDialect(database)
+    raise UsageError(f"{database.name} cannot hold the decision log, expected PostgreSQL, MariaDB or MySQL")

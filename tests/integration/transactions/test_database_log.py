@@ -1,0 +1,300 @@
+"""The decision log inside a participant's database, with real servers. See also ``test_decision_logs``."""
+
+import asyncio
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import aiomysql  # type: ignore[import-untyped]  # aiomysql has no type hints
+import asyncpg
+import psycopg
+import pytest
+import sqlalchemy
+from sqlalchemy.orm import Session
+from tests.support import snippets
+from tests.support.bank import TRANSACTION_TIMEOUT, Bank, until
+from tests.support.decisions import drop_database_logs, stored_records
+
+from quorate import transactions
+from quorate.errors import QuorateError, UsageError
+from quorate.transactions.errors import AbortedError, ConfigurationError, ConnectionBrokenError
+from quorate.transactions.executors.blocking import BlockingExecutor
+from quorate.transactions.gtid import parse
+from quorate.transactions.protocol.commit import decide
+from quorate.transactions.protocol.records import Decision, DecisionRecord
+from quorate.transactions.sync import Coordinator
+
+OUT = "update accounts set balance = balance - 7 where id = 1"
+IN = "update accounts set balance = balance + 7 where id = 1"
+HOMES = pytest.mark.parametrize("home", ["orders", "stock"])
+OTHER = {"orders": "stock", "stock": "orders"}
+
+
+@pytest.fixture(autouse=True)
+def _new_log(bank: Bank) -> Iterator[None]:
+    yield
+    drop_database_logs(bank)
+
+
+def coordinator_in(bank: Bank, home: str, kind: Any = Coordinator, **options: Any) -> Any:
+    named = {one.name: one for one in bank.participants()}
+    return kind(named.pop(home), named.values(), sweep_every=None, timeout=TRANSACTION_TIMEOUT, **options)
+
+
+def run(connection: Any, statement: str) -> None:
+    with closing(connection.cursor()) as cursor:
+        cursor.execute(statement)
+
+
+def move(tx: Any) -> None:
+    run(tx.enlist("orders"), OUT)
+    run(tx.enlist("stock"), IN)
+
+
+def abort(coordinator: Coordinator, text: str) -> DecisionRecord:
+    """Try to abort, as recovery does with an overdue transaction. Return the stored decision."""
+    gtid = parse(text)
+    assert gtid is not None
+    record = DecisionRecord(gtid, Decision.ABORT, [], gtid.began, "recovery", "it's overdue; \\ é")
+    return BlockingExecutor().run(decide(coordinator.engine.log, record, None, 0.0))
+
+
+def once_at(point: tuple[str, str], act: Callable[[], Any]) -> Callable[[str, str], None]:
+    pending = [act]
+
+    def watch(when: str, where: str) -> None:
+        if (when, where) == point and pending:
+            pending.pop()()
+
+    return watch
+
+
+@HOMES
+@pytest.mark.parametrize("acknowledge", ["applied", "decided"])
+def test_only_the_other_database_prepares(bank: Bank, home: str, acknowledge: str) -> None:
+    steps: list[str] = []
+    with coordinator_in(bank, home, acknowledge=acknowledge, watch=lambda _, step: steps.append(step)) as coordinator:
+        with coordinator.transaction() as tx:
+            move(tx)
+        assert [branch.participant for branch in stored_records(coordinator)[0].branches] == [OTHER[home]]
+    assert {step for step in steps if step.endswith(": prepare")} == {f"{OTHER[home]}: prepare"}
+    bank.check(moved=7)
+    with coordinator_in(bank, home) as coordinator:
+        report = coordinator.sweep()
+        assert (report.unreachable, report.unresolved) == ({}, [])
+
+
+@HOMES
+def test_transactions_without_a_writing_branch_there(bank: Bank, home: str) -> None:
+    with coordinator_in(bank, home) as coordinator:
+        for name, statement in (("orders", OUT), ("stock", IN)):
+            with coordinator.transaction() as tx:
+                run(tx.enlist(name), statement)
+        assert stored_records(coordinator) == []
+        with coordinator.transaction() as tx:
+            run(tx.enlist(home, read_only=True), "select * from accounts")
+            run(tx.enlist(OTHER[home]), "update accounts set balance = balance where id = 1")
+        assert len(stored_records(coordinator)) == 1
+    bank.check(moved=7)
+
+
+@HOMES
+def test_abort_fences_a_slow_coordinator_and_frees_its_rows(bank: Bank, home: str) -> None:
+    def recover() -> None:
+        assert abort(other, tx.gtid).decision is Decision.ABORT
+        query = bank.pg_run if home == "orders" else bank.my_run
+        until(lambda: query("select id from accounts where id = 1 for update skip locked"), "the row is free")
+
+    watch = once_at(("before", "log: decide"), recover)
+    with coordinator_in(bank, home) as other, coordinator_in(bank, home, watch=watch) as slow:
+        tx = slow.transaction()
+        move(tx)
+        with pytest.raises(AbortedError):
+            tx.commit()
+        assert stored_records(other)[0].reason == "it's overdue; \\ é"
+    bank.check(moved=0)
+
+
+@HOMES
+@pytest.mark.parametrize("horizon", ["before the deadline", "after the deadline"])
+def test_branch_sees_a_horizon_that_is_newer_than_its_snapshot(bank: Bank, home: str, horizon: str) -> None:
+    with coordinator_in(bank, home) as coordinator:
+        tx = coordinator.transaction()
+        run(tx.enlist(home, isolation="repeatable read"), "select * from accounts")
+        move(tx)
+        gtid = tx._txn.gtid
+        refuses = horizon == "after the deadline"
+        coordinator.executor.run(coordinator.engine.log.forget([], gtid.deadline + (0.001 if refuses else 0)))
+        if refuses:
+            with pytest.raises(AbortedError, match="no longer accepts its commit"):
+                tx.commit()
+        else:
+            tx.commit()
+    bank.check(moved=0 if refuses else 7)
+
+
+def test_recovery_waits_for_an_uncommitted_decision(bank: Bank) -> None:
+    """A deferred trigger holds the commit after the decision's row is inserted."""
+    bank.pg_run(
+        "create or replace function held() returns trigger language plpgsql as "
+        "'begin perform pg_advisory_xact_lock(48); return null; end'; create constraint trigger held after update on "
+        "accounts deferrable initially deferred for each row execute function held()"
+    )
+    with coordinator_in(bank, "orders") as coordinator, ThreadPoolExecutor(1) as threads, bank.pg() as holder:
+        holder.execute("select pg_advisory_lock(48)")
+        tx = coordinator.transaction()
+        move(tx)
+        committing = threads.submit(tx.commit)
+        until(lambda: bank.pg_run("select 1 from pg_locks where not granted"), "the commit waits")
+        with pytest.raises(QuorateError, match="does not respond"):
+            abort(coordinator, tx.gtid)
+        holder.execute("select pg_advisory_unlock(48)")
+        committing.result()
+        assert abort(coordinator, tx.gtid).decision is Decision.COMMIT
+    bank.check(moved=7)
+
+
+@HOMES
+@pytest.mark.parametrize("lost", ["request", "response"])
+def test_lost_commit_is_resolved_from_the_row(
+    bank: Bank, home: str, lost: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with coordinator_in(bank, home) as coordinator:
+        database = coordinator.engine.participants[home]
+        execute = database._execute
+
+        def losing(session: Any, statement: str, what: str) -> Any:
+            if what != "commit with the decision":
+                return (yield from execute(session, statement, what))
+            if lost == "response":
+                yield from execute(session, statement, what)
+            raise ConnectionBrokenError("the connection was reset")
+
+        monkeypatch.setattr(database, "_execute", losing)
+        tx = coordinator.transaction()
+        move(tx)
+        if lost == "response":
+            tx.commit()
+        else:
+            with pytest.raises(AbortedError, match="the connection was lost"):
+                tx.commit()
+    bank.check(moved=7 if lost == "response" else 0)
+
+
+def test_deferred_constraint_aborts_the_other_branch(bank: Bank) -> None:
+    bank.pg_run("alter table accounts add tag int unique deferrable initially deferred")
+    with coordinator_in(bank, "orders") as coordinator:
+        tx = coordinator.transaction()
+        move(tx)
+        run(tx.enlist("orders"), "update accounts set tag = 1")
+        with pytest.raises(AbortedError, match="orders: duplicate key"):
+            tx.commit()
+        assert stored_records(coordinator) == []
+    bank.check(moved=0)
+
+
+def test_session_settings_do_not_affect_the_decision(bank: Bank) -> None:
+    with coordinator_in(bank, "orders") as coordinator, coordinator.transaction() as tx:
+        move(tx)
+        run(tx.enlist("orders"), "set local search_path = pg_catalog; set local synchronous_commit = off; notify sold")
+    bank.check(moved=7)
+
+
+@HOMES
+def test_blocking_drivers_and_sqlalchemy(bank: Bank, home: str) -> None:
+    with coordinator_in(bank, home) as coordinator:
+        with bank.pg() as pg, closing(bank.my()) as my, coordinator.transaction() as tx:
+            run(tx.enlist(pg), OUT)
+            run(tx.enlist(my), IN)
+        engines = [coordinator.bind(sqlalchemy.create_engine(server.url)) for server in (bank.postgres, bank.mariadb)]
+        with Session(twophase=True) as session, session.begin():
+            for engine, statement in zip(engines, (OUT, IN), strict=True):
+                session.execute(sqlalchemy.text(statement), bind_arguments={"bind": engine})
+        for engine in engines:
+            engine.dispose()
+        assert len(stored_records(coordinator)) == 2
+    bank.check(moved=14)
+
+
+@HOMES
+def test_asyncio_drivers(bank: Bank, home: str) -> None:
+    async def main() -> None:
+        own: Any = await asyncpg.connect(host="127.0.0.1", port=bank.postgres.port, user="postgres")
+        parameters = dict(bank.mariadb.parameters)
+        mine = await aiomysql.connect(db=parameters.pop("database"), **parameters)
+        async with coordinator_in(bank, home, transactions.Coordinator) as coordinator:
+            for pg, my in (("orders", "stock"), (own, mine)):
+                async with coordinator.transaction() as tx:
+                    await (await tx.enlist(pg)).execute(OUT)
+                    async with (await tx.enlist(my)).cursor() as cursor:
+                        await cursor.execute(IN)
+            assert (await coordinator.sweep()).unreachable == {}
+        await own.close()
+        mine.close()
+
+    asyncio.run(main())
+    bank.check(moved=14)
+
+
+def test_prepared_transaction_cannot_be_committed_by_hand(bank: Bank) -> None:
+    """The branch in the log's database would be missing."""
+    with coordinator_in(bank, "orders") as coordinator:
+        tx = coordinator.transaction()
+        move(tx)
+        tx.prepare()
+        engine = coordinator.bind(sqlalchemy.create_engine(bank.mariadb.url))
+        with engine.connect() as connection, pytest.raises(UsageError, match="cannot be committed by hand"):
+            connection.commit_prepared(f"{tx.gtid}/stock", recover=True)
+        engine.dispose()
+        tx.rollback()
+    bank.check(moved=0)
+
+
+def test_missing_privilege_is_reported_with_the_statements_that_help(bank: Bank) -> None:
+    bank.pg_run("create role limited login")
+    conninfo = psycopg.conninfo.make_conninfo(bank.postgres.conninfo, user="limited")
+    try:
+        with (
+            closing(Coordinator(transactions.Postgres("orders", conninfo), sweep_every=None)) as coordinator,
+            pytest.raises(ConfigurationError, match="cannot be created or used") as raised,
+        ):
+            coordinator.start()
+        bank.pg_run(str(raised.value).partition("run: ")[2].replace("USER", "limited"))
+        with Coordinator(transactions.Postgres("orders", conninfo), sweep_every=None) as coordinator:
+            coordinator.executor.run(coordinator.engine.log.forget([], 1.0))
+    finally:
+        bank.pg_run("drop owned by limited; drop role limited")
+
+
+def test_configuration_file_names_the_database(bank: Bank, tmp_path: Path) -> None:
+    file = tmp_path / "transactions.toml"
+    file.write_text(
+        '[transactions]\nspace = "shop"\ndecisions = "orders"\n'
+        f'[[participants]]\nname = "orders"\nkind = "postgres"\nconninfo = "{bank.postgres.conninfo}"\n'
+    )
+    with Coordinator.from_file(file, sweep_every=None) as coordinator:
+        assert coordinator.sweep().unreachable == {}
+    assert bank.pg_run("select name from quorate_registers where name like '%horizon'") == [
+        ("shop/quorate-log/horizon",)
+    ]
+
+
+@pytest.mark.parametrize("page", ["../README.md", "transactions.md"])
+def test_the_documented_example(bank: Bank, page: str, capsys: pytest.CaptureFixture[str]) -> None:
+    bank.pg_run("drop table if exists orders; create table orders (item text, amount int)")
+    bank.my_run("drop table if exists stock")
+    bank.my_run("create table stock (item varchar(20) primary key, amount int check (amount >= 0)) engine = InnoDB")
+    bank.my_run("insert into stock values ('apples', 10)")
+    program = (
+        snippets.snippet(page, "Coordinator(orders")
+        .replace("host=db1 dbname=shop user=app", bank.postgres.conninfo)
+        .replace('host="db2", database="shop", user="app"', f"**{bank.mariadb.parameters!r}")
+        .replace("MariaDB", bank.mariadb.participant_class.__name__)
+        .replace("timeout=5", "timeout=60")
+    )
+    exec(program, {})
+    assert capsys.readouterr().out.startswith("committed\n")
+    assert bank.pg_run("select * from orders") == [("apples", 3)]
+    assert bank.my_run("select amount from stock") == [(7,)]
