@@ -1,4 +1,4 @@
-"""The TLA+ specifications in spec/: Zab, changes of the list of Consul servers, and Sentinel's strict mode.
+"""The TLA+ specifications in spec/: Zab, the list of Consul servers, Sentinel's strict mode, and a log in a database.
 
 TLC finds no violation in them and detects planted bugs. It accepts the traces of simulated members as behaviours of
 Zab, and rejects tampered traces.
@@ -261,6 +261,31 @@ def test_planted_server_list_bug_loses_a_write(tmp_path: Path, old: str, new: st
     (tmp_path / "ServerList.tla").write_text(text.replace(old, new))
     (tmp_path / "ServerList.cfg").write_text(config[: config.index("INVARIANTS")] + "INVARIANT Durability\n")
     assert tlc.run(tmp_path / "ServerList.tla", tmp_path / "ServerList.cfg").violated == "Durability"
+
+
+# ---- The decision log inside a database
+
+
+def test_logging_last_resource_is_safe() -> None:
+    assert tlc.run(SPEC / "LastResource.tla", SPEC / "LastResource.cfg", short=True).violated == ""
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        pytest.param('row\' = "abort"', "row' = row", id="recovery aborts without a row"),
+        pytest.param(' /\\ home # "inserted"', "", id="an abort does not wait for an uncommitted row"),
+        pytest.param('phase # "working" /\\ ~passed', 'phase # "working"', id="the branch ignores the horizon"),
+        pytest.param('home \\notin {"checked", "inserted"}', "TRUE", id="the horizon does not wait for a branch"),
+        pytest.param('phase = "sent" /\\ home \\in {"committed", "aborted"}', 'phase = "sent"', id="silence is no"),
+    ],
+)
+def test_planted_last_resource_bug_splits_a_transaction(tmp_path: Path, old: str, new: str) -> None:
+    text, config = ((SPEC / f"LastResource.{extension}").read_text() for extension in ("tla", "cfg"))
+    assert text.count(old) == 1
+    (tmp_path / "LastResource.tla").write_text(text.replace(old, new))
+    (tmp_path / "LastResource.cfg").write_text(config.replace("    Honesty\n", ""))
+    assert tlc.run(tmp_path / "LastResource.tla", tmp_path / "LastResource.cfg", short=True).violated == "Atomicity"
 
 
 # ---- Sentinel's strict mode

@@ -9,8 +9,9 @@ from tests.mutation.bugs.txn_kafka import KAFKA_BUGS
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 from quorate.simulation.transactions.run import SIMULATION
 from quorate.simulation.transactions.servers import PREPARED, SimDatabase
+from quorate.transactions.database_log.log import DatabaseLog
 from quorate.transactions.drivers.session import SqlError
-from quorate.transactions.errors import AbortedError, InDoubtError, UnknownBranchError, VotedNoError
+from quorate.transactions.errors import AbortedError, InDoubtError, ParticipantError, UnknownBranchError, VotedNoError
 from quorate.transactions.gtid import Gtid
 from quorate.transactions.logs.kv import KvLog, KvWrites
 from quorate.transactions.participants.postgres import (
@@ -31,6 +32,8 @@ from quorate.transactions.protocol.records import Decision, DecisionRecord
 
 _decide = commits.decide
 _kv_decide = KvLog.decide
+_commit_last = DatabaseLog._commit
+_database_decide = DatabaseLog.decide
 _pack = DecisionRecord.pack
 _forget = recovery._forget
 _crash = SimDatabase.crash
@@ -290,6 +293,26 @@ def _knows_whole_terms(log: DecisionLog, gtid: Gtid) -> Flow[bool]:
     return gtid.term in ends
 
 
+def _lost_response_means_no(self: DatabaseLog, branch: Branch, row: tuple[str, str, str], until: int) -> Flow[None]:
+    try:
+        yield from _commit_last(self, branch, row, until)
+    except ParticipantError as error:
+        raise VotedNoError(str(error)) from error
+
+
+def _commit_ignoring_horizon(self: DatabaseLog, branch: Branch, row: tuple[str, str, str], until: int) -> Flow[None]:
+    return _commit_last(self, branch, row, 1 << 62)
+
+
+def _decide_beside_the_branch(
+    self: DatabaseLog, record: DecisionRecord, attached_writes: Branch | None = None
+) -> Flow[DecisionRecord]:
+    stored = yield from _database_decide(self, record)
+    if attached_writes is not None and stored is record and self.last_resource.holds(attached_writes):
+        yield from self.last_resource.commit_one_phase(attached_writes)
+    return stored
+
+
 def _bug(*arguments: Any, options: Mapping[str, object] | None = None, **named: Any) -> Bug:
     """Define a bug that needs no Kafka."""
     return Bug(SIMULATION, *arguments, options={**(options or {}), "kafka": False}, **named)
@@ -298,6 +321,19 @@ def _bug(*arguments: Any, options: Mapping[str, object] | None = None, **named: 
 _SHORT: Final = {"timeout": 500 * MILLISECOND, "sweep_every": 500 * MILLISECOND, "faults": 30}
 _BOTH: Final = {"postgres": 1, "mariadb": 1, "read_only": 0.0}
 _SLOW_RECOVERY: Final = {**_SHORT, **_BOTH, "sweep_every": 5 * SECOND, "transactions": 60, "think": 200 * MILLISECOND}
+_INSIDE: Final = {**_SHORT, **_BOTH, "log_in": "postgres", "transactions": 40, "think": 200 * MILLISECOND}
+_OVERTAKEN: Final = {
+    **_INSIDE,
+    "processes": 4,
+    "skew": 10 * SECOND,
+    "timeout": 2 * SECOND,
+    "keep": 100 * MILLISECOND,
+    "sweep_every": 50 * MILLISECOND,
+    "delay": 2 * MILLISECOND,
+    "slow_rate": 0.05,
+    "duration": 5 * SECOND,
+}
+"""A process whose clock is ahead recovers transactions while their commits are on the way."""
 
 BUGS: Final = Catalog(
     _bug(
@@ -534,6 +570,35 @@ BUGS: Final = Catalog(
         faults=("old_log", "sleep", "store_away"),
         without=("die",),
         options=_SLOW_RECOVERY,
+    ),
+    _bug(
+        "missing-row-means-aborted",
+        "Recovery rolls back because the log's database has no row, without fencing it by an ABORT.",
+        Patch(recovery, "decide", _decide_alone),
+        faults=("skew", "slow"),
+        options=_OVERTAKEN,
+    ),
+    _bug(
+        "last-resource-error-is-abort",
+        "A lost response to the commit of the log's database counts as an abort.",
+        Patch(DatabaseLog, "_commit", _lost_response_means_no),
+        faults=("reset",),
+        options={**_INSIDE, "log_in": "mariadb", "reset_rate": 0.02},
+    ),
+    _bug(
+        "last-resource-below-horizon",
+        "The branch in the log's database commits although its ABORT has been deleted.",
+        Patch(DatabaseLog, "_commit", _commit_ignoring_horizon),
+        Patch(PostgresParticipant, "fence", _no_owner),
+        faults=("skew", "slow"),
+        options=_OVERTAKEN,
+    ),
+    _bug(
+        "decision-beside-last-resource",
+        "The decision is not in the transaction of the unprepared branch.",
+        Patch(DatabaseLog, "decide", _decide_beside_the_branch),
+        faults=("die", "votes_no", "reset"),
+        options=_INSIDE,
     ),
     *KAFKA_BUGS,
 )

@@ -116,6 +116,16 @@ def test_recovery_with_an_empty_or_old_log(seeds: Sequence[int]) -> None:
     assert orphaned
 
 
+@pytest.mark.parametrize(
+    "seeds", [range(1, 9), pytest.param(range(9, 300), marks=pytest.mark.soak)], ids=["few", "many"]
+)
+def test_decision_log_inside_a_database(seeds: range) -> None:
+    """About half of the seeds have Kafka."""
+    for seed in seeds:
+        options = {"log_in": ("postgres", "mariadb")[seed % 2], "mysql": seed % 4 == 3, "transactions": 25}
+        assert not SIMULATION.run(seed, options).failure, seed
+
+
 def test_same_seed_gives_same_run() -> None:
     first, second = SIMULATION.run(7, KAFKA), SIMULATION.run(7, KAFKA)
     assert (first.digest, first.events, dict(first.probes)) == (second.digest, second.events, dict(second.probes))

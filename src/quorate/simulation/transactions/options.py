@@ -59,6 +59,8 @@ def draw(seed: int) -> dict[str, Any]:
         "mariadb": stream.between(1, 2),
         # True replaces the MariaDB servers by MySQL.
         "mysql": False,
+        # "postgres" or "mariadb" puts the decision log into the first such server, instead of the store.
+        "log_in": "",
         "transactions": stream.between(20, 120),
         "timeout": stream.choice((500, 1000, 3000)) * MILLISECOND,
         "keep": stream.choice((1, 5, 60)) * SECOND,

@@ -17,6 +17,8 @@ from quorate.simulation.transactions.servers import SimDatabase, SimPostgres, Si
 from quorate.simulation.transactions.world import SPACE, World
 from quorate.transactions import gtid as gtids
 from quorate.transactions.admin.operator import Operator
+from quorate.transactions.database_log.log import DatabaseLog
+from quorate.transactions.database_log.losses import LossCheck
 from quorate.transactions.engine import database_of, finished
 from quorate.transactions.errors import AbortedError, HeuristicOutcomeError, InDoubtError, NotYetAppliedError
 from quorate.transactions.logs.kv import KvLog, KvWrites
@@ -25,6 +27,7 @@ from quorate.transactions.participants.mysql import MySQLParticipant
 from quorate.transactions.participants.pool import Pool
 from quorate.transactions.participants.postgres import LOST, PostgresParticipant
 from quorate.transactions.protocol.commit import CommitResult, EnlistedBranch, abort, apply, commit
+from quorate.transactions.protocol.decision_log import DecisionLog
 from quorate.transactions.protocol.flow import Done, Failed, Flow, call, invoke, sleep, with_timeout
 from quorate.transactions.protocol.participant import Branch
 from quorate.transactions.protocol.records import Decision
@@ -55,7 +58,11 @@ class CoordinatorProcess:
             pool = Pool(server.name, cast(Any, lambda server=server: self._connect(server)))
             participant = kind(server.name, pool, "db")
             self.participants[server.name] = participant
-        self.log = KvLog(cast(Any, world.store), SPACE)
+        self.log: DecisionLog = KvLog(cast(Any, world.store), SPACE)
+        self._losses: LossCheck | None = None
+        if world.log_server is not None:
+            self.log = DatabaseLog(self.participants[world.log_server.name], SPACE)
+            self._losses = LossCheck(self.log, SPACE)
         self.terms: Terms | None = None
         if any(fault in world.options["enabled"] for fault in LOG_FAULTS):
             random = partial(RandomStream(world.seed, f"terms {number}").between, 0, (1 << gtids.TERM_BITS) - 1)
@@ -182,7 +189,7 @@ class CoordinatorProcess:
             except QuorateError:
                 """The error is intended: it may have failed the transaction."""
         write_set = None
-        if stream.chance(options["riding"]):
+        if stream.chance(options["riding"]) and world.log_server is None:
             world.with_write_set.add(gtid.text)
             write_set = KvWrites([], [put(f"ride/{gtid.text}", b"")])
         world.note(self.name, f"commit {gtid.text}")
@@ -315,6 +322,8 @@ class CoordinatorProcess:
 
     def sweep(self) -> Flow[SweepReport]:
         keep = self.world.options["keep"] / SECOND
+        if self._losses is not None and (lost := (yield from self._losses.own_commits())):
+            self.world.report_violation(f"false alarm: the log has lost {lost}")
         report = yield from sweep(self.participants, self.log, SPACE, self.name, keep=keep)
         self.world.probes["swept"] += 1
         self.world.probes["recovery committed"] += len(report.committed)

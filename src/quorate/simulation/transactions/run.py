@@ -46,6 +46,8 @@ class Run(run.Run[World]):
         if world.kafka is not None and not world.failure:
             world.kafka.check_final_state(world.reported, len(self.processes), world.store.failures + world.overdue)
         world.commits = sum(world.outcomes.values())
+        if world.log_tables is not None:
+            world.log_tables.close()
         lanes = [*[process.name for process in self.processes], *servers]
         return self.result(self.nemesis.schedule, len(world.wrote), lanes)
 

@@ -13,6 +13,7 @@ from typing import Any
 
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream, Scheduler
 from quorate.simulation.transactions.executor import PendingResult
+from quorate.simulation.transactions.log_tables import LogTables, is_for_log
 from quorate.transactions.drivers import session as sessions
 from quorate.transactions.drivers.session import SqlError, StatementResult
 from quorate.transactions.errors import ConnectionBrokenError
@@ -85,6 +86,8 @@ class SimDatabase:
         self.resets = 0.0
         self.slow = 0.0
         self._issued = 0
+        self.log: LogTables | None = None
+        """The tables of the decision log, if it is in this database."""
 
     # ---- connections
 
@@ -332,6 +335,10 @@ class SimPostgres(SimDatabase):
     def _execute(self, session: SimSession, statement: str) -> StatementResult:
         txn = self.transaction_of(session)
         verb = statement.split(" ", 1)[0]
+        if self.log is not None and is_for_log(statement):
+            if not statement.endswith("; commit"):
+                return self.log.execute(statement)
+            return self._commit_with_decision(self.log, session, txn, statement)
         if statement.startswith("begin"):
             name = _GID.findall(statement)[-1]
             session.lock = statement.partition("pg_advisory_lock_shared(")[2].partition(")")[0]
@@ -367,6 +374,20 @@ class SimPostgres(SimDatabase):
             self.end(prepared, verb == "commit")
             return StatementResult(f"{verb.upper()} PREPARED")
         return self._query(statement)
+
+    def _commit_with_decision(
+        self, log: LogTables, session: SimSession, txn: DatabaseTransaction | None, statement: str
+    ) -> StatementResult:
+        self._pre_prepare_query(session, txn, statement)
+        assert txn is not None
+        try:
+            if self.deferred_failures and self.stream.chance(self.deferred_failures):
+                raise SqlError("insert violates a deferred foreign key (23503)", "23503")
+            log.execute(statement)
+        except SqlError:
+            txn.failed = True
+            raise
+        return StatementResult(self._end_locally(session, txn, True))
 
     def _end_locally(self, session: SimSession, txn: DatabaseTransaction | None, committed: bool) -> str:
         """End the transaction without a decision, and return the command tag."""
@@ -502,6 +523,12 @@ class SimMariaDB(SimDatabase):
             return StatementResult("")
         if statement == "fail":
             raise SqlError("duplicate entry (1062)", "1062")
+        if self.log is not None and is_for_log(statement):
+            result = self.log.execute(statement)
+            if "ONE PHASE" in statement:
+                assert txn is not None
+                self.end(txn, True)
+            return result
         named = _XID.search(statement)
         name = "" if named is None else xid_name(named.group(1), named.group(2))
         if "GET_LOCK" in statement and "XA START" in statement:

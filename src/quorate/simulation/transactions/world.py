@@ -7,9 +7,11 @@ from quorate.simulation.engine import trace as kinds
 from quorate.simulation.engine import world
 from quorate.simulation.engine.scheduler import SECOND, RandomStream
 from quorate.simulation.transactions.kafka_invariants import KafkaInvariants
+from quorate.simulation.transactions.log_tables import LogTables
 from quorate.simulation.transactions.mysql import SimMySQL
 from quorate.simulation.transactions.servers import EPOCH, BranchObserver, SimDatabase, SimMariaDB, SimPostgres
 from quorate.simulation.transactions.store import SimStore
+from quorate.transactions.database_log.sql import PostgresDialect, XaDialect
 from quorate.transactions.protocol.records import Decision, DecisionRecord, unpack
 
 SPACE = "sim"
@@ -41,6 +43,10 @@ class World(world.World):
         self.kafka = KafkaInvariants(self, self.record) if options["kafka"] else None
         if self.kafka is not None:
             self.store.observer = self.kafka.observe
+        self.log_server: SimDatabase | None = None
+        self.log_tables: LogTables | None = None
+        if options["log_in"]:
+            self._place_log(options["log_in"] == "postgres")
         self.overdue = 0
         """The number of transactions that were not finished by their deadline."""
         self.wrote: dict[str, list[str]] = {}
@@ -57,6 +63,12 @@ class World(world.World):
         self.with_write_set: set[str] = set()
         """The transactions that write a key together with their decision."""
 
+    def _place_log(self, in_postgres: bool) -> None:
+        """Put the decision log into the first server of that kind, or else into the first of all."""
+        server = self.log_server = max(self.servers, key=lambda one: isinstance(one, SimPostgres) == in_postgres)
+        server.log = self.log_tables = LogTables(PostgresDialect if isinstance(server, SimPostgres) else XaDialect)
+        server.log.observer = self.store.observer
+
     def seconds(self) -> float:
         return EPOCH + self.scheduler.now / SECOND
 
@@ -64,6 +76,8 @@ class World(world.World):
         self.trace.note(self.scheduler.now, kinds.CLIENT, where, text=text)
 
     def record(self, gtid: str) -> DecisionRecord | None:
+        if self.log_tables is not None:
+            return self.log_tables.record(gtid)
         keys = DecisionKeys(prefix_of(SPACE), gtid)
         item = self.store.items.get(keys.key) or self.store.items.get(keys.settled)
         return None if item is None else unpack(item.value)
@@ -186,6 +200,8 @@ class World(world.World):
         A coordinator that records its completion late recreates a deleted record, but as done.
         """
         records = [unpack(item.value) for key, item in self.store.items.items() if b"/d/" in key]
+        if self.log_tables is not None:
+            records = self.log_tables.unsettled()
         return [record.gtid.text for record in records if not record.done and not self.is_unknown(record.gtid.text)]
 
     def is_unknown(self, gtid: str) -> bool:
