@@ -149,6 +149,8 @@ class Quorate(Mode):
     """Quorate as an application uses it: one coordinator per process, which opens and pools the connections."""
 
     replicated = False
+    inside = False
+    """True if the decisions are in PostgreSQL."""
     acknowledge = "applied"
 
     def __init__(self, endpoints: Endpoints) -> None:
@@ -157,7 +159,11 @@ class Quorate(Mode):
         self._pg = Postgres("orders", endpoints.conninfo)
         self._my = MariaDB("stock", **endpoints.mariadb)
         self._coordinator = Coordinator(
-            decisions, [self._pg, self._my], space="bench", timeout=30, acknowledge=self.acknowledge
+            self._pg if self.inside else decisions,
+            [self._pg, self._my],
+            space="bench",
+            timeout=30,
+            acknowledge=self.acknowledge,
         )
         self._coordinator.start()
 
@@ -180,6 +186,10 @@ class QuorateReplicated(Quorate):
     replicated = True
 
 
+class QuorateInside(Quorate):
+    inside = True
+
+
 class QuorateEarly(Quorate):
     acknowledge = "decided"
 
@@ -194,6 +204,7 @@ MODES: dict[str, type[Mode]] = {
     "hand": Manual,
     "hand-log": ManualWithLog,
     "local": Quorate,
+    "database": QuorateInside,
     "early": QuorateEarly,
     "replicated": QuorateReplicated,
     "replicated-early": QuorateReplicatedEarly,

@@ -16,9 +16,9 @@ Samples = dict[Load, list[Numbers]]
 """The samples of each load, one per round."""
 
 
-THREADS = ("alone", "dual", "hand", "hand-log", "local", "early", "replicated", "replicated-early")
+THREADS = ("alone", "dual", "hand", "hand-log", "local", "database", "early", "replicated", "replicated-early")
 ASYNC = ("aio-hand", "aio-local", "aio-early", "aio-replicated")
-MULTI_PROCESS = ("hand", "hand-log", "local", "early", "replicated")
+MULTI_PROCESS = ("hand", "hand-log", "local", "database", "early", "replicated")
 SLOWED = (*THREADS, "aio-hand", "aio-local")
 
 NAMES = {
@@ -27,6 +27,7 @@ NAMES = {
     "hand": "manual, unsafe",
     "hand-log": "manual, with a log",
     "local": "**Quorate**, local log",
+    "database": "**Quorate**, log in PostgreSQL",
     "early": "**Quorate**, local log, early",
     "replicated": "**Quorate**, replicated log",
     "replicated-early": "**Quorate**, replicated log, early",
@@ -41,6 +42,7 @@ _SEQUENCES = {
     "hand": ["PG prepare", "MariaDB prepare", "PG commit", "MariaDB commit"],
     "hand-log": ["PG prepare", "MariaDB prepare", "log", "PG commit", "MariaDB commit"],
     "local": ["both prepare", "log", "both commit"],
+    "database": ["MariaDB prepare", "PG commit", "MariaDB commit"],
     "early": ["both prepare", "log"],
     "replicated": ["both prepare", "log quorum", "both commit"],
     "replicated-early": ["both prepare", "log quorum"],
