@@ -115,7 +115,7 @@ class DatabaseHarness(Harness):
 class PostgresHarness(DatabaseHarness):
     server: Postgres
     # constant
-    lost = {"prepare": b"prepare transaction", "commit": b"commit prepared", "commit_one_phase": b"commit"}  # noqa: RUF012
+    lost = {"prepare": b"prepare transaction", "commit": b"commit prepared", "commit_one_phase": b"commit\0"}  # noqa: RUF012
 
     def run(self, statement: str) -> list[tuple[Any, ...]]:
         with psycopg.connect(self.server.conninfo, autocommit=True) as connection:

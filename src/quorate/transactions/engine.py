@@ -298,16 +298,22 @@ class Engine:
             if why_foreign_name(name, self.participants, self.space) is not None
         ]
         self.metrics.swept(report, self.participants, (yield from self._measure(report)))
+        lost = _log_rechecked(report)
         entries = [
             *[(_recovery_level(of, began), "recovery committed %s at %s", of, at) for of, at in report.committed],
             *[(_recovery_level(of, began), "recovery rolled %s back at %s", of, at) for of, at in report.aborted],
             *[
                 (logging.ERROR, f"%s was {what} at %s, against its decision", of, at)
                 for of, at, what in report.heuristic
+                if (of, at) not in lost
             ],
             *[
                 (logging.ERROR, "%s is decided, but it is unknown whether %s has applied the decision", of, at)
-                for of, at in report.unknown
+                for of, at in report.undetermined
+            ],
+            *[
+                (logging.INFO, "%s is decided, and a later sweep will ask %s again for its outcome", of, at)
+                for of, at in sorted(set(report.unknown) - set(report.undetermined))
             ],
         ]
         for level, message, gtid, participant in entries:
@@ -359,6 +365,25 @@ class Engine:
             MEASURE_SECONDS,
         )
         return {name: result.value for name, result in zip(names, results, strict=True) if isinstance(result, Done)}
+
+
+def _log_rechecked(report: SweepReport) -> set[tuple[str, str]]:
+    """Log the findings after a failover, and return the lost branches as (gtid, participant)."""
+    for record, name in report.rechecked.lost:
+        log.error(
+            "%s was rolled back at %s, against its decision, or lost in a failover or a restore; %s committed it at "
+            "%s; repair the data, then run `quorate txn resolve --acknowledge`; its branches are %s",
+            record.gtid,
+            name,
+            record.by,
+            time.strftime("%Y-%m-%d %H:%M:%SZ", time.gmtime(record.at)),
+            ", ".join(f"{branch.participant} {branch.token}".strip() for branch in record.branches),
+            extra={"gtid": record.gtid.text, "participant": name},
+        )
+    for name, count in report.rechecked.unchecked.items():
+        message = "%s has restarted or was replaced, and cannot show whether it still has %d finished transactions"
+        log.warning(message, name, count, extra={"participant": name})
+    return {(record.gtid.text, name) for record, name in report.rechecked.lost}
 
 
 def _log_lost_term(error: TermLostError) -> None:

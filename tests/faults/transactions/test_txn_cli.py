@@ -340,7 +340,8 @@ def test_heuristic_outcome_is_detected_and_acknowledged(cli: TxnCli) -> None:
         _, report = cli.json("sweep")
         return [one for one in report["heuristic"] if one["gtid"] == gtid]
 
-    until(reported, "the heuristic outcome is reported")
+    # The first sweep may find the outcome before the deadline, and leave the record open.
+    until(lambda: reported() and "not known everywhere" not in cli.run("show", gtid)[1], "the outcome is reported")
     assert reported() == [{"gtid": gtid, "participant": "orders", "outcome": "rolled back"}]
     assert cli.run("sweep")[0] == 1
     _, found = cli.json("list")

@@ -1,6 +1,6 @@
 """Planted bugs in two-phase commit, its participants, its decision log and its recovery."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
 from tests.mutation.bugs import Bug, Catalog, Patch
@@ -21,9 +21,10 @@ from quorate.transactions.participants.postgres import (
     _format_query,
     gid,
 )
+from quorate.transactions.participants.postgres_history import History
 from quorate.transactions.participants.xa import XaParticipant
 from quorate.transactions.protocol import commit as commits
-from quorate.transactions.protocol import recovery, terms
+from quorate.transactions.protocol import incarnations, recovery, terms
 from quorate.transactions.protocol.commit import EnlistedBranch
 from quorate.transactions.protocol.decision_log import DecisionLog
 from quorate.transactions.protocol.flow import Flow, invoke, now, sleep
@@ -313,6 +314,19 @@ def _decide_beside_the_branch(
     return stored
 
 
+def _returning(value: object) -> Callable[..., Flow[object]]:
+    def flow(*arguments: object) -> Flow[object]:
+        yield from ()
+        return value
+
+    return flow
+
+
+def _all_deletable(participants: object, log: object, records: object, *others: object) -> Flow[object]:
+    yield from ()
+    return records
+
+
 def _bug(*arguments: Any, options: Mapping[str, object] | None = None, **named: Any) -> Bug:
     """Define a bug that needs no Kafka."""
     return Bug(SIMULATION, *arguments, options={**(options or {}), "kafka": False}, **named)
@@ -334,6 +348,21 @@ _OVERTAKEN: Final = {
     "duration": 5 * SECOND,
 }
 """A process whose clock is ahead recovers transactions while their commits are on the way."""
+_NO_FAILOVER: Final = ("by_hand", "skew")
+_BRIEF: Final = {
+    "keep": 200 * MILLISECOND,
+    "timeout": 200 * MILLISECOND,
+    "sweep_every": 200 * MILLISECOND,
+    "delay": 2 * MILLISECOND,
+    "think": 20 * MILLISECOND,
+    "processes": 1,
+    "strands": 3,
+    "transactions": 100,
+    "duration": 4 * SECOND,
+}
+"""Makes it likely that a branch is prepared when a replica is cut off, and is forgotten before the promotion."""
+FAILOVERS: Final = {**_SHORT, **_BOTH, "keep": SECOND, "ends_itself": 0.0, "effects": 0.0, "duration": 10 * SECOND}
+"""The options of runs with the fault ``failover``."""
 
 BUGS: Final = Catalog(
     _bug(
@@ -428,6 +457,7 @@ BUGS: Final = Catalog(
         "nobody-is-asked",
         "Decisions are deleted without checking that all branches followed them.",
         Patch(recovery, "_verify_decisions", _all_followed),
+        Patch(incarnations, "deletable", _all_deletable),
         faults=("die", "crash"),
         options={**_SHORT, **_BOTH, "keep": SECOND},
     ),
@@ -600,6 +630,39 @@ BUGS: Final = Catalog(
         faults=("die", "votes_no", "reset"),
         options=_INSIDE,
     ),
+    *[
+        _bug(
+            name,
+            what,
+            patch,
+            issue="a former Quorate bug",
+            faults=("failover",),
+            without=_NO_FAILOVER,
+            options={**FAILOVERS, **_BRIEF},
+        )
+        for name, what, patch in (
+            (
+                "forgotten-while-unreachable",
+                "Finished decisions are deleted while a database is down, and may come back without their commits.",
+                Patch(incarnations, "deletable", _all_deletable),
+            ),
+            (
+                "forgotten-branch-rolled-back",
+                "A branch that is prepared again after a failover is rolled back, because its decision was deleted.",
+                Patch(incarnations, "why_doubtful", _returning("")),
+            ),
+            (
+                "xids-outlast-failovers",
+                "After a failover, an outcome is queried by a transaction ID that may have been reused.",
+                Patch(History, "includes", _returning(True)),
+            ),
+            (
+                "failover-not-noticed",
+                "Finished decisions are not checked again after a failover.",
+                Patch(XaParticipant, "incarnation", _returning("the same")),
+            ),
+        )
+    ],
     *KAFKA_BUGS,
 )
 

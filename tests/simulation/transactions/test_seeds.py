@@ -4,6 +4,7 @@ from collections.abc import Sequence
 
 import pytest
 from tests.mutation.bugs import bugs
+from tests.mutation.bugs.txn import FAILOVERS
 from tests.support.simulation_seeds import passed
 
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
@@ -33,6 +34,21 @@ PROBES = (
 )
 """Events that the seeds must reach for the run to be meaningful."""
 
+INTERRUPTED = {
+    "kafka": False,
+    "enabled": ["die", "sleep"],
+    "faults": 100,
+    "processes": 12,
+    "strands": 1,
+    "postgres": 0,
+    "mariadb": 2,
+    "transactions": 4,
+    "think": 200 * MILLISECOND,
+    "duration": 2 * SECOND,
+    "sweep_every": 5 * SECOND,
+}
+"""The options of short runs in which many coordinators die or sleep during a transaction."""
+
 KAFKA = {"kafka": True, "consumers": True, "transactions": 15, "duration": 5 * SECOND, "faults": 20}
 """The options of short runs with Kafka."""
 KAFKA_SEEDS = range(1, 13)
@@ -49,7 +65,8 @@ KAFKA_PROBES = (
 
 def test_fixed_seeds_are_atomic_and_reach_all_probes() -> None:
     totals = passed("txn", FIXED, kafka=False)
-    missing = [probe for probe in PROBES if probe not in totals.probes]
+    interrupted = passed("txn", range(1, 21), 0.0, **INTERRUPTED)
+    missing = [probe for probe in PROBES if probe not in totals.probes and probe not in interrupted.probes]
     assert not missing
 
 
@@ -124,6 +141,20 @@ def test_decision_log_inside_a_database(seeds: range) -> None:
     for seed in seeds:
         options = {"log_in": ("postgres", "mariadb")[seed % 2], "mysql": seed % 4 == 3, "transactions": 25}
         assert not SIMULATION.run(seed, options).failure, seed
+
+
+@pytest.mark.parametrize(
+    "seeds", [range(1, 7), pytest.param(range(7, 60), marks=pytest.mark.soak)], ids=["few", "many"]
+)
+def test_failovers_lose_no_branch_without_a_report(seeds: range) -> None:
+    probes: set[str] = set()
+    for seed in seeds:
+        enabled = [fault for fault in SIMULATION.options(seed)["enabled"] if fault not in ("by_hand", "skew")]
+        options = {**FAILOVERS, "kafka": False, "mysql": seed % 2 == 0, "enabled": [*enabled, "failover"]}
+        result = SIMULATION.run(seed, options)
+        assert not result.failure, seed
+        probes |= result.probes.keys()
+    assert {"failover: prepared again", "failover: lost and reported"} <= probes
 
 
 def test_same_seed_gives_same_run() -> None:

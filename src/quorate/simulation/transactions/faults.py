@@ -11,6 +11,7 @@ from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStrea
 from quorate.simulation.transactions.kafka_cluster import BROKERS, SimKafka
 from quorate.simulation.transactions.options import KAFKA_FAULTS
 from quorate.simulation.transactions.processes import CoordinatorProcess
+from quorate.simulation.transactions.servers import SimDatabase
 from quorate.simulation.transactions.store import SimStore
 from quorate.simulation.transactions.world import SPACE, World
 from quorate.transactions.logs.kv import KvLog
@@ -33,6 +34,7 @@ class Nemesis(BaseNemesis):
         self._world = world
         self._processes = processes
         self._start_process = start_process
+        self._lagging: list[SimDatabase] = []
         self._wrong_logs = 0
         """The number of processes that were started on a wrong decision log."""
 
@@ -84,6 +86,22 @@ class Nemesis(BaseNemesis):
             world.trace.note(world.scheduler.now, kinds.CRASH, server.name)
             server.crash()
             world.scheduler.after(down, server.restart)
+
+    def _draw_failover(self, stream: RandomStream) -> list[int]:
+        return [*self._draw_crash(stream), stream.log_uniform(MILLISECOND, 3 * SECOND)]
+
+    def _failover(self, number: int, down: int, lag: int) -> None:
+        """Cut a server's asynchronous replica off, and promote it after ``lag``."""
+        server = self._world.servers[number % len(self._world.servers)]
+        if server.up and server not in self._lagging:
+            self._lagging.append(server)
+            self._world.scheduler.after(lag, self._promote, server, server.replica(), down)
+
+    def _promote(self, server: SimDatabase, replica: dict[str, Any], down: int) -> None:
+        self._lagging.remove(server)
+        if self._active:
+            self._world.fail_over(server, replica)
+            self._world.scheduler.after(down, server.restart)
 
     def _draw_store_away(self, stream: RandomStream) -> list[int]:
         return [stream.log_uniform(10 * MILLISECOND, 5 * SECOND)]

@@ -30,6 +30,8 @@ KAFKA_FAULTS: Final = (
 """The faults that have an effect only with the option ``kafka``."""
 LOG_FAULTS: Final = ("empty_log", "old_log")
 """The faults that no seed enables by itself. Only with one of them do transaction ids have terms."""
+OPTIONAL_FAULTS: Final = (*LOG_FAULTS, "failover")
+"""A failover loses commits. The checks allow for that only without Kafka, clock skew and branches that end by hand."""
 FAULTS: Final = (
     "die",
     "sleep",
@@ -45,7 +47,7 @@ FAULTS: Final = (
     "silent",
     "locked",
     *KAFKA_FAULTS,
-    *LOG_FAULTS,
+    *OPTIONAL_FAULTS,
 )
 
 
@@ -87,7 +89,7 @@ def draw(seed: int) -> dict[str, Any]:
         "large_events": kafka.choice((0.0, 0.1)),
         "consumers": kafka.chance(0.7),
         "kafka_loss_rate": kafka.choice((0.005, 0.05)),
-        "enabled": [fault for fault in nemesis.enabled(seed, FAULTS) if fault not in LOG_FAULTS],
+        "enabled": [fault for fault in nemesis.enabled(seed, FAULTS) if fault not in OPTIONAL_FAULTS],
         "schedule": None,
     }
 

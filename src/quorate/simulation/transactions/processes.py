@@ -29,6 +29,7 @@ from quorate.transactions.participants.postgres import LOST, PostgresParticipant
 from quorate.transactions.protocol.commit import CommitResult, EnlistedBranch, abort, apply, commit
 from quorate.transactions.protocol.decision_log import DecisionLog
 from quorate.transactions.protocol.flow import Done, Failed, Flow, call, invoke, sleep, with_timeout
+from quorate.transactions.protocol.incarnations import DOUBTFUL
 from quorate.transactions.protocol.participant import Branch
 from quorate.transactions.protocol.records import Decision
 from quorate.transactions.protocol.recovery import SweepReport, sweep
@@ -296,7 +297,7 @@ class CoordinatorProcess:
                 world.kafka.alerts.add(gtid)
                 justified = gtid in world.kafka.abandoned
             else:
-                justified = world.ended_outside_protocol(gtid)
+                justified = world.ended_outside_protocol(gtid) or (gtid, participant) in world.failed_over
             if not justified:
                 world.report_violation(f"heuristic: {gtid}: {participant} {what}")
 
@@ -333,10 +334,13 @@ class CoordinatorProcess:
             self._heuristic(gtid, {participant: what})
         if self.world.kafka is not None:
             self.world.kafka.alerts.update(gtid for gtid, participant in report.unknown if participant == KAFKA)
-        for orphan in report.orphaned:
-            if self.world.ended_outside_protocol(orphan.text):
+        for orphan, why in report.orphaned.items():
+            doubtful = why.endswith(DOUBTFUL)
+            self.world.probes["doubtful"] += doubtful
+            committed = any(gtid == orphan.text for gtid, _ in self.world.prepared_again)
+            if doubtful or committed or self.world.ended_outside_protocol(orphan.text):
                 operator = Operator(self.participants, self.log, SPACE, "operator")
                 with suppress(QuorateError):
-                    yield from operator.force(orphan, Decision.ABORT, "a branch was committed by hand")
+                    yield from operator.force(orphan, Decision.COMMIT if committed else Decision.ABORT, "see the data")
         self.reports.append(report)
         return report

@@ -9,6 +9,7 @@ is a flag on the branch, and the checker verifies its outcome.
 
 import re
 from collections.abc import Callable, Sequence
+from copy import copy
 from typing import Any
 
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream, Scheduler
@@ -18,6 +19,7 @@ from quorate.transactions.drivers import session as sessions
 from quorate.transactions.drivers.session import SqlError, StatementResult
 from quorate.transactions.errors import ConnectionBrokenError
 from quorate.transactions.gtid import parse
+from quorate.transactions.participants.postgres_history import STATE
 from quorate.transactions.protocol.flow import Done, Failed
 
 EPOCH = 1_700_000_000.0
@@ -68,6 +70,9 @@ class BranchObserver:
 class SimDatabase:
     """The parts that both databases share: connections, delays, crashes and branches."""
 
+    replicated: tuple[str, ...] = ("committed",)
+    """The attributes that a replica has a copy of, besides the prepared branches."""
+
     def __init__(
         self, name: str, scheduler: Scheduler, stream: RandomStream, delay: int, observer: BranchObserver
     ) -> None:
@@ -80,6 +85,9 @@ class SimDatabase:
         self.sessions: dict[int, SimSession] = {}
         self.txns: dict[str, DatabaseTransaction] = {}
         """The active and prepared branches, by name."""
+        self.committed: set[str] = set()
+        """The names of the branches that were prepared and committed."""
+        self._incarnation = 0
         self.silent = False
         """Whether the server is frozen. Requests are then held until it resumes."""
         self._held: list[tuple[Callable[..., None], tuple[Any, ...]]] = []
@@ -206,6 +214,7 @@ class SimDatabase:
 
     def crash(self) -> None:
         self.up = False
+        self._incarnation += 1
         for session in self.sessions.values():
             session.broken = True
         self.sessions.clear()
@@ -220,6 +229,18 @@ class SimDatabase:
     def restart(self) -> None:
         self.up = True
 
+    def replica(self) -> dict[str, Any]:
+        """Return the state of an asynchronous replica that receives nothing from now on."""
+        prepared = {name: copy(txn) for name, txn in self.txns.items() if txn.state == PREPARED}
+        return {"txns": prepared} | {name: copy(getattr(self, name)) for name in self.replicated}
+
+    def promote(self, replica: dict[str, Any]) -> None:
+        """Replace the crashed server's state by that of a replica."""
+        vars(self).update(replica)
+        for txn in self.txns.values():
+            txn.owner, txn.lock = 0, ""
+            txn.releasing = txn.lost = False
+
     # ---- branches
 
     def end(self, txn: DatabaseTransaction, committed: bool) -> None:
@@ -227,6 +248,8 @@ class SimDatabase:
         txn.state = ENDED
         del self.txns[txn.name]
         self.record_outcome(txn, committed)
+        if prepared and committed:
+            self.committed.add(txn.name)
         if txn.wrote or txn.effect:
             self.observer.on_end(self, txn.name, committed, prepared)
 
@@ -298,6 +321,8 @@ _GID = re.compile(r"'(q\.[^']+)'")
 class SimPostgres(SimDatabase):
     """The model of PostgreSQL."""
 
+    replicated = ("committed", "_number", "_ended", "_lsn")
+
     def __init__(
         self, name: str, scheduler: Scheduler, stream: RandomStream, delay: int, observer: BranchObserver
     ) -> None:
@@ -305,7 +330,10 @@ class SimPostgres(SimDatabase):
         self._number = 1000
         self._flushed = self._number
         """The highest transaction id that is not reused after a crash. A commit or prepare flushes all earlier ids."""
-        self._incarnation = 0
+        self._lsn = self._replayed = 0
+        """The end of the WAL, which counts the votes, and its end after the last recovery."""
+        self._forks: list[int] = []
+        """The end of each earlier timeline."""
         self._ended: dict[int, bool] = {}
         self.deferred_failures = 0.0
 
@@ -317,10 +345,20 @@ class SimPostgres(SimDatabase):
 
     def crash(self) -> None:
         super().crash()
-        self._incarnation += 1
+        self._replayed = self._lsn
         for number in range(self._flushed + 1, self._number + 1):
             self._ended.pop(number, None)
         self._number = self._flushed
+
+    def promote(self, replica: dict[str, Any]) -> None:
+        super().promote(replica)
+        prepared = {txn.number for txn in self.txns.values()}
+        self._ended = {number: False for number in range(self._number + 1) if number not in prepared} | self._ended
+        self._flushed, self._replayed = self._number, self._lsn
+        self._forks.append(self._lsn)
+
+    def _position(self) -> str:
+        return f"{self._incarnation}:{len(self._forks) + 1:08X}:0/{self._lsn:X}"
 
     def abandoned(self, txn: DatabaseTransaction) -> None:
         super().abandoned(txn)
@@ -339,6 +377,10 @@ class SimPostgres(SimDatabase):
             if not statement.endswith("; commit"):
                 return self.log.execute(statement)
             return self._commit_with_decision(self.log, session, txn, statement)
+        if statement.startswith(STATE):
+            query = statement.removeprefix(f"{STATE}; ")
+            found = self._query(query).rows if query.startswith("select") else ()
+            return StatementResult("SELECT", [(f"{self._position()}:1", f"0/{self._replayed:X}", "f", "t"), *found])
         if statement.startswith("begin"):
             name = _GID.findall(statement)[-1]
             session.lock = statement.partition("pg_advisory_lock_shared(")[2].partition(")")[0]
@@ -417,7 +459,8 @@ class SimPostgres(SimDatabase):
         if not txn.number:
             self._number += 1
             txn.number = self._number
-        return [(None, wrote, str(txn.number))]
+        self._lsn += 1
+        return [(None, wrote, f"{txn.number} {self._position()}")]
 
     def _prepare(self, txn: DatabaseTransaction | None, statement: str) -> StatementResult:
         (name,) = _GID.findall(statement)
@@ -440,7 +483,7 @@ class SimPostgres(SimDatabase):
         if statement.startswith("select current_setting"):
             # Report so many slots that no process waits for one: processes that die here would keep their slots.
             return StatementResult(
-                "SELECT 1", [(1_000_000, "f", 150000, "db", "app", "f", "at once", str(self._incarnation), 0)]
+                "SELECT 1", [(1_000_000, "f", 150000, "db", "app", "f", "at once", str(self._incarnation), 0, "1")]
             )
         if statement.startswith("select gid"):
             rows = [(txn.name, str(txn.number), 0.0, "app") for txn in self.txns.values() if txn.state == PREPARED]
@@ -461,16 +504,17 @@ class SimPostgres(SimDatabase):
             (name,) = _GID.findall(statement)[:1]
             known = self.txns.get(name)
             number = re.search(r"pg_xact_status\('(\d+)'", statement)
-            status = None
+            status = statement.rpartition(", ")[2].strip("'")
             if number is not None:
                 if int(number.group(1)) > self._number:
                     raise SqlError("transaction ID is in the future (22023)", "22023")
                 ended = self._ended.get(int(number.group(1)))
                 status = {None: "in progress", True: "committed", False: "aborted"}[ended]
             prepared = "t" if known is not None and known.state == PREPARED else "f"
-            return StatementResult("SELECT 1", [(prepared, status, str(self._incarnation))])
-        if statement.startswith("select pg_stat_get_bgwriter"):
-            return StatementResult("SELECT 1", [(str(self._incarnation), "f")])
+            return StatementResult("SELECT 1", [(prepared, str(self._incarnation), status)])
+        if statement.startswith("select pg_read_file"):
+            history = "".join(f"{timeline}\t0/{end:X}\n" for timeline, end in enumerate(self._forks, 1))
+            return StatementResult("SELECT 1", [(history,)])
         raise AssertionError(f"{self.name} does not understand {statement!r}")
 
 
@@ -487,6 +531,7 @@ class SimMariaDB(SimDatabase):
     """The model of MariaDB."""
 
     version = "10.11.19-MariaDB"
+    replicated = ("committed", "witnesses")
 
     def __init__(
         self, name: str, scheduler: Scheduler, stream: RandomStream, delay: int, observer: BranchObserver
@@ -538,7 +583,7 @@ class SimMariaDB(SimDatabase):
             return StatementResult("")
         if statement.startswith("SELECT CURRENT_USER()"):
             self._checks[_LOCK.findall(statement)[0]] = session.id
-            return StatementResult("", [("app@%", session.id, 1)])
+            return StatementResult("", [("app@%", session.id, 1, 0)])
         if "XA END" in statement and _ROW.search(statement) is not None:
             return self._vote(txn, statement)
         if statement.startswith("XA") and "DO RELEASE_" in statement:
@@ -619,13 +664,13 @@ class SimMariaDB(SimDatabase):
                 open_ = self.txns.get(name)
                 there = there or (open_ is not None and open_.state == PREPARED)
             return StatementResult("", [(int(there),)])
+        if "UUID_SHORT" in statement:
+            return StatementResult("", [(self._incarnation,)])
         if statement.startswith("SELECT VERSION"):
             return StatementResult("", [(self.version, "0", "0", "0", "app@%", "0")])
         if statement.startswith("SELECT COUNT(*) FROM information_schema.TABLES"):
             return StatementResult("", [(1,)])
-        if statement.startswith(
-            ("SELECT kind", "INSERT INTO `db`.quorate_txn SELECT", "SHOW GRANTS", "DO RELEASE_LOCK")
-        ):
+        if statement.startswith(("SELECT kind", "INSERT INTO `db`.quorate_txn SELECT", "SHOW ", "DO RELEASE_LOCK")):
             return StatementResult("")
         if statement.startswith(("SELECT t.TABLE_NAME", "DELETE")):
             return StatementResult("")

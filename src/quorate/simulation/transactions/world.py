@@ -12,6 +12,7 @@ from quorate.simulation.transactions.mysql import SimMySQL
 from quorate.simulation.transactions.servers import EPOCH, BranchObserver, SimDatabase, SimMariaDB, SimPostgres
 from quorate.simulation.transactions.store import SimStore
 from quorate.transactions.database_log.sql import PostgresDialect, XaDialect
+from quorate.transactions.gtid import parse
 from quorate.transactions.protocol.records import Decision, DecisionRecord, unpack
 
 SPACE = "sim"
@@ -60,6 +61,10 @@ class World(world.World):
         """For each transaction, the servers at which the application committed on its own connection."""
         self.lost: set[str] = set()
         """The transactions whose vote could not be requested because a connection was lost."""
+        self.failed_over: dict[tuple[str, str], bool] = {}
+        """For each branch that a failover has lost, whether a commit of it must be reported as lost."""
+        self.prepared_again: set[tuple[str, str]] = set()
+        """The committed branches that a failover has brought back as prepared."""
         self.with_write_set: set[str] = set()
         """The transactions that write a key together with their decision."""
 
@@ -93,6 +98,25 @@ class World(world.World):
             self.note("operator", f"{'commits' if committed else 'rolls back'} {txn.name}")
             server.end(txn, committed)
 
+    def fail_over(self, server: SimDatabase, replica: dict[str, Any]) -> None:
+        """Crash a server and promote its replica. A commit in one phase is lost silently, like any plain commit."""
+        self.trace.note(self.scheduler.now, kinds.CRASH, server.name, text="failover")
+        server.crash()
+        committed = server.committed - replica["committed"]
+        lost = sorted((committed | server.txns.keys()) - replica["txns"].keys())
+        server.promote(replica)
+        for name in server.txns:
+            key = (name.partition("/")[0], server.name)
+            self.outcomes.pop(key, None)
+            if name in committed:
+                self.prepared_again.add(key)
+                self.probes["failover: prepared again"] += 1
+        for name in lost:
+            gtid = parse(name.partition("/")[0])
+            assert gtid is not None
+            # A replica that lags by more than the retention loses commits that are forgotten already.
+            self.failed_over[gtid.text, server.name] = self.seconds() < gtid.deadline + self.options["keep"] / SECOND
+
     def ended_outside_protocol(self, gtid: str) -> bool:
         """Return whether an operator or the application itself has ended a branch of the transaction."""
         return gtid in self.self_committed or any(gtid == named for named, _ in self.manual_outcomes)
@@ -112,6 +136,10 @@ class World(world.World):
             return
         self.probes["prepared and committed" if committed else "prepared and rolled back"] += 1
         record = self.record(gtid)
+        if (gtid, server.name) in self.prepared_again:
+            if not committed:
+                self.report_violation(f"{gtid}: {server.name} rolled back a branch that it had committed before")
+            return
         if committed and (record is None or record.decision is not Decision.COMMIT):
             stands = "nothing" if record is None else "ABORT"
             self.report_violation(f"{gtid}: {server.name} committed, and the decision log has {stands}")
@@ -124,8 +152,15 @@ class World(world.World):
             self._check_manual_outcome(gtid, where, committed)
         for gtid, servers in self.self_committed.items():
             self._check_self_commit(gtid, servers[0])
+        for (gtid, where), retained in self.failed_over.items():
+            if retained and (self.reported.get(gtid) == "committed" or self._followed_a_commit(gtid)):
+                record = self.record(gtid)
+                if record is None or where not in record.heuristic:
+                    self.report_violation(f"{gtid}: a failover has lost its branch at {where}, without a report")
+                self.probes["failover: lost and reported"] += 1
+        damaged = {gtid for gtid, _ in self.failed_over}
         for gtid, servers in self.wrote.items():
-            if self.ended_outside_protocol(gtid):
+            if self.ended_outside_protocol(gtid) or gtid in damaged:
                 continue
             ends = {name: self.outcomes.get((gtid, name)) for name in servers}
             if gtid in self.with_write_set:

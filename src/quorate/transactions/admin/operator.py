@@ -16,6 +16,7 @@ from quorate.transactions.participants.database import DatabaseParticipant
 from quorate.transactions.protocol.commit import DECISION_SECONDS, EnlistedBranch, decide, finish_once
 from quorate.transactions.protocol.decision_log import TOO_LATE, DecisionLog
 from quorate.transactions.protocol.flow import Failed, Flow, gather, invoke, now
+from quorate.transactions.protocol.incarnations import why_doubtful
 from quorate.transactions.protocol.participant import Blocking, Branch, Listed, Outcome, Participant, Prepared
 from quorate.transactions.protocol.records import Decision, DecisionRecord, Resolution
 from quorate.transactions.protocol.recovery import REQUEST_SECONDS, ROUNDS
@@ -157,6 +158,9 @@ class Operator:
         if (record is None or status.forgotten) and status.prepared():
             reachable = {name: one for name, one in self.participants.items() if name not in status.unreachable}
             status.orphaned = yield from OrphanCheck(reachable, self.log).why(gtid)
+            for found in status.prepared():
+                if status.forgotten and not status.orphaned:
+                    status.orphaned = yield from why_doubtful(self.participants[found.participant], self.log, gtid)
         return status
 
     def _branch_status(self, name: str, gtid: Gtid, kept: Branch | None, locks: bool) -> Flow[BranchStatus | None]:

@@ -51,6 +51,7 @@ class AsyncpgSession:
     def __init__(self, connection: Any) -> None:
         self.connection = connection
         self._disconnected = False
+        self._unconfirmed = False
         self._in_flight = False
         """True while a response is pending or was never read."""
         self.begin_options = ""
@@ -66,7 +67,10 @@ class AsyncpgSession:
             raise ConnectionBrokenError("the connection is lost")
         self._in_flight = True
         reads = statement.startswith("select") and ";" not in statement
+        ends = statement.startswith(("commit", "rollback prepared", "prepare transaction"))
         try:
+            if ends:
+                self.connection.add_log_listener(self._on_notice)
             # Use the base class's method, because the guarded one rejects some of our statements.
             method = asyncpg.Connection.fetch if reads else asyncpg.Connection.execute
             found = await method(self.connection, statement)
@@ -80,6 +84,12 @@ class AsyncpgSession:
             if isinstance(error, asyncpg.InterfaceError) and "another operation" in str(error):
                 raise UsageError("the connection is busy with another statement") from error
             raise ConnectionBrokenError(str(error)) from error
+        finally:
+            if ends:
+                self.connection.remove_log_listener(self._on_notice)
+        if self._unconfirmed:
+            self.disconnect()
+            raise ConnectionBrokenError(sessions.UNCONFIRMED)
         if found is None:
             # asyncpg returns None if the connection was closed while the statement was running.
             raise ConnectionBrokenError("the connection was closed before the response arrived")
@@ -87,6 +97,10 @@ class AsyncpgSession:
         return (
             StatementResult(f"SELECT {len(found)}", [tuple(row) for row in found]) if reads else StatementResult(found)
         )
+
+    def _on_notice(self, connection: Any, notice: Any) -> None:
+        if notice.server_source_function == sessions.REPLICATION_WAIT:
+            self._unconfirmed = True
 
     def attach(self, why: str) -> None:
         kind: Any = type(self.connection)

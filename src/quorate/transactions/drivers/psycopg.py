@@ -6,7 +6,7 @@ transaction status from libpq, so it sees the transaction that the coordinator b
 
 import os
 from collections.abc import Callable, Mapping, Sequence
-from functools import lru_cache
+from functools import lru_cache, partial
 from operator import attrgetter
 from typing import Any
 
@@ -180,6 +180,7 @@ class PsycopgRequest:
         self._results: list[Any] = []
         self._resetting = resetting
         self._first = first
+        self._unconfirmed = False
         self.on_cut: Callable[[], None] | None = None
         """Called if the session is disconnected while the response is pending."""
         self._descriptor = -1
@@ -220,6 +221,8 @@ class PsycopgRequest:
             if self._is_reset(self._resetting):
                 self._send()
             return False
+        handler = self._pgconn.notice_handler
+        self._pgconn.notice_handler = partial(self._on_notice, handler)
         try:
             self._pgconn.consume_input()
             while not self._pgconn.is_busy():
@@ -229,9 +232,20 @@ class PsycopgRequest:
                 self._results.append(result)
         except psycopg.Error as error:
             raise ConnectionBrokenError(_text(error)) from error
+        finally:
+            self._pgconn.notice_handler = handler
         return False
 
+    def _on_notice(self, handler: Callable[[Any], None] | None, notice: Any) -> None:
+        if notice.error_field(pq.DiagnosticField.SOURCE_FUNCTION) == sessions.REPLICATION_WAIT.encode():
+            self._unconfirmed = True
+        if handler is not None:
+            handler(notice)
+
     def result(self) -> StatementResult:
+        if self._unconfirmed:
+            self._pgconn.finish()
+            raise ConnectionBrokenError(sessions.UNCONFIRMED)
         rows: list[Sequence[Any]] = []
         for number, result in enumerate(self._results):
             if result.status == _COMMAND_OK:

@@ -13,6 +13,13 @@ IDLE, OPEN, FAILED, BROKEN = "idle", "open", "failed", "broken"
 POSTGRES, MYSQL = "PostgreSQL", "MariaDB or MySQL"
 """The kinds of servers, by their protocol and drivers."""
 
+REPLICATION_WAIT = "SyncRepWaitForLSN"
+"""The function of PostgreSQL that warns if a timeout or a cancel request ends the wait for a synchronous standby.
+
+The statement then succeeds. A session closes its connection instead, because the standby's response is missing.
+"""
+UNCONFIRMED = "the wait for the synchronous standby was cancelled"
+
 ISOLATION = ("read uncommitted", "read committed", "repeatable read", "serializable")
 
 

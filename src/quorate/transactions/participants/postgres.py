@@ -7,6 +7,7 @@
   decision, such as NOTIFY.
 - ``pg_xact_status`` returns a transaction's outcome by its xid, so the xid is the branch's token. After a crash, xids
   that had not reached the disk are reused. So the token of an unprepared branch also names the server's incarnation.
+  A failover can lose prepared branches too, so every token has the position of its vote (``postgres_history``).
 - Every branch holds its own shared advisory lock, so that its session can be found in ``pg_locks`` and terminated
   (fenced). Until the vote it is a session lock, because taking it inside the transaction would take a snapshot, after
   which SET TRANSACTION ISOLATION LEVEL fails. At the vote it becomes a transaction lock.
@@ -44,6 +45,7 @@ from quorate.transactions.executors.semaphore import Slots
 from quorate.transactions.gtid import parse
 from quorate.transactions.participants.database import OVERTAKEN, DatabaseParticipant
 from quorate.transactions.participants.pool import Pool
+from quorate.transactions.participants.postgres_history import POSITION, STATE, History, Position
 from quorate.transactions.participants.postgres_setup import INCARNATION, PostgresSetup
 from quorate.transactions.protocol.flow import Flow, now, sleep
 from quorate.transactions.protocol.participant import Blocking, Branch, Outcome, Prepared, Vote, Waiter
@@ -54,6 +56,9 @@ _NO_SUCH_STATEMENT = "26000"
 _PREPARED_OFF = _BUSY = "55000"
 """The same SQLSTATE means "disabled" for PREPARE TRANSACTION, and "busy" for COMMIT and ROLLBACK PREPARED."""
 _REFUSED_ROW = ("23502", "23505")
+_IN_RECOVERY, _READ_ONLY = "55000", "25006"
+"""The errors of a standby: for a query of the WAL position, and for COMMIT and ROLLBACK PREPARED."""
+_STANDBY = "the server is a standby, expected the primary"
 _TOO_MANY = "53200"
 _NUMBER_IS_AHEAD = "22023"
 WHOLE_NUMBER = "x - (((x - transaction::text::bigint + 2147483648) & 4294967295) - 2147483648)"
@@ -72,6 +77,9 @@ _NOT_OURS = "quorate.ended"
 _ENDS = {"0": "", "1": "committed on its own connection", "2": "ended on its own connection, perhaps committed"}
 """The outcomes by the row count of ``_undo``, which even asyncpg reports for the last of several statements."""
 _WROTE, _EMPTY = "wrote", "empty"
+_OUTCOMES = {"committed": Outcome.COMMITTED, "aborted": Outcome.ABORTED}
+_UNASSIGNED = "unassigned"
+"""Stands for the status of an xid that the server has not reached."""
 _BEGIN_QUERY = (
     f"select pg_advisory_unlock_all(), pg_advisory_lock_shared({{key}}), set_config('{_MARK}', {{name}} || ' rolled "
     "back', false)"
@@ -81,14 +89,25 @@ _BEGIN_QUERY = (
 An application's own connection keeps such locks.
 """
 _VOTE_QUERY = (
-    f"select pg_advisory_xact_lock_shared({{key}}), case when current_setting('{_MARK}', true) = {{name}} and "
+    f"select concat(pg_advisory_xact_lock_shared({{key}}), case when current_setting('synchronous_commit') in "
+    "('off', 'local') then set_config('synchronous_commit', null, true) end), "
+    f"case when current_setting('{_MARK}', true) = {{name}} and "
     f"pg_advisory_unlock_shared({{key}}) then pg_current_xact_id_if_assigned()::text else "
     f"current_setting('{_NOT_OURS}') end, "
-    "pg_current_xact_id()::text"
+    f"pg_current_xact_id()::text || ' ' || {POSITION.format(lsn='pg_current_wal_insert_lsn()')}"
 )
 """Makes the lock a transaction lock, and selects the xid both before and after forcing its assignment.
 
 It fails if this is not the transaction that was begun, or if the lock was released, so that no other work is committed.
+If the session has turned ``synchronous_commit`` off, the configured value applies again.
+"""
+_CONFIRM = (
+    "set local lock_timeout = '2s'; select pg_advisory_xact_lock(1364345172, 1), pg_logical_emit_message(true, "
+    "'quorate', '') where current_setting('synchronous_standby_names') <> ''"
+)
+"""A transaction that writes only to the WAL, and so waits for the synchronous standbys.
+
+That wait outlasts its client, so the lock keeps further sessions from joining it.
 """
 VOTE_IN_FUNCTION = _VOTE_QUERY.format(key="$1", name="$2").replace("select", "perform", 1)
 """The same in PL/pgSQL, for a function of the branch's lock key and name."""
@@ -167,6 +186,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         self._reserved: dict[str, Slots] = {}
         """The slots in which a branch has a reservation, by transaction id."""
         self._setup = PostgresSetup(self.name, self._execute, self._execute_pooled)
+        self._history = History(self._execute_pooled)
 
     # ---- Begin and prepare
 
@@ -256,7 +276,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         begun.prepared = True
         # From now on, statements on this connection no longer affect the branch.
         begun.session.detach()
-        branch.token = str(number)
+        branch.token = f"{number}:{self._setup.system(begun.session)}"
         return Vote.GUARDS if wrote is None else Vote.YES
 
     def _run_prepare_by_name(self, begun: PostgresBranch, branch: Branch, prepare: str) -> Flow[StatementResult]:
@@ -317,6 +337,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
             raise VotedNoError(_describe(error), error.code) from error
         except (ConnectionBrokenError, StepTimeoutError) as error:
             raise VotedNoError(f"{error}, before it was committed", error.code) from error
+        number = f"{number}:{self._setup.system(session)}"
         branch.token = f"{number} {_EMPTY if wrote is None else _WROTE} {self._setup.incarnation(session)}"
         try:
             result = yield from self._execute(session, "commit", "commit")
@@ -447,6 +468,8 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
             except SqlError as error:
                 if error.code == _NO_SUCH_OBJECT:
                     raise UnknownBranchError(str(error), error.code) from error
+                if error.code == _READ_ONLY:
+                    raise ConnectionBrokenError(f"{_STANDBY} ({error})", error.code) from error
                 # A branch is listed a moment before the preparing session has released it.
                 if error.code != _BUSY:
                     raise
@@ -461,17 +484,18 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
 
     def recover(self) -> Flow[Sequence[Prepared]]:
         """List the prepared transactions of this database. Those of other databases cannot be ended from here."""
-        result = yield from self._execute_pooled(
+        (position, *_), *rows = yield from self._on_primary(
             f"select gid, ({WHOLE_NUMBER})::text, extract(epoch from now() - prepared)::float8, "
             "owner::text from pg_prepared_xacts, (select pg_snapshot_xmax(pg_current_snapshot())::text::bigint x) s "
             "where database = current_database() order by prepared",
             "recover",
         )
         found = []
-        for name, number, age, owner in result.rows:
+        for name, number, age, owner in rows:
             text, _, participant = name.rpartition("/")
             gtid = parse(text)
-            branch = None if gtid is None or participant != self.name else Branch(gtid, self.name, str(number))
+            token = f"{number} {position}"
+            branch = None if gtid is None or participant != self.name else Branch(gtid, self.name, token)
             found.append(Prepared(name, branch, float(age), owner))
         return found
 
@@ -488,47 +512,64 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
 
     def outcome(self, branch: Branch) -> Flow[Outcome]:
         """Return the outcome by the branch's xid. Without an xid, only PREPARED can be determined."""
-        number, _, alone = branch.token.partition(" ")
-        wrote, _, incarnation = alone.partition(" ")
+        number, position, wrote, incarnation = [*branch.token.split(" ", 3), "", "", ""][:4]
+        query = f"select exists (select from pg_prepared_xacts where gid = '{gid(branch)}'), {INCARNATION}"
         status = f"pg_xact_status('{int(number)}'::xid8)" if number else "null"
         try:
-            result = yield from self._execute_pooled(
-                f"select exists (select from pg_prepared_xacts where gid = '{gid(branch)}'), {status}, {INCARNATION}",
-                "outcome",
-            )
+            state, row = yield from self._on_primary(f"{query}, {status}", "outcome")
         except SqlError as error:
             if error.code != _NUMBER_IS_AHEAD:
                 raise
-            # A branch without local writes may have changed foreign tables, which a crash does not undo.
-            return (yield from self._lost(incarnation)) if wrote == _WROTE else Outcome.UNKNOWN
-        ((prepared, found, current_incarnation),) = result.rows
-        if prepared in (True, "t"):
+            state, row = yield from self._on_primary(f"{query}, '{_UNASSIGNED}'", "outcome, lost")
+        prepared, current_incarnation, found = row
+        if prepared == "t":
             return Outcome.PREPARED
-        if found == "committed" and alone and self._crashed(incarnation, current_incarnation):
-            # Another transaction may have been assigned the same xid after the crash.
-            return Outcome.UNKNOWN
-        return {"committed": Outcome.COMMITTED, "aborted": Outcome.ABORTED}.get(found, Outcome.UNKNOWN)
-
-    def _lost(self, incarnation: str) -> Flow[Outcome]:
-        """Return the outcome of a branch whose xid the server has not assigned yet.
-
-        If the branch was not prepared, a crash has undone all of it. Otherwise the server was restored from an older
-        backup, or is a lagging standby.
-        """
-        if not incarnation:
-            return Outcome.UNKNOWN
-        ((current_incarnation, standby),) = (
-            yield from self._execute_pooled(f"select {INCARNATION}, pg_is_in_recovery()", "outcome, lost")
-        ).rows
-        return (
-            Outcome.ABORTED
-            if self._crashed(incarnation, current_incarnation) and standby in (False, "f")
-            else Outcome.UNKNOWN
-        )
+        outcome = _OUTCOMES.get(found, Outcome.UNKNOWN)
+        if not position:
+            return outcome
+        vote = Position.parse(position)
+        if wrote:
+            # It was not prepared, so even a crash may have lost its xid.
+            moved = vote.timeline != Position.parse(state[0]).timeline
+            if not moved and not self._crashed(incarnation, current_incarnation):
+                return outcome
+            # A branch without local writes may have changed foreign tables, which a crash does not undo.
+            undone = outcome is Outcome.ABORTED or (found == _UNASSIGNED and wrote == _WROTE and incarnation)
+            return Outcome.ABORTED if undone else Outcome.UNKNOWN
+        included = yield from self._history.includes(vote, state)
+        if included is False or (found == _UNASSIGNED and vote.system == Position.parse(state[0]).system):
+            return Outcome.ABORTED
+        return outcome if included else Outcome.UNKNOWN
 
     def _crashed(self, before: str, now: str) -> bool:
         """Return True if the server may have crashed between two incarnations. ``before`` is "" if it was unknown."""
         return before != now
+
+    # ---- Replication
+
+    def incarnation(self) -> Flow[str]:
+        ((position, *_),) = yield from self._on_primary("", "incarnation")
+        return Position.parse(position).incarnation
+
+    def confirm(self) -> Flow[None]:
+        yield from self._on_primary(_CONFIRM, "confirm")
+
+    def _on_primary(self, statement: str, what: str) -> Flow[Sequence[Sequence[Any]]]:
+        """Return the row of ``STATE``, and those of the statement. A standby is refused, because it may lag.
+
+        It also lists no prepared transactions.
+        """
+
+        def work(session: Session) -> Flow[StatementResult]:
+            try:
+                return (yield from self._execute(session, f"{STATE}; {statement}", what))
+            except SqlError as error:
+                if error.code == _IN_RECOVERY:
+                    # The pool connects again, which after a failover leads to the new primary.
+                    raise ConnectionBrokenError(_STANDBY, error.code) from error
+                raise
+
+        return (yield from self.pool.use(work)).rows
 
     # ---- For operators
 

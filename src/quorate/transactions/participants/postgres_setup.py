@@ -17,6 +17,7 @@ from typing import Any
 from quorate.transactions.drivers.session import Session, StatementResult
 from quorate.transactions.errors import ConfigurationError
 from quorate.transactions.executors.semaphore import Semaphore, Slots
+from quorate.transactions.participants.postgres_history import SYSTEM
 from quorate.transactions.protocol.flow import Flow
 
 INCARNATION = "pg_stat_get_bgwriter_stat_reset_time()::text"
@@ -29,7 +30,7 @@ _SERVER_INFO = (
     "select current_setting('max_prepared_transactions')::int, pg_is_in_recovery(), "
     "current_setting('server_version_num')::int, "
     "current_database()::text, current_user::text, (select rolsuper from pg_roles where rolname = current_user), "
-    f"pg_postmaster_start_time()::text, {INCARNATION}, pg_backend_pid()"
+    f"pg_postmaster_start_time()::text, {INCARNATION}, pg_backend_pid(), {SYSTEM}"
 )
 _YES = (True, "t")
 
@@ -46,12 +47,15 @@ def _slots_of(server: str, most: int) -> Slots:
 class ServerInfo:
     """The properties of a server and of one connection to it."""
 
-    __slots__ = ("backend", "database", "incarnation", "server", "superuser", "user")
+    __slots__ = ("backend", "database", "incarnation", "server", "superuser", "system", "user")
 
-    def __init__(self, server: str, incarnation: str, database: str, user: str, superuser: bool, backend: int) -> None:
+    def __init__(
+        self, server: str, incarnation: str, database: str, user: str, superuser: bool, backend: int, system: str
+    ) -> None:
         self.server = server
         """The server's start time, to the microsecond, which identifies it."""
         self.incarnation = incarnation
+        self.system = system
         self.database = database
         self.user = user
         self.superuser = superuser
@@ -75,6 +79,8 @@ class PostgresSetup:
         self._execute = execute
         self._execute_pooled = execute_pooled
         self._recovery: ServerInfo | None = None
+        self._system = ""
+        """The system identifier that was last seen. It outlasts ``forget``."""
         self._checking = Semaphore(1)
         """Lets concurrent first transactions share one check of the server."""
         self._seen: weakref.WeakKeyDictionary[Any, ServerInfo] = weakref.WeakKeyDictionary()
@@ -93,6 +99,11 @@ class PostgresSetup:
         """Return the server's incarnation when this connection was checked. No connection survives a crash."""
         seen = self._seen.get(session.connection)
         return "" if seen is None else seen.incarnation
+
+    def system(self, session: Session) -> str:
+        """Return the system identifier of the connection's server."""
+        seen = self._seen.get(session.connection)
+        return self._system if seen is None else seen.system
 
     def is_direct(self, session: Any) -> bool:
         """Return True if the connection has no pooler. A pooler such as PgBouncer reports a process id of its own."""
@@ -146,7 +157,7 @@ class PostgresSetup:
             self._checking.release()
 
     def _server_info(self, result: StatementResult) -> ServerInfo:
-        ((slots, standby, version, database, user, superuser, server, incarnation, backend),) = result.rows
+        ((slots, standby, version, database, user, superuser, server, incarnation, backend, system),) = result.rows
         if int(version) < 130000:
             raise ConfigurationError(
                 f"{self._name}: PostgreSQL {int(version) // 10000} is older than 13, the first version with "
@@ -159,5 +170,8 @@ class PostgresSetup:
                 f"{self._name}: max_prepared_transactions is 0, so PostgreSQL refuses to prepare transactions; "
                 "set it to the number of connections or more and restart the server"
             )
+        self._system = str(system)
         self.slots = _slots_of(str(server), int(slots))
-        return ServerInfo(str(server), str(incarnation), str(database), str(user), superuser in _YES, int(backend))
+        return ServerInfo(
+            str(server), str(incarnation), str(database), str(user), superuser in _YES, int(backend), str(system)
+        )

@@ -246,6 +246,8 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
         except SqlError as error:
             raise self._voted_no(error) from error
         begun.voted = True
+        if self._setup.prepare_is_local and not begun.read_only:
+            yield from self._on_source("replicate", *self._empty_commit(branch.gtid.text, branch.participant))
         return Vote.READ_ONLY if begun.read_only else Vote.YES
 
     def _voted_no(self, error: SqlError) -> VotedNoError:
@@ -440,6 +442,41 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
             f"SELECT until, gtrid, branch FROM {self._table} WHERE gtrid >= {literal(f'q.{space}.')} "
             f"AND gtrid < {literal(f'q.{space}/')} AND (until < {round(before * 1000)} AND kind <> {ALONE_ROW} "
             f"OR kind = {ALONE_ROW} AND until < (UNIX_TIMESTAMP() - {ALONE_SECONDS}) * 1000) LIMIT {TIDY_ROWS}"
+        )
+
+    # ---- Replication
+
+    def incarnation(self) -> Flow[str]:
+        # A restored copy may have the same identity, but not the same start time, which is part of UUID_SHORT.
+        result = yield from self._execute_pooled(
+            "SELECT CONCAT_WS(':', @@hostname, @@port, @@server_id, UUID_SHORT() >> 24)", "incarnation"
+        )
+        return str(result.rows[0][0])
+
+    def confirm(self) -> Flow[None]:
+        result = yield from self._execute_pooled(
+            "SHOW GLOBAL VARIABLES WHERE Variable_name IN ('rpl_semi_sync_master_enabled', "
+            "'rpl_semi_sync_source_enabled') AND Value = 'ON'",
+            "replication",
+        )
+        if not result.rows:
+            return
+        yield from self.check_server()
+        # The wait outlasts its client, so the lock keeps further sessions from joining it.
+        yield from self._on_source(
+            "confirm",
+            self._fail_if("GET_LOCK('quorate confirm', 2) IS NOT TRUE", "a commit is waiting for the replica"),
+            *self._empty_commit("confirm", "confirm"),
+            "DO RELEASE_LOCK('quorate confirm')",
+        )
+
+    def _empty_commit(self, gtrid: str, qualifier: str) -> tuple[str, ...]:
+        """Return a transaction that inserts and deletes a row. Its commit waits for the replica, like any other."""
+        return (
+            "START TRANSACTION",
+            f"INSERT INTO {self._table} VALUES (0, {literal(gtrid)}, {literal(qualifier)}, {FENCE_ROW})",
+            f"DELETE FROM {self._table} WHERE until = 0 AND gtrid = {literal(gtrid)} AND branch = {literal(qualifier)}",
+            "COMMIT",
         )
 
     # ---- For operators

@@ -230,8 +230,7 @@ def _outcome_of(part: EnlistedBranch, until: float) -> Flow[Outcome]:
     pause = _RETRY_SECONDS
     while True:
         try:
-            request = invoke(f"{part.name}: outcome", part.participant, part.participant.outcome, part.branch)
-            found: Outcome = yield from with_timeout(until - (yield from now()), request)
+            found = yield from with_timeout(until - (yield from now()), confirmed_outcome(part))
             if found in (Outcome.COMMITTED, Outcome.ABORTED):
                 return found
         except Exception:
@@ -240,6 +239,20 @@ def _outcome_of(part: EnlistedBranch, until: float) -> Flow[Outcome]:
             return found
         yield from sleep(pause)
         pause = min(pause * 2, _RETRY_SECONDS_MAX)
+
+
+def confirmed_outcome(part: EnlistedBranch) -> Flow[Outcome]:
+    """Return the outcome of a branch whose commit has not responded, so that it stands in for that response.
+
+    A commit becomes visible when its wait for a synchronous replica is interrupted, but a failover would lose it.
+    """
+    participant = part.participant
+    outcome: Outcome = yield from invoke(f"{part.name}: outcome", participant, participant.outcome, part.branch)
+    if outcome is Outcome.COMMITTED and type(participant).confirm is not Participant.confirm:
+        yield from invoke(f"{part.name}: confirm", participant, participant.confirm)
+        # The confirmation may have come from a new primary.
+        outcome = yield from invoke(f"{part.name}: outcome", participant, participant.outcome, part.branch)
+    return outcome
 
 
 def prepare(
@@ -493,9 +506,7 @@ def finish_once(decision: Decision, part: EnlistedBranch) -> Flow[Outcome]:
     except UnknownBranchError:
         # The branch may have been ended earlier, by any process, or may still be attached. Only its outcome shows
         # which.
-        outcome: Outcome = yield from invoke(
-            f"{part.name}: outcome", part.participant, part.participant.outcome, part.branch
-        )
+        outcome = yield from confirmed_outcome(part)
         if outcome in (Outcome.PREPARED, Outcome.UNKNOWN):
             raise
         part.ended_before = True

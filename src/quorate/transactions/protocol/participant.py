@@ -272,6 +272,17 @@ class Participant(ABC):
             space: Only transactions of this space are affected.
         """
 
+    def incarnation(self) -> Any:
+        """Return a string that changes whenever the system may have lost commits, as in a failover or a restore.
+
+        Recovery then queries the ``outcome`` of all retained commits again. A lost branch must be reported as ABORTED.
+        The string may also change when nothing is lost.
+        """
+        return ""
+
+    def confirm(self) -> Any:
+        """Return once the synchronous replicas have all commits that are visible now. Otherwise wait, or raise."""
+
     def blocking(self, branch: Branch) -> Any:
         """Return a ``Blocking`` with the locks of a prepared branch, or None if that is not supported.
 

@@ -10,7 +10,8 @@ and stays prepared (``terms``).
 
 Recovery also checks in the other direction. For every COMMIT, it queries the participants that are not known to have
 applied it, which detects a branch that a participant has lost. Before an ABORT is closed, it queries all participants,
-in case an operator has committed a branch by hand.
+in case an operator has committed a branch by hand. After a failover, finished decisions are checked again
+(``incarnations``).
 
 Safety depends only on the compare-and-set and the horizon. Clocks determine only when an abort is tried, and how long
 records are kept. A wrong clock makes transactions abort early or late, but cannot break atomicity.
@@ -21,6 +22,7 @@ from collections.abc import Callable, Container, Mapping, Sequence
 from quorate.errors import RemoteProtocolError
 from quorate.kv.protocol.decisions import GRACE_SECONDS
 from quorate.transactions.gtid import Gtid
+from quorate.transactions.protocol import incarnations
 from quorate.transactions.protocol.commit import EnlistedBranch, against, decide, finish_once
 from quorate.transactions.protocol.decision_log import PAGE, TOO_LATE, DecisionLog
 from quorate.transactions.protocol.flow import Done, Failed, Flow, gather, invoke, now
@@ -44,6 +46,8 @@ REQUEST_SECONDS = 30.0
 ROUNDS = 3
 _FIRST_PAGE = 32
 """The number of settled records that a sweep reads if none of them is old."""
+UNKNOWN_SECONDS = 60.0
+"""The time after its deadline for which a participant may be unsure of an outcome, such as while a session ends."""
 AHEAD_SECONDS = 60.0
 """A transaction that began more than this far in the future had a wrong clock.
 
@@ -64,6 +68,8 @@ class SweepReport:
         unresolved: All heuristic outcomes, including old ones, that no operator has acknowledged.
         unreachable: The error of each participant that failed, by name.
         unknown: The (gtid, participant) pairs for which it is not known whether the decision was applied.
+        undetermined: Those of ``unknown`` that need an operator, because waiting has not helped.
+        rechecked: The findings at the participants whose server has restarted, failed over or been restored.
         unreadable: The keys of the decision log that hold no valid record.
         forgotten: The number of old records that were deleted.
     """
@@ -77,6 +83,8 @@ class SweepReport:
         self.heuristic: list[tuple[str, str, str]] = []
         self.unreachable: dict[str, str] = {}
         self.unknown: list[tuple[str, str]] = []
+        self.undetermined: list[tuple[str, str]] = []
+        self.rechecked = incarnations.Findings()
         self.unreadable: list[str] = []
         self.unresolved: list[tuple[str, str, str]] = []
         self.forgotten = 0
@@ -117,6 +125,10 @@ def sweep(
             report.unreachable[name] = str(result.error) or type(result.error).__name__
         else:
             listed[name] = result.value
+    report.rechecked = yield from incarnations.recheck(participants.values(), log, report.unreachable)
+    for record, name in report.rechecked.lost:
+        known[record.gtid] = amended(known.get(record.gtid, record), heuristic=record.heuristic)
+        report.add_heuristic(record.gtid, name, record.heuristic[name])
     yield from _verify_decisions(participants, log, known, listed, report)
     report.unresolved = [
         (record.gtid.text, participant, what)
@@ -231,15 +243,19 @@ def _end(
         if record.reason == TOO_LATE:
             # All branches had applied the deleted decision. So this list is stale, or the branch arrived late or
             # reappeared.
-            if (
-                yield from invoke(
-                    f"sweep {part.name}: outcome", part.participant, part.participant.outcome, part.branch
-                )
-            ) is Outcome.COMMITTED:
+            found = yield from invoke(
+                f"sweep {part.name}: outcome", part.participant, part.participant.outcome, part.branch
+            )
+            if found is Outcome.COMMITTED:
                 return True
             # A branch that is listed from the log's own registers may outlive its finished decision.
             listed_by_log = isinstance(part.participant, LogBackedParticipant)
             if not listed_by_log and (yield from _is_orphan(gtid, orphans, report)):
+                return False
+            if found is not Outcome.ABORTED and (
+                why := (yield from incarnations.why_doubtful(part.participant, log, gtid))
+            ):
+                report.orphaned[gtid] = why
                 return False
         elif kept is None or kept.token != part.branch.token:
             # Record the token, so that the outcome can be queried if the branch turns out to be gone.
@@ -324,7 +340,7 @@ def _all_committed(
         participant = participants.get(branch.participant)
         if participant is None:
             # A coordinator that has this participant must check it.
-            report.unknown.append((record.gtid.text, branch.participant))
+            yield from _report_unknown(record, branch.participant, Outcome.UNKNOWN, report)
         if participant is None or branch.participant not in listed or record.gtid in listed[branch.participant]:
             followed = False
             continue
@@ -336,7 +352,7 @@ def _all_committed(
             yield from _report_heuristic(record, branch.participant, outcome.value, known, log, report)
         elif outcome is not Outcome.COMMITTED:
             followed = False
-            report.unknown.append((record.gtid.text, branch.participant))
+            yield from _report_unknown(record, branch.participant, outcome, report)
     return followed
 
 
@@ -366,8 +382,15 @@ def _none_committed(
             yield from _report_heuristic(record, name, outcome.value, known, log, report)
         elif outcome is None or (outcome is not Outcome.ABORTED and kept is not None and kept.token):
             followed = False
-            report.unknown.append((record.gtid.text, name))
+            yield from _report_unknown(record, name, outcome, report)
     return followed
+
+
+def _report_unknown(record: DecisionRecord, name: str, outcome: Outcome | None, report: SweepReport) -> Flow[None]:
+    """Report a branch that has not shown its end. After a failed query, or if it is prepared, a later sweep will do."""
+    report.unknown.append((record.gtid.text, name))
+    if outcome is Outcome.UNKNOWN and (yield from now()) > record.gtid.deadline + UNKNOWN_SECONDS:
+        report.undetermined.append((record.gtid.text, name))
 
 
 def _outcome(participant: Participant, branch: Branch) -> Flow[Outcome | None]:
@@ -396,7 +419,10 @@ def _forget(
     # The horizon stays below a transaction that is partly committed, so that it does not pass for a finished one.
     partial = [gtid.deadline - 1.0 for gtid, why in report.orphaned.items() if why != UNKNOWN_TERM]
     before = min([time - keep, *partial])
-    old = [record.gtid for record in expired if record.gtid.deadline < before and not _kept_for_operators(record, time)]
+    expired = [record for record in expired if record.gtid.deadline < before and not _kept_for_operators(record, time)]
+    foreign = {gtid for gtid, why in report.orphaned.items() if why == UNKNOWN_TERM}
+    expired = yield from incarnations.deletable(participants, log, expired, foreign, report.unreachable)
+    old = [record.gtid for record in expired]
     horizon = 0.0
     if old:
         # Raise the horizon no further than necessary: it aborts all undecided transactions below it, and a clock may be

@@ -1,0 +1,154 @@
+"""Recovery after a participant's server has failed over, been restored, or merely restarted."""
+
+from typing import Any
+
+import pytest
+from tests.unit.transactions.memory import Memory, Store, World
+from tests.unit.transactions.test_recovery import Scene
+
+from quorate.errors import QuorateError, UsageError
+from quorate.transactions.admin.operator import Operator
+from quorate.transactions.drivers.session import StatementResult
+from quorate.transactions.gtid import Gtid
+from quorate.transactions.participants.postgres_history import History, Position
+from quorate.transactions.protocol import incarnations
+from quorate.transactions.protocol.flow import Flow
+from quorate.transactions.protocol.records import Decision
+from quorate.transactions.protocol.recovery import KEEP_SECONDS, UNKNOWN_SECONDS
+
+
+class Database(Memory):
+    def __init__(self, store: Store, starts: int) -> None:
+        super().__init__(store)
+        self.starts = starts
+
+    def incarnation(self) -> str:
+        self._called("incarnation")
+        return str(self.starts)
+
+    def confirm(self) -> None:
+        self._called("confirm")
+
+
+class Databases(Scene):
+    """Both servers get a new incarnation when ``starts`` changes."""
+
+    starts = 0
+
+    def views(self, names: str = "ab") -> dict[str, Memory]:
+        return {name: Database(self.stores[name], self.starts) for name in names}
+
+    def committed(self, random: int = 1) -> Gtid:
+        gtid = self.world.gtid(random=random)
+        self.decided(gtid).done = True
+        for store in self.stores.values():
+            store.branches[gtid.text] = "committed"
+        return gtid
+
+
+@pytest.fixture
+def scene() -> Databases:
+    return Databases()
+
+
+def test_retained_decisions_are_checked_once_and_in_pages(scene: Databases, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(incarnations, "PAGE", 2)
+    monkeypatch.setattr(incarnations, "CHECK_SECONDS", -1.0)
+    scene.sweep()
+    gtids = [scene.committed(random) for random in range(5)]
+    for gtid in gtids[1:]:
+        del scene.stores["a"].branches[gtid.text]
+    scene.starts += 1
+    scene.world.time += 2 * KEEP_SECONDS
+    lost = [[(record.gtid, name) for record, name in scene.sweep().rechecked.lost] for _ in range(3)]
+    assert lost == [[(gtid, "a") for gtid in page] for page in (gtids[1:2], gtids[2:4], gtids[4:])]
+    views = scene.views()
+    assert scene.sweep(views).unresolved == [(gtid.text, "a", "rolled back") for gtid in gtids[1:]]
+    assert "outcome" not in views["a"].calls
+
+
+@pytest.mark.parametrize("method", ["recover", "incarnation", "confirm"])
+def test_decision_is_kept_while_a_participant_may_need_it(scene: Databases, method: str) -> None:
+    gtid = scene.committed()
+    scene.sweep()
+    scene.world.time += 2 * KEEP_SECONDS
+    views = scene.views()
+    views["a"].fails[method] = QuorateError("no response")
+    assert "a" in scene.sweep(views).unreachable
+    assert not scene.sweep(scene.views("b")).forgotten
+    scene.prepared(gtid, "a")
+    scene.starts += 1
+    assert scene.sweep().forgotten == 1
+    assert scene.state(gtid) == "committed committed"
+
+
+def test_branch_of_a_deleted_decision_is_left_to_an_operator(scene: Databases) -> None:
+    gtid = scene.committed()
+    scene.world.time += 2 * KEEP_SECONDS
+    assert scene.sweep().forgotten == 1
+    scene.prepared(gtid, "a")
+    scene.starts += 1
+    for _ in range(2):
+        assert scene.sweep().orphaned == {gtid: f"a {incarnations.DOUBTFUL}"}
+    operator = Operator(scene.views(), scene.log, "unit", "operator")
+    with pytest.raises(UsageError, match="add --force"):
+        scene.world.run(operator.abort(gtid, "a guess"))
+    scene.world.run(operator.force(gtid, Decision.COMMIT, "b has it"))
+    assert scene.state(gtid) == "committed committed"
+
+
+def test_restart_leaves_an_undecided_branch_to_recovery(scene: Databases) -> None:
+    """Later transactions finish while its server is down for longer than decisions are kept."""
+    undecided = scene.world.gtid(random=2)
+    scene.prepared(undecided, "a")
+    scene.sweep()
+    scene.world.time += 1.0
+    scene.committed()
+    scene.world.time += 2 * KEEP_SECONDS
+    views = scene.views()
+    views["a"].down = True
+    scene.sweep(views)
+    scene.starts += 1
+    report = scene.sweep()
+    assert (report.aborted, report.orphaned, report.heuristic) == ([(undecided.text, "a")], {}, [])
+
+
+def test_unknown_outcome_needs_an_operator_only_if_it_lasts(scene: Databases) -> None:
+    gtid = scene.committed()
+    scene.decided(gtid)
+    scene.stores["a"].branches[gtid.text] = "active"
+    scene.world.time += 10.0
+    report = scene.sweep()
+    assert (report.unknown, report.undetermined) == ([(gtid.text, "a")], [])
+    scene.world.time += UNKNOWN_SECONDS
+    views = scene.views()
+    views["a"].fails["outcome"] = QuorateError("the server was killed")
+    assert scene.sweep(views).undetermined == []
+    assert scene.sweep().undetermined == [(gtid.text, "a")]
+
+
+@pytest.mark.parametrize(
+    ("state", "fork", "expected"),
+    [
+        (("1:00000001:0/90:7", "0/10", "f", "f"), "", True),
+        (("2:00000001:0/90:7", None, "f", "f"), "", True),
+        (("2:00000001:0/90:7", "0/50", "f", "f"), "", True),
+        (("2:00000001:0/90:7", "0/4F", "f", "f"), "", False),
+        (("2:00000001:0/4F:7", None, "f", "f"), "", False),
+        (("2:00000002:0/90:7", "0/60", "t", "f"), "", True),
+        (("2:00000002:0/90:7", "0/60", "f", "f"), "", None),
+        (("2:00000003:0/90:7", "0/60", "t", "t"), "0/4F", False),
+        (("2:00000003:0/90:7", None, "f", "t"), "0/50", True),
+        (("2:00000001:0/10:8", None, "f", "t"), "", None),
+    ],
+    ids=[
+        "same server", "restart", "crash", "snapshot", "cold copy", "promoted", "promoted and crashed",
+        "two failovers", "history file", "upgrade",
+    ],
+)  # fmt: skip
+def test_postgres_history(state: tuple[Any, ...], fork: str, expected: bool | None) -> None:
+    def read(statement: str, what: str) -> Flow[StatementResult]:
+        yield from ()
+        return StatementResult("", [(f"1\t{fork}\tno recovery target specified\n\n2\t0/60\tat restore point\n",)])
+
+    assert World().run(History(read).includes(Position.parse("1:00000001:0/50:7"), state)) is expected
