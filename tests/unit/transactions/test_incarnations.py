@@ -10,7 +10,7 @@ from quorate.errors import QuorateError, UsageError
 from quorate.transactions.admin.operator import Operator
 from quorate.transactions.drivers.session import StatementResult
 from quorate.transactions.gtid import Gtid
-from quorate.transactions.participants.postgres_history import History, Position
+from quorate.transactions.participants.postgres_history import History, WalPosition
 from quorate.transactions.protocol import incarnations
 from quorate.transactions.protocol.flow import Flow
 from quorate.transactions.protocol.records import Decision
@@ -151,4 +151,4 @@ def test_postgres_history(state: tuple[Any, ...], fork: str, expected: bool | No
         yield from ()
         return StatementResult("", [(f"1\t{fork}\tno recovery target specified\n\n2\t0/60\tat restore point\n",)])
 
-    assert World().run(History(read).includes(Position.parse("1:00000001:0/50:7"), state)) is expected
+    assert World().run(History(read).includes(WalPosition.parse("1:00000001:0/50:7"), state)) is expected

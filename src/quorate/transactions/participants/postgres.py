@@ -45,7 +45,7 @@ from quorate.transactions.executors.semaphore import Slots
 from quorate.transactions.gtid import parse
 from quorate.transactions.participants.database import OVERTAKEN, DatabaseParticipant
 from quorate.transactions.participants.pool import Pool
-from quorate.transactions.participants.postgres_history import POSITION, STATE, History, Position
+from quorate.transactions.participants.postgres_history import POSITION, STATE, History, WalPosition
 from quorate.transactions.participants.postgres_setup import INCARNATION, PostgresSetup
 from quorate.transactions.protocol.flow import Flow, now, sleep
 from quorate.transactions.protocol.participant import Blocking, Branch, Outcome, Prepared, Vote, Waiter
@@ -527,17 +527,17 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         outcome = _OUTCOMES.get(found, Outcome.UNKNOWN)
         if not position:
             return outcome
-        vote = Position.parse(position)
+        vote = WalPosition.parse(position)
         if wrote:
             # It was not prepared, so even a crash may have lost its xid.
-            moved = vote.timeline != Position.parse(state[0]).timeline
+            moved = vote.timeline != WalPosition.parse(state[0]).timeline
             if not moved and not self._crashed(incarnation, current_incarnation):
                 return outcome
             # A branch without local writes may have changed foreign tables, which a crash does not undo.
             undone = outcome is Outcome.ABORTED or (found == _UNASSIGNED and wrote == _WROTE and incarnation)
             return Outcome.ABORTED if undone else Outcome.UNKNOWN
         included = yield from self._history.includes(vote, state)
-        if included is False or (found == _UNASSIGNED and vote.system == Position.parse(state[0]).system):
+        if included is False or (found == _UNASSIGNED and vote.system == WalPosition.parse(state[0]).system):
             return Outcome.ABORTED
         return outcome if included else Outcome.UNKNOWN
 
@@ -549,7 +549,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
 
     def incarnation(self) -> Flow[str]:
         ((position, *_),) = yield from self._on_primary("", "incarnation")
-        return Position.parse(position).incarnation
+        return WalPosition.parse(position).incarnation
 
     def confirm(self) -> Flow[None]:
         yield from self._on_primary(_CONFIRM, "confirm")

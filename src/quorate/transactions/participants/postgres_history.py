@@ -18,7 +18,7 @@ POSITION = (
     "concat_ws(':', (date_part('epoch', pg_postmaster_start_time()) * 1000)::bigint, "
     "left(pg_walfile_name('1/1'), 8), {lsn})"
 )
-"""A ``Position`` without its system. It fails on a standby. Unlike ``pg_control_checkpoint``, it has a new timeline
+"""A ``WalPosition`` without its system. It fails on a standby. Unlike ``pg_control_checkpoint``, it has a new timeline
 at once."""
 STATE = (
     f"select {POSITION.format(lsn='pg_current_wal_flush_lsn()')} || ':' || {SYSTEM}, pg_last_wal_replay_lsn()::text, "
@@ -32,7 +32,7 @@ def _lsn(text: str) -> int:
     return int(high, 16) << 32 | int(low, 16)
 
 
-class Position(NamedTuple):
+class WalPosition(NamedTuple):
     """A point in a server's WAL. ``started`` is the server's start time, and ``system`` its system identifier."""
 
     started: str
@@ -41,7 +41,7 @@ class Position(NamedTuple):
     system: str
 
     @classmethod
-    def parse(cls, text: str) -> "Position":
+    def parse(cls, text: str) -> "WalPosition":
         started, timeline, lsn, system = text.split(":")
         return cls(started, timeline, _lsn(lsn), system)
 
@@ -58,10 +58,10 @@ class History:
         self._forks: tuple[str, dict[int, int]] = ("", {})
         """An incarnation, and the LSN at which it has left each earlier timeline."""
 
-    def includes(self, vote: Position, state: Sequence[Any]) -> Flow[bool | None]:
+    def includes(self, vote: WalPosition, state: Sequence[Any]) -> Flow[bool | None]:
         """Return whether the server has the WAL up to ``vote``, or None if that cannot be determined."""
         position, replayed, was_standby, may_read = state
-        current = Position.parse(position)
+        current = WalPosition.parse(position)
         if vote.incarnation == current.incarnation:
             return True
         if vote.system != current.system:
@@ -80,7 +80,7 @@ class History:
         # The last recovery ended at the fork only if it was that of a standby, and not one after a later crash.
         return True if was_standby == "t" else None
 
-    def _read_forks(self, current: Position) -> Flow[dict[int, int] | None]:
+    def _read_forks(self, current: WalPosition) -> Flow[dict[int, int] | None]:
         incarnation, forks = self._forks
         if incarnation != current.incarnation:
             try:

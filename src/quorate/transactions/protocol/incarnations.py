@@ -30,7 +30,7 @@ _MARGIN_SECONDS = 0.002
 
 @dataclass
 class Server:
-    """What the log knows about a participant's server. The times are deadlines, in seconds since the Unix epoch.
+    """The recorded state of a participant's server. The times are deadlines, in seconds since the Unix epoch.
 
     Attributes:
         incarnation: The last incarnation that a sweep has seen.
