@@ -99,7 +99,7 @@ def _not_remembered(self: KvStateMachine, id_: bytes, writes: Any, until_ms: int
 
 
 def _abort_alone(place: decisions.DecisionKeys, deadline: float, by: str) -> Work[bool | None]:
-    record = yield from intent_resolver._get(place.key)
+    record = yield from intent_resolver._record(place)
     if record is not None:
         return decisions.is_commit(record)
     time = yield from intent_resolver._clock()
@@ -107,7 +107,7 @@ def _abort_alone(place: decisions.DecisionKeys, deadline: float, by: str) -> Wor
 
 
 def _prepared_is_committed(place: decisions.DecisionKeys, deadline: float, by: str) -> Work[bool | None]:
-    record = yield from intent_resolver._get(place.key)
+    record = yield from intent_resolver._record(place)
     return record is None or decisions.is_commit(record)
 
 

@@ -217,14 +217,22 @@ class SimKv:
             self._world.probe("a reader finishes an intent")
         return len(left) < len(lockers)
 
-    def list(self, prefix: str, *, timeout: float = _TIMEOUT_SECONDS) -> Flow[Sequence[Item]]:
-        start = key_bytes(prefix)
-        end = prefix_end(start)
+    def list(
+        self,
+        prefix: str = "",
+        *,
+        start: bytes = b"",
+        end: bytes = b"",
+        limit: int = 0,
+        timeout: float = _TIMEOUT_SECONDS,
+    ) -> Flow[Sequence[Item]]:
+        start = key_bytes(prefix or start)
+        end = prefix_end(start) if prefix else key_bytes(end)
         until = (yield from now()) + timeout
 
         def query(service: KvService) -> Any:
             store = service.machine.store
-            return store.range(start, end, store.revision, 0)[0], list(service.machine.locks.changing(start, end))
+            return store.range(start, end, store.revision, limit)[0], list(service.machine.locks.changing(start, end))
 
         while True:
             items, lockers = yield from self._request("list", self.group_of(start), _read(query), until)
