@@ -286,10 +286,10 @@ class PgBouncer(Server):
 
     account = "postgres"
 
-    def __init__(self, folder: Path, postgres: Postgres, mode: str) -> None:
+    def __init__(self, folder: Path, postgres: Postgres, mode: str, settings: Mapping[str, str] | None = None) -> None:
         self._postgres = postgres
         self._mode = mode
-        super().__init__(folder)
+        super().__init__(folder, settings)
 
     @staticmethod
     def program() -> str:
@@ -306,6 +306,7 @@ class PgBouncer(Server):
             "unix_socket_dir": "",
             "auth_type": "any",
             "pool_mode": self._mode,
+            **self.settings,
         }
         lines = ["[databases]", f"postgres = {self._postgres.conninfo}", "[pgbouncer]"]
         lines += [f"{name} = {value}" for name, value in settings.items()]

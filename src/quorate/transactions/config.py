@@ -17,6 +17,7 @@ Applications create a coordinator from it, and ``quorate txn`` uses it to manage
     kind = "postgres"
     conninfo = "host=db1 dbname=shop user=app"   # any libpq string; several hosts, services and passfiles work
     prepare_statements = true                    # false behind PgBouncer in transaction pooling mode
+    direct = "host=db1 port=5432 dbname=shop"    # behind PgBouncer: the server itself, for the second phase
     max_open = 16                                # the maximum number of connections for transactions
 
     [[participants]]
@@ -213,6 +214,8 @@ def _limits(table: Table) -> dict[str, Any]:
 def _postgres(name: str, table: Table) -> Callable[[], Any]:
     conninfo = table.text("conninfo")
     options: dict[str, Any] = _limits(table)
+    if table.has("direct"):
+        options["direct"] = table.text("direct")
     if not table.boolean("prepare_statements", True):
         options["prepare_threshold"] = None
 

@@ -8,18 +8,23 @@ Example::
 """
 
 from collections.abc import Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from quorate.common.extras import importing
 from quorate.errors import UsageError
 from quorate.runtime.process import fork
 from quorate.transactions.drivers.session import Session
-from quorate.transactions.errors import ConnectionBrokenError
+from quorate.transactions.drivers.urls import libpq_conninfo, mysql_parameters
+from quorate.transactions.errors import ConfigurationError, ConnectionBrokenError
 from quorate.transactions.participants.mariadb import MariaDBParticipant
 from quorate.transactions.participants.mysql import MySQLParticipant
 from quorate.transactions.participants.pool import Pool
 from quorate.transactions.participants.postgres import PostgresParticipant
 from quorate.transactions.participants.xa import XaParticipant
+from quorate.transactions.protocol.flow import Flow
+
+if TYPE_CHECKING:
+    from sqlalchemy import URL
 
 CONNECT_SECONDS = 5.0
 MAX_OPEN = 16
@@ -48,14 +53,18 @@ class Postgres(PostgresParticipant):
     It needs ``max_prepared_transactions`` above 0, unless it holds the decision log.
     """
 
-    def __init__(self, name: str, conninfo: str, *, max_open: int = MAX_OPEN, **options: Any) -> None:
+    def __init__(
+        self, name: str, conninfo: "str | URL", *, direct: "str | URL" = "", max_open: int = MAX_OPEN, **options: Any
+    ) -> None:
         """Describe the database. No connection is opened yet.
 
         Args:
             name: The participant's name: 1 to 40 characters of a-z, 0-9, _ and -, the same in every process.
-            conninfo: A libpq connection string or URL. libpq's environment variables and service file fill in the rest.
-                Of several hosts, the writable one is used. The user must be that of the enlisted connections, or a
-                superuser, because PostgreSQL lets no other user end a prepared transaction.
+            conninfo: A libpq connection string or URL, or a SQLAlchemy URL. libpq's environment variables and service
+                file fill in the rest. Of several hosts, the writable one is used. The user must be that of the enlisted
+                connections, or a superuser, because PostgreSQL lets no other user end a prepared transaction.
+            direct: The server's own address in the same form, if ``conninfo`` leads to a pooler such as PgBouncer. The
+                second phase and recovery use it, so that they never wait for one of the pooler's connections.
             max_open: The maximum number of connections for transactions. Further transactions wait in order.
             **options: Further arguments of ``psycopg.connect`` for those connections, such as ``row_factory``. Set
                 ``prepare_threshold=None`` behind PgBouncer in transaction pooling mode.
@@ -69,8 +78,9 @@ class Postgres(PostgresParticipant):
         from quorate.transactions.drivers.psycopg import connect, settings_of, to_writable
 
         try:
-            settings = settings_of(conninfo)
-            self.conninfo = to_writable(conninfo)
+            self.conninfo = to_writable(libpq_conninfo(name, conninfo))
+            recovery = to_writable(libpq_conninfo(name, direct)) if direct else self.conninfo
+            settings = settings_of(recovery)
         except psycopg.Error as error:
             raise UsageError(f"{name}: {' '.join(str(error).split())}") from error
         if "autocommit" in options:
@@ -79,8 +89,21 @@ class Postgres(PostgresParticipant):
         self._options = options
         # Only libpq knows the contents of a service file.
         database = "" if "service" in settings else settings.get("dbname") or settings.get("user", "")
-        super().__init__(name, Pool(name, lambda: connect(self.conninfo, CONNECT_SECONDS)), database)
+        super().__init__(name, Pool(name, lambda: connect(recovery, CONNECT_SECONDS)), database)
+        self.has_direct_address = bool(direct)
         fork.register(self)
+
+    def check_server(self) -> Flow[None]:
+        """Check that the server can take part, and that both addresses lead to it. Raises ConfigurationError."""
+        yield from super().check_server()
+        if self.has_direct_address:
+            pool = Pool(self.name, self.connect)
+            try:
+                yield from pool.use(self._setup.check)
+            except ConfigurationError as error:
+                raise ConfigurationError(f"{error} (recovery connects to the address in direct)") from None
+            finally:
+                pool.close()
 
     def connect(self) -> Session:
         """Open a session for a blocking transaction. Raises ConnectionBrokenError."""
@@ -113,8 +136,9 @@ class XaDatabase(XaParticipant):
     def __init__(
         self,
         name: str,
+        url: "str | URL" = "",
         *,
-        database: str,
+        database: str = "",
         ignore_tables: Sequence[str] = (),
         max_open: int = MAX_OPEN,
         **options: Any,
@@ -123,7 +147,8 @@ class XaDatabase(XaParticipant):
 
         Args:
             name: The participant's name: 1 to 40 characters of a-z, 0-9, _ and -, the same in every process.
-            database: The name of the database.
+            url: A SQLAlchemy URL, with any driver. The other arguments override its parts.
+            database: The name of the database, unless the URL has it.
             ignore_tables: The tables of the database that are known to be non-transactional. Any other such table is a
                 configuration error.
             max_open: The maximum number of connections for transactions. Further transactions wait in order.
@@ -132,12 +157,18 @@ class XaDatabase(XaParticipant):
                 option file, PyMySQL's TLS arguments and mysqlclient's ``ssl_mode`` apply to both drivers.
 
         Raises:
-            UsageError: The name or ``max_open`` is invalid.
+            UsageError: An argument is invalid.
         """
         with importing(self._extra, f"the participant {name!r}"):
             from quorate.transactions.drivers.pymysql import connect
 
         self.max_open = _at_least_one(name, max_open)
+        if url:
+            options = mysql_parameters(name, url) | options
+            in_url = options.pop("database", "")
+            database = database or in_url
+        if not database:
+            raise UsageError(f"{name}: no database is named, expected database=… or a URL with one")
         if not options.keys() & {"host", "unix_socket", "read_default_file", "read_default_group"}:
             options["host"] = "127.0.0.1"
         self.parameters: dict[str, Any] = {"database": database, **options}

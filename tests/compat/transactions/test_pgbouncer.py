@@ -2,13 +2,15 @@
 
 import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import psycopg
 import pytest
-from tests.support.bank import TRANSACTION_TIMEOUT, Bank
-from tests.support.databases import PgBouncer, why_no_pgbouncer
+from tests.support.bank import TRANSACTION_TIMEOUT, Bank, until
+from tests.support.databases import PgBouncer, Postgres, why_no_pgbouncer
 
 from quorate import transactions
 from quorate.transactions import AbortedError
@@ -103,3 +105,44 @@ def test_statement_pooling_is_rejected(bank: Bank, decisions: Path, tmp_path: Pa
             tx.enlist("orders")
         tx.rollback()
     bank.check(moved=0)
+
+
+@pytest.mark.parametrize("ending", ["commit", "rollback"])
+def test_second_phase_bypasses_a_full_pooler(bank: Bank, decisions: Path, tmp_path: Path, ending: str) -> None:
+    """The pooler's only server connection waits for the prepared branch's row."""
+    if reason := why_no_pgbouncer():
+        pytest.skip(reason)
+    with PgBouncer(tmp_path / "pgbouncer", bank.postgres, "transaction", {"default_pool_size": "1"}) as bouncer:
+        orders = transactions.Postgres(
+            "orders", bouncer.conninfo, direct=bank.postgres.conninfo, prepare_threshold=None
+        )
+        with (
+            Coordinator(decisions, [orders, bank.participants()[1]], sweep_every=None) as coordinator,
+            ThreadPoolExecutor(1) as threads,
+            psycopg.connect(bouncer.conninfo, autocommit=True) as other,
+        ):
+            tx = coordinator.transaction(TRANSACTION_TIMEOUT)
+            tx.enlist("orders").execute("update accounts set balance = balance - 7 where id = 1")
+            with tx.enlist("stock").cursor() as cursor:
+                cursor.execute("update accounts set balance = balance + 7 where id = 1")
+            tx.prepare()
+            update = "set local lock_timeout = '90s'; update accounts set balance = balance where id = 1"
+            waiter = threads.submit(other.execute, update)
+            until(lambda: bank.pg_run("select 1 from pg_locks where not granted"), "the other transaction waits")
+            getattr(tx, ending)()
+            waiter.result(TRANSACTION_TIMEOUT)
+    bank.check(moved=7 if ending == "commit" else 0)
+
+
+def test_direct_address_must_lead_to_the_same_database(bank: Bank, decisions: Path, tmp_path: Path) -> None:
+    with Postgres(tmp_path / "other") as other:
+        for direct, message in (
+            (other.conninfo, "another server"),
+            (f"{bank.postgres.conninfo} dbname=template1", "recovery's to template1"),
+        ):
+            orders = transactions.Postgres("orders", bank.postgres.conninfo, direct=direct)
+            with closing(Coordinator(decisions, [orders], sweep_every=None)) as coordinator:
+                with pytest.raises(transactions.ConfigurationError, match=f"{message}.*address in direct"):
+                    run(orders, "check_server")
+                with pytest.raises(transactions.ConfigurationError, match=message):
+                    coordinator.transaction(TRANSACTION_TIMEOUT).enlist(orders)

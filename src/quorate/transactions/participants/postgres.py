@@ -20,6 +20,7 @@ Sources: the PostgreSQL 15 documentation of PREPARE TRANSACTION, COMMIT PREPARED
 import hashlib
 import struct
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from functools import lru_cache
 from typing import Any
 
@@ -179,6 +180,8 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
     kind = sessions.POSTGRES
     identifies = "select pg_postmaster_start_time()::text, current_database()::text"
     tells_time = "select extract(epoch from clock_timestamp())"
+    has_direct_address = False
+    """True if the pooled sessions bypass a pooler that the branches' own sessions go through."""
     _setup: PostgresSetup
 
     def __init__(self, name: str, pool: Pool, database: str) -> None:
@@ -444,6 +447,13 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
     def _finish(self, branch: Branch, statement: str) -> Flow[None]:
         """End a prepared branch on its own session if that is still usable, and otherwise on a pooled one."""
         own = self.session_of(branch)
+        if self.has_direct_address and own is not None and own.state() == sessions.IDLE:
+            # Transactions that wait for this branch's locks may hold all of the pooler's connections. The pooler is
+            # still tried if the direct address is down, or no longer leads to the same server.
+            with suppress(ConnectionBrokenError, UnknownBranchError):
+                yield from self.pool.use(lambda session: self._run_finish(session, statement))
+                self._release(branch)
+                return
         if own is not None:
             if own.state() == sessions.IDLE:
                 try:
