@@ -24,11 +24,12 @@ from quorate.errors import UsageError
 from quorate.transactions.databases import Database, MariaDB, MySQL, Postgres
 from quorate.transactions.drivers import session as sessions
 from quorate.transactions.drivers.session import Session
+from quorate.transactions.errors import ConfigurationError, ConnectionBrokenError
 from quorate.transactions.framework_api import BlockingTransactionApi
 from quorate.transactions.savepoints import EventSavepoint
 
 with importing("django", "quorate.transactions.django"):
-    from django.db import connections, transaction
+    from django.db import OperationalError, connections, transaction
     from django.db.backends.base.base import BaseDatabaseWrapper
     from django.utils.connection import ConnectionProxy
 
@@ -40,13 +41,14 @@ _MYSQL_KEYS = (
 _KINDS: dict[str, type[MariaDB | MySQL]] = {"mariadb": MariaDB, "mysql": MySQL}
 
 
-def participant(alias: str = "default", name: str = "", kind: str = "mariadb") -> Database:
+def participant(alias: str = "default", name: str = "", kind: str = "mariadb", *, direct: str = "") -> Database:
     """Create the coordinator's participant for a database in ``settings.DATABASES``, without connecting to it.
 
     Args:
         alias: The database's alias.
         name: The participant's name, by which recovery finds its branches. The default is the alias.
         kind: "mariadb" or "mysql", for Django's MySQL backend, which serves both.
+        direct: The address of the PostgreSQL server itself, if the settings lead to a pooler. See ``Postgres``.
 
     Raises:
         UsageError: The database is not PostgreSQL, MariaDB or MySQL, or an argument is invalid.
@@ -56,7 +58,7 @@ def participant(alias: str = "default", name: str = "", kind: str = "mariadb") -
     if wrapper.vendor == "postgresql":
         from quorate.transactions.drivers.psycopg import conninfo_of
 
-        return Postgres(name or alias, conninfo_of(parameters))
+        return Postgres(name or alias, conninfo_of(parameters), direct=direct)
     if wrapper.vendor == "mysql":
         chosen = {key: value for key, value in parameters.items() if key in _MYSQL_KEYS}
         if kind not in _KINDS:
@@ -83,7 +85,11 @@ class AtomicBlock:
             self._atomic.__enter__()
         try:
             self._session = tx.take(wrapper.connection, resource)
-        except BaseException:
+        except BaseException as error:
+            if isinstance(error, ConfigurationError) or not isinstance(error, UsageError):
+                # Django has not seen the error, and would keep a connection that is broken or leads to a replica.
+                with suppress(Exception):
+                    wrapper.close()
             self.leave(False)
             raise
         self._watch_savepoints(tx)
@@ -139,10 +145,7 @@ class AtomicBlock:
             vars(wrapper).pop(name, None)
         # Inner blocks that are still open must find that the transaction has ended.
         wrapper.savepoint_ids, wrapper.atomic_blocks = [], [self._atomic]
-        if self._session is None:
-            # The branch failed to begin, so the connection may be broken. Django will test it before the next request.
-            wrapper.errors_occurred = True
-        elif self._session.state() != sessions.IDLE:
+        if self._session is not None and self._session.state() != sessions.IDLE:
             with suppress(Exception):
                 wrapper.close()
         with self._quiet():
@@ -177,6 +180,10 @@ def enlist(tx: BlockingTransactionApi, blocks: list[AtomicBlock], what: Any, res
             "enlist it outside of such blocks "
             "(with ATOMIC_REQUESTS the view needs @transaction.non_atomic_requests; a test, TransactionTestCase)"
         )
+    try:
+        wrapper.ensure_connection()
+    except OperationalError as error:
+        raise ConnectionBrokenError(f"{wrapper.alias}: {' '.join(str(error).split())}") from error
     if not wrapper.get_autocommit():
         raise UsageError(
             f"the database {wrapper.alias!r} is not in autocommit mode, so it may already be in a transaction"

@@ -19,7 +19,7 @@ from quorate.transactions.admin.survey import why_foreign_name
 from quorate.transactions.database_log.log import DatabaseLog
 from quorate.transactions.database_log.losses import LossCheck
 from quorate.transactions.drivers import session_for
-from quorate.transactions.drivers.session import BROKEN, DEFAULT_OPTIONS, IDLE, BranchOptions, Session
+from quorate.transactions.drivers.session import BROKEN, DEFAULT_OPTIONS, BranchOptions, Session, check_idle
 from quorate.transactions.errors import (
     AbortedError,
     ConfigurationError,
@@ -191,8 +191,7 @@ class Engine:
         The servers are queried for their identity, because a server has many addresses, and an address may lead to
         another server after a failover.
         """
-        if session.state() != IDLE:
-            raise UsageError("the connection is in a transaction already; commit or roll back before it is enlisted")
+        check_idle(session, session.kind)
         candidates = self._of_kind(session.kind)
         identity: str = yield from candidates[0].identity(session)
         fitting = [one for one in candidates if self._identities.get(one.name) == identity]

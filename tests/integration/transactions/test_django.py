@@ -24,7 +24,7 @@ from django.http import HttpResponse
 from django.test import Client
 from django.urls import path
 from tests.support import snippets
-from tests.support.bank import TRANSACTION_TIMEOUT, Bank
+from tests.support.bank import TRANSACTION_TIMEOUT, Bank, until
 from tests.support.databases import ON_MYSQL
 from tests.support.processes import free_ports
 
@@ -346,3 +346,29 @@ def test_participant_is_created_while_its_server_is_down(shop: Any, monkeypatch:
     with pytest.raises(UsageError, match="kind is 'oracle', expected one of mariadb, mysql"):
         participant("stock", kind="oracle")
     monkeypatch.undo()
+
+
+@pytest.mark.parametrize("alias", ["default", "stock"])
+def test_connection_that_the_server_has_closed_is_replaced(
+    shop: tuple[Any, Any], bank: Bank, decisions: Path, alias: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A worker has no requests, between which Django would test its connections."""
+    wrapper = connections[alias]
+    with Coordinator(decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT) as coordinator:
+
+        def work() -> None:
+            with coordinator.transaction() as tx, tx.enlist(wrapper).cursor() as cursor:
+                cursor.execute("update accounts set balance = balance where id = 1")
+
+        work()
+        if alias == "default":
+            backend = f"from pg_stat_activity where pid = {wrapper.connection.info.backend_pid}"
+            until(lambda: not bank.pg_run(f"select pg_terminate_backend(pid) {backend}"), "the backend is gone")
+        else:
+            bank.my_run(f"kill {wrapper.connection.thread_id()}")
+        with monkeypatch.context() as patch:
+            patch.setitem(wrapper.settings_dict, "PORT", free_ports(1)[0])
+            for _ in ("closed", "down"):
+                with pytest.raises(transactions.ConnectionBrokenError):
+                    work()
+        work()

@@ -288,7 +288,7 @@ def test_direct_rollback_aborts_the_transaction(shop: Shop, misuse: Callable[[Se
 def test_usage_errors_are_raised_immediately(shop: Shop, bank: Bank, decisions: Path) -> None:
     coordinator = shop.coordinator
     with shop.session() as session, coordinator.transaction() as tx:
-        session.get(Out, 1)
+        session.get(Out, 1, with_for_update=True)
         with pytest.raises(UsageError, match="the Session is in a transaction already"):
             tx.enlist(session)
         session.rollback()

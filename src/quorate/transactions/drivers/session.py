@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from typing import Any, Protocol
 
 from quorate.errors import UsageError
-from quorate.transactions.errors import ParticipantError
+from quorate.transactions.errors import ConnectionBrokenError, ParticipantError
 
 IDLE, OPEN, FAILED, BROKEN = "idle", "open", "failed", "broken"
 """The states of a session: outside a transaction, in one, in one that can only be rolled back, and disconnected."""
@@ -140,6 +140,17 @@ class Session(Protocol):
         """Return the socket's descriptor, or -1 if it is closed."""
 
     def close(self) -> Any: ...
+
+
+def check_idle(session: Session, name: str) -> None:
+    """Raise ConnectionBrokenError or UsageError unless a branch can begin on the session. ``name`` is its server's."""
+    state = session.state()
+    if state == BROKEN:
+        raise ConnectionBrokenError(f"{name}: the connection is lost or closed")
+    if state != IDLE:
+        raise UsageError(
+            f"{name}: the connection is in a transaction already; commit or roll back before it is enlisted"
+        )
 
 
 class ActiveBranch:

@@ -7,7 +7,6 @@ from abc import abstractmethod
 from functools import partial
 from typing import Any, Generic, Protocol, TypeVar
 
-from quorate.errors import UsageError
 from quorate.transactions.drivers import leave_to_parent
 from quorate.transactions.drivers import session as sessions
 from quorate.transactions.drivers.session import DEFAULT_OPTIONS, ActiveBranch, BranchOptions, Session, StatementResult
@@ -95,10 +94,7 @@ class DatabaseParticipant(Participant, Generic[AnyBranch]):
         """
 
     def _check_idle(self, session: Session) -> None:
-        if session.state() != sessions.IDLE:
-            raise UsageError(
-                f"{self.name}: the connection is in a transaction already; commit or roll back before it is enlisted"
-            )
+        sessions.check_idle(session, self.name)
 
     def session_of(self, branch: Branch) -> Session | None:
         begun = self._begun.get(branch.gtid.text)

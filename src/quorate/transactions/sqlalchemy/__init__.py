@@ -28,6 +28,8 @@ unwrapped: ``AbortedError``, ``InDoubtError``, ``NotYetAppliedError`` and ``Heur
     The event listeners that group a Session's connections, and its Kafka events.
 ``enlisted``
     ``Transaction.enlist`` for SQLAlchemy's objects.
+``reads``
+    What a Session has read before it is enlisted.
 ``manual_recovery``
     ``recover_twophase``, ``commit_prepared`` and ``rollback_prepared``.
 """

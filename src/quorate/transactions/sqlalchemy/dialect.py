@@ -27,7 +27,7 @@ from quorate.transactions.participants import mysql
 from quorate.transactions.participants.database import DatabaseParticipant
 from quorate.transactions.protocol.records import Decision
 from quorate.transactions.savepoints import EventSavepoint
-from quorate.transactions.sqlalchemy import manual_recovery
+from quorate.transactions.sqlalchemy import manual_recovery, reads
 from quorate.transactions.sqlalchemy.scope import (
     KEY,
     ConnectionScope,
@@ -167,7 +167,10 @@ class Coordinated(DefaultDialect):
         if context is None:
             return
         enlistment = enlistment_of(context.root_connection)
-        if enlistment is not None and enlistment.part is None:
+        if enlistment is None:
+            if self.quorate is not None and self.name != "postgresql":
+                reads.note(context.root_connection, context.statement)
+        elif enlistment.part is None:
             self._scope(context.root_connection, enlistment)
 
     # ---- Savepoints

@@ -2,8 +2,8 @@
 
 - A *Connection* takes part until the transaction ends. Then the caller has it back, outside any transaction.
 - From an *Engine*, a connection is checked out, and returned at the end.
-- A *Session* takes part with every connection that it acquires, from any engine.
-- A *sessionmaker* creates a Session, which is closed at the end.
+- A *Session* takes part with every connection that it acquires, from any engine. It may have read before (``reads``).
+- A *sessionmaker* creates a Session, which is closed at the end. Its objects keep their values.
 
 The commit goes through SQLAlchemy's own. The Sessions' commits are nested, so that all of them have flushed and run
 their ``before_commit`` listeners before the first connection commits. At that point the coordinator commits all
@@ -24,7 +24,8 @@ from quorate.errors import UsageError
 from quorate.transactions.engine import COMMITTED
 from quorate.transactions.errors import AbortedError, HeuristicOutcomeError, NotYetAppliedError
 from quorate.transactions.framework_api import TransactionApi
-from quorate.transactions.sqlalchemy.listeners import join
+from quorate.transactions.sqlalchemy.listeners import join, watch_connects
+from quorate.transactions.sqlalchemy.reads import end_reads
 from quorate.transactions.sqlalchemy.scope import KEY, JoinedScope, check_kind, enlistment_of
 
 
@@ -55,12 +56,12 @@ class EnlistedResources:
             self._session(what.sync_session, resource, False)
         elif isinstance(what, Engine):
             check_kind(self._scope.coordinator, what.dialect)
-            connection = what.connect()
+            connection: Connection = self._scope.connect(type(what).connect, what)
             self._connection(connection, resource, connection.close)
             return connection
         elif _is(what, "AsyncEngine"):
             check_kind(self._scope.coordinator, what.dialect)
-            opened: Any = await_only(what.connect().start())
+            opened: Any = self._scope.connect(lambda engine: await_only(engine.connect().start()), what)
             self._connection(opened.sync_connection, resource, lambda: await_only(opened.close()))
             return opened
         elif isinstance(what, Connection):
@@ -81,10 +82,16 @@ class EnlistedResources:
             return
         if known is not None:
             raise UsageError("the Session takes part in another transaction, which has not ended")
-        if session.in_transaction():
-            raise UsageError("the Session is in a transaction already; commit or roll back before it is enlisted")
+        connections = end_reads(session)
         session.info[KEY] = (self._scope, resource)
         self._sessions.append((session, close))
+        if (root := session.get_transaction()) is not None:
+            watch_connects(root, self._scope)
+        if close:
+            # A closed Session could not load expired attributes again.
+            session.expire_on_commit = False
+        for connection in connections:
+            join(self._scope, connection, None, resource)
 
     def _connection(self, connection: Connection, resource: Any, give_back: Any) -> None:
         enlistment = enlistment_of(connection)

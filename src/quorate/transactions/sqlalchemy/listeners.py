@@ -13,6 +13,7 @@ transaction's Kafka events is set when the Session begins a nested transaction.
 """
 
 import weakref
+from functools import partial
 from typing import Any
 
 from sqlalchemy import event
@@ -23,7 +24,14 @@ from quorate.errors import UsageError
 from quorate.transactions.framework_api import CoordinatorApi
 from quorate.transactions.savepoints import EventSavepoint
 from quorate.transactions.sqlalchemy.dialect import install
-from quorate.transactions.sqlalchemy.scope import KEY, Enlistment, SessionScope, TransactionScope, enlistment_of
+from quorate.transactions.sqlalchemy.scope import (
+    KEY,
+    Enlistment,
+    JoinedScope,
+    SessionScope,
+    TransactionScope,
+    enlistment_of,
+)
 
 _scopes: "weakref.WeakKeyDictionary[SessionTransaction, SessionScope]" = weakref.WeakKeyDictionary()
 _savepoints: "weakref.WeakKeyDictionary[SessionTransaction, EventSavepoint]" = weakref.WeakKeyDictionary()
@@ -100,6 +108,13 @@ def _after_transaction_create(session: Session, transaction: SessionTransaction)
     if transaction.nested:
         scope = _scope_of(session)
         _savepoints[transaction] = EventSavepoint(None if scope is None else scope.transaction._txn)
+    elif transaction.parent is None and KEY in session.info:
+        watch_connects(transaction, session.info[KEY][0])
+
+
+def watch_connects(root: SessionTransaction, scope: JoinedScope) -> None:
+    """Make an enlisted Session get its connections through the scope. SQLAlchemy has no event for a failure there."""
+    vars(root)["_connection_for_bind"] = partial(scope.connect, root._connection_for_bind)
 
 
 @event.listens_for(Session, "after_commit", insert=True)
@@ -116,6 +131,11 @@ def _after_transaction_end(session: Session, transaction: SessionTransaction) ->
     savepoint = _savepoints.pop(transaction, None)
     if savepoint is not None and (enclosing := _scope_of(session)) is not None:
         savepoint.roll_back(enclosing.transaction._txn)
+    vars(transaction).pop("_connection_for_bind", None)
+    joined = session.info.get(KEY)
+    if joined is not None and transaction.parent is None and not joined[0].ending:
+        # Even without a connection, the Session may have dropped objects that were not flushed yet.
+        joined[0].doom("an enlisted Session was ended by itself")
     scope = _scopes.pop(transaction, None)
     if scope is None:
         return

@@ -16,6 +16,7 @@ from inspect import isawaitable
 from typing import Any
 
 import sqlalchemy
+from sqlalchemy import exc
 from sqlalchemy.engine import Connection
 from sqlalchemy.util import await_only
 
@@ -23,13 +24,24 @@ from quorate.errors import UsageError
 from quorate.transactions.drivers import session as sessions
 from quorate.transactions.drivers.session import Session
 from quorate.transactions.engine import ABORTED, COMMITTED, COMMITTING, OPEN, PREPARED
-from quorate.transactions.errors import AbortedError, HeuristicOutcomeError, InDoubtError, NotYetAppliedError
+from quorate.transactions.errors import (
+    AbortedError,
+    ConfigurationError,
+    ConnectionBrokenError,
+    HeuristicOutcomeError,
+    InDoubtError,
+    NotYetAppliedError,
+    ParticipantError,
+)
 from quorate.transactions.framework_api import CoordinatorApi, TransactionApi
 from quorate.transactions.protocol.commit import EnlistedBranch, abort
 from quorate.transactions.savepoints import EventSavepoint
 
 KEY = "quorate"
 """The key of an enlistment in a pool entry's ``info``, and of a joined scope in a Session's ``info``."""
+_NO_CONNECTION = (exc.OperationalError, exc.InterfaceError, exc.TimeoutError, OSError)
+_UNAVAILABLE = ("08", "53", "57")
+"""The classes of SQLSTATEs with which PostgreSQL refuses a connection for now."""
 
 _by_connection: "weakref.WeakKeyDictionary[Connection, Enlistment]" = weakref.WeakKeyDictionary()
 
@@ -68,25 +80,39 @@ class Enlistment:
         driver = fairy.driver_connection
         participant, session, part = txn.find(driver, resource)
         assert session is not None
-        if participant is None:
-            participant, _, part = scope.wait(scope.coordinator.executor.run(txn.identify(session)))
-        assert part is None
-        if type(driver).__module__.startswith("asyncpg"):
-            # For asyncpg, SQLAlchemy begins transactions itself. Other drivers do that on their own.
-            adapted = fairy.dbapi_connection
-            if not adapted.autocommit:
-                session.begin_options = _options_of(adapted)  # type: ignore[attr-defined]  # AsyncpgSession has it
-            self._autocommit = adapted.autocommit
-            adapted.autocommit = True
         try:
+            if participant is None:
+                participant, _, part = scope.wait(scope.coordinator.executor.run(txn.identify(session)))
+            assert part is None
+            if type(driver).__module__.startswith("asyncpg"):
+                # For asyncpg, SQLAlchemy begins transactions itself. Other drivers do that on their own.
+                adapted = fairy.dbapi_connection
+                if not adapted.autocommit:
+                    session.begin_options = _options_of(adapted)  # type: ignore[attr-defined]  # AsyncpgSession has it
+                self._autocommit = adapted.autocommit
+                adapted.autocommit = True
             scope.wait(scope.coordinator.executor.run(txn.begin(participant, session)))
-        except BaseException:
+        except BaseException as error:
             self._restore(fairy)
+            self._discard(fairy, session, error)
             raise
         self.part = txn.parts[-1]
         self.session = session
         self.finalizer = weakref.finalize(self._connection(), _let_go, self.part)
         self.finalizer.atexit = False
+
+    def _discard(self, fairy: Any, session: Session, error: BaseException) -> None:
+        """Invalidate the connection if it is why the branch failed to begin. SQLAlchemy has not seen that error."""
+        connection = self._connection()
+        # The server has restarted, or is no longer the primary.
+        server_changed = isinstance(error, (ParticipantError, ConfigurationError))
+        if connection is None or not (server_changed or session.state() == sessions.BROKEN):
+            return
+        session.disconnect()
+        connection.invalidate(error)
+        if server_changed:
+            # As after a disconnect that SQLAlchemy sees itself, the pool replaces its other connections too.
+            connection.engine.pool._invalidate(fairy, error, _checkin=False)
 
     def _restore(self, fairy: Any) -> None:
         if self._autocommit is not None and fairy.dbapi_connection is not None:
@@ -311,6 +337,22 @@ class JoinedScope(TransactionScope):
     """True once the application's transaction is ending, so that SQLAlchemy's transactions may end too."""
     next: Callable[[], None] | None = None
     """The function that must run before SQLAlchemy may see a connection as committed."""
+
+    def connect(self, connect: Callable[..., Any], engine: Any, *arguments: Any, **options: Any) -> Any:
+        """Get a connection from an engine. Raises ConnectionBrokenError if its server is down or its pool is empty."""
+        try:
+            return connect(engine, *arguments, **options)
+        except Exception as error:
+            # SQLAlchemy does not wrap all the errors with which asyncpg fails to connect.
+            cause = getattr(error, "orig", None) or error
+            if not isinstance(error, _NO_CONNECTION) and not str(getattr(cause, "sqlstate", "")).startswith(
+                _UNAVAILABLE
+            ):
+                raise
+            url = engine.engine.url.set(query={})
+            message = f"{url!r}: {' '.join(str(cause).split()) or type(cause).__name__}"
+            self.doom(message)
+            raise ConnectionBrokenError(message) from error
 
     def prepare(self) -> None:
         """Do nothing, because no branch can vote before all Sessions have flushed."""

@@ -1,0 +1,72 @@
+"""Lets a Session be enlisted after it has read, as it does when it has looked up the request's user.
+
+A branch cannot take over a transaction that is open on the server. So one that holds neither writes nor locks is
+committed, unknown to SQLAlchemy, and the branch begins on the same connection. The Session keeps its objects and their
+pending changes.
+
+PostgreSQL shows what a transaction holds. MariaDB and MySQL do not, so a bound engine notes its statements.
+"""
+
+import re
+import weakref
+from typing import Any
+
+from sqlalchemy.engine import Connection
+from sqlalchemy.orm import Session, SessionTransactionOrigin
+
+from quorate.errors import UsageError
+from quorate.transactions.drivers.guard import is_plain
+from quorate.transactions.sqlalchemy.scope import enlistment_of
+
+_HOLDS_NOTHING = (
+    "select pg_current_xact_id_if_assigned() is null and current_setting('transaction_isolation') = 'read committed' "
+    "and not exists (select from pg_locks where pid = pg_backend_pid() and locktype <> 'virtualxid' "
+    "and mode <> 'AccessShareLock')"
+)
+_SELECT = re.compile(r"\s*select\b(?!.*\b(?:for\s+update|for\s+share|share\s+mode)\b)", re.IGNORECASE | re.DOTALL)
+_holding: "weakref.WeakSet[Any]" = weakref.WeakSet()
+"""The transactions of bound MariaDB and MySQL engines that may have written or locked something."""
+
+
+def note(connection: Connection, statement: str) -> None:
+    """Note a statement of a connection that is not enlisted."""
+    transaction = connection.get_transaction()
+    if transaction is not None and not (_SELECT.match(statement) and is_plain(statement)):
+        _holding.add(transaction)
+
+
+def end_reads(session: Session) -> list[Connection]:
+    """End the Session's transactions on their servers, and return its connections.
+
+    Raises:
+        UsageError: A transaction has done more than read. Nothing is ended then.
+    """
+    root = session.get_transaction()
+    if root is None:
+        return []
+    connections = list(root.connections)
+    if root.origin is not SessionTransactionOrigin.AUTOBEGIN or session.in_nested_transaction() or not root.is_active:
+        raise _error("that was begun explicitly, or has failed")
+    for connection in connections:
+        *_, is_own = root._connections[connection]
+        if session.twophase or not is_own or enlistment_of(connection) is not None:
+            raise _error("that has two phases, or belongs to a Connection")
+        _check_holds_nothing(connection)
+    for connection in connections:
+        connection.dialect.do_commit(connection.connection)
+    return connections
+
+
+def _check_holds_nothing(connection: Connection) -> None:
+    if connection.dialect.name == "postgresql":
+        holds = not connection.exec_driver_sql(_HOLDS_NOTHING).scalar()
+    elif getattr(connection.dialect, "quorate", None) is None:
+        raise _error("whose statements are unknown, because its engine is not bound with coordinator.bind(engine)")
+    else:
+        holds = connection.get_transaction() in _holding or connection.get_isolation_level() == "SERIALIZABLE"
+    if holds:
+        raise _error("that may hold writes, locks or a snapshot")
+
+
+def _error(which: str) -> UsageError:
+    return UsageError(f"the Session is in a transaction already, {which}; enlist it earlier, or commit or roll back")
