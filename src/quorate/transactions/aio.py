@@ -25,6 +25,8 @@ from typing import TYPE_CHECKING, Any
 from quorate.errors import QuorateError, UsageError
 from quorate.kv.client.aio import Client
 from quorate.runtime.process import fork
+from quorate.transactions.admin.doctor import diagnose
+from quorate.transactions.admin.doctor.report import Diagnosis
 from quorate.transactions.coordinator import BATCH_SECONDS, BaseCoordinator, BaseTransaction
 from quorate.transactions.drivers import DJANGO, SQLALCHEMY, framework_of
 from quorate.transactions.drivers.session import BranchOptions
@@ -183,6 +185,13 @@ class Coordinator(BaseCoordinator[Client, AsyncExecutor]):
             QuorateError: The decision log is unavailable.
         """
         return await self.executor.run(self.engine.sweep_now())
+
+    async def doctor(self) -> Diagnosis:
+        """Check the replication, timeouts, pooler and privileges of each participant, as ``quorate txn doctor`` does.
+
+        It works without ``start``. An unreachable or misconfigured server is a finding, and raises no exception.
+        """
+        return await self.executor.run(diagnose(self.engine.participants, self.engine.log, self.engine.timeout))
 
     async def _sweep_forever(self, every: float) -> None:
         while True:

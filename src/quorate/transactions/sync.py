@@ -24,6 +24,8 @@ from typing import TYPE_CHECKING, Any
 from quorate.errors import QuorateError
 from quorate.kv.client.sync import Client
 from quorate.runtime.process import fork
+from quorate.transactions.admin.doctor import diagnose
+from quorate.transactions.admin.doctor.report import Diagnosis
 from quorate.transactions.coordinator import BATCH_SECONDS, BaseCoordinator, BaseTransaction
 from quorate.transactions.drivers import DJANGO, SQLALCHEMY, framework_of
 from quorate.transactions.drivers.session import DEFAULT_OPTIONS, BranchOptions, Session
@@ -231,6 +233,13 @@ class Coordinator(BaseCoordinator[Client, BlockingExecutor]):
             QuorateError: The decision log is unavailable.
         """
         return self.executor.run(self.engine.sweep_now())
+
+    def doctor(self) -> Diagnosis:
+        """Check the replication, timeouts, pooler and privileges of each participant, as ``quorate txn doctor`` does.
+
+        It works without ``start``. An unreachable or misconfigured server is a finding, and raises no exception.
+        """
+        return self.executor.run(diagnose(self.engine.participants, self.engine.log, self.engine.timeout))
 
 
 class Transaction(BaseTransaction):

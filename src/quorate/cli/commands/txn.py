@@ -10,17 +10,22 @@ The exit status is 1 in these cases:
 - ``resolve``: a participant has not applied the decision yet, or ended its branch differently.
 - ``sweep``: something needs an operator: an unreachable participant, an overdue branch, or a heuristic or unknown
   outcome. Foreign branches are reported, but are not a failure.
+- ``doctor``: a check found an error, or with ``--strict`` a warning.
 """
 
 import argparse
 import asyncio
+import dataclasses
 import getpass
 import logging
 import os
 import socket
 import sys
+import tempfile
 import time
 from collections.abc import Callable, Sequence
+from contextlib import closing
+from pathlib import Path
 from typing import Any
 
 from quorate.cli import logs, output, running_cluster, tls, txn_format
@@ -28,6 +33,7 @@ from quorate.common.address import is_host_port, split_host_port
 from quorate.errors import QuorateError, UsageError
 from quorate.kv.protocol.decisions import GRACE_SECONDS
 from quorate.runtime.disk.secret_files import warn_of_passwords
+from quorate.transactions.admin.doctor.report import ERROR, WARNING, Finding
 from quorate.transactions.admin.operator import Operator
 from quorate.transactions.admin.survey import survey
 from quorate.transactions.config import Config, load
@@ -78,6 +84,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     resolve.add_argument("--reason", default="", metavar="TEXT", help="a note to store with the decision")
     actions.add_parser("sweep", parents=[common], help="run one round of recovery, and print the results")
+    doctor = actions.add_parser(
+        "doctor", parents=[common], help="check replication, timeouts, poolers and privileges, and show the guarantees"
+    )
+    doctor.add_argument("--strict", action="store_true", help="exit with status 1 for warnings too")
     serve = actions.add_parser(
         "serve", parents=[where], help="sweep periodically, and serve metrics and health over HTTP"
     )
@@ -92,6 +102,8 @@ def run(arguments: argparse.Namespace) -> int:
             return _list_store(arguments)
         raise UsageError(_NO_CONFIG)
     config = load(arguments.config)
+    if arguments.action == "doctor":
+        return _doctor(config, arguments)
     config.check_log()
     if arguments.action == "serve":
         return _serve(config, arguments)
@@ -200,6 +212,25 @@ def needs_operator(report: SweepReport, now: float) -> bool:
         gtid = parse(text)
         late = late or (gtid is not None and now > gtid.deadline + GRACE_SECONDS)
     return bool(late or report.orphaned or report.unreachable or report.unknown or txn_format.heuristics(report))
+
+
+def _doctor(config: Config, arguments: argparse.Namespace) -> int:
+    logging.getLogger("quorate").addHandler(logging.NullHandler())
+    is_new = isinstance(config.decisions, Path) and not config.decisions.exists()
+    with tempfile.TemporaryDirectory() as folder:
+        # The programs create a missing log, so that it has their owner.
+        options = config.options({"decisions": Path(folder, "decisions")} if is_new else {})
+        # The coordinator is not started, because that stops at the first misconfigured participant.
+        with closing(Coordinator(**options)) as coordinator:
+            diagnosis = coordinator.doctor()
+    if is_new:
+        message = f"{config.decisions} does not exist; that is right only before the first program has run"
+        diagnosis.checkups[-1].findings[0] = Finding("setup", WARNING, message)
+    if arguments.json:
+        _print_json({"level": diagnosis.level, **dataclasses.asdict(diagnosis)})
+    else:
+        output.print_text(f"{diagnosis}\n")
+    return 1 if diagnosis.level == ERROR or (arguments.strict and diagnosis.level == WARNING) else 0
 
 
 def _serve(config: Config, arguments: argparse.Namespace) -> int:

@@ -31,6 +31,7 @@ class Pool:
         self, name: str, connect: Callable[[], Any], most: int = RECOVERY_MAX, limit: str = "", resets: bool = False
     ) -> None:
         self.name = name
+        self.most = most
         self._connect = connect
         self._blocks = not iscoroutinefunction(connect)
         self._limit = limit

@@ -1,0 +1,77 @@
+"""``quorate txn doctor``: checks how the participants are set up, and says which guarantees hold there.
+
+It changes no data. Like the start of a coordinator, it creates a missing witness table.
+"""
+
+from collections.abc import Mapping
+
+from quorate.transactions.admin.doctor import postgres, xa
+from quorate.transactions.admin.doctor.report import CRASH, ERROR, FAILOVER, OK, WARNING, Checkup, Diagnosis
+from quorate.transactions.errors import describe
+from quorate.transactions.logs.kv import KvLog
+from quorate.transactions.logs.local import LocalLog
+from quorate.transactions.logs.zookeeper import ZooKeeperLog
+from quorate.transactions.participants.kv import Kv
+from quorate.transactions.participants.pool import Pool
+from quorate.transactions.participants.postgres import PostgresParticipant
+from quorate.transactions.participants.xa import XaParticipant
+from quorate.transactions.protocol import terms
+from quorate.transactions.protocol.decision_log import DecisionLog
+from quorate.transactions.protocol.flow import Failed, Flow, gather, invoke
+from quorate.transactions.protocol.participant import LogBackedParticipant, Participant
+
+DOCTOR_SECONDS = 30.0
+LOG = "decision log"
+
+
+def diagnose(participants: Mapping[str, Participant], log: DecisionLog, timeout: float) -> Flow[Diagnosis]:
+    """Check all participants and the log at once. ``timeout`` is that of transactions. A failure is a finding."""
+    checkups = [Checkup(name) for name in (*participants, LOG)]
+    flows = [_examine(checkup, participants[checkup.name], timeout) for checkup in checkups[:-1]]
+    results = yield from gather([*flows, _examine_log(checkups[-1], log)], DOCTOR_SECONDS)
+    for checkup, result in zip(checkups, results, strict=True):
+        if isinstance(result, Failed):
+            checkup.add("setup", ERROR, describe([result.error]).removeprefix(f"{checkup.name}: "))
+    return Diagnosis(checkups)
+
+
+def _examine(checkup: Checkup, participant: Participant, timeout: float) -> Flow[None]:
+    point = f"doctor {participant.name}: check"
+    if isinstance(participant, (PostgresParticipant, XaParticipant)):
+        own = Pool(participant.name, participant.connect)
+        try:
+            if isinstance(participant, PostgresParticipant):
+                yield from postgres.examine(checkup, participant, own, timeout)
+            else:
+                yield from xa.examine(checkup, participant, own, timeout)
+        finally:
+            own.close()
+    elif isinstance(participant, LogBackedParticipant):
+        yield from invoke(point, participant, participant.check_server)
+        checkup.add("setup", OK, "the brokers serve transactions, and allow this space's transactional ids")
+        message = (
+            "events are written with acks=all, so this depends on the replication factor and min.insync.replicas of "
+            "their topics and of __transaction_state"
+        )
+        checkup.promise(FAILOVER, None, message)
+    else:
+        yield from invoke(point, participant, participant.recover)
+        checkup.add("setup", OK, "it lists its prepared branches")
+        if isinstance(participant, Kv):
+            _promise_majority(checkup, "committed branch")
+
+
+def _examine_log(checkup: Checkup, log: DecisionLog) -> Flow[None]:
+    yield from invoke("doctor log: read", log, log.read_register, terms.OWNER, "00")
+    checkup.add("setup", OK, "it can be read")
+    if isinstance(log, LocalLog):
+        checkup.add("replication", WARNING, "it is a file, so all coordinators must run here, with a persistent disk")
+        checkup.promise(CRASH, True, "no decision is lost")
+        checkup.promise(FAILOVER, False, "without this file, an operator must decide the prepared transactions")
+    elif isinstance(log, (KvLog, ZooKeeperLog)):
+        _promise_majority(checkup, "decision")
+
+
+def _promise_majority(checkup: Checkup, what: str) -> None:
+    checkup.promise(CRASH, True, f"no {what} is lost")
+    checkup.promise(FAILOVER, True, f"no {what} is lost, if a majority of the members keeps its disks")
