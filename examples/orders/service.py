@@ -1,49 +1,64 @@
 """An order service. Each order is a row in PostgreSQL and an event in the topic ``orders``, or neither.
 
-Usage: uvicorn service:app (see docs/transactions/kafka.md)
+Usage: uvicorn service:app (see docs/transactions/fastapi.md)
 """
 
 import json
+import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import Any
+from pathlib import Path
+from typing import Annotated, Any
 from uuid import UUID
 
-from fastapi import FastAPI, HTTPException
+from fastapi import FastAPI
 from pydantic import BaseModel, PositiveInt
+from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
+from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
-from quorate.transactions import AbortedError, Coordinator, InDoubtError, NotYetAppliedError, ParticipantError
+from quorate.transactions import Coordinator, Kafka, Postgres, Transaction
+from quorate.transactions.fastapi import transactional
+
+engine = create_async_engine(os.environ.get("DATABASE_URL", "postgresql+asyncpg://localhost/shop"))
+sessions = async_sessionmaker(engine)
+orders = Postgres("orders", engine.url)
+events = Kafka("events", os.environ.get("KAFKA_SERVERS", "localhost:9092"))
+coordinator = Coordinator(Path("decisions"), [orders, events], space="shop")
+Tx = Annotated[Transaction, transactional(coordinator)]
 
 
-class Order(BaseModel):
+class Base(DeclarativeBase):
+    pass
+
+
+class Order(Base):
+    __tablename__ = "orders"
+    id: Mapped[UUID] = mapped_column(primary_key=True)
+    item: Mapped[str]
+    amount: Mapped[int]
+
+
+class NewOrder(BaseModel):
     item: str
     amount: PositiveInt
 
 
 @asynccontextmanager
 async def lifespan(app: FastAPI) -> AsyncIterator[None]:
-    async with Coordinator.from_file("transactions.toml") as app.state.coordinator:
+    async with coordinator:
         yield
+    await engine.dispose()
 
 
 app = FastAPI(lifespan=lifespan)
 
 
 @app.put("/orders/{order_id}")
-async def put_order(order_id: UUID, order: Order) -> dict[str, Any]:
+async def put_order(order_id: UUID, new: NewOrder, tx: Tx) -> dict[str, Any]:
     """Store an order. The client chooses the id, so it can safely repeat the request after any error."""
-    try:
-        async with app.state.coordinator.transaction() as tx:
-            connection = await tx.enlist("orders")
-            inserted = await connection.execute(
-                "insert into orders values (%s, %s, %s) on conflict do nothing", (order_id, order.item, order.amount)
-            )
-            if inserted.rowcount:
-                producer = await tx.enlist("events")
-                producer.send("orders", json.dumps({"id": str(order_id), **order.model_dump()}), key=order.item)
-    except NotYetAppliedError:
-        # The order is committed. Recovery finishes the branch that did not respond.
-        return {"id": order_id}
-    except (AbortedError, InDoubtError, ParticipantError):
-        raise HTTPException(503, "the order is not confirmed; repeat the request") from None
+    session = await tx.enlist(sessions)
+    if await session.get(Order, order_id) is None:
+        session.add(Order(id=order_id, item=new.item, amount=new.amount))
+        producer = await tx.enlist(events)
+        producer.send("orders", json.dumps({"id": str(order_id), **new.model_dump()}), key=new.item)
     return {"id": order_id}

@@ -15,7 +15,7 @@ participant's part of a global transaction.
     Quorate's key-value store, across shards or as a separate cluster.
 ``protocol.participant``
     The interface for your own participants. ``conformance`` is the kit that tests one.
-``sqlalchemy``, ``django``, ``zope``
+``sqlalchemy``, ``django``, ``fastapi``, ``zope``
     The framework integrations.
 ``protocol.commit``, ``protocol.recovery``
     The protocol, written as flows (``protocol.flow``) that the ``executors`` run.

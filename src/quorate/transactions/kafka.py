@@ -18,7 +18,7 @@ from functools import partial
 from inspect import iscoroutinefunction
 from typing import Any, Final
 
-from quorate.common.address import is_host_port, split_host_port
+from quorate.common.address import is_host_port, join_host_port, split_host_port
 from quorate.errors import UsageError
 from quorate.kafka.network.sasl_client import client_exchange
 from quorate.kafka.protocol import Api, Message
@@ -26,7 +26,7 @@ from quorate.kafka.security.login import SCRAM_HASHES, Login
 from quorate.runtime.process import fork
 from quorate.runtime.tls.context import client_context
 from quorate.transactions.drivers.kafka import KafkaConnection, Sasl, bearer_exchange, connect
-from quorate.transactions.errors import ConnectionBrokenError
+from quorate.transactions.errors import ConnectionBrokenError, StepTimeoutError
 from quorate.transactions.executors.semaphore import wait_for
 from quorate.transactions.participants.kafka.participant import (
     MAX_OPEN,
@@ -156,12 +156,15 @@ class PooledTransport:
         if pool is None:
             pool = self._pools.setdefault(address, _BrokerPool(self._name, partial(self._connect, address), self.most))
         connection: Any
-        connection, _ = yield from pool.take()
         try:
-            response: Message = yield from call(point, connection.send, point, api, version, message)
-            return response
-        finally:
-            pool.give_back(connection)
+            connection, _ = yield from pool.take()
+            try:
+                response: Message = yield from call(point, connection.send, point, api, version, message)
+                return response
+            finally:
+                pool.give_back(connection)
+        except StepTimeoutError as error:
+            raise StepTimeoutError(f"Kafka at {join_host_port(*address)}: {error}") from error
 
     def forked(self) -> None:
         """Start without connections in a forked child. Each connection leaves itself to the parent."""

@@ -1,30 +1,45 @@
-"""Runs examples/orders as docs/transactions/kafka.md describes: uvicorn, the consumer, and HTTP requests."""
+"""Runs examples/orders as docs/transactions/fastapi.md describes: uvicorn, the consumer, and HTTP requests."""
 
 import json
 import shutil
 import sys
 from contextlib import ExitStack, suppress
 from pathlib import Path
+from typing import Any
 from uuid import uuid4
 
 import httpx
+import psycopg
 import pytest
 from tests.compat.transactions.kafka_shop import Shop
 from tests.support.kafka import APACHE, OURS, TIMEOUT_S
 from tests.support.processes import ROOT, ServerProcess, free_ports, wait_until
+
+from quorate.cli.main import main
 
 
 @pytest.mark.parametrize("broker", [OURS, pytest.param(APACHE, marks=pytest.mark.soak)], indirect=True)
 def test_each_order_is_counted_once(shop: Shop, tmp_path: Path) -> None:
     folder = shutil.copytree(ROOT / "examples" / "orders", tmp_path / "orders")
     file = folder / "transactions.toml"
-    settings = file.read_text().replace("host=localhost dbname=shop", shop.postgres.conninfo)
+    conninfo = f"{shop.postgres.conninfo} dbname={shop.name}"
+    settings = file.read_text().replace("host=localhost dbname=shop", conninfo)
     file.write_text(settings.replace("localhost:9092", shop.cluster.bootstrap))
     (port,) = free_ports(1)
     python = ["sh", "-c", 'cd "$0" && exec "$@"', str(folder), sys.executable]
-    service = ServerProcess([*python, "-m", "uvicorn", "service:app", "--port", str(port)], tmp_path / "service.log")
+    # asyncpg takes no search path from a URL, so the example's tables get a database of their own.
+    url = shop.url("asyncpg").removesuffix("postgres") + shop.name
+    environment = ["env", f"DATABASE_URL={url}", f"KAFKA_SERVERS={shop.cluster.bootstrap}"]
+    service = ServerProcess(
+        [*environment, *python, "-m", "uvicorn", "service:app", "--port", str(port)], tmp_path / "service.log"
+    )
     consumer = ServerProcess([*python, "consumer.py", shop.cluster.bootstrap], tmp_path / "consumer.log")
     ids = [str(uuid4()) for _ in range(5)]
+
+    def sql(statement: str) -> list[Any]:
+        with psycopg.connect(conninfo, autocommit=True) as connection:
+            cursor = connection.execute(statement.encode())
+            return cursor.fetchall() if cursor.description else []
 
     def put(order: str) -> int:
         assert service.alive, service.output()
@@ -37,21 +52,20 @@ def test_each_order_is_counted_once(shop: Shop, tmp_path: Path) -> None:
 
     def counted(total: int) -> bool:
         assert consumer.alive, consumer.output()
-        return shop.sql(f"select 1 from {shop.name}.sales where amount >= {total}") != []
+        return sql(f"select 1 from sales where amount >= {total}") != []
 
     with ExitStack() as ended:
         http = ended.enter_context(httpx.Client(base_url=f"http://127.0.0.1:{port}", timeout=60, trust_env=False))
-        # The example's tables get a schema of their own in the shared database.
-        shop.sql(f"create schema {shop.name}; set search_path = {shop.name}; {(folder / 'schema.sql').read_text()}")
-        ended.callback(shop.sql, f"drop schema {shop.name} cascade")
-        file.write_text(file.read_text().replace('conninfo = "', f'conninfo = "options=-csearch_path={shop.name} '))
+        shop.sql(f"create database {shop.name}")
+        ended.callback(shop.sql, f"drop database {shop.name} with (force)")
+        sql((folder / "schema.sql").read_text())
         for process in (service, consumer):
             process.start()
             ended.callback(process.kill)
 
         # Without its topic, an order is refused, and leaves no row.
         wait_until(lambda: put(ids[0]) == 503, TIMEOUT_S, "the service responds")
-        assert shop.sql(f"select * from {shop.name}.orders") == []
+        assert sql("select * from orders") == []
         shop.create_topic("orders")
         for order in (ids[0], ids[1], ids[0], ids[2]):
             place(order)
@@ -62,6 +76,13 @@ def test_each_order_is_counted_once(shop: Shop, tmp_path: Path) -> None:
         shop.create_topic("sales")
         wait_until(lambda: counted(9), TIMEOUT_S, "three orders are counted")
 
+        # While the database is down, an order is refused. Afterwards the service recovers by itself.
+        shop.postgres.stop()
+        try:
+            assert [put(ids[3]), put(ids[3])] == [503, 503]
+        finally:
+            shop.postgres.start()
+
         consumer.kill()
         consumer.start()
         place(ids[3])
@@ -69,5 +90,7 @@ def test_each_order_is_counted_once(shop: Shop, tmp_path: Path) -> None:
         wait_until(lambda: counted(15), TIMEOUT_S, "five orders are counted")
         sales = [json.loads(event) for event in shop.events("sales")]
         assert sales == [{"order": order, "total": 3 * number} for number, order in enumerate(ids, 1)]
-        assert shop.sql(f"select * from {shop.name}.sales") == [("apples", 15)]
-        assert sorted(str(row[0]) for row in shop.sql(f"select id from {shop.name}.orders")) == sorted(ids)
+        assert sql("select * from sales") == [("apples", 15)]
+        assert sorted(str(row[0]) for row in sql("select id from orders")) == sorted(ids)
+
+        assert main(["txn", "doctor", "--config", str(file)]) == 0

@@ -275,7 +275,7 @@ def connect(
     try:
         connection = KafkaConnection(label, socket.create_connection(address, CONNECT_SECONDS), client_id)
     except (OSError, UnicodeError) as error:
-        raise ConnectionBrokenError(f"{label}: {_describe(error)}") from error
+        raise ConnectionBrokenError(f"{label}: Kafka is unreachable: {_describe(error)}") from error
     try:
         connection.set_up(tls, address[0], sasl)
     except BaseException as error:
