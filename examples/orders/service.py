@@ -7,7 +7,6 @@ import json
 import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from pathlib import Path
 from typing import Annotated, Any
 from uuid import UUID
 
@@ -23,7 +22,7 @@ engine = create_async_engine(os.environ.get("DATABASE_URL", "postgresql+asyncpg:
 sessions = async_sessionmaker(engine)
 orders = Postgres("orders", engine.url)
 events = Kafka("events", os.environ.get("KAFKA_SERVERS", "localhost:9092"))
-coordinator = Coordinator(Path("decisions"), [orders, events], space="shop")
+coordinator = Coordinator(orders, [events], space="shop")
 Tx = Annotated[Transaction, transactional(coordinator)]
 
 

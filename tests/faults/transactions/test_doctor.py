@@ -219,3 +219,11 @@ def test_semi_synchronous_replica(doctor: Doctor, pair: tuple[databases.XaServer
     doctor.examine(source.participant("stock", user="patient"))
     assert doctor.says("warning", "privileges", "PROCESS")
     assert doctor.says("warning", "privileges", "writable replica")
+
+
+def test_log_in_a_database_has_its_guarantees(bank: Bank) -> None:
+    orders = Postgres("orders", bank.postgres.conninfo, max_open=100)
+    with closing(Coordinator(orders, space="doctor")) as coordinator:
+        diagnosis = coordinator.doctor()
+    assert diagnosis.level == "ok", diagnosis
+    assert [[one.holds for one in checkup.guarantees] for checkup in diagnosis.checkups] == [[True, False]] * 2

@@ -1,12 +1,13 @@
 """``quorate txn doctor``: checks how the participants are set up, and says which guarantees hold there.
 
-It changes no data. Like the start of a coordinator, it creates a missing witness table.
+It changes no data. Like the start of a coordinator, it creates Quorate's own tables if they are missing.
 """
 
 from collections.abc import Mapping
 
 from quorate.transactions.admin.doctor import postgres, xa
 from quorate.transactions.admin.doctor.report import CRASH, ERROR, FAILOVER, OK, WARNING, Checkup, Diagnosis
+from quorate.transactions.database_log.log import DatabaseLog
 from quorate.transactions.errors import describe
 from quorate.transactions.logs.kv import KvLog
 from quorate.transactions.logs.local import LocalLog
@@ -27,21 +28,25 @@ LOG = "decision log"
 def diagnose(participants: Mapping[str, Participant], log: DecisionLog, timeout: float) -> Flow[Diagnosis]:
     """Check all participants and the log at once. ``timeout`` is that of transactions. A failure is a finding."""
     checkups = [Checkup(name) for name in (*participants, LOG)]
-    flows = [_examine(checkup, participants[checkup.name], timeout) for checkup in checkups[:-1]]
+    holder = log.last_resource.name if isinstance(log, DatabaseLog) else None
+    flows = [_examine(one, participants[one.name], timeout, one.name != holder) for one in checkups[:-1]]
     results = yield from gather([*flows, _examine_log(checkups[-1], log)], DOCTOR_SECONDS)
     for checkup, result in zip(checkups, results, strict=True):
         if isinstance(result, Failed):
             checkup.add("setup", ERROR, describe([result.error]).removeprefix(f"{checkup.name}: "))
+        elif checkup is checkups[-1] and holder is not None:
+            for one in checkups[list(participants).index(holder)].guarantees:
+                checkup.promise(one.fault, one.holds, f"the decisions are as safe as the other rows of {holder}")
     return Diagnosis(checkups)
 
 
-def _examine(checkup: Checkup, participant: Participant, timeout: float) -> Flow[None]:
+def _examine(checkup: Checkup, participant: Participant, timeout: float, prepares: bool) -> Flow[None]:
     point = f"doctor {participant.name}: check"
     if isinstance(participant, (PostgresParticipant, XaParticipant)):
         own = Pool(participant.name, participant.connect)
         try:
             if isinstance(participant, PostgresParticipant):
-                yield from postgres.examine(checkup, participant, own, timeout)
+                yield from postgres.examine(checkup, participant, own, timeout, prepares)
             else:
                 yield from xa.examine(checkup, participant, own, timeout)
         finally:

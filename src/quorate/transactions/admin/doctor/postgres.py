@@ -27,8 +27,11 @@ _PRIVILEGES = (
 _NUMBER = re.compile(r"\s*(?:any|first)?\s*(\d+)\s*\(", re.IGNORECASE)
 
 
-def examine(checkup: Checkup, database: PostgresParticipant, own: Pool, timeout: float) -> Flow[None]:
-    """Check the server. ``own`` connects as transactions do, which may have other settings than recovery."""
+def examine(checkup: Checkup, database: PostgresParticipant, own: Pool, timeout: float, prepares: bool) -> Flow[None]:
+    """Check the server. ``own`` connects as transactions do, which may have other settings than recovery.
+
+    ``prepares`` is false for the database that holds the decision log.
+    """
     settings, pooled = yield from own.use(_settings)
     if settings["standby"] == "true" or settings["transaction_read_only"] == "on":
         state = "a standby" if settings["standby"] == "true" else "read only"
@@ -40,7 +43,7 @@ def examine(checkup: Checkup, database: PostgresParticipant, own: Pool, timeout:
     add_warnings(
         checkup,
         "setup",
-        [few] if slots < database.max_open else [],
+        [few] if prepares and slots < database.max_open else [],
         f"PostgreSQL {settings['server_version'].split()[0]}, with {slots} slots for prepared transactions",
     )
     durable = _check_durability(checkup, settings)
