@@ -95,7 +95,7 @@ class LossCheck:
 
     def witnesses(self, participants: Mapping[str, Participant], by: str) -> Flow[None]:
         """If the log is on another server than at the last check, restore the commits that only witness rows know."""
-        server = yield from with_timeout(REQUEST_SECONDS, self._log.last_resource.identity())
+        server = yield from with_timeout(REQUEST_SECONDS, self._log.last_resource.incarnation())
         register = yield from self._log.read_register(OWNER, "server")
         # Older witness rows may belong to the log that was used before this one.
         before, since = (None, (yield from now())) if register is None else json.loads(register.value)
