@@ -1,14 +1,17 @@
 """A PostgreSQL that holds the decision log, and cannot prepare, fails over to a standby that lacks its last commits."""
 
+import asyncio
 from contextlib import closing
 from pathlib import Path
 from typing import Any
 
+import asyncpg
 import pytest
 from tests.faults.transactions.test_failover import Standby
-from tests.support.bank import TRANSACTION_TIMEOUT, Bank
+from tests.support.bank import TRANSACTION_TIMEOUT, Bank, until
 from tests.support.databases import Postgres as Server
 
+from quorate import transactions
 from quorate.errors import QuorateError
 from quorate.transactions import Postgres
 from quorate.transactions.admin.operator import Operator
@@ -61,3 +64,31 @@ def test_lost_commits_are_reported(bank: Bank, tmp_path: Path, caplog: pytest.Lo
                 assert fresh.sweep().unresolved == []
     reported = [vars(line)["gtid"] for line in caplog.records if "has lost it" in line.message]
     assert reported == [remembered, witnessed]
+
+
+def test_cancelled_wait_for_the_standby_is_repeated_with_asyncpg(bank: Bank, tmp_path: Path) -> None:
+    """The commit succeeds with a warning. Only the application's connection waits for the missing standby here."""
+    cancel = "select pg_cancel_backend(pid) from pg_stat_activity where wait_event = 'SyncRep'"
+    steps: list[str] = []
+
+    async def main(both: Bank) -> None:
+        own: Any = await asyncpg.connect(
+            host="127.0.0.1", port=both.postgres.port, user="postgres", server_settings={"synchronous_commit": "on"}
+        )
+        orders, stock = both.participants()
+        async with transactions.Coordinator(
+            orders, [stock], sweep_every=None, timeout=TRANSACTION_TIMEOUT, watch=lambda _, step: steps.append(step)
+        ) as coordinator:
+            tx = coordinator.transaction()
+            await (await tx.enlist(own)).execute("update accounts set balance = balance - 7 where id = 1")
+            async with (await tx.enlist("stock")).cursor() as cursor:
+                await cursor.execute("update accounts set balance = balance + 7 where id = 1")
+            await asyncio.gather(tx.commit(), asyncio.to_thread(until, lambda: both.pg_run(cancel), "the commit waits"))
+        own.terminate()
+
+    with Server(tmp_path / "primary", {"synchronous_standby_names": "gone", "synchronous_commit": "local"}) as primary:
+        both = Bank(primary, bank.mariadb)
+        both.open()
+        asyncio.run(main(both))
+        both.check(moved=7)
+    assert "orders: read, durably" in steps[: steps.index("stock: commit")]

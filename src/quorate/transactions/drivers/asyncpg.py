@@ -16,6 +16,7 @@ from quorate.transactions.errors import ConnectionBrokenError
 
 _QUERY_METHODS = ("execute", "executemany", "fetch", "fetchrow", "fetchval", "fetchmany", "prepare", "cursor")
 """The methods that take a statement."""
+_WAITS_FOR_STANDBY = ("commit", "rollback prepared", "prepare transaction")
 _reasons: "weakref.WeakKeyDictionary[Any, str]" = weakref.WeakKeyDictionary()
 """The guard's message for each enlisted connection."""
 
@@ -67,7 +68,7 @@ class AsyncpgSession:
             raise ConnectionBrokenError("the connection is lost")
         self._in_flight = True
         reads = statement.startswith("select") and ";" not in statement
-        ends = statement.startswith(("commit", "rollback prepared", "prepare transaction"))
+        ends = statement.startswith(_WAITS_FOR_STANDBY) or statement.endswith("; commit")
         try:
             if ends:
                 self.connection.add_log_listener(self._on_notice)
