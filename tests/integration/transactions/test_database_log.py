@@ -19,6 +19,9 @@ from tests.support.decisions import drop_database_logs, stored_records
 
 from quorate import transactions
 from quorate.errors import QuorateError, UsageError
+from quorate.transactions.admin.operator import Operator
+from quorate.transactions.database_log.losses import PERHAPS_LOST
+from quorate.transactions.engine import finished
 from quorate.transactions.errors import AbortedError, ConfigurationError, ConnectionBrokenError
 from quorate.transactions.executors.blocking import BlockingExecutor
 from quorate.transactions.gtid import parse
@@ -181,6 +184,41 @@ def test_lost_commit_is_resolved_from_the_row(
             with pytest.raises(AbortedError, match="the connection was lost"):
                 tx.commit()
     bank.check(moved=7 if lost == "response" else 0)
+
+
+def seem_restarted(bank: Bank) -> None:
+    """Change the server's identity in the register, whose value begins with ``["``."""
+    bank.pg_run("update quorate_registers set value = overlay(value placing 'x' from 3) where name like '%/server'")
+
+
+def test_late_note_of_the_coordinator_keeps_the_report_of_a_loss(bank: Bank) -> None:
+    """Coordinators mark their records as done in batches, perhaps after another process has restored one."""
+    with coordinator_in(bank, "orders") as coordinator, coordinator_in(bank, "orders") as other:
+        other.sweep()
+        with coordinator.transaction() as tx:
+            move(tx)
+        (record,) = stored_records(coordinator)
+        bank.pg_run("delete from quorate_decisions")
+        seem_restarted(bank)
+        assert other.sweep().unresolved == [(tx.gtid, "orders", PERHAPS_LOST)]
+        coordinator.executor.run(coordinator.engine.log.amend([finished(record)]))
+        assert other.sweep().unresolved == [(tx.gtid, "orders", PERHAPS_LOST)]
+
+
+def test_restart_does_not_turn_a_known_heuristic_commit_into_a_loss(bank: Bank) -> None:
+    with coordinator_in(bank, "orders") as coordinator:
+        coordinator.sweep()
+        tx = coordinator.transaction()
+        move(tx)
+        tx.prepare()
+        engine = coordinator.engine
+        coordinator.executor.run(engine.participants["stock"].commit(tx._txn.parts[1].branch))
+        with pytest.raises(QuorateError, match="decided to abort, but stock committed"):
+            tx.rollback()
+        operator = Operator(engine.participants, engine.log, engine.space, "operator")
+        coordinator.executor.run(operator.acknowledge(operator.gtid(tx.gtid), "repaired"))
+        seem_restarted(bank)
+        assert coordinator.sweep().unresolved == []
 
 
 def test_deferred_constraint_aborts_the_other_branch(bank: Bank) -> None:

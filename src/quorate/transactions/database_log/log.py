@@ -154,7 +154,9 @@ class DatabaseLog:
     def decide(self, record: DecisionRecord, attached_writes: Branch | None = None) -> Flow[DecisionRecord]:
         """Store a decision. ``attached_writes`` is the branch of ``last_resource``, which commits with it."""
         sql, gtid, packed = self._sql, record.gtid, record.pack()
-        row = (f"{sql.text(gtid.text)}, 0, {int(record.settled)}", sql.text(packed.decode()), self._is_horizon)
+        # A restored commit counts as amended, or its coordinator's ``amend`` would overwrite the report of the loss.
+        version = int(record.decision is Decision.COMMIT and bool(record.heuristic))
+        row = (f"{sql.text(gtid.text)}, {version}, {int(record.settled)}", sql.text(packed.decode()), self._is_horizon)
         until = round(gtid.deadline * 1000)
         stored: DecisionRecord | None = record
         if attached_writes is not None:

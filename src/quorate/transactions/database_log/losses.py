@@ -120,7 +120,10 @@ class LossCheck:
                 request = participant.committed_branches(self._space, horizon)
                 committed = yield from with_timeout(SWEEP_REQUEST_SECONDS, request)
                 for gtid in (yield from self._missing([gtid for gtid in committed if gtid.began >= since])):
-                    found.setdefault(gtid, []).append(Branch(gtid, name))
+                    stored = yield from self._log.read(gtid)
+                    # A commit against an abort has a witness too, and needs no second report.
+                    if stored is None or name not in stored.heuristic:
+                        found.setdefault(gtid, []).append(Branch(gtid, name))
         if not found:
             return
         lists = yield from gather_values(
