@@ -152,6 +152,26 @@ _LATE: Final = {
     "sweep_every": 500 * MILLISECOND,
     "duration": 8000 * MILLISECOND,
 }
+_OUTLIVED: Final = {
+    **_LATE,
+    "faults": 0,
+    "members": 1,
+    "accept_quorum": 0,
+    "amnesia": "",
+    "processes": 8,
+    "keys": 8,
+    "requests": 100,
+    "single": 0.0,
+    "read_only": 0.0,
+    "think": MILLISECOND,
+    "die_rate": 1.0,
+    "late_rate": 0.25,
+    "sleep_rate": 0.0,
+    "skew": 0,
+    "keep": 60_000 * MILLISECOND,
+    "duration": 30_000 * MILLISECOND,
+}
+"""Many coordinators die with a prepare on its way, which arrives after recovery has aborted the transaction."""
 _SNAPSHOTS: Final = {"snapshot_entries": 5, "kept_entries": 0}
 
 BUGS: Final = Catalog(
@@ -203,7 +223,7 @@ BUGS: Final = Catalog(
         "no-fence",
         "An aborted transaction can still be prepared.",
         Patch(KvStateMachine, "_prepare", _prepare_whatever_was),
-        options=_LATE,
+        options=_OUTLIVED,
     ),
     _bug(
         "conditions-not-looked-at",
