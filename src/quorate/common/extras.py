@@ -13,6 +13,7 @@ from quorate.errors import MissingExtraError
 
 REQUIREMENTS: Final = {
     "django": ("Django>=4.2",),
+    "fastapi": ("fastapi>=0.121",),
     "mariadb": ("PyMySQL>=1.2", "aiomysql>=0.2"),
     "mysql": ("PyMySQL>=1.2", "aiomysql>=0.2", "cryptography>=42"),
     "oauth": ("PyJWT[crypto]>=2.11",),

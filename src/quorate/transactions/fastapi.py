@@ -17,13 +17,15 @@ import logging
 from collections.abc import AsyncIterator
 from typing import Any
 
-from fastapi import Depends, HTTPException
-
+from quorate.common.extras import importing
 from quorate.transactions.aio import Coordinator, Transaction
 from quorate.transactions.drivers.session import BROKEN
 from quorate.transactions.engine import ABORTED, IN_DOUBT
 from quorate.transactions.errors import AbortedError, InDoubtError, NotYetAppliedError, ParticipantError
 from quorate.transactions.participants.database import DatabaseParticipant
+
+with importing("fastapi", "quorate.transactions.fastapi"):
+    from fastapi import Depends, HTTPException
 
 log = logging.getLogger("quorate.transactions")
 

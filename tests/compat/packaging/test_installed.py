@@ -170,6 +170,7 @@ def test_commands_trust_a_ca_without_key_usage(installed: Installation) -> None:
 
 USES = {
     "django": "import quorate.transactions.django",
+    "fastapi": "import quorate.transactions.fastapi",
     "mariadb": "from quorate.transactions.databases import MariaDB; MariaDB('stock', database='shop')",
     "mysql": "from quorate.transactions import MySQL; MySQL('stock', database='shop').open(False)",
     "oauth": "from quorate.kafka.security.oauthbearer import JwksValidator; JwksValidator(None, None)",
