@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 from psycopg.conninfo import conninfo_to_dict
-from sqlalchemy import Engine, create_engine, make_url, text
+from sqlalchemy import Engine, create_engine, event, make_url, text
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, sessionmaker
 from tests.support.bank import START, TRANSACTION_TIMEOUT, Bank, until
@@ -207,6 +207,18 @@ def test_session_that_has_done_more_is_refused(bank: Bank, coordinator: Coordina
         with pytest.raises(UsageError, match="the Session is in a transaction already"):
             coordinator.transaction().enlist(session)
     bank.check(moved=0)
+
+
+@pytest.mark.parametrize("setting", ["role pg_monitor", "search_path = tenant", "listener"])
+def test_local_settings_are_not_dropped(bank: Bank, coordinator: Coordinator, engine: Engine, setting: str) -> None:
+    with Session(coordinator.bind(engine)) as session:
+        if setting == "listener" or engine.name != "postgresql":
+            event.listen(session, "after_begin", lambda *arguments: None)
+            session.get(Account, 1)
+        else:
+            session.execute(text(f"set local {setting}"))
+        with pytest.raises(UsageError, match=r"for the branch|to the branch"), coordinator.transaction() as tx:
+            tx.enlist(session)
 
 
 def test_reads_of_an_unbound_mysql_engine_are_unknown(bank: Bank, coordinator: Coordinator) -> None:

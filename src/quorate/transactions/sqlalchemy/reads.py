@@ -23,6 +23,8 @@ _HOLDS_NOTHING = (
     "and not exists (select from pg_locks where pid = pg_backend_pid() and locktype <> 'virtualxid' "
     "and mode <> 'AccessShareLock')"
 )
+_SETTINGS = "select current_user::text, array(select name || setting from pg_settings where source = 'session')::text"
+"""What SET LOCAL can change, except for custom settings, which PostgreSQL does not list."""
 _SELECT = re.compile(r"\s*select\b(?!.*\b(?:for\s+update|for\s+share|share\s+mode)\b)", re.IGNORECASE | re.DOTALL)
 _holding: "weakref.WeakSet[Any]" = weakref.WeakSet()
 """The transactions of bound MariaDB and MySQL engines that may have written or locked something."""
@@ -39,7 +41,8 @@ def end_reads(session: Session) -> list[Connection]:
     """End the Session's transactions on their servers, and return its connections.
 
     Raises:
-        UsageError: A transaction has done more than read. Nothing is ended then.
+        UsageError: A transaction has done more than read. Nothing is ended then, unless it had changed a setting:
+            that shows only afterwards, and the Session is rolled back.
     """
     root = session.get_transaction()
     if root is None:
@@ -51,10 +54,25 @@ def end_reads(session: Session) -> list[Connection]:
         *_, is_own = root._connections[connection]
         if session.twophase or not is_own or enlistment_of(connection) is not None:
             raise _error("that has two phases, or belongs to a Connection")
+        if len(session.dispatch.after_begin) > 1:  # The first is Quorate's own.
+            raise _error("whose after_begin listeners would not run for the branch")
         _check_holds_nothing(connection)
-    for connection in connections:
-        connection.dialect.do_commit(connection.connection)
+    if not all(_end(connection) for connection in connections):
+        session.rollback()
+        raise _error("whose SET LOCAL would not apply to the branch")
     return connections
+
+
+def _end(connection: Connection) -> bool:
+    """End the transaction on the server. Return False if that has changed the role or a setting."""
+    if connection.dialect.name != "postgresql":
+        connection.dialect.do_commit(connection.connection)
+        return True
+    settings = []
+    for _ in range(2):
+        settings.append(connection.exec_driver_sql(_SETTINGS).one())
+        connection.dialect.do_commit(connection.connection)
+    return settings[0] == settings[1]
 
 
 def _check_holds_nothing(connection: Connection) -> None:
