@@ -248,6 +248,9 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
         begun.voted = True
         if self._setup.prepare_is_local and not begun.read_only:
             yield from self._on_source("replicate", *self._empty_commit(branch.gtid.text, branch.participant))
+            # After a failover, that commit may have succeeded on a source that has never had the branch.
+            if (FORMAT, branch.gtid.text.encode(), branch.participant.encode()) not in (yield from self._xids()):
+                raise ConnectionBrokenError("the server was replaced before its replica had the branch")
         return Vote.READ_ONLY if begun.read_only else Vote.YES
 
     def _voted_no(self, error: SqlError) -> VotedNoError:
