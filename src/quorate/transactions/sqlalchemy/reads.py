@@ -24,7 +24,7 @@ _HOLDS_NOTHING = (
     "and mode <> 'AccessShareLock')"
 )
 _SETTINGS = "select current_user::text, array(select name || setting from pg_settings where source = 'session')::text"
-"""What SET LOCAL can change, except for custom settings, which PostgreSQL does not list."""
+"""Selects the role and the changed settings, except for custom ones, which PostgreSQL does not list."""
 _SELECT = re.compile(r"\s*select\b(?!.*\b(?:for\s+update|for\s+share|share\s+mode)\b)", re.IGNORECASE | re.DOTALL)
 _holding: "weakref.WeakSet[Any]" = weakref.WeakSet()
 """The transactions of bound MariaDB and MySQL engines that may have written or locked something."""
