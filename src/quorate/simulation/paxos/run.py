@@ -79,7 +79,7 @@ class Run(run.Run[World]):
         """Return a minimal set of members that can make progress in every group.
 
         The result is () if the membership may have changed, or if one of them may never have received a log. Such a
-        member cannot be told from one that has lost its disk, so it needs all the others.
+        member is indistinguishable from one that has lost its disk, so it needs all the others.
         """
         world = self.world
         if any(len(world.started) != len(world.first) for _ in world.groups) or world.probes.get("fault: members"):

@@ -140,5 +140,5 @@ def _check_privileges(checkup: Checkup, database: XaParticipant, sees_sources: b
             warnings.append(f"recovery's user lacks {privilege}, so `quorate txn show` cannot show locks")
     if not sees_sources:
         privilege = "REPLICATION CLIENT" if is_mysql else "REPLICA MONITOR"
-        warnings.append(f"recovery's user lacks {privilege}, so a writable replica cannot be told from its source")
+        warnings.append(f"recovery's user lacks {privilege}, so recovery cannot detect a writable replica")
     add_warnings(checkup, "privileges", warnings, "recovery's user has all that it needs")
