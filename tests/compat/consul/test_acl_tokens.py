@@ -48,6 +48,10 @@ ROWS: tuple[tuple[str, str, str, object], ...] = (
     ("", "PUT", "acl/policy", {"Name": "bad", "Rules": "nonsense {"}),
     ("", "PUT", "acl/policy", {"Name": "x", "ID": UNKNOWN_ID}),
     ("", "PUT", "acl/policy", {"Name": "x", "Foo": 1}),
+    *[("", "PUT", "acl/policy", {"Name": f"valid-{at}", "Rules": rules}) for at, rules in enumerate((
+        'mesh = "write" peering = "read"', 'keys "a" { policy = "read" }', 'KEY "a" { Policy = "Write" }',
+        '{"key_prefix": [{"app/": [{"policy": "write"}]}]}', 'operator = ""',
+    ))],
     ("dc", "PUT", "acl/policy", {"Name": "dc", "Datacenters": ["dc1"]}),
     ("", "GET", "acl/policies", None),
     ("", "GET", "acl/policy/{web}", None),

@@ -64,12 +64,28 @@ def test_strictest_of_duplicate_rules_wins(first: str) -> None:
         ('{"key_prefix": {}, "key": {"a": {"policy": "read", "other": "x"}}}', "read"),
         ('{"operator": "write", "operator": "read"}', "read"),
         ('operator = "write" operator = "read"', "read"),
+        ('operator = "write" operator = ""', "deny"),
+        ('{"key": [{"a": [{"policy": "read"}]}]}', "read"),
+        ('{"key_prefix": [{"a": {"policy": "deny"}}, {"": {"policy": "read"}}]}', "deny"),
+        ('{"key": {"a": [{"policy": "deny"}, {"policy": "read"}]}}', "deny"),
+        ('key_prefix "" { policy = "read" } KEY "a" { policy = "Deny" }', "deny"),
+        ('key "a" { policy = "READ" } keys "a" { policy = "write" } later = 1', "read"),
+        ('namespace "default" { key "a" { policy = "write" } } identity_prefix "" { policy = "write" }', "deny"),
     ],
 )
 def test_repeated_keys_have_the_same_effect_as_in_consul(text: str, policy: str) -> None:
     rules = Rules(parse(text), allowed=False)
     resource = ("operator", "") if "operator" in text else ("key", "a")
     assert (rules.allows(*resource, False), rules.allows(*resource, True)) == (policy == "read", False)
+
+
+def test_rules_for_the_mesh_are_valid() -> None:
+    assert [rule.kind for rule in parse('mesh = "write" peering = "read" acl = "read"')] == ["mesh", "peering", "acl"]
+
+
+def test_an_unknown_resource_type_is_an_error_in_a_nodes_file() -> None:
+    with pytest.raises(ValueError, match=r"^line 2: keys is not known, expected one of agent"):
+        parse('\nkeys "a" { policy = "deny" }', strict=True)
 
 
 @pytest.mark.parametrize("name", [r"\xc3\xa9", r"\303\251", r"\u00e9", r"\U000000e9", "é"])
@@ -81,7 +97,7 @@ def test_hex_and_octal_escapes_are_bytes_of_utf_8(name: str) -> None:
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ('\nkeys "a" { policy = "read" }', "line 2: keys is not known, expected one of agent"),
+        ('\nmesh = "all"', "line 2: mesh: invalid policy 'all', expected read, write or deny"),
         ('key "a" { policy = "all" }', "line 1: key: invalid policy 'all', expected read, write or deny"),
         ('key "a" {\n policies = "read" }', "line 2: expected policy, found policies"),
         ('key "a"', "line 1: expected {, found the end"),

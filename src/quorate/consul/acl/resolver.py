@@ -208,7 +208,7 @@ def load(table: Table) -> AclResolver:
             raise ConfigError(f"{token.key('secret')}: {found[secret].name} has the same secret", table.file)
         try:
             text = token.text("rules")
-            rules = parse(text)
+            rules = parse(text, strict=True)
         except ValueError as error:
             raise ConfigError(f"{token.key('rules')}: {error}", table.file) from None
         token.reject_unknown_keys()

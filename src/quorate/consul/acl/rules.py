@@ -12,10 +12,14 @@ longest prefix.
 Source: Consul's documentation ("ACL Rules") and the behavior of Consul 1.8.7.
 """
 
-from collections.abc import Sequence
+import logging
+from collections.abc import Iterator, Sequence
+from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
 from quorate.consul import hcl
+
+log = logging.getLogger(__name__)
 
 READ: Final = "read"
 WRITE: Final = "write"
@@ -23,8 +27,9 @@ DENY: Final = "deny"
 _LIST: Final = "list"
 """A policy for keys. It equals ``read`` while Consul's ``enable_key_list_policy`` is off."""
 NAMED_RESOURCES: Final = ("agent", "event", "key", "node", "query", "service", "session")
-GLOBAL_RESOURCES: Final = ("acl", "keyring", "operator")
+GLOBAL_RESOURCES: Final = ("acl", "keyring", "mesh", "operator", "peering")
 """The resource types that have no names."""
+_KINDS: Final = (*[kind + suffix for kind in NAMED_RESOURCES for suffix in ("", "_prefix")], *GLOBAL_RESOURCES)
 _PRECEDENCE: Final = (READ, WRITE, DENY)
 """If several rules name the same resource, the policy that is last in this order wins."""
 
@@ -77,34 +82,53 @@ class Rules:
         return policy == WRITE or (policy == READ and not write)
 
 
-def parse(text: str) -> list[Rule]:
-    """Parse rules in HCL or JSON. Raises ValueError, which gives the position and what was expected."""
+def parse(text: str, *, strict: bool = False) -> list[Rule]:
+    """Parse rules in HCL or JSON. Raises ValueError, which gives the position and what was expected.
+
+    As in Consul, a rule for an unknown resource type has no effect. With ``strict``, it is an error.
+    """
     block = hcl.parse_json(text) if text.lstrip().startswith("{") else hcl.parse(text)
     rules: list[Rule] = []
-    for kind, value, line in block.entries:
+    for key, value, line in _flattened(block):
+        kind = key.lower()
+        if kind not in _KINDS:
+            if strict:
+                raise hcl.ParseError(f"{key} is not known, expected one of {', '.join(_KINDS)}", line)
+            _warn_unknown(key[:64])
+            continue
         found: list[tuple[str | None, Any]] = [(None, value)]
-        if isinstance(value, hcl.Block) and all(isinstance(entry.value, hcl.Block) for entry in value.entries):
-            found = [(name, _policy(settings)) for name, settings, _ in value.entries]
+        if isinstance(value, hcl.Block) and all(isinstance(entry.value, hcl.Block) for entry in _flattened(value)):
+            found = [(name, _policy(settings)) for name, settings, _ in _flattened(value)]
         try:
             rules += [_rule(kind, name, policy) for name, policy in found]
         except ValueError as error:
             raise hcl.ParseError(str(error), line) from None
     # As in Consul, repeated blocks add up, but a repeated value replaces the earlier one.
     last = {rule.kind: rule for rule in rules}
-    return [rule for rule in rules if rule.kind not in GLOBAL_RESOURCES or rule is last[rule.kind]]
+    return [rule for rule in rules if rule.kind not in GLOBAL_RESOURCES or (rule is last[rule.kind] and rule.policy)]
+
+
+@lru_cache(64)
+def _warn_unknown(kind: str) -> None:
+    log.warning("an ACL rule for %r has no effect, expected one of %s", kind, ", ".join(_KINDS))
+
+
+def _flattened(block: hcl.Block) -> Iterator[hcl.Entry]:
+    """Yield the entries of a block. A list of blocks is the same as a repeated key."""
+    for entry in block.entries:
+        is_list = isinstance(entry.value, list) and all(isinstance(item, hcl.Block) for item in entry.value)
+        yield from [entry._replace(value=item) for item in entry.value] if is_list else [entry]
 
 
 def _rule(kind: str, name: str | None, policy: Any) -> Rule:
     """Validate and return one rule. Raises ValueError."""
+    policy = policy.lower() if isinstance(policy, str) else policy
     policy = READ if policy == _LIST and kind in ("key", "key_prefix") else policy
     plain = kind.removesuffix("_prefix")
-    if plain not in NAMED_RESOURCES and kind not in GLOBAL_RESOURCES:
-        known = [*[f"{named}, {named}_prefix" for named in NAMED_RESOURCES], *GLOBAL_RESOURCES]
-        raise ValueError(f"{kind} is not known, expected one of {', '.join(known)}")
     if (name is None) != (kind in GLOBAL_RESOURCES):
         example = f'{kind} = "read"' if kind in GLOBAL_RESOURCES else f'{kind} "name" {{ policy = "read" }}'
         raise ValueError(f"{kind}: expected {example}")
-    if policy not in _PRECEDENCE:
+    if policy not in _PRECEDENCE and (name, policy) != (None, ""):
         raise ValueError(f"{kind}: invalid policy {policy!r}, expected {READ}, {WRITE} or {DENY}")
     return Rule(plain, name or "", kind != plain, policy)
 
