@@ -39,7 +39,7 @@ def create_http_server(
     """
     return HttpServer(
         env,
-        route if hosts is None else OriginCheck(hosts, hosts_setting).protect(route),
+        route if hosts is None else OriginCheck(hosts, hosts_setting, short_names=True).protect(route),
         max_body=consul.max_body,
         on_oversize=consul.larger,
         idle_ms=_IDLE_MS,

@@ -46,6 +46,8 @@ class OriginCheck:
         names: Iterable[str] = (),
         setting: str = f"{HOSTS} in the server's environment",
         current_names: Callable[[], Iterable[str]] = tuple,
+        *,
+        short_names: bool = False,
     ) -> None:
         """Create a check for one process.
 
@@ -54,11 +56,14 @@ class OriginCheck:
                 name are always accepted. ``*.example`` matches a whole domain.
             setting: The setting to which the error message asks the user to add a name.
             current_names: Returns further host names, which may change while the process runs.
+            short_names: Accepts every name without a dot, such as a container's. Public DNS has no such names, so a
+                web site cannot have one.
         """
         self._listed = os.environ.get(HOSTS, "").replace(",", " ").split()
         self._names = {_name(name) for name in (_LOCAL, f"*.{_LOCAL}", os.uname().nodename, *names, *self._listed)}
         self._domains = tuple(name[1:] for name in self._names if name.startswith("*."))
         self._setting = setting
+        self._short_names = short_names
         self._current_names = current_names
         self._known: dict[str, bool] = {}
         """Cached results by Host header."""
@@ -112,7 +117,7 @@ class OriginCheck:
         try:
             ip_address(name.strip("[]").partition("%")[0])
         except ValueError:
-            return False
+            return self._short_names and "." not in name
         return True
 
 

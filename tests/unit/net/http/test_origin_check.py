@@ -83,3 +83,15 @@ def test_rejection_names_the_setting(caplog: pytest.LogCaptureFixture) -> None:
     assert isinstance(response, Response)
     assert b"node.hosts" in response.body
     assert "node.hosts" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("host", "status"),
+    [("consul:8500", 200), ("consul-server-1", 200), ("consul.evil.example", 403), ("evil.example.:8500", 403)],
+)
+def test_short_names_are_those_without_a_dot(host: str, status: int) -> None:
+    origin_check = OriginCheck(short_names=True)
+    headers = {"host": host, "accept-encoding": "gzip, deflate"}
+    assert status_of("PUT", headers, origin_check=origin_check) == status
+    assert status_of("PUT", headers | {"origin": "http://evil.example"}, origin_check=origin_check) == 403
+    assert status_of("GET", headers) == 403
