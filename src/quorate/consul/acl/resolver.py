@@ -179,9 +179,9 @@ def unauthorized() -> Response:
 
 
 def token_of(request: Request) -> str:
-    """Return the request's token, or an empty string."""
+    """Return the request's token, or an empty string. In Consul's API, a password is meant for a proxy."""
     kind, _, value = request.headers.get("authorization", "").partition(" ")
-    if kind.lower() == "basic":
+    if kind.lower() == "basic" and not request.path.startswith("/v1/"):
         try:
             value = b64decode(value, validate=True).decode().partition(":")[2]
         except (binascii.Error, ValueError):

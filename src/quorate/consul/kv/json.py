@@ -1,6 +1,7 @@
 """Keys and sessions in Consul's JSON."""
 
 import json
+import re
 from base64 import b64encode
 from collections.abc import Iterable
 from typing import Any
@@ -23,6 +24,7 @@ NO_LEASE = (1 << 64) - 1
 NO_ID = "failed session lookup: index error: UUID must be 36 characters"
 SESSION_FIELDS = ("ID", "Name", "Node", "LockDelay", "Behavior", "TTL", "NodeChecks", "ServiceChecks")
 """The session fields that are stored in the lease's metadata."""
+_HEX_BYTES = re.compile("(?:[0-9a-fA-F]{2}){16,18}")
 _NULL = '"Value":null'
 
 
@@ -86,12 +88,11 @@ def lease_of(session: str) -> int:
 
 def known_lease_of(session: str) -> int:
     """Like ``lease_of``, but raise HttpError if the ID is not a UUID, as Consul's session lookup does."""
-    try:
-        number = UUID(session).int & ((1 << 64) - 1) if len(session) == ID_SIZE else None
-    except ValueError:
-        number = None
-    if number is None:
+    digits = session.replace("-", "")
+    if len(session) != ID_SIZE or not _HEX_BYTES.fullmatch(digits):
         raise HttpError(500, NO_ID)
+    # Consul accepts more digits in place of hyphens. No session has such an ID.
+    number = int(digits[16:], 16) if len(digits) == 32 else NO_LEASE
     return number if number >= CHOSEN_ELSEWHERE else NO_LEASE
 
 
