@@ -249,6 +249,10 @@ def test_the_agent_describes_itself_and_streams_its_log(ours: Agents) -> None:
     assert {"Name": "consul.agent.services", "Value": 1, "Labels": {}} in agent.get("/v1/agent/metrics")["Gauges"]
     assert b"\nconsul_agent_services 1.0\n" in agent.request("GET", "/v1/agent/metrics?format=prometheus").body
     assert agent.get("/v1/agent/host")["Host"]["hostname"] == os.uname().nodename
+    connection.request("GET", "/v1/agent/version", headers={"Host": "consul:8500"})
+    with connection.getresponse() as response:
+        assert json.load(response)["HumanVersion"] == agent.get("/v1/agent/self")["Config"]["Version"]
+        assert response.headers["X-Consul-Default-ACL-Policy"] == "allow"
     connection.request("GET", "/v1/agent/self", headers={"Host": "unknown.example"})
     assert connection.getresponse().status == 403
     connection.close()

@@ -38,7 +38,6 @@ _NO_AUTOPILOT = "there is no autopilot to configure: a dead server is removed on
 EXPECTED_FAILURES = {
     "TestAPI_AgentChecks_Docker": "Docker checks are refused",
     "TestAPI_AgentService": "it expects the literal ContentHash, which Consul computes from its own Go structures",
-    "TestAPI_CatalogServiceCached": "agents have no response cache, so X-Cache is never HIT",
     "TestAPI_OperatorAutopilotCASConfiguration": _NO_AUTOPILOT,
     "TestAPI_OperatorAutopilotGetSetConfiguration": _NO_AUTOPILOT,
 }

@@ -126,7 +126,14 @@ def test_tokens_in_all_spellings() -> None:
         acl { tokens { initial_management = "new" agent_recovery = "recovery" config_file_service_registration = "a" } }
         services = [{ name = "a" }, { name = "b" token = "b" }]""")
     assert config.acl[4:8] == ("new", "agent", "default", "recovery")
-    assert [(service.body, service.token) for service in config.services] == [({"Name": n}, n) for n in "ab"]
+    assert config.acl.config_file_service_registration_token == "a"
+    assert [(service.body["Name"], service.token) for service in config.services] == [("a", ""), ("b", "b")]
+
+
+def test_a_service_has_named_ports() -> None:
+    ports = '[{ name = "http" port = 80 default = true }, { name = "admin" port = 81 }]'
+    (service,) = from_hcl(f'service {{ name = "a" ports = {ports} }}').services
+    assert service.body["Ports"] == [{"Name": "http", "Port": 80, "Default": True}, {"Name": "admin", "Port": 81}]
 
 
 @pytest.mark.parametrize("key", ["encrypt_verify_incoming", "encrypt_verify_outgoing"])

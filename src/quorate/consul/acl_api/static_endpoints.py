@@ -21,6 +21,7 @@ from quorate.consul.errors import HttpError
 from quorate.consul.http.blocking_query import ConstantQuery
 from quorate.consul.http.responses import json_response
 from quorate.consul.http.router import Endpoint
+from quorate.consul.http.unsupported import not_implemented
 from quorate.net.http.message import Pending, Request, Response
 
 _REPLICATION: Final = {
@@ -34,6 +35,7 @@ _REPLICATION: Final = {
     "LastSuccess": ZERO_TIME,
     "LastError": ZERO_TIME,
 }
+_AUTH_METHODS: Final = ("login", "logout", "auth-method", "auth-method/", "binding-rule", "binding-rule/")
 _READ_ONLY: Final = (
     "tokens and their rules are defined in the [acl] table of the nodes' configuration files;"
     " managing them through the API requires registry.credentials"
@@ -60,6 +62,7 @@ def endpoints(env: Environment, access: AclResolver) -> dict[str, Endpoint]:
 
     return {
         "/v1/acl/": Endpoint("GET,PUT,POST,DELETE", acl.reject),
+        **{f"/v1/acl/{path}": Endpoint("GET,PUT,POST,DELETE", _no_auth_methods, public=True) for path in _AUTH_METHODS},
         "/v1/acl/token/self": Endpoint("GET", acl.read_self),
         "/v1/acl/token/": Endpoint("GET,PUT,DELETE", acl.token),
         "/v1/acl/replication": Endpoint("GET", lambda request, rest: json_response(_REPLICATION), public=True),
@@ -70,6 +73,10 @@ def endpoints(env: Environment, access: AclResolver) -> dict[str, Endpoint]:
 
 def _disabled(request: Request, rest: str) -> Response:
     raise HttpError(401, "ACL support disabled")
+
+
+def _no_auth_methods(request: Request, rest: str) -> Response:
+    raise not_implemented(request.path, "there are no auth methods; create a token for the workload instead")
 
 
 class _AclEndpoints:

@@ -3,9 +3,11 @@
 from collections.abc import Callable
 
 from quorate.common.environment import Environment
+from quorate.consul.acl.resolver import ZERO_TIME
 from quorate.consul.agent.checks import CheckEndpoints
 from quorate.consul.agent.services import ServiceEndpoints
 from quorate.consul.agent.state import StateOf
+from quorate.consul.http.responses import VERSION, json_response
 from quorate.consul.http.router import Endpoint
 from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.health.checks import OUTPUT_MAX
@@ -35,7 +37,9 @@ def agent_endpoints(
         output_max: The most bytes of a heartbeat's output that are kept.
     """
     service, check = ServiceEndpoints(env, state_of), CheckEndpoints(state_of, output_max)
+    version = json_response({"SHA": "", "BuildDate": ZERO_TIME, "HumanVersion": VERSION, "FIPS": ""})
     return {
+        "/v1/agent/version": Endpoint("GET", lambda request, rest: version, public=True),
         "/v1/agent/service/register": Endpoint("PUT", write(service.register)),
         "/v1/agent/service/deregister/": Endpoint("PUT", write(service.deregister)),
         "/v1/agent/service/maintenance/": Endpoint("PUT", write(service.maintenance)),

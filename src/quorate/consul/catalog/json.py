@@ -139,8 +139,7 @@ def catalog_service_json(instance: Instance, node: Node, datacenter: str) -> Jso
         "ServiceProxy": of_service["Proxy"],
         "ServiceConnect": of_service["Connect"],
     }
-    if "Ports" in of_service:
-        entry["ServicePorts"] = of_service["Ports"]
+    entry |= {f"Service{name}": of_service[name] for name in ("Ports", "SocketPath", "Locality") if name in of_service}
     return entry | {"CreateIndex": of_service["CreateIndex"], "ModifyIndex": of_service["ModifyIndex"]}
 
 

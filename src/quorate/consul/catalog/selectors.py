@@ -1,4 +1,4 @@
-"""The fields by which each type of response can be filtered, with the names that Consul 1.8 accepts."""
+"""The fields by which each type of response can be filtered, with the names that Consul accepts."""
 
 from collections.abc import Mapping
 
@@ -12,6 +12,8 @@ _PROXY = {
     "DestinationServiceID": TEXT,
     "LocalServiceAddress": TEXT,
     "LocalServicePort": NUMBER,
+    "LocalServiceSocketPath": TEXT,
+    "Mode": TEXT,
     "Upstreams": ListOf(
         {
             "DestinationType": TEXT,
@@ -39,6 +41,7 @@ NODE: Mapping[str, Kind] = {
     "Datacenter": TEXT,
     "TaggedAddresses": MapOf(TEXT),
     "Meta": MapOf(TEXT),
+    "PeerName": TEXT,
 }
 SERVICE: Mapping[str, Kind] = {
     "Kind": TEXT,
@@ -53,6 +56,8 @@ SERVICE: Mapping[str, Kind] = {
     "EnableTagOverride": FLAG,
     "Proxy": _PROXY,
     "Connect": _CONNECT,
+    "SocketPath": TEXT,
+    "PeerName": TEXT,
 }
 CHECK: Mapping[str, Kind] = {
     "Node": TEXT,
@@ -65,6 +70,8 @@ CHECK: Mapping[str, Kind] = {
     "ServiceName": TEXT,
     "ServiceTags": ListOf(TEXT),
     "Type": TEXT,
+    "ExposedPort": NUMBER,
+    "PeerName": TEXT,
 }
 INSTANCE: Mapping[str, Kind] = {"Node": NODE, "Service": SERVICE, "Checks": ListOf(CHECK)}
 """An entry of ``/v1/health/service``."""
@@ -87,4 +94,6 @@ CATALOG_SERVICE: Mapping[str, Kind] = {
     "ServiceEnableTagOverride": FLAG,
     "ServiceProxy": _PROXY,
     "ServiceConnect": _CONNECT,
+    "ServiceSocketPath": TEXT,
+    "PeerName": TEXT,
 }

@@ -285,7 +285,7 @@ def _definitions(settings: Settings) -> tuple[tuple[Definition, ...], tuple[Defi
 
     return (
         tuple(definitions.service(block, settings) for block in settings.get("services", default=())),
-        tuple(definitions.check(block, settings) for block in settings.get("checks", default=())),
+        tuple(definitions.check(block) for block in settings.get("checks", default=())),
     )
 
 
@@ -316,6 +316,8 @@ def _acl(settings: Settings, datacenter: str) -> AclConfig:
         get("acl.tokens.default", "acl_token"),
         get("acl.tokens.agent_recovery", "acl.tokens.agent_master", "acl_agent_master_token"),
         get("acl.enable_token_persistence", default=False),
+        get("acl.tokens.config_file_service_registration"),
+        get("acl.tokens.dns"),
     )
 
 

@@ -22,7 +22,7 @@ _SERVICE: Final = {
     "port": INT,
     "tags": STRINGS,
     "meta": MAP,
-    "checks": BLOCKS,
+    **dict.fromkeys(("checks", "ports"), BLOCKS),
     "enable_tag_override": BOOL,
 }
 _CHECK: Final = {
@@ -58,7 +58,7 @@ def service(block: Value, settings: Settings) -> Definition:
     checks = fields.pop("checks").value if "checks" in fields else []
     if "check" in fields:
         checks.append(fields.pop("check"))
-    token = _token(fields, settings)
+    token = fields.pop("token").value if "token" in fields else ""
     body = _json(fields)
     if checks:
         body["Checks"] = [_service_check(item) for item in checks]
@@ -69,10 +69,10 @@ def service(block: Value, settings: Settings) -> Definition:
     return Definition(body, token, f"{block.source}:{block.line}")
 
 
-def check(block: Value, settings: Settings) -> Definition:
+def check(block: Value) -> Definition:
     """Return the definition of a check outside a service. Raises ConfigError."""
     fields = typed_fields(block, _CHECK)
-    token = _token(fields, settings)
+    token = fields.pop("token").value if "token" in fields else ""
     body = _json(fields)
     # Unlike the HTTP API, a file may give only an ID.
     body["Name"] = body.get("Name") or body.get("ID", "")
@@ -88,11 +88,6 @@ def _service_check(block: Value) -> dict[str, Any]:
         {name: value for name, value in typed_fields(block, _CHECK).items() if name not in ("token", "service_id")}
     )
     return {"CheckID" if name == "ID" else name: value for name, value in body.items()}
-
-
-def _token(fields: dict[str, Value], settings: Settings) -> str:
-    token = fields.pop("token").value if "token" in fields else ""
-    return str(token or settings.get("acl.tokens.config_file_service_registration"))
 
 
 def typed_fields(block: Value, kinds: Mapping[str, str], lists: Collection[str] = ()) -> dict[str, Value]:
@@ -126,6 +121,8 @@ def _plain(name: str, field: Value) -> Any:
         # The catalog records only that the service is in the mesh, so that lookups in the mesh fail with an error.
         connect = typed_fields(field, {"native": BOOL, "sidecar_service": BLOCK})
         return {"SidecarService": {}} if "sidecar_service" in connect else _json(connect)
+    if name == "ports":
+        return [_json(typed_fields(port, {"name": STRING, "port": INT, "default": BOOL})) for port in field.value]
     if name == "locality":
         return _json(typed_fields(field, {"region": STRING, "zone": STRING}))
     if name == "tagged_addresses":

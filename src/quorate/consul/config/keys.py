@@ -66,7 +66,7 @@ _CARRIED_OUT: Final = _keys({
         acl_datacenter acl_default_policy acl_down_policy acl_master_token acl_agent_token acl_agent_master_token
         acl_token acl.default_policy acl.down_policy
         {_each("acl.tokens", "initial_management master agent default agent_recovery agent_master")}
-        acl.tokens.config_file_service_registration
+        acl.tokens.config_file_service_registration acl.tokens.dns
         ca_file ca_path cert_file key_file tls_min_version
         {_each(_TLS, "ca_file ca_path cert_file key_file tls_min_version")}
         {_each("zookeeper", "ensemble credentials curator_path")}""",
@@ -151,7 +151,7 @@ _WARNED: Final = {
         INT: "cache.entry_fetch_max_burst",
         FLOAT: "cache.entry_fetch_rate",
         DURATION: "dns_config.cache_max_age dns_config.max_stale discovery_max_stale",
-    }, "servers respond from memory, and agents cache no responses"),
+    }, "servers respond from memory, and agents revalidate each ?cached response"),
     **_keys({BOOL: "dns_config.allow_stale"}, "any server responds to DNS queries", in_effect=True),
     **_keys({
         STRING: "dns_config.recursor_strategy",
@@ -170,9 +170,8 @@ _WARNED: Final = {
         BOOL: "tls_prefer_server_cipher_suites",
     }, "the agent uses Python's cipher suites, and the standard name of servers"),
     **_keys({
-        STRING: "acl.tokens.dns",
         DURATION: "acl.policy_ttl acl.role_ttl acl.disabled_ttl acl_disabled_ttl",
-    }, "the agent uses acl.token_ttl and the other tokens in its configuration"),
+    }, "the agent uses only acl.token_ttl"),
     **_keys({
         BOOL: """
             disable_update_check disable_anonymous_signature disable_coordinates disable_host_node_id

@@ -23,7 +23,7 @@ class Definition(NamedTuple):
     body: Mapping[str, Any]
     """The JSON of ``PUT /v1/agent/service/register`` or ``PUT /v1/agent/check/register``."""
     token: str = ""
-    """The token that registers it in the catalog. If it is empty, the agent's default token does."""
+    """The token that registers it in the catalog. If it is empty, one of the agent's tokens does."""
     source: str = ""
     """Its file and line, such as ``web.hcl:3``, for error messages."""
 
@@ -66,11 +66,15 @@ class AclConfig(NamedTuple):
     agent_token: str = ""
     """The token for the agent's own node and liveness. If it is empty, ``default_token`` is used."""
     default_token: str = ""
-    """The token of requests and DNS queries that carry none."""
+    """The token of requests that carry none."""
     agent_recovery_token: str = ""
     """A token that the agent accepts without a server: ``agent:write`` on itself, and ``node:read`` on all nodes."""
     enable_token_persistence: bool = False
     """Whether tokens that are set over HTTP are kept in ``data_dir``, and replace the configured ones."""
+    config_file_service_registration_token: str = ""
+    """The token of services and checks from files that name none. If it is empty, ``default_token`` is used."""
+    dns_token: str = ""
+    """The token of DNS queries. If it is empty, ``default_token`` is used."""
 
 
 class TlsConfig(NamedTuple):

@@ -127,7 +127,7 @@ def _is_final(response: bytes, query: bytes) -> bool:
 
 
 class RemoteCatalog:
-    """An agent's ``LookUp``. ``upstream`` sends a request to a server, with the agent's default token."""
+    """An agent's ``LookUp``. ``upstream`` sends a request to a server, with the agent's token for DNS."""
 
     def __init__(self, env: Environment, upstream: Router) -> None:
         self._env = env

@@ -102,11 +102,7 @@ class Router:
             return error.response()
         if not has(request, "pretty"):
             return found
-        if isinstance(found, Response):
-            return _indented(found)
-        indented = Pending(found.cancel)
-        found.attach(lambda response: indented.respond(_indented(response)))
-        return indented
+        return _indented(found) if isinstance(found, Response) else found.then(_indented)
 
     def _route(self, request: Request) -> Response | Pending:
         path = request.path

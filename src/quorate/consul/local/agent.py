@@ -10,10 +10,13 @@ from quorate.consul.agent.state import respond_when_done
 from quorate.consul.config.model import AgentConfig, Limits
 from quorate.consul.errors import OPTIONS_URL, NotFoundError
 from quorate.consul.http.limits import SNAPSHOT_MAX, SNAPSHOT_PATH
+from quorate.consul.http.parameters import has
 from quorate.consul.http.responses import VERSION, json_response
 from quorate.consul.http.router import Endpoint, Router
 from quorate.consul.link.agent_link import AgentLink
+from quorate.consul.link.cached_reads import CACHED_PATHS, CachedReads
 from quorate.consul.link.interfaces import Upstream
+from quorate.consul.link.protocol import TOKEN_HEADER
 from quorate.consul.local.aliases import AliasChecks
 from quorate.consul.local.debug_config import debug_config
 from quorate.consul.local.definitions import Definitions
@@ -76,6 +79,7 @@ class LocalAgent:
         }
         self.router = Router({**own, **self.link.endpoints(), **endpoints}, self.link.access, config.datacenter)
         self._authorized = self.link.access.guard(self.router)
+        self._cached = self.link.access.guard(CachedReads(env, self.link.access, self.link.pool, self.link.forward))
         self._body_limits = _body_limits(config.limits, self.link.forward)
         self.max_body = min(self.router.max_body, self._body_limits.max_body)
         self.server_stats: Callable[[], dict[str, str]] = dict
@@ -90,7 +94,15 @@ class LocalAgent:
 
     def route(self, request: Request) -> Response | Pending:
         """Handle any request to the agent's HTTP API."""
+        if has(request, "cached") and request.path.startswith(CACHED_PATHS) and not has(request, "consistent"):
+            return self._cached(request) if request.method == "GET" else self.link.forward(request)
         return self._authorized(request) if request.path.startswith(_LOCAL) else self.link.forward(request)
+
+    def forward_dns(self, request: Request) -> Response | Pending:
+        """Send a request of the DNS frontend to a server, with the DNS token if there is one."""
+        if self.config.acl.dns_token:
+            request.headers[TOKEN_HEADER] = self.config.acl.dns_token
+        return self.link.forward(request)
 
     def larger(self, request: Request, size: int) -> Response | None:
         """Return the 413 response if a body above ``max_body`` is too large for its endpoint, or None."""
@@ -104,6 +116,7 @@ class LocalAgent:
 
     def _tokens_changed(self) -> None:
         self.config = self._tokens.config
+        self.state.file_token = self.config.acl.config_file_service_registration_token
         self.link.reload(self.config)
 
     def stop(self, leave: bool, stopped: Callable[[], None]) -> None:

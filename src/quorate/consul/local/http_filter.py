@@ -36,10 +36,6 @@ def apply_http_config(config: HttpConfig, router: Router) -> Router:
         if writers and request.method not in _READS and not may_write(request.peer[0]):
             return with_headers(Response(403, b"Access is restricted"))
         result = router(request)
-        if isinstance(result, Response):
-            return with_headers(result)
-        pending = Pending(result.cancel)
-        result.attach(lambda response: pending.respond(with_headers(response)))
-        return pending
+        return with_headers(result) if isinstance(result, Response) else result.then(with_headers)
 
     return route

@@ -2,7 +2,7 @@
 
 from typing import Any, Final
 
-from quorate.consul.config.model import AgentConfig
+from quorate.consul.config.model import AclConfig, AgentConfig
 from quorate.consul.dns.settings import DnsSettings
 
 _TLS_FILES: Final = ("ca_file", "ca_path", "cert_file", "key_file", "min_version")
@@ -16,9 +16,7 @@ _RELOADABLE: Final = frozenset(
         "log_level",
         "discard_check_output",
         "warnings",
-        "acl.agent_token",
-        "acl.default_token",
-        "acl.agent_recovery_token",
+        *(f"acl.{name}" for name in AclConfig._fields if name.endswith("_token") and "management" not in name),
         "limits.http_max_conns_per_client",
         "https_tls.verify_incoming",
         "internal_tls.verify_server_hostname",

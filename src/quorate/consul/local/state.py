@@ -75,6 +75,7 @@ class LocalState:
         record_listeners: The same, with the records.
         sync: A write calls it with a callback. It must try to bring the catalog up to date, and call back whether or
             not that succeeded. The agent sets it to its link's ``flush``.
+        file_token: The token of the definitions from files that name none.
     """
 
     def __init__(self, env: Environment, config: AgentConfig, journal: Journal) -> None:
@@ -82,6 +83,7 @@ class LocalState:
         self.listeners: list[Callable[[str], None]] = []
         self.record_listeners: list[RecordListener] = []
         self.sync: Callable[[Callable[[], None]], None] = lambda synced: synced()
+        self.file_token = config.acl.config_file_service_registration_token
         self._env = env
         self._config = config
         self._journal = journal
@@ -121,11 +123,14 @@ class LocalState:
 
     def service_token(self, id_: str) -> str:
         """Return the token that registered a service. It is empty if there was none, or if the service is gone."""
-        return self._service_origins[id_].token if id_ in self._service_origins else ""
+        return self._token(self._service_origins.get(id_))
 
     def check_token(self, id_: str) -> str:
         """Return the token that registered a check. It is empty if there was none, or if the check is gone."""
-        return self._check_origins[id_].token if id_ in self._check_origins else ""
+        return self._token(self._check_origins.get(id_))
+
+    def _token(self, origin: _Origin | None) -> str:
+        return "" if origin is None else origin.token or (self.file_token if origin.from_file else "")
 
     def counts(self) -> tuple[int, int]:
         """Return the numbers of services and of checks."""

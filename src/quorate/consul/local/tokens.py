@@ -16,6 +16,7 @@ _SETTINGS: Final = {
     **dict.fromkeys(("default", "acl_token"), "default_token"),
     **dict.fromkeys(("agent", "acl_agent_token"), "agent_token"),
     **dict.fromkeys(("agent_recovery", "agent_master", "acl_agent_master_token"), "agent_recovery_token"),
+    **{name: f"{name}_token" for name in ("config_file_service_registration", "dns")},
 }
 _REPLICATION: Final = ("replication", "acl_replication_token")
 

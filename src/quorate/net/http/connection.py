@@ -386,7 +386,7 @@ class HttpConnection:
     def _write(self, response: Response) -> None:
         size = len(response.body)
         body = b"" if response.bodiless or self._without_body else response.body
-        head = response.head(self._server.date())
+        head = response.head(self._server.date()) + self._server.headers
         if self._parser is not None:
             head += self._parser.response_sent(response, body)
         connection = self._connection

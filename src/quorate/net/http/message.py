@@ -142,6 +142,12 @@ class Pending:
         else:
             callback(response)
 
+    def then(self, convert: Callable[[Response], Response]) -> "Pending":
+        """Return a deferred response that passes this one through ``convert``."""
+        converted = Pending(self.cancel)
+        self.attach(lambda response: converted.respond(convert(response)))
+        return converted
+
     def attach(self, callback: Callable[[Response], None]) -> None:
         """Set the function that sends the response. The connection calls this."""
         if self._early is not None:

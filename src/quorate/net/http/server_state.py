@@ -59,6 +59,8 @@ class ServerState:
         self.backlog = backlog or Backlog(environment)
         self.slicer = TimeSlicer(environment)
         self.heads = HeadCache()
+        self.headers = b""
+        """Encoded header lines that every complete response gets."""
         self._unhandled: dict[_Evictable, int] = {}
         """Unhandled bytes by connection, oldest first."""
         self._unhandled_bytes = 0

@@ -130,11 +130,12 @@ class AgentProcess:
         route = apply_http_config(config.http, agent.route)
         self._http = create_http_server(self._env, route, agent, names, self._backlog, _HOSTS_SETTING)
         self._http.limiter.limit = config.limits.http_max_conns_per_client
-        catalog = RemoteCatalog(self._env, agent.link.forward)
+        catalog = RemoteCatalog(self._env, agent.forward_dns)
         for address in config.dns_addresses:
             ports.callback(DnsListener(self._env, lambda: agent.config.dns, catalog, *address).close)
         sockets = config.unix_sockets
         local = create_http_server(self._env, route, agent, None, self._backlog)
+        self._http.headers = local.headers = f"X-Consul-Default-ACL-Policy: {config.acl.default_policy}\r\n".encode()
         for env, paths in ((self._env, sockets.http), (self._tls.https, sockets.https)):
             for path in paths:
                 ports.callback(env.listen_on([unix_sockets.bind(path, sockets)], local.accept).close)

@@ -120,6 +120,8 @@ class Telemetry:
         if request.argument("format") == "prometheus" or "openmetrics-text" in request.headers.get("accept", ""):
             families = [metrics.gauge(f"consul_{name.replace('.', '_')}", text, value) for name, text, value in gauges]
             return Response(200, metrics.encode([*families, *metrics.process_families(used)]), metrics.CONTENT_TYPE)
+        # Consul 1.8.7 names these without the host, and today's Consul with it.
+        gauges += [(f"{os.uname().nodename}.{one[0]}", *one[1:]) for one in gauges if one[0].startswith("runtime.")]
         return json_response(
             {
                 "Timestamp": f"{datetime.fromtimestamp(self._env.wall_ms() // 1000, UTC):%Y-%m-%d %H:%M:%S} +0000 UTC",
