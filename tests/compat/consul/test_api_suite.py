@@ -1,8 +1,10 @@
-"""Runs the tests of HashiCorp's Go client, in the version that Consul 1.8.7 uses, with their harness unchanged.
+"""Runs the tests of HashiCorp's Go client, in the version that Consul 1.8.7 uses and in the newest one.
 
-The harness starts ``consul agent`` from the PATH for each test. Here, that command runs ``quorate consul agent``.
+The harness starts ``consul agent`` from the PATH for each test. Here, that command runs ``quorate consul agent``. The
+older harness is unchanged. The newest one waits for a mesh CA after each start, so a copy without that wait is built.
 """
 
+import json
 import os
 import re
 import shlex
@@ -42,6 +44,23 @@ EXPECTED_FAILURES = {
     "TestAPI_OperatorAutopilotGetSetConfiguration": _NO_AUTOPILOT,
 }
 """The reason for each applicable test that fails."""
+NEWEST_NOT_APPLICABLE = {
+    **NOT_APPLICABLE,
+    "they start no agent": NOT_APPLICABLE["they start no agent"].removeprefix("ACLBootstrap|")
+    + r"|^TestValidate|PortsValidation",
+    "cluster peering": r"Peering|ExportedServices|VirtualIP",
+}
+NEWEST_APPLICABLE = 159
+_NO_VERSION_META = "it expects the node meta consul-version, and the older suite expects the meta without it"
+NEWEST_EXPECTED_FAILURES = {
+    "TestAPI_ACLPolicy_List": "it expects builtin/global-read-only in the list, and the older suite does not",
+    "TestAPI_AgentChecks_Docker": EXPECTED_FAILURES["TestAPI_AgentChecks_Docker"],
+    "TestAPI_AgentService": EXPECTED_FAILURES["TestAPI_AgentService"],
+    "TestAPI_AuthMethod_List": "there are no auth methods",
+    "TestAPI_CatalogNodes": _NO_VERSION_META,
+    "TestAPI_ClientTxn": _NO_VERSION_META,
+}
+_CA_WAIT = "\t\tserver.WaitForActiveCARoot(t)\n"
 WORKERS = 3
 """The harness sleeps for 2 s in each test, during which the agent needs about half a second of CPU time."""
 ATTEMPTS = 5
@@ -94,18 +113,53 @@ def run_test(command: list[str], folder: Path) -> str:
 def test_hashicorps_api_tests(tmp_path: Path, namespace: list[str], report: list[str]) -> None:
     build = ["go", "test", "-c", "-vet=off", "-o", str(ROOT / "build" / "consul-api.test"), MODULE]
     suite = build_go_program("consul-api.test", build, Path(__file__).parent / "apitests")
+    names = applicable_tests(suite, NOT_APPLICABLE)
+    assert len(names) == APPLICABLE
+    run_suite([*namespace, suite], names, EXPECTED_FAILURES, tmp_path, report)
+
+
+@pytest.mark.soak
+@pytest.mark.timeout(2400)
+def test_hashicorps_newest_api_tests(tmp_path: Path, namespace: list[str], report: list[str]) -> None:
+    if shutil.which("go") is None:
+        pytest.skip("Go is not installed")
+    pins = shutil.copytree(Path(__file__).parent / "apitests_newest", tmp_path / "pins")
+    download = subprocess.run(["go", "mod", "download", "-json", MODULE], cwd=pins, capture_output=True, check=True)
+    # Files in the module cache are read-only, and a replacement needs only those at the top.
+    copy = tmp_path / "api"
+    copy.mkdir()
+    for file in Path(json.loads(download.stdout)["Dir"]).iterdir():
+        if file.is_file():
+            shutil.copyfile(file, copy / file.name)
+    harness = (copy / "api_test.go").read_text()
+    assert harness.count(_CA_WAIT) == 1
+    (copy / "api_test.go").write_text(harness.replace(_CA_WAIT, ""))
+    subprocess.run(["go", "mod", "edit", f"-replace={MODULE}={copy}"], cwd=pins, check=True)
+    build = ["go", "test", "-c", "-vet=off", "-o", str(ROOT / "build" / "consul-api-newest.test"), MODULE]
+    suite = build_go_program("consul-api-newest.test", build, pins)
+    names = applicable_tests(suite, NEWEST_NOT_APPLICABLE)
+    assert len(names) == NEWEST_APPLICABLE
+    run_suite([*namespace, suite], names, NEWEST_EXPECTED_FAILURES, tmp_path, report)
+
+
+def applicable_tests(suite: str, not_applicable: dict[str, str]) -> list[str]:
+    listed = subprocess.run([suite, "-test.list=."], capture_output=True, text=True, check=True).stdout.split()
+    return [name for name in listed if not re.search("|".join(not_applicable.values()), name)]
+
+
+def run_suite(
+    command: list[str], names: list[str], expected_failures: dict[str, str], tmp_path: Path, report: list[str]
+) -> None:
+    """Run the tests that are not expected to fail, and assert that they pass."""
     wrapper = tmp_path / "consul"
     wrapper.write_text(f'#!/bin/sh\nexec {shlex.quote(sys.executable)} -m quorate consul "$@"\n')
     wrapper.chmod(0o755)
-    listed = subprocess.run([suite, "-test.list=."], capture_output=True, text=True, check=True).stdout.split()
-    names = [name for name in listed if not re.search("|".join(NOT_APPLICABLE.values()), name)]
-    assert len(names) == APPLICABLE
-    assert set(EXPECTED_FAILURES) <= set(names)
+    assert set(expected_failures) <= set(names)
 
     def failure(name: str) -> str:
-        return run_test([*namespace, suite, f"-test.run=^{name}$", "-test.timeout=60s"], tmp_path)
+        return run_test([*command, f"-test.run=^{name}$", "-test.timeout=60s"], tmp_path)
 
-    run = [name for name in names if name not in EXPECTED_FAILURES]
+    run = [name for name in names if name not in expected_failures]
     with ThreadPoolExecutor(WORKERS) as pool:
         repeated = [name for name, output in zip(run, pool.map(failure, run), strict=True) if output]
     failures = {}

@@ -1,0 +1,4 @@
+// Package apitests pins the newest version of Consul's Go client whose tests test_api_suite.py runs.
+package apitests
+
+import _ "github.com/hashicorp/consul/api"
