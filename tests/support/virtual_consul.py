@@ -10,7 +10,7 @@ from quorate.common.environment import Environment
 from quorate.consul.http.parameters import NODE_HEADER
 from quorate.consul.http.router import Endpoint, Router
 from quorate.consul.kv.backend import KvBackend
-from quorate.consul.kv.forwarder import Forwarder
+from quorate.kv.server.forwarder import Forwarder
 from quorate.consul.kv.settings import ConsulSettings
 from quorate.consul.store_endpoints import endpoints
 from quorate.kv.server.server import KvServer

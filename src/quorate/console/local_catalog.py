@@ -17,7 +17,7 @@ _STALENESS: Final = 1000 * MILLISECOND
 class LocalCatalog:
     """A ``ServiceSource`` that reads from memory. It applies no ACL, so the caller must check the client's token.
 
-    Each call raises ``UnreachableError`` if the ensemble cannot confirm that the catalog is current.
+    Each call raises ``UnreachableError`` if no leader confirms that the catalog is current.
     """
 
     def __init__(self, registry: Registry) -> None:
@@ -25,9 +25,9 @@ class LocalCatalog:
 
     async def _current(self) -> Catalog:
         synced: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
-        self._registry.sync_read(lambda fresh: None if synced.done() else synced.set_result(fresh), _STALENESS)
+        self._registry.service.read(lambda fresh: None if synced.done() else synced.set_result(fresh), _STALENESS)
         if not await synced:
-            raise UnreachableError("this node cannot reach its ZooKeeper ensemble, or has not loaded the catalog yet")
+            raise UnreachableError("this node has no leader")
         return self._registry.catalog
 
     async def services(self) -> Sequence[str]:

@@ -1,53 +1,73 @@
-"""Builds Consul's whole HTTP API from the endpoints of the services that a node runs."""
+"""Builds a server's HTTP API of Consul. Agents' servers, ``quorate serve`` and the simulations all use this."""
 
 import json
-from collections.abc import Mapping
+from functools import cached_property
 
-from quorate.common.environment import Environment
-from quorate.consul.acl.resolver import AclResolver
-from quorate.consul.acl_api import static_endpoints
+from quorate.consul import registry_endpoints, store_endpoints
+from quorate.consul.acl.resolver import ACLS_DISABLED, AclResolver
+from quorate.consul.acl_api import managed_endpoints, static_endpoints
+from quorate.consul.acl_api.token_store import TokenStore
+from quorate.consul.agent.registry_status import RegistryStatus
 from quorate.consul.agent.status import AGENT_SELF
-from quorate.consul.http.responses import DEFAULT_DATACENTER, json_response
+from quorate.consul.catalog.backend import CatalogBackend
+from quorate.consul.dns.endpoint import DnsEndpoint
+from quorate.consul.http.responses import json_response
 from quorate.consul.http.router import Endpoint, Router
-from quorate.consul.txn.endpoint import PATH as TXN
+from quorate.consul.kv.backend import KvBackend
+from quorate.consul.kv.settings import ConsulSettings
+from quorate.consul.link.server_endpoints import AgentEndpoints
+from quorate.consul.query.prepared_queries import QueryEndpoints
+from quorate.consul.snapshot.endpoint import SnapshotEndpoint
 from quorate.net.http.message import Request, Response
 
 
-def create_router(
-    env: Environment,
-    access: AclResolver,
-    datacenter: str = DEFAULT_DATACENTER,
-    *,
-    store: Mapping[str, Endpoint] | None = None,
-    registry: Mapping[str, Endpoint] | None = None,
-) -> Router:
-    """Return the router for a node that runs the key-value store, the registry or both.
+class ConsulApi:
+    """The endpoints of the key-value store, and with ``catalog`` those of the registry.
 
-    Where both serve a path, the registry's endpoint is used, except that ``/v1/agent/self`` combines the two.
-    The store's ``/v1/txn`` serves both.
-
-    Args:
-        env: The clock of blocking queries.
-        access: Resolves the clients' tokens.
-        datacenter: The only name that ``?dc=`` may have.
-        store: The endpoints from ``store_endpoints``.
-        registry: The endpoints from ``registry_endpoints``, and those from ``managed_endpoints`` if tokens can be
-            created over HTTP.
+    Attributes:
+        endpoints: By path. The owner may add to them before it first uses ``router``.
+        agents, dns: Only with ``catalog``.
+        tokens: None without ``catalog`` or without ACLs.
     """
-    endpoints = {**static_endpoints.endpoints(env, access), **(store or {}), **(registry or {})}
-    if store and registry:
-        endpoints[TXN] = store[TXN]
-        endpoints[AGENT_SELF] = _combine_agent_self(store[AGENT_SELF], registry[AGENT_SELF])
-    return Router(endpoints, access, datacenter)
 
+    def __init__(
+        self,
+        store: KvBackend,
+        settings: ConsulSettings,
+        catalog: CatalogBackend | None = None,
+        access: AclResolver = ACLS_DISABLED,
+    ) -> None:
+        self._store = store
+        self._access = access
+        self.tokens: TokenStore | None = None
+        self.endpoints = static_endpoints.endpoints(store.env, access) | store_endpoints.endpoints(
+            store, settings, catalog
+        )
+        if catalog is None:
+            return
+        queries = QueryEndpoints(catalog, access)
+        self.agents = AgentEndpoints(catalog, access)
+        self.dns = DnsEndpoint(catalog, queries, access)
+        self.endpoints |= registry_endpoints.endpoints(catalog, queries) | SnapshotEndpoint(store, catalog).endpoints
+        self.endpoints |= self.agents.endpoints() | self.dns.endpoints()
+        self.endpoints[AGENT_SELF] = self._agent_self(self.endpoints[AGENT_SELF], RegistryStatus(catalog))
+        if access.enabled:
+            self.tokens = TokenStore(catalog, access)
+            self.endpoints |= managed_endpoints.endpoints(catalog, self.tokens)
 
-def _combine_agent_self(store: Endpoint, registry: Endpoint) -> Endpoint:
-    """Return the registry's ``/v1/agent/self`` with the store's settings added."""
+    @cached_property
+    def router(self) -> Router:
+        """Serves ``endpoints``."""
+        return Router(self.endpoints, self._access, self._store.datacenter, self._store.first.barrier)
 
-    def agent_self(request: Request, rest: str) -> Response:
-        responses = [store.handler(request, rest), registry.handler(request, rest)]
-        settings, agent = (json.loads(response.body) for response in responses if isinstance(response, Response))
-        config = {**settings["Config"], **agent["Config"]}
-        return json_response({**agent, "Config": config, "DebugConfig": settings["DebugConfig"]})
+    def _agent_self(self, store: Endpoint, registry: RegistryStatus) -> Endpoint:
+        """Return the registry's ``/v1/agent/self`` with the store's settings added."""
 
-    return Endpoint("GET", agent_self)
+        def agent_self(request: Request, rest: str) -> Response:
+            response = store.handler(request, rest)
+            assert isinstance(response, Response)
+            settings, agent = json.loads(response.body), registry.describe_agent(request, self._store.leader())
+            config = {**settings["Config"], **agent["Config"]}
+            return json_response({**agent, "Config": config, "DebugConfig": settings["DebugConfig"]})
+
+        return Endpoint("GET", agent_self)

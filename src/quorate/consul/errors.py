@@ -24,7 +24,7 @@ class HttpError(Exception):
 
 
 class NotFoundError(HttpError):
-    """A service, check or node is missing. A registry member first syncs with the ensemble and tries again."""
+    """A service, check or node is missing."""
 
 
 NOTHING_TO_DO: Final = (200, "")

@@ -6,32 +6,25 @@ from quorate.consul.agent.catalog_state import CatalogState
 from quorate.consul.agent.events import EventEndpoints
 from quorate.consul.agent.registry_status import RegistryStatus
 from quorate.consul.agent.routes import agent_endpoints
-from quorate.consul.agent.status import status_endpoints
 from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.catalog.catalog_endpoints import CatalogEndpoints
 from quorate.consul.catalog.health_endpoints import HealthEndpoints
 from quorate.consul.catalog.near import with_near
-from quorate.consul.catalog.read_barrier import sync_first, sync_if_not_found
 from quorate.consul.http.router import Endpoint
 from quorate.consul.query.prepared_queries import QueryEndpoints
-from quorate.consul.txn.endpoint import TxnEndpoint
 
 
 def endpoints(backend: CatalogBackend, query: QueryEndpoints) -> dict[str, Endpoint]:
     """Return the endpoints by path."""
     catalog = CatalogEndpoints(backend)
     health, event, status = HealthEndpoints(backend), EventEndpoints(backend), RegistryStatus(backend)
+    agent = agent_endpoints(backend.env, partial(CatalogState, backend))
     return {
-        **agent_endpoints(
-            backend.env,
-            partial(CatalogState, backend),
-            partial(sync_first, backend),
-            partial(sync_if_not_found, backend),
-        ),
+        **{path: endpoint._replace(barrier=True) for path, endpoint in agent.items()},
         "/v1/agent/join/": Endpoint("PUT", status.no_op),
         "/v1/agent/reload": Endpoint("PUT", status.no_op),
-        "/v1/catalog/register": Endpoint("PUT", sync_if_not_found(backend, catalog.register)),
-        "/v1/catalog/deregister": Endpoint("PUT", sync_first(backend, catalog.deregister)),
+        "/v1/catalog/register": Endpoint("PUT", catalog.register, barrier=True),
+        "/v1/catalog/deregister": Endpoint("PUT", catalog.deregister, barrier=True),
         "/v1/catalog/datacenters": Endpoint("GET", catalog.datacenters, public=True),
         "/v1/catalog/nodes": Endpoint("GET", with_near(backend, catalog.nodes)),
         "/v1/catalog/services": Endpoint("GET", catalog.services),
@@ -44,13 +37,11 @@ def endpoints(backend: CatalogBackend, query: QueryEndpoints) -> dict[str, Endpo
         "/v1/health/checks/": Endpoint("GET", with_near(backend, health.checks)),
         "/v1/health/node/": Endpoint("GET", health.node),
         "/v1/health/state/": Endpoint("GET", with_near(backend, health.state)),
-        "/v1/txn": Endpoint("PUT", TxnEndpoint(None, backend)),
-        "/v1/event/fire/": Endpoint("PUT", event.fire),
+        "/v1/event/fire/": Endpoint("PUT", event.fire, barrier=True),
         "/v1/event/list": Endpoint("GET", event.list),
         "/v1/coordinate/datacenters": Endpoint("GET", status.empty, public=True),
         "/v1/coordinate/nodes": Endpoint("GET", status.empty),
         "/v1/coordinate/node/": Endpoint("GET", status.not_found),
-        "/v1/query": Endpoint("GET,POST", sync_first(backend, query.collection)),
-        "/v1/query/": Endpoint("GET,PUT,DELETE", sync_first(backend, query.by_id)),
-        **status_endpoints(status),
+        "/v1/query": Endpoint("GET,POST", query.collection, barrier=True),
+        "/v1/query/": Endpoint("GET,PUT,DELETE", query.by_id, barrier=True),
     }

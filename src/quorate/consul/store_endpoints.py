@@ -16,14 +16,17 @@ def endpoints(
     backend: KvBackend, settings: ConsulSettings, catalog: CatalogBackend | None = None
 ) -> dict[str, Endpoint]:
     """Return the endpoints by path. ``catalog`` is the registry that runs beside the store, if any."""
-    session, status = SessionEndpoints(backend, settings, catalog), StoreStatus(backend, settings)
+    session, status = (
+        SessionEndpoints(backend, settings, catalog),
+        StoreStatus(backend, settings, None if catalog is None else catalog.registry),
+    )
     value_max, txn_max = settings.kv_max_value_size, settings.txn_max_req_len
     return {
         "/v1/kv/": Endpoint("GET,PUT,DELETE", KvEndpoint(backend), value_max, f"{OPTIONS_URL}#kv_max_value_size"),
         "/v1/txn": Endpoint("PUT", TxnEndpoint(backend, catalog, value_max), txn_max, f"{OPTIONS_URL}#txn_max_req_len"),
-        "/v1/session/create": Endpoint("PUT", session.create),
-        "/v1/session/destroy/": Endpoint("PUT", session.destroy),
-        "/v1/session/renew/": Endpoint("PUT", session.renew),
+        "/v1/session/create": Endpoint("PUT", session.create, barrier=catalog is not None),
+        "/v1/session/destroy/": Endpoint("PUT", session.destroy, barrier=True),
+        "/v1/session/renew/": Endpoint("PUT", session.renew, barrier=True),
         "/v1/session/info/": Endpoint("GET", session.info),
         "/v1/session/node/": Endpoint("GET", session.node),
         "/v1/session/list": Endpoint("GET", session.list),

@@ -13,7 +13,8 @@ from http import HTTPStatus
 from typing import Any, Final, NamedTuple, TypeVar
 
 from quorate.common.environment import Environment
-from quorate.consul.acl.resolver import unauthorized
+from quorate.consul.acl.resolver import AclResolver, unauthorized
+from quorate.consul.http.router import after_barrier
 from quorate.eureka.applications import JSON, XML, Applications, Format
 from quorate.eureka.bodies import acceptable, decode_body, encode_body, response_format
 from quorate.eureka.leases import LeaseResult, Leases
@@ -33,7 +34,6 @@ PREFIX: Final = "/eureka/"
 REPLICATED: Final = "x-netflix-discovery-replication"
 _CLASSES: Final = "com.netflix.eureka.cluster.protocol.ReplicationListResponse"
 _CLASS: Final = "com.netflix.eureka.cluster.protocol.ReplicationInstanceResponse"
-_DEFAULTS: Final = EurekaSettings()
 _MALFORMED: Final = "cannot parse request body"
 
 
@@ -85,12 +85,13 @@ class EurekaEndpoints:
     """Serves the requests whose path starts with ``PREFIX``."""
 
     def __init__(
-        self, env: Environment, registry: Registry, settings: EurekaSettings = _DEFAULTS, backlog: Backlog | None = None
+        self, env: Environment, registry: Registry, settings: EurekaSettings, backlog: Backlog, access: AclResolver
     ) -> None:
         """Create the endpoints. Large responses are built in time slices."""
         self._env = env
         self._registry = registry
-        self._applications = Applications(env, registry.catalog, backlog or Backlog(env))
+        self._authorized = access.protect(self._route)
+        self._applications = Applications(env, registry.catalog, backlog)
         self._leases = Leases(env, registry, self._applications)
         self._peers = Peers(env, registry, self._applications, self._leases, settings.peers)
         self._endpoints: Mapping[tuple[str, ...], Mapping[str, Endpoint]] = {
@@ -111,6 +112,13 @@ class EurekaEndpoints:
         self._peers.stop()
 
     def __call__(self, request: Request) -> Result:
+        """Serve a read from this member's copy, as Eureka does. Anything else needs a current copy."""
+        if request.method in ("GET", "OPTIONS"):
+            return self._authorized(request)
+        failure = partial(self._error, request, 503)
+        return after_barrier(self._registry.barrier.wait, partial(self._authorized, request), failure)
+
+    def _route(self, request: Request) -> Result:
         parts = tuple(part for part in request.path[len(PREFIX) :].split("/") if part)
         if parts[:1] == ("v2",):
             parts = parts[1:]

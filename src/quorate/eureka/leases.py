@@ -2,6 +2,7 @@
 
 import logging
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Final, NamedTuple
 
 from quorate.common.callbacks import recursive
@@ -11,11 +12,10 @@ from quorate.eureka.edits import delete_status_override, heard_from, metadata_up
 from quorate.eureka.instance_info import dirty_timestamp
 from quorate.eureka.registrations import parse_instance
 from quorate.eureka.statuses import PEER, SOURCE, UNKNOWN, lease_id, status
-from quorate.registry.catalog.records import PASSING, Instance, Key
-from quorate.registry.curator import is_imported
+from quorate.registry.catalog.records import PASSING, Instance, is_imported
+from quorate.registry.registry import OUTCOME_UNKNOWN, Edit, Registry, Transaction
 from quorate.registry.registry import UNAVAILABLE as UNREACHABLE
 from quorate.registry.registry import UNKNOWN as ABSENT
-from quorate.registry.registry import Changes, Edit, Registry
 
 log = logging.getLogger(__name__)
 
@@ -40,7 +40,10 @@ LeaseCallback = Callable[[LeaseResult], None]
 
 
 class Leases:
-    """The operations, like Eureka's ``LeaseManager``. Every ``app`` argument is in upper case."""
+    """The operations, like Eureka's ``LeaseManager``. Every ``app`` argument is in upper case.
+
+    The caller must have passed the registry's read barrier.
+    """
 
     def __init__(self, env: Environment, registry: Registry, applications: Applications) -> None:
         self._env = env
@@ -68,33 +71,26 @@ class Leases:
         def written(resume: Callable[[str], None], error: str) -> None:
             # Two members may have registered the ID on different nodes at once. All keep the same, newest record.
             found = sorted(self._applications.duplicates(new), key=lambda one: (dirty_timestamp(one), one.created))
-            if error:
-                callback(_outcome(error))
-            elif len(found) > 1:
-                self._registry.deregister(found[0].key, lambda error: resume("" if error == ABSENT else error))
+            if error or len(found) < 2:
+                callback(_outcome(error) if error else LeaseResult(NO_CONTENT))
             else:
-                # A repeated registration renews the lease, even if nothing was written.
-                key = found[0].key if found else new.key
-                self._heartbeat(key, lambda error: callback(_outcome(error) if error else LeaseResult(NO_CONTENT)))
+                self._registry.deregister(found[0].key, lambda error: resume("" if error == ABSENT else error))
 
         edit = registration(new, self._registry.member, now, replicated)
-        if old is not None and old.id == new.id and old.node != new.node and not is_imported(old):
-            self._move(old.key, new.key, edit, written)
-        else:
-            self._registry.change(new.key, edit, written)
 
-    def _move(self, source: Key, target: Key, edit: Edit, done: Callable[[str], None]) -> None:
-        """Register an instance whose address has changed: an ID is one instance, so its record moves."""
-        catalog = self._registry.catalog
+        def plan(transaction: Transaction) -> None:
+            elsewhere = old is not None and old.id == new.id and old.node != new.node and not is_imported(old)
+            before = transaction.instance(old.key) if old is not None and elsewhere else None
+            if before is None:
+                after = self._registry.edit(transaction, new.key, edit)
+            elif (after := edit(before)) is not before:
+                # An ID is one instance, so its record moves when its address changes.
+                transaction.set(before.key, None)
+                transaction.set(new.key, after)
+            # A repeated registration renews the lease, even if nothing else is written.
+            transaction.renew((after or new).key, lease_id(new.id))
 
-        def plan() -> Changes:
-            old = catalog.instance(source)
-            if old is None:
-                return Changes({}, {target: edit(catalog.instance(target))})
-            new = edit(old)
-            return Changes({}, {source: old} if new is old else {target: new, source: None})
-
-        self._registry.transact(plan, lambda index: None, done)
+        self._registry.transact(plan, written)
 
     def renew(self, app: str, id: str, dirty_ms: int | None, replicated: bool, callback: LeaseCallback) -> None:
         """Renew a lease. ``dirty_ms`` is the caller's dirty timestamp. NOT_FOUND makes the caller register again."""
@@ -113,30 +109,22 @@ class Leases:
             else:
                 callback(LeaseResult(NOT_FOUND))
 
-        def located(instance: Instance | None) -> None:
-            # An instance from another API has no lease, so its Eureka client must register.
-            if instance is None or SOURCE not in instance.extra or status(instance) == UNKNOWN:
-                callback(LeaseResult(NOT_FOUND))
-            else:
-                if bool(instance.extra[SOURCE].get(PEER)) != replicated:
-                    self._registry.change(instance.key, heard_from(replicated), lambda _: None)
-                self._heartbeat(instance.key, lambda error: renewed(instance, error))
-
-        self._locate(app, id, located)
-
-    def _heartbeat(self, key: Key, done: Callable[[str], None]) -> None:
-        self._registry.heartbeat(key, lease_id(key.id), PASSING, "", done)
+        instance = self._applications.find(app, id)
+        # An instance from another API has no lease, so its Eureka client must register.
+        if instance is None or SOURCE not in instance.extra or status(instance) == UNKNOWN:
+            callback(LeaseResult(NOT_FOUND))
+        else:
+            if bool(instance.extra[SOURCE].get(PEER)) != replicated:
+                self._registry.change(instance.key, heard_from(replicated), lambda _: None)
+            self._registry.heartbeat(instance.key, lease_id(instance.id), PASSING, "", partial(renewed, instance))
 
     def cancel(self, app: str, id: str, callback: LeaseCallback) -> None:
         """Cancel a lease and remove its instance."""
-
-        def located(instance: Instance | None) -> None:
-            if instance is None:
-                callback(LeaseResult(NOT_FOUND))
-            else:
-                self._registry.deregister(instance.key, lambda error: callback(_outcome(error)))
-
-        self._locate(app, id, located)
+        instance = self._applications.find(app, id)
+        if instance is None:
+            callback(LeaseResult(NOT_FOUND))
+        else:
+            self._registry.deregister(instance.key, lambda error: callback(_outcome(error)))
 
     def override(self, app: str, id: str, value: str, dirty_ms: int, callback: LeaseCallback) -> None:
         """Override the status. ``dirty_ms`` is the request's dirty timestamp, or 0."""
@@ -151,24 +139,16 @@ class Leases:
         self._edit(app, id, metadata_update(added), callback)
 
     def _edit(self, app: str, id: str, edit: Edit, callback: LeaseCallback) -> None:
-        def located(instance: Instance | None) -> None:
-            if instance is None:
-                callback(LeaseResult(NOT_FOUND))
-            else:
-                self._registry.change(instance.key, edit, lambda error: callback(_outcome(error)))
-
-        self._locate(app, id, located)
-
-    def _locate(self, app: str, id: str, located: Callable[[Instance | None], None]) -> None:
-        """Find an instance. If it is unknown, sync first: it may have just been registered at another member."""
-        found = self._applications.find(app, id)
-        if found is not None:
-            located(found)
+        instance = self._applications.find(app, id)
+        if instance is None:
+            callback(LeaseResult(NOT_FOUND))
         else:
-            self._registry.sync_read(lambda _: located(self._applications.find(app, id)))
+            self._registry.change(instance.key, edit, lambda error: callback(_outcome(error)))
 
 
 def _outcome(error: str) -> LeaseResult:
     if error not in ("", ABSENT, UNREACHABLE):
         log.debug("a Eureka request failed: %s", error)
-    return LeaseResult({"": OK, ABSENT: NOT_FOUND, UNREACHABLE: UNAVAILABLE}.get(error, FAILED))
+    return LeaseResult(
+        {"": OK, ABSENT: NOT_FOUND, UNREACHABLE: UNAVAILABLE, OUTCOME_UNKNOWN: UNAVAILABLE}.get(error, FAILED)
+    )

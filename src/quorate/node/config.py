@@ -1,11 +1,11 @@
 """The schema of ``node.toml``, the configuration file of ``quorate serve``.
 
-A node runs the key-value store (``[kv]``), the service registry (``[registry]``), or both. Paths are relative to the
-file::
+A node runs the key-value store (``[kv]``), and with ``[registry]`` also the service registry, whose state is in the
+store's log. Paths are relative to the file::
 
     [node]
     id = 1
-    data_dir = "data/1"             # only with [kv]
+    data_dir = "data/1"
     hosts = ["store.example"]       # host names that HTTP clients use, besides those in [[kv.members]]
     datacenter = "dc1"              # the name in Consul's API and in DNS; the same on all nodes
 
@@ -29,16 +29,14 @@ file::
     session_ttl_min = "10s"
 
     [registry]
-    ensemble = "10.0.0.1:2181,10.0.0.2:2181"    # ZooKeeper servers, Quorate's or Apache's (3.6 or later)
-    credentials = "registry:secret" # digest credentials; they hide and protect the registry's znodes
-    curator = "/services"           # the base path for Curator and Spring clients; "off" disables it
+    ensemble = "10.0.0.1:2181,10.0.0.2:2181"    # turns on the bridge to Curator's clients on these ZooKeeper servers
+    credentials = "registry:secret" # digest credentials for the ensemble, or "sasl:name:password"
+    curator = "/services"           # the base path for Curator and Spring clients; "off" disables the bridge
     spring = false                  # true publishes metadata in a form that only Spring Cloud clients can read
     enable_script_checks = false    # true lets any client that may register a service run programs on the nodes
     trusted_proxies = []            # addresses or networks whose X-Forwarded-For names the client
     dns = "0.0.0.0:8600"            # serves DNS over UDP and TCP
     domain = "consul"               # with alt_domain, recursors and dns_config: see ``quorate.consul.dns.settings``
-    http = "10.0.0.1:8500"          # the advertised address; only without [kv], whose address is used otherwise
-    listen = "0.0.0.0:8500"         # the bind address, if it differs; only without [kv]
 
     [registry.eureka]               # see ``quorate.eureka.settings``
 
@@ -140,37 +138,35 @@ class KvConfig(NamedTuple):
 class RegistryConfig(NamedTuple):
     """The settings of a member of the service registry."""
 
-    ensemble: Sequence[tuple[str, int]]
     member: str
     """This member's name, which must be unique in the registry."""
     address: str
-    """The "host:port" that is advertised to clients and other members."""
-    listen: str
-    """The bind address, or empty if the registry shares the store's HTTP port."""
-    curator: str
-    """The base path for Curator clients, or empty if disabled."""
-    dns: str
+    """The "host:port" of its HTTP API."""
+    ensemble: Sequence[tuple[str, int]] = ()
+    """The ZooKeeper servers of Curator's clients, or none if there is no bridge."""
+    curator: str = CURATOR_PATH
+    """The base path for Curator clients, or empty if the bridge is disabled."""
+    dns: str = ""
     """The DNS bind address, or empty if disabled."""
-    eureka: EurekaSettings
-    page: Mapping[str, Sequence[tuple[str, int]]]
+    eureka: EurekaSettings = EurekaSettings()
+    page: Mapping[str, Sequence[tuple[str, int]]] = {}
     """The servers that the console shows, by service (the ``[page]`` table)."""
-    credentials: str
+    credentials: str = ""
     """The "name:password" for the ensemble, or empty."""
-    spring: bool
+    spring: bool = False
     """True if the Curator clients are Spring Cloud clients."""
-    script_checks: bool
+    script_checks: bool = False
     """True if members may run programs as health checks."""
-    datacenter: str = DEFAULT_DATACENTER
     dns_settings: DnsSettings = DnsSettings()
     trusted_proxies: Sequence[IPv4Network | IPv6Network] = ()
     """The proxies whose ``X-Forwarded-For`` names the client."""
 
 
 class NodeConfig(NamedTuple):
-    """The contents of ``node.toml``. At least one of ``kv`` and ``registry`` is set."""
+    """The contents of ``node.toml``."""
 
     sid: int
-    kv: KvConfig | None
+    kv: KvConfig
     registry: RegistryConfig | None
     tls: TlsConfig | None
     access: AclResolver
@@ -189,21 +185,18 @@ def load(file: str) -> NodeConfig:
     node = top.table("node")
     hosts = node.texts("hosts", [])
     access = load_access(top.table("acl")) if top.has("acl") else ACLS_DISABLED
-    has_registry = top.has("registry")
-    kv_table = top.table("kv") if top.has("kv") or not has_registry else None
+    registry_table = top.table("registry") if top.has("registry") else None
+    kv_table = top.table("kv")
     tls = _tls(top.table("tls")) if top.has("tls") else None
     top.reject_unknown_keys()
 
     sid = node.number("id", 1, 0xFFFF)
-    if kv_table is None and node.has("data_dir"):
-        raise ConfigError("node.data_dir: the registry keeps everything on its ensemble and has no data folder", file)
-    data_dir = "" if kv_table is None else _path(node, "data_dir")
+    data_dir = _path(node, "data_dir")
     datacenter = _datacenter(node)
     node.reject_unknown_keys()
 
-    kv = None if kv_table is None else _kv(kv_table, sid, data_dir, tls, datacenter)
-    shared_address = "" if kv is None else kv.myself.addresses["http"]
-    registry = _registry(top.table("registry"), sid, shared_address, page, datacenter) if has_registry else None
+    kv = _kv(kv_table, sid, data_dir, tls, datacenter)
+    registry = None if registry_table is None else _registry(registry_table, kv, page)
     return NodeConfig(sid, kv, registry, tls, access, hosts)
 
 
@@ -312,11 +305,10 @@ def _shards(table: Table) -> tuple[bytes, ...]:
     return shards
 
 
-def _registry(
-    table: Table, sid: int, shared_address: str, page: Mapping[str, Sequence[tuple[str, int]]], datacenter: str
-) -> RegistryConfig:
-    """Parse ``[registry]``. ``shared_address`` is the store's HTTP address, or empty if the node has no store."""
-    ensemble = _address_list(table, "ensemble")
+def _registry(table: Table, kv: KvConfig, page: Mapping[str, Sequence[tuple[str, int]]]) -> RegistryConfig:
+    ensemble = _address_list(table, "ensemble") if table.has("ensemble") else ()
+    for key in () if ensemble else filter(table.has, ("credentials", "spring", "curator")):
+        raise ConfigError(f"{table.key(key)}: it is for the Curator bridge, expected registry.ensemble too", table.file)
     curator = table.text("curator", CURATOR_PATH)
     if curator != OFF and (not curator.startswith("/") or curator.endswith("/")):
         raise ConfigError(
@@ -327,15 +319,10 @@ def _registry(
         # The message omits the value, because it is a secret.
         raise ConfigError(f'{table.key("credentials")}: expected "name:password"', table.file)
     dns = table.address("dns") if table.has("dns") else ""
-    address, listen = shared_address, ""
-    if not address:
-        address = table.address("http")
-        listen = table.address("listen") if table.has("listen") else address
     config = RegistryConfig(
+        f"node-{kv.sid}",
+        kv.myself.addresses["http"],
         ensemble,
-        member=f"node-{sid}",
-        address=address,
-        listen=listen,
         curator="" if curator == OFF else curator,
         dns=dns,
         eureka=load_eureka(table.table("eureka")) if table.has("eureka") else EurekaSettings(),
@@ -343,7 +330,6 @@ def _registry(
         credentials=credentials,
         spring=table.boolean("spring", False),
         script_checks=table.boolean("enable_script_checks", False),
-        datacenter=datacenter,
         dns_settings=load_dns(table),
         trusted_proxies=_networks(table, "trusted_proxies"),
     )

@@ -1,4 +1,4 @@
-"""The HTTP server of a node, which is the same with the key-value store, the registry or both."""
+"""The HTTP server of a node."""
 
 from collections.abc import Callable, Sequence
 from typing import Protocol

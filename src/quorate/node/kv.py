@@ -14,14 +14,11 @@ from quorate.consensus.paxos.host import Host, HostSettings
 from quorate.consensus.paxos.members import PEER, PaxosMember
 from quorate.consensus.state_machine import LogReplica
 from quorate.consul.acl.resolver import ACLS_DISABLED, AclResolver
-from quorate.consul.api import create_router
+from quorate.consul.api import ConsulApi
 from quorate.consul.kv.backend import KvBackend
-from quorate.consul.kv.forwarder import Forwarder
-from quorate.consul.session.invalidation import SessionInvalidator
-from quorate.consul.snapshot.endpoint import SnapshotEndpoint
-from quorate.consul.store_endpoints import endpoints
 from quorate.errors import UsageError
 from quorate.kv.server.admin import SOCKET, STATUS, AdminApi
+from quorate.kv.server.forwarder import Forwarder
 from quorate.kv.server.metrics import PATH, Metrics
 from quorate.kv.server.server import KvServer
 from quorate.kv.server.service import KvService
@@ -33,7 +30,6 @@ from quorate.node.config import KvConfig, RegistryConfig
 from quorate.node.http_server import create_http_server
 from quorate.node.open_ports import OpenPort
 from quorate.node.registry import RegistryPart, open_http
-from quorate.node.session_queries import SessionQueries
 from quorate.node.tls import NodeTls
 from quorate.runtime import loop
 from quorate.runtime.disk.file_disk import FileDisk
@@ -57,6 +53,10 @@ def run(
     return loop.run(lambda env: KvProcess(env, config, registry, access, hosts).stop)
 
 
+def _describe_member(member: PaxosMember) -> tuple[str, str]:
+    return f"node-{member.sid}", member.addresses.get("http", "")
+
+
 class StorePart:
     """A member of the store with its HTTP API, but without ports for clients. The constructor starts it.
 
@@ -64,11 +64,12 @@ class StorePart:
         env: The process's environment.
         members_env: The environment for connections between members.
         config: The member's settings.
-        registry: The registry member in the same process, or None. ``stop`` stops it too.
+        registry: The settings of the registry, or None for the store alone.
         access: Resolves the tokens of HTTP clients.
         backlog: The queue in which large responses are built.
         report_role: Called with the member's role whenever a leader changes.
         open_disk: Opens the data directory, if it does not consist of files.
+        describe_member: Returns a member's name and HTTP address in the registry, or None if they are unknown.
     """
 
     def __init__(
@@ -76,11 +77,12 @@ class StorePart:
         env: AsyncioEnvironment,
         members_env: Environment,
         config: KvConfig,
-        registry: RegistryPart | None,
+        registry: RegistryConfig | None,
         access: AclResolver,
         backlog: Backlog,
         report_role: Callable[[str], None],
         open_disk: OpenDisk | None = None,
+        describe_member: Callable[[PaxosMember], tuple[str, str] | None] = _describe_member,
     ) -> None:
         self._env = env
         self._members_env = members_env
@@ -93,18 +95,15 @@ class StorePart:
         self.kv_server = KvServer(env, self._describe, self._backlog, self._keys, config.cluster_key)
         self.forwarder = Forwarder(members_env, self._client_addresses, self._keys)
         self.host: Host | None = None
-        self._registry = registry
-        self._access = access
-        self._session_invalidator: SessionInvalidator | None = None
-        self._session_queries: SessionQueries | None = None
-        self._snapshots: SnapshotEndpoint | None = None
+        self.registry: RegistryPart | None = None
+        self._describe_member = describe_member
         try:
-            self._start()
+            self._start(registry, access)
         except BaseException:
             self.stop(lambda: None)
             raise
 
-    def _start(self) -> None:
+    def _start(self, registry: RegistryConfig | None, access: AclResolver) -> None:
         env, config = self._env, self._config
         # Two disks share the directory, so that snapshots do not delay the journal.
         self._disks = [self._open_disk(config.data_dir), self._open_disk(config.data_dir)]
@@ -122,31 +121,29 @@ class StorePart:
         self.kv_server.serve([self._service_of(group) for group in self.host.groups])
         self.host.start()
         env.advanced += [self._service_of(group).age for group in self.host.groups]
-        administration = self.administration = AdminApi(self.host)
-        metrics = Metrics(self.host, self.kv_server, self._disks[0].syncs, usage)
-        registry = self._registry
-        backend = KvBackend(env, self.kv_server, self.forwarder, f"node-{config.sid}", config.datacenter)
-        if registry is not None:
-            self._session_invalidator = SessionInvalidator(env, backend, registry.registry)
-            self._session_queries = SessionQueries(env, backend, registry.registry, registry.queries)
-        store = endpoints(backend, config.consul, None if registry is None else registry.consul)
-        catalog = None
-        if registry is not None:
-            snapshots_api = self._snapshots = SnapshotEndpoint(backend, registry.consul)
-            store = snapshots_api.holding_writes(store) | snapshots_api.endpoints
-            catalog = snapshots_api.holding_writes(registry.endpoints)
-        consul = self.consul = create_router(env, self._access, config.datacenter, store=store, registry=catalog)
+        self.administration = AdminApi(self.host)
+        self._metrics = Metrics(self.host, self.kv_server, self._disks[0].syncs, usage)
+        store = KvBackend(env, self.kv_server, self.forwarder, f"node-{config.sid}", config.datacenter)
+        if registry is None:
+            self.api = ConsulApi(store, config.consul, access=access)
+        else:
+            self.registry = RegistryPart(env, store, config.consul, registry, self._reachable, access, self._backlog)
+            self.api = self.registry.api
 
-        def route(request: Request) -> Response | Pending:
-            if request.path == STATUS:
-                return administration.status(request)
-            if request.path == PATH:
-                return metrics(request)
-            if request.path.startswith("/v1/"):
-                return consul(request)
-            return not_found() if registry is None else registry.route(request)
+    def route(self, request: Request) -> Response | Pending:
+        """Handle an HTTP request."""
+        if request.path.startswith("/v1/"):
+            return self.api.router(request)
+        if request.path == STATUS:
+            return self.administration.status(request)
+        if request.path == PATH:
+            return self._metrics(request)
+        return not_found() if self.registry is None else self.registry.route(request)
 
-        self.route = route
+    def _reachable(self) -> dict[str, str]:
+        assert self.host is not None
+        linked = [one for one in self._members() if one.sid == self._config.sid or self.host.linked(one.sid)]
+        return dict(filter(None, map(self._describe_member, linked)))
 
     def _service(self, env: Environment, replica: LogReplica) -> KvService:
         shards = self._config.shards
@@ -202,14 +199,8 @@ class StorePart:
                 self._service_of(group).stop()
         for disk in self._disks:
             disk.close()
-        if self._session_invalidator is not None:
-            self._session_invalidator.close()
-        if self._session_queries is not None:
-            self._session_queries.close()
-        if self._snapshots is not None:
-            self._snapshots.close()
-        if self._registry is not None:
-            self._registry.stop(stopped)
+        if self.registry is not None:
+            self.registry.stop(stopped)
         else:
             stopped()
 
@@ -237,16 +228,15 @@ class KvProcess:
                 f"{config.file}: node.data_dir: {config.data_dir}: {describe_access_error(config.data_dir, error)}"
             ) from None
         backlog = Backlog(env)
-        registry = None if registry_config is None else RegistryPart(env, tls.members, registry_config, access, backlog)
-        store = self._store = StorePart(env, tls.members, config, registry, access, backlog, env.report_role)
+        store = self._store = StorePart(env, tls.members, config, registry_config, access, backlog, env.report_role)
         hosts = [*hosts, *[split_host_port(member.addresses["http"])[0] for member in config.members]]
         try:
             self._administer(store.administration)
             self._listeners.append(tls.clients.listen(*config.address("client"), store.kv_server.accept))
-            http = create_http_server(env, store.route, store.consul, hosts, backlog)
+            http = create_http_server(env, store.route, store.api.router, hosts, backlog)
             self._listeners.append(tls.clients.listen(*config.address("http"), http.accept))
-            if registry is not None:
-                registry.listen_for_eureka(tls.clients, http)
+            if store.registry is not None:
+                store.registry.listen_for_eureka(tls.clients, http)
         except BaseException:
             self.stop(lambda: None)
             raise

@@ -1,121 +1,95 @@
-"""The service registry: as part of a key-value store process, or as its own process on a node without a store."""
+"""The service registry, as part of a member of the key-value store."""
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from functools import partial
+from typing import TYPE_CHECKING
 
 from quorate.common.address import split_host_port
-from quorate.common.environment import Environment, Listener
+from quorate.common.environment import Listener
 from quorate.console.local_catalog import LocalCatalog
 from quorate.console.query import ROOT
 from quorate.console.router import Console
 from quorate.console.sources import Sources
-from quorate.consul.acl.resolver import ACLS_DISABLED, AclResolver, Authorizer
-from quorate.consul.acl_api import managed_endpoints
-from quorate.consul.acl_api.token_store import TokenStore
-from quorate.consul.api import create_router
+from quorate.consul.acl.resolver import AclResolver, Authorizer
+from quorate.consul.api import ConsulApi
 from quorate.consul.catalog.backend import CatalogBackend
-from quorate.consul.dns.endpoint import DnsEndpoint
 from quorate.consul.http.router import Endpoint
+from quorate.consul.kv.backend import KvBackend
+from quorate.consul.kv.settings import ConsulSettings
 from quorate.consul.link.protocol import PREFIX as AGENTS
-from quorate.consul.link.server_endpoints import AgentEndpoints
-from quorate.consul.query.prepared_queries import QueryEndpoints
-from quorate.consul.registry_endpoints import endpoints
-from quorate.errors import UsageError
 from quorate.eureka.bodies import BODY_MAX
 from quorate.eureka.endpoints import PREFIX as EUREKA
 from quorate.eureka.endpoints import EurekaEndpoints
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response, not_found
 from quorate.net.http.server import HttpServer
-from quorate.node import open_ports
 from quorate.node.config import RegistryConfig, TlsConfig
 from quorate.node.dns_listener import DnsListener
-from quorate.node.http_server import create_http_server
 from quorate.node.open_ports import OpenPort
-from quorate.node.tls import NodeTls
-from quorate.registry.health.witnesses import PATHS
+from quorate.registry.catalog.members import Reachable
 from quorate.registry.registry import Registry
-from quorate.runtime import loop
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process.scripts import Script
 from quorate.runtime.tls.health_checks import health_check_context
 from quorate.security.tls_settings import REQUIRED
 
-_ROLE = "member"
+if TYPE_CHECKING:
+    from quorate.registry.curator.bridge import CuratorBridge
 
 
 class RegistryPart:
-    """A registry member with its Consul, Eureka, DNS and console endpoints.
-
-    ``private_ensemble`` is the environment that reaches an ensemble to which no other client has access, or None.
-    """
+    """A registry member with its Consul, Eureka, DNS and console endpoints. The constructor starts it."""
 
     def __init__(
         self,
         env: AsyncioEnvironment,
-        members_env: Environment,
+        store: KvBackend,
+        settings: ConsulSettings,
         config: RegistryConfig,
+        reachable: Reachable,
         access: AclResolver,
         backlog: Backlog,
-        private_ensemble: Environment | None = None,
     ) -> None:
-        self.registry = Registry(
+        registry = self.registry = Registry(
             env,
-            config.ensemble,
+            store.first,
+            store.forwarder,
             config.member,
-            config.address,
-            members_env=members_env,
-            curator=config.curator,
+            reachable,
             secured=lambda definition, alpn: env.secured(None, health_check_context(definition, alpn)),
             self_preservation=config.eureka.self_preservation,
-            credentials=config.credentials,
-            spring=config.spring,
-            token=access.management_token,
             script=partial(Script, env.loop) if config.script_checks else None,
-            ensemble_env=private_ensemble,
         )
-        self._eureka = EurekaEndpoints(env, self.registry, config.eureka, backlog)
+        self._eureka = EurekaEndpoints(env, registry, config.eureka, backlog, access)
         self._eureka_address = config.eureka.listen
         self._eureka_listener: Listener | None = None
-        backend = self.consul = CatalogBackend(
-            env, self.registry, config.address, backlog, config.datacenter, config.trusted_proxies
-        )
-        queries = self.queries = QueryEndpoints(backend, access)
-        self.endpoints: dict[str, Endpoint] = endpoints(backend, queries)
-        self.tokens: TokenStore | None = None
-        if access.enabled and self.registry.protected:
-            self.tokens = TokenStore(backend, access)
-            self.endpoints.update(managed_endpoints.endpoints(backend, self.tokens))
-        self.agents = AgentEndpoints(backend, access)
-        self.endpoints.update(self.agents.endpoints())
-        self._console = Console(Sources(env, config.page, LocalCatalog(self.registry), on_node=True))
+        self.catalog = CatalogBackend(env, registry, config.address, backlog, store.datacenter, config.trusted_proxies)
+        api = self.api = ConsulApi(store, settings, self.catalog, access)
+        # This entry only sets the body limit. ``route`` handles Eureka's requests before Consul's router sees them.
+        api.endpoints[EUREKA] = Endpoint("GET,POST,PUT,DELETE", lambda request, rest: self._eureka(request), BODY_MAX)
+        self._console = Console(Sources(env, config.page, LocalCatalog(registry), on_node=True))
         self._console_router = access.protect(self._show_console, _sees_all)
-        self._eureka_router = access.protect(self._eureka)
-        self._peer_router = access.protect(
-            self.registry.health.witnesses.route, lambda authorizer: not authorizer.restricted
-        )
-        dns = DnsEndpoint(backend, queries, access)
-        self.endpoints.update(dns.endpoints())
         self._dns = (
-            DnsListener(env, lambda: config.dns_settings, dns.look_up, *split_host_port(config.dns))
+            DnsListener(env, lambda: config.dns_settings, api.dns.look_up, *split_host_port(config.dns))
             if config.dns
             else None
         )
-        # This entry only sets the body limit. ``route`` handles Eureka's requests before Consul's router sees them.
-        self.endpoints[EUREKA] = Endpoint(
-            "GET,POST,PUT,DELETE", lambda request, rest: self._eureka_router(request), BODY_MAX
-        )
-        self.registry.start()
-        env.advancing.append(self.registry.health.unheard)
-        env.advanced.append(self.registry.health.age)
+        self._bridge: CuratorBridge | None = None
+        if config.ensemble and config.curator:
+            # Only the bridge needs ZooKeeper's client.
+            from quorate.registry.curator import bridge
+
+            self._bridge = bridge.CuratorBridge(
+                registry, config.ensemble, config.curator, config.credentials, config.spring
+            )
+        registry.start()
+        env.advanced.append(registry.health.age)
 
     def route(self, request: Request) -> Response | Pending:
         """Handle a request that is not part of Consul's API."""
         if request.path.startswith(EUREKA):
-            return self._eureka_router(request)
-        if request.path.startswith(AGENTS):
-            return self.agents.route(request)
-        return self._peer_router(request) if request.path in PATHS else self._console_router(request)
+            return self._eureka(request)
+        return self.api.agents.route(request) if request.path.startswith(AGENTS) else self._console_router(request)
 
     def _show_console(self, request: Request) -> Response | Pending:
         if request.path not in ("/", "/ui") and not request.path.startswith(ROOT):
@@ -133,7 +107,11 @@ class RegistryPart:
         if self._dns is not None:
             self._dns.close()
         self._eureka.stop()
-        self.registry.stop(stopped)
+        self.registry.stop()
+        if self._bridge is None:
+            stopped()
+        else:
+            self._bridge.stop(stopped)
 
 
 def open_http(
@@ -153,45 +131,3 @@ def open_http(
 
 def _sees_all(authorizer: Authorizer) -> bool:
     return authorizer.allows_prefix("service") and authorizer.allows_prefix("node")
-
-
-def run(
-    config: RegistryConfig, tls: TlsConfig | None, access: AclResolver = ACLS_DISABLED, hosts: Sequence[str] = ()
-) -> int:
-    """Serve until SIGTERM or SIGINT, and return the exit status. Raises UsageError."""
-    return loop.run(lambda env: RegistryProcess(env, config, tls, access, hosts).stop)
-
-
-class RegistryProcess:
-    """The resources of a registry process. The constructor starts it. ``hosts`` are its HTTP host names."""
-
-    def __init__(
-        self,
-        env: AsyncioEnvironment,
-        config: RegistryConfig,
-        tls: TlsConfig | None,
-        access: AclResolver,
-        hosts: Sequence[str],
-    ) -> None:
-        self._tls = NodeTls(env, tls)
-        backlog = Backlog(env)
-        self._part = part = RegistryPart(env, self._tls.members, config, access, backlog)
-        consul = create_router(env, access, config.datacenter, registry=part.endpoints)
-
-        def route(request: Request) -> Response | Pending:
-            return consul(request) if request.path.startswith("/v1/") else part.route(request)
-
-        http = create_http_server(env, route, consul, [*hosts, split_host_port(config.address)[0]], backlog)
-        try:
-            self._listener: Listener = self._tls.clients.listen(*split_host_port(config.listen), http.accept)
-            part.listen_for_eureka(self._tls.clients, http)
-        except UsageError:
-            self._tls.close()
-            raise
-        open_ports.warn(open_http(split_host_port(config.listen), tls, access, config))
-        env.report_role(_ROLE)
-
-    def stop(self, stopped: Callable[[], None]) -> None:
-        self._listener.close()
-        self._tls.close()
-        self._part.stop(stopped)

@@ -33,8 +33,6 @@ from quorate.zookeeper.persistence.txn_log import FOLDER
 def kv(file: str) -> str:
     """Set aside the logs of a member of the store, and return a one-line summary. Raises UsageError or StorageError."""
     config = nodeconfig.load(file).kv
-    if config is None:
-        raise UsageError(f"{file}: there is no table kv, so there is no history to set aside")
     if len(config.members) == 1:
         raise UsageError(
             f"{file}: kv.members has no other member to take a history from; list them, and set join = true"

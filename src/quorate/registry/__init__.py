@@ -1,15 +1,13 @@
-"""A service registry on a ZooKeeper ensemble, shared by Consul, Eureka and Curator clients.
+"""A service registry in the key-value store's Paxos log, shared by Consul, Eureka and Curator clients.
 
 ``catalog``
-    the records of instances, checks and nodes, in memory and on the ensemble;
+    the records of instances, checks and nodes, and the transactions that change them;
 ``health``
     health checks, heartbeats and expiry;
-``curator``
-    the bridge to Curator's service discovery;
 ``registry``
     the interface through which ``quorate.consul`` and ``quorate.eureka`` read and write;
+``curator``
+    the optional bridge to Curator's service discovery, and the only part that uses ZooKeeper;
 ``client``
     the client library for Python programs, which uses Consul's API.
-
-The registry is an ordinary ZooKeeper client, so it runs on Quorate's ensemble and on Apache ZooKeeper.
 """

@@ -117,7 +117,7 @@ class Kv(Spec):
 
 @dataclass(frozen=True, kw_only=True)
 class Registry(Kv):
-    """The service registry. It runs in the store's members, and keeps its data in a ZooKeeper ensemble."""
+    """The service registry. It runs in the store's members, beside a ZooKeeper ensemble for Curator's clients."""
 
     name = "registry"
 

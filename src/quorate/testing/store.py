@@ -15,7 +15,7 @@ from quorate.testing.blocking_client import TIMEOUT_S
 from quorate.testing.members import HostsService
 
 _CONCURRENCY: Final = 32
-"""The number of concurrent deregistrations, which share the ensemble's syncs."""
+"""The number of concurrent deregistrations, which share log entries."""
 
 
 class _Consul(HostsService):
@@ -68,7 +68,7 @@ class _Consul(HostsService):
     def advance(self, seconds: float) -> None:
         """Advance the clock, expiring the store's leases and Consul's sessions whose TTL has passed.
 
-        The registry's TTL checks turn critical too, as soon as its members have consulted each other.
+        The registry's TTL checks turn critical too.
         """
         super().advance(seconds)
         # This write is ordered after the expiries in the log.
@@ -140,7 +140,7 @@ class RegistryService(_Consul):
 
     def reset(self) -> None:
         """Deregister all instances, and the nodes on which clients have registered them."""
-        # The members list themselves and cannot be deregistered. Each attempt would wait for the ensemble.
+        # The members list themselves and cannot be deregistered.
         members = self._member_nodes()
         own = {("consul", node, "consul") for node in members}
         # Eureka instances in different services may share an ID, and each request removes only one of them.

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Any, Final, TypeVar
+from typing import Any, TypeVar
 
 from quorate.cluster.control_client import ClusterError
 from quorate.cluster.services.table import ADMIN
@@ -15,9 +15,6 @@ from quorate.testing.members import HostsService
 from quorate.zookeeper.client.aio import AsyncClient
 
 Value = TypeVar("Value")
-
-_SYSTEM_ZNODES: Final = ("zookeeper", "quorate")
-"""The top-level znodes that belong to the servers or the registry."""
 
 
 class ZooKeeperService(HostsService):
@@ -93,11 +90,11 @@ class ZooKeeperService(HostsService):
                 self._run(ZooKeeperClient.sync, row["address"])
 
     def reset(self) -> None:
-        """Delete all znodes except those of the servers and the registry. It fails if an ACL forbids that."""
+        """Delete all znodes except those of the servers. It fails if an ACL forbids that."""
 
         async def work(client: ZooKeeperClient) -> None:
             for name in await client.children("/"):
-                if name not in _SYSTEM_ZNODES:
+                if name != "zookeeper":
                     with suppress(NotFoundError):
                         await client.delete(f"/{name}", recursive=True)
 
@@ -107,9 +104,6 @@ class ZooKeeperService(HostsService):
         async def work(client: ZooKeeperClient) -> object:
             # Below /zookeeper are the quotas and the dynamic configuration.
             paths = ["/", "/zookeeper", *await client.descendants("/zookeeper")]
-            if "kv" not in self._parts.specs:
-                # Without a registry, its znode can only be a client's.
-                paths += [f"/{name}" for name in await client.children("/") if name != "zookeeper"]
             return [(path, (await client.get(path)).data, await client.acl(path)) for path in paths]
 
         return self._run(work)

@@ -17,11 +17,6 @@ def run(arguments: argparse.Namespace) -> int:
     logs.configure(arguments.log_level, config.sid)
     serve_privately(arguments.file)
     # Imported late, so that configuration errors are reported without loading the server.
-    if config.kv is not None:
-        from quorate.node import kv
+    from quorate.node import kv
 
-        return kv.run(config.kv, config.registry, config.access, config.hosts)
-    from quorate.node import registry
-
-    assert config.registry is not None
-    return registry.run(config.registry, config.tls, config.access, config.hosts)
+    return kv.run(config.kv, config.registry, config.access, config.hosts)

@@ -45,7 +45,6 @@ def _files(layout: MemberLayout) -> dict[str, str]:
     }
     if options.bind != options.host:
         values |= {f"kv.listen.{name}": f"{options.bind}:{layout.ports[name]}" for name in ("client", "http")}
-    # A registry without its ensemble would make Consul's API report that the store has no leader.
     if "zookeeper" in layout.started:
         if "eureka" in layout.ports:
             values["registry.eureka.listen"] = f"{options.bind}:{layout.ports['eureka']}"
@@ -89,9 +88,6 @@ def _security_settings(layout: MemberLayout) -> dict[str, str]:
         return settings
     if password := layout.security("zookeeper").password:
         settings["registry.credentials"] = f"sasl:{ADMIN}:{password}"
-    elif security.password:
-        # Tokens can only be created if the registry's znodes are protected.
-        settings["registry.credentials"] = f"registry:{security.password}"
     return settings
 
 
@@ -156,7 +152,7 @@ SERVICE = Service(
     status=_status,
     internal_errors=partial(number_after, b'"internal_errors"'),
     managed=r"node\.(id|data_dir)|cluster(_key)?|join|override_addresses|(members|listen)(\..*)?"
-    r"|registry\.(ensemble|http|(eureka\.)?listen)",
+    r"|registry\.(ensemble|eureka\.listen)",
     credentials=lambda layout: layout.credentials("kv", token=layout.security("kv").password),
     measure=LagMeasure("entries", _progress),
 )

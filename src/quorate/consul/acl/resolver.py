@@ -8,7 +8,7 @@ the ``[acl]`` table of node.toml, which must be the same on all nodes::
     default_policy = "deny"             # applies where no rule matches; or "allow"
 
     [acl.tokens]
-    initial_management = "secret"       # allows everything; members use it with each other
+    initial_management = "secret"       # allows everything
     default = "other"                   # the token of clients that send none
 
     [acl.tokens.web]                    # the name is for logs and operators
@@ -44,7 +44,7 @@ _CHALLENGE: Final = (("WWW-Authenticate", 'Basic realm="quorate"'),)
 class Authorizer:
     """The permissions of one token. ``kind`` is a resource type of ``rules``, and ``name`` is a resource's name."""
 
-    __slots__ = ("_rules", "name", "secret", "text")
+    __slots__ = ("__weakref__", "_rules", "name", "secret", "text")
 
     def __init__(self, name: str = "", secret: str = "", rules: Rules | None = None, text: str = "") -> None:
         """Create an authorizer. ``rules`` is None if everything is allowed, and ``text`` is the rules' source."""
@@ -126,13 +126,12 @@ class AclResolver:
         self.tokens = list((tokens or {}).values())
         # Clients do not know the key of Python's string hash, so the time of a lookup reveals nothing about a secret.
         self._known = dict(tokens or {})
-        self.find_managed: Callable[[str], Authorizer | None] = lambda secret: None
+        self.find_managed: Callable[[str], Authorizer | None] | None = None
         """Finds a token that was created over HTTP. ``TokenStore`` sets this function."""
 
-    @property
-    def management_token(self) -> str:
-        """The token that members send to each other; empty if ACLs are disabled."""
-        return next((authorizer.secret for authorizer in self.tokens if not authorizer.restricted), "")
+    def may_change(self, request: Request) -> bool:
+        """Return whether the client's permissions are replicated state, of which this member's copy may be outdated."""
+        return self.find_managed is not None and not self.is_static(token_of(request) or self.anonymous.secret)
 
     def resolve_request(self, request: Request) -> Authorizer:
         """Return the authorizer of the request's client. Raises HttpError for an unknown token."""
@@ -145,7 +144,7 @@ class AclResolver:
         """Return the authorizer of a token. Raises HttpError for an unknown token."""
         if not self.enabled:
             return ALLOW_ALL
-        found = self._known.get(secret) or self.find_managed(secret)
+        found = self._known.get(secret) or (self.find_managed(secret) if self.find_managed is not None else None)
         if found is None:
             raise acl_not_found()
         return found

@@ -4,14 +4,13 @@ Source: Consul's documentation ("Service identities", "Node identities") and the
 """
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
 from quorate.consul.acl.rules import READ, WRITE, Rule
 from quorate.consul.catalog.json import JsonObject
 from quorate.consul.errors import HttpError
 from quorate.consul.http.go_json import Fields
-from quorate.registry.registry import EditRejectedError
 
 GRANTS: Final = ("Policies", "Roles", "ServiceIdentities", "NodeIdentities")
 _NAME: Final = re.compile("[a-z0-9]([a-z0-9_-]{0,254}[a-z0-9])?")
@@ -52,22 +51,18 @@ def parse_grants(fields: Fields, holder: str) -> JsonObject:
     }
 
 
-def with_name(objects: Mapping[str, JsonObject], name: str) -> JsonObject | None:
-    """Return the policy or role with this name, or None."""
-    return next((one for one in objects.values() if one["Name"] == name), None)
+def resolve_links(grants: JsonObject, find: Callable[[str, str, str], JsonObject | None]) -> JsonObject:
+    """Return parsed grants in their stored form, with distinct IDs as links. Raises HttpError.
 
-
-def resolve_links(
-    grants: JsonObject, policies: Mapping[str, JsonObject], roles: Mapping[str, JsonObject]
-) -> JsonObject:
-    """Return parsed grants in their stored form, with distinct IDs as links. Raises EditRejectedError."""
+    ``find`` receives "policy" or "role", and a link's ID and name.
+    """
     stored = dict(grants)
-    for kind, what, known in (("Policies", "policy", policies), ("Roles", "role", roles)):
+    for kind, what in (("Policies", "policy"), ("Roles", "role")):
         ids = []
         for id_, name in grants[kind]:
-            found = known.get(id_) if id_ else with_name(known, name)
+            found = find(what, id_, name)
             if found is None:
-                raise EditRejectedError(f'No such ACL {what} with {"ID" if id_ else "name"} "{id_ or name}"')
+                raise HttpError(500, f'No such ACL {what} with {"ID" if id_ else "name"} "{id_ or name}"')
             ids.append(found["ID"])
         stored[kind] = list(dict.fromkeys(ids))
     return stored

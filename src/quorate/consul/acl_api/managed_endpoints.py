@@ -9,33 +9,35 @@ import re
 from base64 import b64encode
 from collections.abc import Callable
 from datetime import UTC, datetime
+from functools import partial
 from hashlib import blake2b
 from typing import Final
 from uuid import UUID
 
 from quorate.consul.acl.resolver import HIDDEN, acl_not_found, denied, token_of
 from quorate.consul.acl.rules import parse
-from quorate.consul.acl_api.grants import GRANTS, grants_json, parse_grants, resolve_links, with_name
+from quorate.consul.acl_api.grants import GRANTS, grants_json, parse_grants, resolve_links
 from quorate.consul.acl_api.legacy_rules import parse_legacy, translate
 from quorate.consul.acl_api.token_store import (
-    ACL_RECORD,
     ANONYMOUS_ID,
     BOOTSTRAPPED,
     GLOBAL_MANAGEMENT_ID,
-    Edit,
-    ObjectsById,
+    POLICIES,
+    ROLES,
+    TOKENS,
     TokenStore,
     secret_of,
 )
 from quorate.consul.catalog.backend import CatalogBackend, encode_json
-from quorate.consul.catalog.blocking_queries import read_record
+from quorate.consul.catalog.blocking_queries import read_tables
 from quorate.consul.catalog.json import JsonObject
 from quorate.consul.errors import DECODE_FAILED, HttpError
 from quorate.consul.http.go_json import Fields, decode
 from quorate.consul.http.responses import headers, json_response
 from quorate.consul.http.router import Endpoint
 from quorate.net.http.message import Pending, Request, Response
-from quorate.registry.registry import Done, EditRejectedError
+from quorate.registry.catalog.replica import Plan
+from quorate.registry.registry import Transaction
 
 _NAME: Final = re.compile("[A-Za-z0-9_-]{1,128}")
 _NO_ID: Final = "index error: UUID must be 36 characters"
@@ -66,7 +68,7 @@ def endpoints(backend: CatalogBackend, tokens: TokenStore) -> dict[str, Endpoint
     """Return the endpoints by path."""
     policy, token = _PolicyEndpoints(backend, tokens), _TokenEndpoints(backend, tokens)
     role, legacy = _RoleEndpoints(backend, tokens), _LegacyEndpoints(backend, tokens)
-    return {
+    found = {
         "/v1/acl/bootstrap": Endpoint("PUT", token.bootstrap, public=True),
         "/v1/acl/policies": Endpoint("GET", policy.list_all),
         "/v1/acl/policy": Endpoint("PUT", policy.create),
@@ -89,6 +91,7 @@ def endpoints(backend: CatalogBackend, tokens: TokenStore) -> dict[str, Endpoint
         "/v1/acl/token/": Endpoint("GET,PUT,DELETE", token.by_id),
         "/v1/acl/token/self": Endpoint("GET", token.read_self),
     }
+    return {path: endpoint._replace(barrier=True) for path, endpoint in found.items()}
 
 
 class _Endpoints:
@@ -108,13 +111,13 @@ class _Endpoints:
             found = find()
             return Response(404, headers=headers(index)) if found is None else json_response(found, index)
 
-        return read_record(self._backend, request, ACL_RECORD, respond)
+        return read_tables(self._backend, request, (TOKENS, POLICIES, ROLES), respond)
 
-    def _write(self, edit: Edit, shown: Callable[[], object], bootstrap: bool = False) -> Pending:
-        def start(done: Done) -> None:
-            self._tokens.change(edit, done, bootstrap)
+    def _write(self, plan: Plan, shown: Callable[[], object]) -> Pending:
+        return self._backend.transact(plan, lambda: json_response(shown()))
 
-        return self._backend.write(start, lambda: json_response(shown()))
+    def _linked(self, transaction: Transaction, grants: JsonObject) -> JsonObject:
+        return resolve_links(grants, partial(self._tokens.find, transaction))
 
     def _now(self) -> str:
         return datetime.fromtimestamp(self._backend.env.wall_ms() / 1000, UTC).isoformat().replace("+00:00", "Z")
@@ -134,7 +137,7 @@ class _PolicyEndpoints(_Endpoints):
     def by_name(self, request: Request, rest: str) -> Pending:
         """Handle ``GET /v1/acl/policy/name/<name>``."""
         request.authorizer.require("acl")
-        return self._read(request, lambda: _policy_json(with_name(self._tokens.policies, rest)))
+        return self._read(request, lambda: _policy_json(self._tokens.with_name(POLICIES, rest)))
 
     def create(self, request: Request, rest: str) -> Pending:
         """Handle ``PUT /v1/acl/policy``."""
@@ -144,12 +147,12 @@ class _PolicyEndpoints(_Endpoints):
             raise HttpError(400, "Bad request: Cannot specify the ID when creating a new policy")
         id_ = self._new_id()
 
-        def edit(policies: ObjectsById, roles: ObjectsById, tokens: ObjectsById, index: int) -> None:
-            if with_name({**self._tokens.static_policies, **policies}, policy["Name"]) is not None:
-                raise EditRejectedError(f'Invalid Policy: A Policy with Name "{policy["Name"]}" already exists')
-            policies[id_] = {"ID": id_, **policy, "CreateIndex": index, "ModifyIndex": index}
+        def plan(transaction: Transaction) -> None:
+            if self._tokens.find(transaction, "policy", "", policy["Name"]) is not None:
+                raise HttpError(500, f'Invalid Policy: A Policy with Name "{policy["Name"]}" already exists')
+            transaction.put(POLICIES, id_, {"ID": id_, **policy})
 
-        return self._write(edit, lambda: _policy_json(self._tokens.policies.get(id_)))
+        return self._write(plan, lambda: _policy_json(self._tokens.policies.get(id_)))
 
     def by_id(self, request: Request, rest: str) -> Pending:
         """Handle GET, PUT and DELETE of ``/v1/acl/policy/<id>``."""
@@ -173,15 +176,15 @@ class _PolicyEndpoints(_Endpoints):
                 else HttpError(500, "Changing the Rules for the builtin global-management policy is not permitted")
             )
 
-        def edit(policies: ObjectsById, roles: ObjectsById, tokens: ObjectsById, index: int) -> None:
-            if id_ not in policies:
-                raise EditRejectedError(f"cannot find policy {id_}")
-            other = with_name({**self._tokens.static_policies, **policies}, policy["Name"])
+        def plan(transaction: Transaction) -> None:
+            if transaction.get(POLICIES, id_) is None:
+                raise HttpError(500, f"cannot find policy {id_}")
+            other = self._tokens.find(transaction, "policy", "", policy["Name"])
             if other is not None and other["ID"] != id_:
-                raise EditRejectedError(f'Invalid Policy: A policy with name "{policy["Name"]}" already exists')
-            policies[id_] = {**policies[id_], **policy, "ModifyIndex": index}
+                raise HttpError(500, f'Invalid Policy: A policy with name "{policy["Name"]}" already exists')
+            transaction.put(POLICIES, id_, {"ID": id_, **policy})
 
-        return self._write(edit, lambda: _policy_json(self._tokens.policies.get(id_)))
+        return self._write(plan, lambda: _policy_json(self._tokens.policies.get(id_)))
 
     def _delete(self, id_: str) -> Pending:
         if id_ in self._tokens.static_policies:
@@ -191,12 +194,7 @@ class _PolicyEndpoints(_Endpoints):
                 else HttpError(500, "Delete operation not permitted on the builtin global-management policy")
             )
 
-        def edit(policies: ObjectsById, roles: ObjectsById, tokens: ObjectsById, index: int) -> None:
-            policies.pop(id_, None)
-            for accessor, token in tokens.items():
-                tokens[accessor] = {**token, "Policies": [policy for policy in token["Policies"] if policy != id_]}
-
-        return self._write(edit, lambda: True)
+        return self._write(lambda transaction: transaction.delete(POLICIES, id_), lambda: True)
 
 
 class _RoleEndpoints(_Endpoints):
@@ -218,7 +216,7 @@ class _RoleEndpoints(_Endpoints):
         request.authorizer.require("acl")
         if not rest:
             raise HttpError(400, "Bad request: Missing role Name")
-        return self._read(request, lambda: self._role_json(with_name(self._tokens.roles, rest)))
+        return self._read(request, lambda: self._role_json(self._tokens.with_name(ROLES, rest)))
 
     def create(self, request: Request, rest: str) -> Pending:
         """Handle ``PUT /v1/acl/role``."""
@@ -237,10 +235,7 @@ class _RoleEndpoints(_Endpoints):
         if request.method == "PUT":
             return self._set(rest, request.body)
 
-        def edit(policies: ObjectsById, roles: ObjectsById, tokens: ObjectsById, index: int) -> None:
-            roles.pop(rest, None)
-
-        return self._write(edit, lambda: True)
+        return self._write(lambda transaction: transaction.delete(ROLES, rest), lambda: True)
 
     def _set(self, known: str, body: bytes) -> Pending:
         """Update the role with the ID ``known``, or create one if that is empty."""
@@ -256,18 +251,17 @@ class _RoleEndpoints(_Endpoints):
             raise HttpError(500, "Invalid Role: invalid Name. Only alphanumeric characters, '-' and '_' are allowed")
         grants = parse_grants(fields, "role")
 
-        def edit(policies: ObjectsById, roles: ObjectsById, tokens: ObjectsById, index: int) -> None:
-            if known and known not in roles:
-                raise EditRejectedError(f"cannot find role {known}")
-            other = with_name(roles, name)
+        def plan(transaction: Transaction) -> None:
+            if known and transaction.get(ROLES, known) is None:
+                raise HttpError(500, f"cannot find role {known}")
+            other = transaction.find(ROLES, name)
             if other is not None and other["ID"] != id_:
                 what = "role with name" if known else "Role with Name"
-                raise EditRejectedError(f'Invalid Role: A {what} "{name}" already exists')
-            linked = resolve_links(grants, {**self._tokens.static_policies, **policies}, roles)
-            indexes = {"CreateIndex": roles.get(id_, {}).get("CreateIndex", index), "ModifyIndex": index}
-            roles[id_] = {"ID": id_, "Name": name, "Description": description, **linked, **indexes}
+                raise HttpError(500, f'Invalid Role: A {what} "{name}" already exists')
+            linked = self._linked(transaction, grants)
+            transaction.put(ROLES, id_, {"ID": id_, "Name": name, "Description": description, **linked})
 
-        return self._write(edit, lambda: self._role_json(self._tokens.roles.get(id_)))
+        return self._write(plan, lambda: self._role_json(self._tokens.roles.get(id_)))
 
     def _role_json(self, role: JsonObject | None) -> JsonObject | None:
         if role is None:
@@ -289,7 +283,7 @@ class _TokenEndpoints(_Endpoints):
             found = [
                 self._token_json(id_)
                 for id_, one in sorted(self._tokens.tokens.items())
-                if (not policy or policy in one["Policies"])
+                if (not policy or (policy in one["Policies"] and policy in self._tokens.policies))
                 and (not role or role in one.get("Roles", ()))
                 and not method
             ]
@@ -319,11 +313,7 @@ class _TokenEndpoints(_Endpoints):
             secret = Fields(decode(request.body, error_prefix, dict), error_prefix).text("BootstrapSecret")
             fields = Fields({"SecretID": secret}, error_prefix)
         grants = {"Policies": [(GLOBAL_MANAGEMENT_ID, "")], "Roles": []}
-        created = self._create(fields, grants, False, "Bootstrap Token (Global Management)", bootstrap=True)
-        pending = Pending(created.cancel)
-        refused = BOOTSTRAPPED.partition("{")[0].encode()
-        created.attach(lambda one: pending.respond(Response(403, one.body) if one.body.startswith(refused) else one))
-        return pending
+        return self._create(fields, grants, False, "Bootstrap Token (Global Management)", bootstrap=True)
 
     def _create(
         self, fields: Fields, grants: JsonObject, local: bool, description: str, bootstrap: bool = False
@@ -337,23 +327,24 @@ class _TokenEndpoints(_Endpoints):
             raise HttpError(500, "Invalid Token: SecretID is already in use")
         now = self._now()
 
-        def edit(policies: ObjectsById, roles: ObjectsById, tokens: ObjectsById, index: int) -> None:
-            if id_ in {**self._tokens.static_tokens, **tokens}:
-                raise EditRejectedError("Invalid Token: AccessorID is already in use")
-            if any(secret_of(token) == secret for token in tokens.values()):
-                raise EditRejectedError("Invalid Token: SecretID is already in use")
-            tokens[id_] = {
+        def plan(transaction: Transaction) -> None:
+            if bootstrap:
+                self._tokens.bootstrap(transaction)
+            if transaction.get(TOKENS, id_) is not None or id_ in self._tokens.tokens:
+                raise HttpError(500, "Invalid Token: AccessorID is already in use")
+            if transaction.find(TOKENS, secret) is not None:
+                raise HttpError(500, "Invalid Token: SecretID is already in use")
+            token = {
                 "AccessorID": id_,
                 "Description": description,
-                **resolve_links(grants, {**self._tokens.static_policies, **policies}, roles),
+                **self._linked(transaction, grants),
                 "Local": local,
                 "CreateTime": now,
-                "CreateIndex": index,
-                "ModifyIndex": index,
                 "SecretID": secret,
             }
+            transaction.put(TOKENS, id_, token)
 
-        return self._write(edit, lambda: self._token_json(id_, secret), bootstrap)
+        return self._write(plan, lambda: self._token_json(id_, secret))
 
     def by_id(self, request: Request, rest: str) -> Pending:
         """Handle GET, PUT and DELETE of ``/v1/acl/token/<id>``, and ``PUT /v1/acl/token/<id>/clone``."""
@@ -393,20 +384,21 @@ class _TokenEndpoints(_Endpoints):
             raise denied(_STATIC)
         grants, secret = parse_grants(fields, "token"), fields.text("SecretID")
 
-        def edit(policies: ObjectsById, roles: ObjectsById, tokens: ObjectsById, index: int) -> None:
-            before = tokens.get(id_)
+        def plan(transaction: Transaction) -> None:
+            before = transaction.get(TOKENS, id_) or self._tokens.tokens.get(id_)
             if before is None:
-                raise EditRejectedError(f'Cannot find token "{id_}"')
+                raise HttpError(500, f'Cannot find token "{id_}"')
             if secret not in ("", HIDDEN, secret_of(before)):
-                raise EditRejectedError("Changing a tokens SecretID is not permitted")
+                raise HttpError(500, "Changing a tokens SecretID is not permitted")
             if fields.flag("Local") != before["Local"]:
-                raise EditRejectedError(f"cannot toggle local mode of {id_}")
-            linked = resolve_links(grants, {**self._tokens.static_policies, **policies}, roles)
-            changed = {"Description": fields.text("Description"), **linked, "ModifyIndex": index}
+                raise HttpError(500, f"cannot toggle local mode of {id_}")
+            linked = self._linked(transaction, grants)
+            changed = {"Description": fields.text("Description"), **linked}
             # As in Consul, an update turns a legacy token into a current one.
-            tokens[id_] = {name: value for name, value in before.items() if name not in ("Type", "Rules")} | changed
+            kept = {name: value for name, value in before.items() if name not in ("Type", "Rules")}
+            transaction.put(TOKENS, id_, kept | changed)
 
-        return self._write(edit, lambda: self._token_json(id_, secret or self._secret_for(request, id_)))
+        return self._write(plan, lambda: self._token_json(id_, secret or self._secret_for(request, id_)))
 
     def _delete(self, id_: str, request: Request) -> Pending:
         if not _is_id(id_):
@@ -418,10 +410,7 @@ class _TokenEndpoints(_Endpoints):
         if id_ in self._tokens.static_tokens:
             raise denied(_STATIC)
 
-        def edit(policies: ObjectsById, roles: ObjectsById, tokens: ObjectsById, index: int) -> None:
-            tokens.pop(id_, None)
-
-        return self._write(edit, lambda: True)
+        return self._write(lambda transaction: transaction.delete(TOKENS, id_), lambda: True)
 
     def _own_accessor_id(self, request: Request) -> str:
         """Return the accessor ID of the client's token, or an empty string if it sent none."""
@@ -483,18 +472,18 @@ class _LegacyEndpoints(_Endpoints):
             parse_legacy(rules)
         except ValueError as error:
             raise HttpError(500, f"ACL rule compilation failed: {error}") from None
-        new = {"AccessorID": self._new_id(), "Local": False, "CreateTime": self._now(), "SecretID": secret}
+        new: JsonObject = {"AccessorID": self._new_id(), "Local": False, "CreateTime": self._now(), "SecretID": secret}
 
-        def edit(policies: ObjectsById, roles: ObjectsById, tokens: ObjectsById, index: int) -> None:
-            token = next((one for one in tokens.values() if secret_of(one) == secret), None)
+        def plan(transaction: Transaction) -> None:
+            token = transaction.find(TOKENS, secret) or self._tokens.with_secret(secret)
             if token is not None and not _legacy_type(token):
-                raise EditRejectedError("Cannot use legacy endpoint to modify a non-legacy token")
-            token = token or {**new, "CreateIndex": index}
+                raise HttpError(500, "Cannot use legacy endpoint to modify a non-legacy token")
+            token = token or new
             linked = [GLOBAL_MANAGEMENT_ID] if kind == "management" else []
-            changed = {"Description": name, "Type": kind, "Rules": rules, "Policies": linked, "ModifyIndex": index}
-            tokens[token["AccessorID"]] = {**token, **changed}
+            changed = {"Description": name, "Type": kind, "Rules": rules, "Policies": linked}
+            transaction.put(TOKENS, token["AccessorID"], {**token, **changed})
 
-        return self._write(edit, lambda: {"ID": secret})
+        return self._write(plan, lambda: {"ID": secret})
 
     def clone(self, request: Request, rest: str) -> Pending:
         """Handle ``PUT /v1/acl/clone/<secret>``."""
@@ -512,13 +501,13 @@ class _LegacyEndpoints(_Endpoints):
         if self._tokens.is_static(rest):
             raise denied(_STATIC)
 
-        def edit(policies: ObjectsById, roles: ObjectsById, tokens: ObjectsById, index: int) -> None:
-            id_ = next((id_ for id_, one in tokens.items() if one.get("SecretID") == rest), "")
+        def plan(transaction: Transaction) -> None:
+            id_ = (transaction.find(TOKENS, rest) or self._tokens.with_secret(rest) or {}).get("AccessorID", "")
             if id_ == ANONYMOUS_ID:
-                raise EditRejectedError("Permission denied: Cannot delete anonymous token")
-            tokens.pop(id_, None)
+                raise HttpError(500, "Permission denied: Cannot delete anonymous token")
+            transaction.delete(TOKENS, id_)
 
-        return self._write(edit, lambda: True)
+        return self._write(plan, lambda: True)
 
     def info(self, request: Request, rest: str) -> Pending:
         """Handle ``GET /v1/acl/info/<secret>``. A client that knows the secret needs no permission."""

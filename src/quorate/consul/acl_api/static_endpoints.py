@@ -38,7 +38,7 @@ _REPLICATION: Final = {
 _AUTH_METHODS: Final = ("login", "logout", "auth-method", "auth-method/", "binding-rule", "binding-rule/")
 _READ_ONLY: Final = (
     "tokens and their rules are defined in the [acl] table of the nodes' configuration files;"
-    " managing them through the API requires registry.credentials"
+    " managing them through the API requires a table [registry]"
 )
 
 

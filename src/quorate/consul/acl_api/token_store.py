@@ -1,29 +1,34 @@
 """Stores the tokens, roles and policies that are created over HTTP.
 
-They are all in one record on the ZooKeeper ensemble. As in Consul, it holds the secrets in plain text (decision 29). A
-client that can read or write this record can get any permission, so the store is used only if other clients have no
-access to it (``Registry.protected``).
+As in Consul, the replicated state holds the secrets in plain text (decision 29).
 
 The static tokens of node.toml are listed too, each with a policy of the same name, but cannot be changed.
 """
 
 import logging
-from collections.abc import Callable, Mapping
+from collections import ChainMap
+from collections.abc import Mapping, Sequence
+from functools import lru_cache
 from typing import Final
+from weakref import WeakValueDictionary
 
 from quorate.consul.acl.resolver import HIDDEN, MANAGEMENT, MANAGEMENT_POLICY, ZERO_TIME, AclResolver, Authorizer
-from quorate.consul.acl.rules import GLOBAL_RESOURCES, NAMED_RESOURCES, Rules, parse
+from quorate.consul.acl.rules import GLOBAL_RESOURCES, NAMED_RESOURCES, Rule, Rules, parse
 from quorate.consul.acl_api.grants import identity_rules
 from quorate.consul.acl_api.legacy_rules import parse_legacy
-from quorate.consul.catalog.backend import INTERNAL_PREFIX, CatalogBackend
+from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.catalog.json import JsonObject
 from quorate.consul.errors import NO_LEADER, HttpError
-from quorate.registry.catalog.records import Node
-from quorate.registry.registry import Done, EditRejectedError
+from quorate.registry.catalog.rows import Table
+from quorate.registry.registry import Transaction
 
 log = logging.getLogger(__name__)
 
-ACL_RECORD: Final = f"{INTERNAL_PREFIX}acl"
+TOKENS: Final = Table("tokens", lambda token: token["SecretID"])
+POLICIES: Final = Table("policies", lambda policy: policy["Name"])
+ROLES: Final = Table("roles", lambda role: role["Name"])
+_BOOTSTRAP: Final = Table("bootstrap")
+"""It has the document "acl" once the ACLs have been bootstrapped."""
 GLOBAL_MANAGEMENT_ID: Final = "00000000-0000-0000-0000-000000000001"
 """The ID of the built-in policy that allows everything."""
 ANONYMOUS_ID: Final = "00000000-0000-0000-0000-000000000002"
@@ -36,12 +41,11 @@ _ALL_RULES: Final = "\n".join(
     ]
 )
 BOOTSTRAPPED: Final = "Permission denied: ACL bootstrap no longer allowed (reset index: {})"
-_BOOTSTRAP_INDEX: Final = "bootstrap_index"
 _STATIC_DESCRIPTION: Final = "In the nodes' files"
+_RECENT_MAX: Final = 4096
+
 ObjectsById = dict[str, JsonObject]
 """Tokens, roles or policies, by ID."""
-Edit = Callable[[ObjectsById, ObjectsById, ObjectsById, int], None]
-"""Changes the stored policies, roles and tokens in place. New entries get the index. May raise EditRejectedError."""
 
 
 class TokenStore:
@@ -66,86 +70,96 @@ class TokenStore:
             if policy == found.id:
                 self.static_policies[policy] = _policy(policy, found.name, _STATIC_DESCRIPTION, found.text)
             self.static_tokens[found.id] = _token(found.id, found.name, policy)
-        self.policies: ObjectsById = {}
-        self.roles: ObjectsById = {}
-        self.tokens: ObjectsById = {}
-        """All tokens, including the static ones."""
-        self._authorizers: dict[tuple[str, str], Authorizer] = {}
-        """By accessor ID and secret. A token keeps the same object, because blocking queries hold it."""
-        self._by_secret: dict[str, Authorizer] = {}
+        catalog = backend.catalog
+        anonymous = {**_token(ANONYMOUS_ID, "Anonymous Token", ""), "Policies": [], "SecretID": _ANONYMOUS_SECRET}
+        self.roles = catalog.documents(ROLES)
+        self.policies = _merged(catalog.documents(POLICIES), self.static_policies)
+        self.tokens = _merged(catalog.documents(TOKENS), self.static_tokens, {ANONYMOUS_ID: anonymous})
+        """All tokens, including the static ones. The anonymous token always exists."""
+        self._authorizers: WeakValueDictionary[str, Authorizer] = WeakValueDictionary()
+        """Those that are in use, by accessor ID. A token keeps the same object, because blocking queries hold it."""
+        self._recent: dict[str, Authorizer] = {}
+        """Keeps the authorizers of recent requests in use."""
         self._closing = False
         access.find_managed = self._find
-        backend.catalog.node_listeners.append(self._changed)
-        self._reload()
+        catalog.document_listeners.append(self._changed)
+        self._refresh(ANONYMOUS_ID)
 
-    def change(self, edit: Edit, done: Done, bootstrap: bool = False) -> None:
-        """Apply ``edit`` to the stored record with a compare-and-set. A ``bootstrap`` succeeds only once."""
+    def find(self, transaction: Transaction, what: str, id_: str, name: str = "") -> JsonObject | None:
+        """Return the "policy" or "role" with this ID, or with this name if the ID is empty, or None."""
+        table = POLICIES if what == "policy" else ROLES
+        for one in self.static_policies.values() if table is POLICIES else ():
+            if one["ID"] == id_ if id_ else one["Name"] == name:
+                return one
+        return transaction.get(table, id_) if id_ else transaction.find(table, name)
 
-        def change(before: Node | None) -> Node:
-            record = before or Node(ACL_RECORD)
-            policies, roles, tokens = dict(_part(record, "policies")), dict(_part(record, "roles")), _tokens_in(record)
-            indexes = [one["ModifyIndex"] for one in (*policies.values(), *roles.values(), *tokens.values())]
-            index = max([record.modified, *indexes]) + 1
-            if bootstrap and _BOOTSTRAP_INDEX in record.extra:
-                raise EditRejectedError(BOOTSTRAPPED.format(record.extra[_BOOTSTRAP_INDEX]))
-            edit(policies, roles, tokens, index)
-            marks = {_BOOTSTRAP_INDEX: index} if bootstrap else {}
-            return record._replace(
-                extra={**record.extra, **marks, "policies": policies, "roles": roles, "tokens": tokens}
-            )
+    def with_name(self, table: Table, name: str) -> JsonObject | None:
+        """Return the policy or role with this name, or None."""
+        static = self.static_policies.values() if table is POLICIES else ()
+        return next((one for one in static if one["Name"] == name), None) or self._backend.catalog.find(table, name)
 
-        self._backend.registry.change_node(ACL_RECORD, change, done)
+    def with_secret(self, secret: str) -> JsonObject | None:
+        """Return the static or stored token that has this secret, or None."""
+        if self.is_static(secret):
+            return self.tokens[self._resolve(secret).id]
+        return self.tokens[ANONYMOUS_ID] if secret == _ANONYMOUS_SECRET else self._backend.catalog.find(TOKENS, secret)
+
+    def bootstrap(self, transaction: Transaction) -> None:
+        """Record that the ACLs are bootstrapped. Raises HttpError if they were already."""
+        if (found := transaction.get(_BOOTSTRAP, "acl")) is not None:
+            raise HttpError(403, BOOTSTRAPPED.format(found["CreateIndex"]))
+        transaction.put(_BOOTSTRAP, "acl", {})
 
     def close_bootstrap(self) -> None:
         """Record that a static token has bootstrapped the ACLs, so that a member without it refuses a bootstrap too.
 
         The write may fail, so this is called again and again.
         """
-        record = self._backend.catalog.nodes().get(ACL_RECORD)
-        if self.static_tokens and not self._closing and (record is None or _BOOTSTRAP_INDEX not in record.extra):
+        if self.static_tokens and not self._closing and not self._backend.catalog.documents(_BOOTSTRAP):
             self._closing = True
-            self.change(lambda *_: None, self._closed, bootstrap=True)
+            self._backend.transact(self.bootstrap).attach(self._closed)
 
-    def _closed(self, error: str) -> None:
+    def _closed(self, response: object) -> None:
         self._closing = False
-
-    def with_secret(self, secret: str) -> JsonObject | None:
-        """Return the static or stored token that has this secret, or None."""
-        if self.is_static(secret):
-            return self.tokens[self._resolve(secret).id]
-        found = self._by_secret.get(secret)
-        return None if found is None else self.tokens[found.name]
 
     def _find(self, secret: str) -> Authorizer | None:
         """Return a secret's authorizer, or None. Raises HttpError until this member has loaded the tokens."""
         if not self._backend.registry.loaded:
             raise HttpError(500, NO_LEADER)
-        return self._by_secret.get(secret)
+        token = self.with_secret(secret)
+        if token is None:
+            return None
+        id_ = token["AccessorID"]
+        found = self._authorizers.get(id_)
+        if found is None:
+            found = self._authorizers[id_] = Authorizer(id_, secret, self._rules(token))
+        if len(self._recent) >= _RECENT_MAX:
+            self._recent.clear()
+        self._recent[id_] = found
+        return found
 
-    def _changed(self, name: str, before: Node | None, after: Node | None) -> None:
-        if name == ACL_RECORD:
-            self._reload()
+    def _changed(self, table: str, key: str) -> None:
+        if table == TOKENS.name:
+            self._refresh(key)
+        elif table in (POLICIES.name, ROLES.name):
+            self._recent.clear()
+            for id_ in (ANONYMOUS_ID, *self._authorizers):
+                self._refresh(id_)
 
-    def _reload(self) -> None:
-        record = self._backend.catalog.nodes().get(ACL_RECORD)
-        tokens, self.roles = _tokens_in(record), _part(record, "roles")
-        self.policies = policies = {**self.static_policies, **_part(record, "policies")}
-        self.tokens = {**self.static_tokens, **tokens}
-        before, self._authorizers = self._authorizers, {}
-        for id_, token in tokens.items():
-            key, now = (id_, secret_of(token)), Authorizer(id_, rules=self._rules(token, policies))
-            self._authorizers[key] = before.pop(key, now)
-            self._authorizers[key].replace_rules(now)
-            if id_ == ANONYMOUS_ID and self._anonymous is not None:
-                self._anonymous.replace_rules(now)
-        for deleted in before.values():
-            deleted.replace_rules(Authorizer(rules=Rules([], False)))
-        self._by_secret = {secret: found for (_, secret), found in self._authorizers.items() if secret != HIDDEN}
-        if unusable := [id_ for id_, secret in self._authorizers if secret == HIDDEN]:
-            log.error("the stored tokens %s have no SecretID: delete them, and create them again", ", ".join(unusable))
+    def _refresh(self, id_: str) -> None:
+        """Give the token's current rules to the requests that hold its authorizer."""
+        token, held = self.tokens.get(id_), self._authorizers.get(id_)
+        if held is not None and (token is None or secret_of(token) != held.secret):
+            held.replace_rules(Authorizer(rules=Rules([], False)))
+            del self._authorizers[id_]
+            held = None
+        for authorizer in (held, self._anonymous if id_ == ANONYMOUS_ID else None):
+            if authorizer is not None and token is not None:
+                authorizer.replace_rules(Authorizer(rules=self._rules(token)))
 
-    def _rules(self, token: JsonObject, policies: Mapping[str, JsonObject]) -> Rules | None:
+    def _rules(self, token: JsonObject) -> Rules | None:
         """Return the combined rules of the token and its roles, or None if they allow everything."""
+        policies = self.policies
         holders = [token, *[self.roles[id_] for id_ in token.get("Roles", ()) if id_ in self.roles]]
         linked = list(dict.fromkeys(id_ for holder in holders for id_ in holder["Policies"] if id_ in policies))
         rules = [rule for holder in holders for rule in identity_rules(holder, self._backend.datacenter)]
@@ -156,7 +170,7 @@ class TokenStore:
         for policy in [policies[id_] for id_ in linked]:
             if not policy["Datacenters"] or self._backend.datacenter in policy["Datacenters"]:
                 try:
-                    rules += parse(policy["Rules"])
+                    rules += _parse(policy["Rules"])
                 except ValueError as error:
                     # The invalid policy might deny something, so it cannot just be skipped.
                     log.error("token %s has no permissions: policy %s: %s", token["AccessorID"], policy["Name"], error)
@@ -169,16 +183,14 @@ def secret_of(token: JsonObject) -> str:
     return str(token.get("SecretID", HIDDEN))
 
 
-def holds_secrets(record: Node) -> bool:
-    """Return whether the record has tokens that were created over HTTP."""
-    return record.name == ACL_RECORD and len(_tokens_in(record)) > 1
+def _merged(*layers: Mapping[str, JsonObject]) -> Mapping[str, JsonObject]:
+    """Return a read-only view in which the first layer that has a key wins."""
+    return ChainMap(*layers)  # type: ignore[arg-type]
 
 
-def check_secrets(record: Node) -> None:
-    """Raise ValueError if the record has a token without its secret."""
-    for id_, token in _tokens_in(record).items() if record.name == ACL_RECORD else ():
-        if secret_of(token) == HIDDEN:
-            raise ValueError(f"the token {id_} has no secret, expected the field 'SecretID'")
+@lru_cache(256)
+def _parse(rules: str) -> Sequence[Rule]:
+    return parse(rules)
 
 
 def _policy(id_: str, name: str, description: str, rules: str) -> JsonObject:
@@ -189,15 +201,3 @@ def _policy(id_: str, name: str, description: str, rules: str) -> JsonObject:
 def _token(id_: str, name: str, policy: str) -> JsonObject:
     created = {"CreateTime": ZERO_TIME, "CreateIndex": 1, "ModifyIndex": 1}
     return {"AccessorID": id_, "Description": name, "Policies": [policy], "Local": False, **created}
-
-
-def _tokens_in(record: Node | None) -> ObjectsById:
-    """Return a copy of the stored tokens. The anonymous token always exists."""
-    stored = _part(record, "tokens")
-    anonymous = stored.get(ANONYMOUS_ID) or {**_token(ANONYMOUS_ID, "Anonymous Token", ""), "Policies": []}
-    return {ANONYMOUS_ID: anonymous, **stored} | {ANONYMOUS_ID: {**anonymous, "SecretID": _ANONYMOUS_SECRET}}
-
-
-def _part(record: Node | None, name: str) -> ObjectsById:
-    found = None if record is None else record.extra.get(name)
-    return found if isinstance(found, dict) else {}

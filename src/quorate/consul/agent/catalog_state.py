@@ -1,21 +1,26 @@
 """The ``AgentState`` of a client without an agent: the records of its address's node in the registry."""
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from functools import partial
 
-from quorate.common.callbacks import recursive
 from quorate.consul.agent.state import CheckLocation, Done
 from quorate.consul.catalog import topics
-from quorate.consul.catalog.backend import CatalogBackend, write_error
+from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.catalog.definitions import SOURCE, check_scripts_allowed
 from quorate.consul.errors import HttpError
 from quorate.net.http.message import Request
 from quorate.registry.catalog.hosts import implied_node, node_name, unless_implied
-from quorate.registry.catalog.records import ALIAS, SCRIPT, Check, Instance, Node, without_check
+from quorate.registry.catalog.records import (
+    ALIAS,
+    OUT_OF_SERVICE,
+    SCRIPT,
+    Check,
+    Instance,
+    Node,
+    node_key,
+    without_check,
+)
 from quorate.registry.health.checks import needs_host
-from quorate.registry.registry import UNKNOWN
-
-_Write = Callable[[Done], None]
+from quorate.registry.registry import UNKNOWN, Transaction
 
 
 class CatalogState:
@@ -90,82 +95,56 @@ class CatalogState:
     def add_service(self, instance: Instance, keep_checks: bool, token: str, done: Done) -> None:
         new = instance._replace(node=self._name)
 
-        def replaced() -> Iterator[_Write]:
-            """Yield the removals of the host's other services with this ID, which have another name."""
+        def plan(transaction: Transaction) -> None:
+            self._registry.add(transaction, new, keep_checks)
             for old in self._with_id(new.id):
                 if old.key != new.key and old.source == SOURCE and self._may_write(old):
-                    yield partial(self._registry.deregister, old.key)
-            yield from self._replaced_checks(new, new.checks)
+                    transaction.set(old.key, None)
+            self._remove_namesakes(transaction, new, new.checks)
 
-        self._registry.register(new, partial(_then, replaced(), done), keep_checks=keep_checks)
+        self._registry.transact(plan, done)
 
     def remove_service(self, instance: Instance, done: Done) -> None:
-        self._registry.deregister(instance.key, partial(_removed, done))
+        self._registry.deregister(instance.key, lambda error: done("" if error == UNKNOWN else error))
 
     def set_maintenance(self, instance: Instance, enable: bool, reason: str, token: str, done: Done) -> None:
-        self._registry.maintenance(instance.key, enable, reason, partial(_written, done))
+        self._registry.override(instance.key, OUT_OF_SERVICE if enable else "", reason if enable else "", done)
 
     def add_check(self, instance: Instance | None, check: Check, token: str, done: Done) -> None:
         def keeping_status(holder: Instance | Node) -> Check:
             before = holder.check(check.id)
             return check if before is None else check._replace(status=before.status, output=before.output)
 
-        def edit_node(before: Node | None) -> Node:
-            node = before or implied_node(self._name)._replace(owner=self._registry.member)
-            return node.with_check(keeping_status(node))
+        def plan(transaction: Transaction) -> None:
+            if instance is None:
+                node = transaction.node(self._name) or implied_node(self._name)._replace(owner=self._registry.member)
+                transaction.set(node.key, node.with_check(keeping_status(node)))
+            else:
+                self._registry.edit(transaction, instance.key, lambda one: one and one.with_check(keeping_status(one)))
+                self._remove_namesakes(transaction, instance, [check])
 
-        def edit(before: Instance | None) -> Instance | None:
-            return None if before is None else before.with_check(keeping_status(before))
-
-        if instance is None:
-            self._registry.change_node(self._name, edit_node, partial(_written, done))
-        else:
-            self._registry.change(instance.key, edit, partial(_then, self._replaced_checks(instance, [check]), done))
+        self._registry.transact(plan, done)
 
     def remove_check(self, instance: Instance | None, id_: str, done: Done) -> None:
-        if instance is None:
-            self._registry.change_node(
-                self._name, lambda before: unless_implied(without_check(before, id_)), partial(_removed, done)
-            )
-        else:
-            self._registry.change(instance.key, lambda before: without_check(before, id_), partial(_removed, done))
+        self._registry.transact(lambda transaction: self._remove_check(transaction, instance, id_), done)
 
     def heartbeat(self, instance: Instance | None, id_: str, status: str, output: str, done: Done) -> None:
-        if instance is None:
-            self._registry.heartbeat_node(self._name, id_, status, output, partial(_written, done))
-        else:
-            self._registry.heartbeat(instance.key, id_, status, output, partial(_written, done))
+        self._registry.heartbeat(node_key(self._name) if instance is None else instance.key, id_, status, output, done)
 
-    def _replaced_checks(self, holder: Instance, checks: Sequence[Check]) -> Iterator[_Write]:
-        """Yield the removals of the checks that have one of these IDs but do not belong to ``holder``."""
+    def _remove_check(self, transaction: Transaction, instance: Instance | None, id_: str) -> None:
+        if instance is None:
+            transaction.set(node_key(self._name), unless_implied(without_check(transaction.node(self._name), id_)))
+        else:
+            transaction.set(instance.key, without_check(transaction.instance(instance.key), id_))
+
+    def _remove_namesakes(self, transaction: Transaction, holder: Instance, checks: Sequence[Check]) -> None:
+        """Remove the checks that have one of these IDs but do not belong to ``holder``."""
         for check in checks:
-            for other, _ in list(self._locations(check.id)):
+            for other, _ in self._locations(check.id):
                 if (other is None or other.key != holder.key) and self._may_write(other):
-                    yield partial(self.remove_check, other, check.id)
+                    self._remove_check(transaction, other, check.id)
 
     def _may_write(self, instance: Instance | None) -> bool:
         """Return whether the client may change the service, or the node if ``instance`` is None."""
         kind, name = ("node", self._name) if instance is None else ("service", instance.service)
         return bool(self._request.authorizer.allows(kind, name, write=True))
-
-
-def _then(writes: Iterator[_Write], done: Done, error: str) -> None:
-    """After a write that ended with ``error``, run the removals ``writes`` one after another."""
-
-    @recursive
-    def write_next(resume: Done, error: str) -> None:
-        write = None if error else next(writes, None)
-        if write is None:
-            _written(done, error)
-        else:
-            write(partial(_removed, resume))
-
-    write_next(error)
-
-
-def _written(done: Done, error: str) -> None:
-    done(error and str(write_error(error)))
-
-
-def _removed(done: Done, error: str) -> None:
-    _written(done, "" if error == UNKNOWN else error)

@@ -1,27 +1,27 @@
-"""``/v1/event``: user events. The latest are stored on the ensemble, so that all members list the same ones.
+"""``/v1/event``: user events. The latest are replicated, so that all members list the same ones.
 
 In Consul, an agent keeps the events that it receives and whose filters it matches. Here an event's recipients are
 decided when it is fired, and stored with it. They must not change later, or ``consul watch`` would repeat events.
 """
 
 from base64 import b64encode
-from functools import partial
+from collections.abc import Sequence
 from typing import Any, Final
 from uuid import UUID
 
 from quorate.common.regex import Regex, RegexError
-from quorate.consul.catalog import acl_filter
-from quorate.consul.catalog.backend import INTERNAL_PREFIX, CatalogBackend, encode_json
-from quorate.consul.catalog.blocking_queries import RecordQuery
-from quorate.consul.catalog.read_barrier import after_sync
+from quorate.consul.catalog import acl_filter, topics
+from quorate.consul.catalog.backend import CatalogBackend, encode_json
+from quorate.consul.catalog.blocking_queries import CatalogQuery
 from quorate.consul.errors import HttpError
 from quorate.consul.http.blocking_query import QueryResult
 from quorate.consul.http.parameters import NODE_HEADER
 from quorate.consul.http.responses import json_response
 from quorate.net.http.message import Pending, Request
-from quorate.registry.catalog.records import Node
+from quorate.registry.catalog.rows import Document, Table
+from quorate.registry.registry import Transaction
 
-EVENTS: Final = f"{INTERNAL_PREFIX}events"
+EVENTS: Final = Table("events")
 KEPT_MAX: Final = 256
 KEPT_BYTES_MAX: Final = 128 << 10
 PAYLOAD_MAX: Final = 8 << 10
@@ -57,21 +57,20 @@ class EventEndpoints:
             "LTime": 0,
         }
 
-        def edit(recipients: dict[str, Any], before: Node | None) -> Node:
-            record = before or Node(EVENTS)
-            events = _events(record)
-            later = max((number for one in events if isinstance(number := one.get("LTime"), int)), default=1) + 1
-            events = [*events, {**event, "LTime": later, _RECIPIENTS: recipients}][-KEPT_MAX:]
-            while len(events) > 1 and len(encode_json(events)) > KEPT_BYTES_MAX:
-                del events[: len(events) // 4 + 1]
-            return record._replace(extra={"events": events})
+        def plan(transaction: Transaction) -> None:
+            new = {**event, _RECIPIENTS: self._recipients(node, service, tag)}
+            transaction.put(EVENTS, event["ID"], new)
+            size = len(encode_json(new))
+            for count, old in enumerate(reversed(self._events()), 2):
+                size += len(encode_json(old))
+                if count > KEPT_MAX or size > KEPT_BYTES_MAX:
+                    transaction.delete(EVENTS, old["ID"])
 
-        def store() -> Pending:
-            backend, recipients = self._backend, self._recipients(node, service, tag)
-            change = partial(backend.registry.change_node, EVENTS, partial(edit, recipients))
-            return backend.write(change, lambda: json_response(event))
+        return self._backend.transact(plan, lambda: json_response(event))
 
-        return after_sync(self._backend, store)
+    def _events(self) -> Sequence[Document]:
+        """Return the stored events, oldest first."""
+        return sorted(self._backend.catalog.documents(EVENTS).values(), key=lambda event: event["CreateIndex"])
 
     def _recipients(self, node: Regex | None, service: Regex | None, tag: Regex | None) -> dict[str, Any]:
         """Return the creation index of the newest node, and the names of the matching nodes if there is a filter."""
@@ -92,8 +91,6 @@ class EventEndpoints:
     def list(self, request: Request, rest: str) -> Pending:
         """Handle ``GET /v1/event/list``. The index identifies the last event that is listed."""
         name, caller = request.argument("name"), self._backend.node_of_request(request)
-        if not all(_RECIPIENTS in event for event in _events(self._backend.catalog.nodes().get(EVENTS))):
-            raise HttpError(500, f"the znode nodes/{EVENTS} has an event without {_RECIPIENTS!r}; delete that znode")
 
         def is_recipient(event: dict[str, Any]) -> bool:
             recipients, node = event[_RECIPIENTS], self._backend.catalog.nodes().get(caller)
@@ -102,16 +99,15 @@ class EventEndpoints:
             return "nodes" not in recipients or caller in recipients["nodes"]
 
         def reader() -> QueryResult:
-            record = self._backend.catalog.nodes().get(EVENTS)
-            found = [_shown(one) for one in _events(record) if is_recipient(one)]
+            found = [_shown(one) for one in self._events() if is_recipient(one)]
             found = acl_filter.events(request.authorizer, [one for one in found if not name or one["Name"] == name])
             index = _index_of(found[-1]) if found else 1
             return index, lambda: self._backend.response(index, encode_json(found), ())
 
-        return _EventQuery(self._backend, request, EVENTS, reader).start()
+        return _EventQuery(self._backend, request, [topics.table(EVENTS.name)], reader).start()
 
 
-class _EventQuery(RecordQuery):
+class _EventQuery(CatalogQuery):
     def is_satisfied_by(self, index: int) -> bool:
         """Return whether the index differs from the client's. Event indexes have no order."""
         return index != self._index
@@ -127,15 +123,11 @@ def _filter(request: Request, name: str) -> Regex | None:
 
 
 def _shown(event: dict[str, Any]) -> dict[str, Any]:
-    return {name: value for name, value in event.items() if name != _RECIPIENTS}
+    hidden = (_RECIPIENTS, "CreateIndex", "ModifyIndex")
+    return {name: value for name, value in event.items() if name not in hidden} | {"LTime": event["CreateIndex"]}
 
 
 def _index_of(event: dict[str, Any]) -> int:
     """Return the XOR of the two halves of the event's ID. ``consul watch`` finds its last event by this number."""
     high, low = divmod(UUID(event["ID"]).int, 1 << 64)
     return high ^ low or 1
-
-
-def _events(record: Node | None) -> list[dict[str, Any]]:
-    found = None if record is None else record.extra.get("events")
-    return [event for event in found if isinstance(event, dict)] if isinstance(found, list) else []

@@ -11,28 +11,12 @@ from quorate.registry.catalog.hosts import implied_node
 
 
 class RegistryStatus:
-    """The registry's ``ClusterStatus``, and the handlers of the join and coordinate endpoints."""
+    """The handlers of ``/v1/agent/self`` and of the join and coordinate endpoints."""
 
     def __init__(self, backend: CatalogBackend) -> None:
         self._backend = backend
 
-    def leader(self) -> str:
-        """Return the first live member's address, or an empty string.
-
-        Every member accepts writes. All name the same leader, because some clients run one-time tasks on its host.
-        """
-        members = self.peers()
-        return members[0] if members and self._backend.registry.loaded else ""
-
-    def peers(self) -> list[str]:
-        """Return the addresses of the live members."""
-        return [address for _, address in sorted(self._backend.registry.members.alive.items())]
-
-    def servers(self) -> dict[str, str]:
-        """Return the addresses of the live members by name."""
-        return dict(sorted(self._backend.registry.members.alive.items()))
-
-    def describe_agent(self, request: Request) -> dict[str, Any]:
+    def describe_agent(self, request: Request, leader: str) -> dict[str, Any]:
         """Return the body of ``/v1/agent/self``, which describes the caller's node. Raises HttpError."""
         name = self._backend.node_of_request(request)
         request.authorizer.require("agent", name)
@@ -55,7 +39,7 @@ class RegistryStatus:
             "Stats": {
                 "agent": {"services": str(len(self._backend.catalog.on_node(name)))},
                 "build": {"prerelease": "", "revision": "", "version": VERSION},
-                "consul": {"acl": "disabled", "leader_addr": next(iter(self.peers()), ""), "server": "true"},
+                "consul": {"acl": "disabled", "leader_addr": leader, "server": "true"},
             },
             "Meta": {"consul-network-segment": ""},
             "xDS": {"SupportedProxies": {}},

@@ -23,7 +23,6 @@ def _unchanged(handler: Handler) -> Handler:
 def agent_endpoints(
     env: Environment,
     state_of: StateOf,
-    read: Wrapper = _unchanged,
     write: Wrapper = _unchanged,
     output_max: int = OUTPUT_MAX,
 ) -> dict[str, Endpoint]:
@@ -32,7 +31,6 @@ def agent_endpoints(
     Args:
         env: The clock for blocking queries.
         state_of: Finds the state for a request.
-        read: Wraps the handlers that read the state.
         write: Wraps the handlers that change it. They raise ``NotFoundError`` if the service or check is missing.
         output_max: The most bytes of a heartbeat's output that are kept.
     """
@@ -44,11 +42,11 @@ def agent_endpoints(
         "/v1/agent/service/deregister/": Endpoint("PUT", write(service.deregister)),
         "/v1/agent/service/maintenance/": Endpoint("PUT", write(service.maintenance)),
         "/v1/agent/maintenance": Endpoint("PUT", write(service.node_maintenance)),
-        "/v1/agent/services": Endpoint("GET", read(service.services)),
-        "/v1/agent/service/": Endpoint("GET", read(service.service)),
-        "/v1/agent/health/service/id/": Endpoint("GET", read(service.health_by_id)),
-        "/v1/agent/health/service/name/": Endpoint("GET", read(service.health_by_name)),
-        "/v1/agent/checks": Endpoint("GET", read(check.list)),
+        "/v1/agent/services": Endpoint("GET", service.services),
+        "/v1/agent/service/": Endpoint("GET", service.service),
+        "/v1/agent/health/service/id/": Endpoint("GET", service.health_by_id),
+        "/v1/agent/health/service/name/": Endpoint("GET", service.health_by_name),
+        "/v1/agent/checks": Endpoint("GET", check.list),
         "/v1/agent/check/register": Endpoint("PUT", write(check.register)),
         "/v1/agent/check/deregister/": Endpoint("PUT", write(check.deregister)),
         "/v1/agent/check/pass/": Endpoint("PUT", write(check.passing)),

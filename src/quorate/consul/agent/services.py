@@ -212,9 +212,6 @@ class _ServiceQuery(BlockingQuery):
         self._state = state
         self._cancel: Callable[[], None] | None = None
 
-    def sync_read(self, callback: Callable[[bool], None], staleness: int = 0) -> None:
-        callback(True)
-
     def watch(self) -> None:
         self._cancel = self._state.watch(self.changed)
 

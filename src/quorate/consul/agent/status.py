@@ -1,7 +1,8 @@
-"""``/v1/status``, ``/v1/agent/self`` and the list of servers, which both the key-value store and the registry serve."""
+"""``/v1/status``, ``/v1/agent/self`` and the list of servers, on a node without an agent."""
 
-from typing import Any, Protocol
+from typing import Any
 
+from quorate.consul.agent.store_status import StoreStatus
 from quorate.consul.errors import NO_LEADER, HttpError
 from quorate.consul.http.parameters import has
 from quorate.consul.http.responses import json_response
@@ -12,28 +13,12 @@ AGENT_SELF = "/v1/agent/self"
 RAFT_CONFIGURATION = "/v1/operator/raft/configuration"
 
 
-class ClusterStatus(Protocol):
-    """The status of the cluster behind the API."""
-
-    def leader(self) -> str:
-        """Return the leader's address, or an empty string if there is no leader."""
-
-    def peers(self) -> list[str]:
-        """Return the addresses of the members."""
-
-    def servers(self) -> dict[str, str]:
-        """Return the addresses of ``peers`` by member name."""
-
-    def describe_agent(self, request: Request) -> dict[str, Any]:
-        """Return the body of ``/v1/agent/self``. Raises HttpError if the client may not read the agent."""
-
-
 def raft_server(id_: str, name: str, address: str, leader: bool, voter: bool = True) -> dict[str, Any]:
     """Return one of the ``Servers`` that ``consul operator raft list-peers`` shows."""
     return {"ID": id_, "Node": name, "Address": address, "Leader": leader, "ProtocolVersion": "3", "Voter": voter}
 
 
-def status_endpoints(status: ClusterStatus) -> dict[str, Endpoint]:
+def status_endpoints(status: StoreStatus) -> dict[str, Endpoint]:
     """Return the status endpoints by path."""
 
     def raft_configuration(request: Request, rest: str) -> Response:

@@ -5,27 +5,27 @@ from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from functools import lru_cache
 from ipaddress import IPv4Network, IPv6Network, ip_address
+from typing import TypeVar
 
 from quorate.common.address import is_address, is_loopback, names_this_machine
 from quorate.common.environment import Environment
 from quorate.consul.catalog.acl_filter import AclFilterCache
 from quorate.consul.catalog.definitions import SOURCE
 from quorate.consul.catalog.topics import TopicWatches
-from quorate.consul.errors import NO_LEADER, HttpError
+from quorate.consul.errors import HttpError
 from quorate.consul.http.parameters import NODE_HEADER
 from quorate.consul.http.responses import DEFAULT_DATACENTER, JSON, VERSION, headers, respond_later
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.catalog.hosts import canonical_host, derived_node, host_of_node, node_name
 from quorate.registry.catalog.records import CRITICAL, PASSING, SERF_HEALTH, UP, Check, Instance, Key, Node
-from quorate.registry.registry import UNAVAILABLE, Done, Registry
+from quorate.registry.catalog.replica import Plan
+from quorate.registry.registry import UNAVAILABLE, Done, EditRejectedError, Registry, Transaction
 
 CACHE_BYTES_MAX = 32 << 20
 """The size limit of the response cache. Clients that wait for the same service share one body."""
 
 
-INTERNAL_PREFIX = "_consul_"
-"""The name prefix of node records that hold internal data, such as events, and are not real nodes."""
 CONSUL_SERVICE = "consul"
 """The name of the service whose instances are the members themselves.
 
@@ -34,12 +34,25 @@ Each is on the node that has the member's name, so a server's member must be nam
 _MEMBER_ALIVE = Check(SERF_HEALTH, "Serf Health Status", PASSING, "Agent alive and reachable")
 
 
+_Key = TypeVar("_Key")
+_Value = TypeVar("_Value")
+
 _is_loopback = lru_cache(4096)(is_loopback)
 
 
 def _port(address: str) -> int:
     port = address.rpartition(":")[2]
     return int(port) if port.isdigit() else 0
+
+
+def _index(index: dict[_Key, dict[_Value, None]], key: _Key, value: _Value, present: bool) -> None:
+    """Add ``value`` to the set at ``key``, or remove it."""
+    if present:
+        index.setdefault(key, {})[value] = None
+    elif key in index:
+        index[key].pop(value, None)
+        if not index[key]:
+            del index[key]
 
 
 class CatalogBackend:
@@ -67,8 +80,6 @@ class CatalogBackend:
         self.backlog = backlog
         self.server_port: Callable[[str], int] = lambda member: 0
         """Returns a member's ``ports.server`` for the service "consul", or 0 if it is not an agent."""
-        self.end_sessions: Callable[[str, Done], None] = lambda node, done: done("")
-        """Ends the sessions of a deregistered node that has no agent. ``SessionEndpoints`` sets it."""
         self.server_agents: dict[str, int] = {}
         """The agent port of each node whose agent is a server, alive or failed. ``link.membership`` keeps it."""
         self._trusted_proxies = trusted_proxies
@@ -76,35 +87,34 @@ class CatalogBackend:
         """The instances that have a check, by node and check ID."""
         self._names: dict[str, dict[str, None]] = {}
         """Service names by their lower-case form, because Consul ignores case."""
+        self._node_names: dict[str, dict[str, None]] = {}
+        self._node_ids: dict[str, dict[str, None]] = {}
+        """Node names by their lower-case form, and by ID."""
         self._cache: OrderedDict[tuple[str, ...], tuple[int, bytes]] = OrderedDict()
         self._cached_bytes = 0
         self._last: tuple[tuple[object, ...], Response] = (), Response(200)
         """The inputs of the latest response, and that response."""
         self.acl_filter_cache = AclFilterCache()
-        self.watches = TopicWatches(self.catalog, INTERNAL_PREFIX, CONSUL_SERVICE, self._is_server)
+        self.watches = TopicWatches(self.catalog, CONSUL_SERVICE, self._is_server)
         for service in self.catalog.services().values():
             for instance in service.instances:
                 self._changed(instance.key, None, instance)
+        for name, node in self.catalog.nodes().items():
+            self._node_changed(name, None, node)
         self.catalog.listeners.append(self._changed)
+        self.catalog.node_listeners.append(self._node_changed)
+
+    def _node_changed(self, name: str, before: Node | None, after: Node | None) -> None:
+        for node, present in ((before, False), (after, True)):
+            if node is not None:
+                _index(self._node_names, name.lower(), name, present)
+                _index(self._node_ids, node.id, name, present)
 
     def _changed(self, key: Key, before: Instance | None, after: Instance | None) -> None:
-        old = [] if before is None else [check.id for check in before.checks]
-        new = [] if after is None else [check.id for check in after.checks]
-        for id_ in old:
-            holders = self._checks.get((key.node, id_), {})
-            if id_ not in new:
-                holders.pop(key, None)
-            if not holders:
-                self._checks.pop((key.node, id_), None)
-        for id_ in new:
-            self._checks.setdefault((key.node, id_), {})[key] = None
-        folded = key.service.lower()
-        if key.service in self.catalog.services():
-            self._names.setdefault(folded, {})[key.service] = None
-        elif folded in self._names:
-            self._names[folded].pop(key.service, None)
-            if not self._names[folded]:
-                del self._names[folded]
+        for instance, present in ((before, False), (after, True)):
+            for check in () if instance is None else instance.checks:
+                _index(self._checks, (key.node, check.id), key, present)
+        _index(self._names, key.service.lower(), key.service, key.service in self.catalog.services())
 
     # ---- name resolution
 
@@ -120,6 +130,10 @@ class CatalogBackend:
         if service != CONSUL_SERVICE:
             return found
         return (*found, *map(self._consul_instance, sorted({*self.registry.members.alive, *self.server_agents})))
+
+    def index_of(self, service: str) -> int:
+        """Return the index of a service. That of "consul" follows the members and their nodes."""
+        return self.catalog.index if service == CONSUL_SERVICE else self.catalog.index_of(service)
 
     def on_node(self, node: str) -> tuple[Instance, ...]:
         """Return a node's instances. On a server's node, these include the service "consul"."""
@@ -139,24 +153,27 @@ class CatalogBackend:
         """Return a live member's node. Unless the member's process is also an agent, the node needs no record."""
         host = self.registry.members.alive[name].rpartition(":")[0].strip("[]")
         node = self.catalog.nodes().get(name)
-        if node is None or node.version < 0:
+        if node is None or not node.created:
             node = derived_node(name, host)
         return node if node.agent else node.with_check(_MEMBER_ALIVE)
 
     def nodes(self) -> dict[str, Node]:
-        """Return the nodes by name, with those of the members and without internal records."""
-        found = {name: node for name, node in self.catalog.nodes().items() if not name.startswith(INTERNAL_PREFIX)}
-        return found | {name: self._member_node(name) for name in self.registry.members.alive}
+        """Return the nodes by name, with those of the members."""
+        return {**self.catalog.nodes(), **{name: self._member_node(name) for name in self.registry.members.alive}}
 
     def node(self, name: str) -> Node | None:
         """Return the node with this name, ignoring case, or None."""
-        if name in self.registry.members.alive:
-            return self._member_node(name)
-        found = self.catalog.nodes().get(name)
-        if found is None:
+        alive = self.registry.members.alive
+        if name not in alive and name not in self.catalog.nodes():
             folded = name.lower()
-            found = next((node for key, node in self.nodes().items() if key.lower() == folded), None)
-        return None if found is None or found.name.startswith(INTERNAL_PREFIX) else found
+            others = (*self._node_names.get(folded, ()), *alive)
+            name = next((other for other in others if other.lower() == folded), name)
+        return self._member_node(name) if name in alive else self.catalog.nodes().get(name)
+
+    def node_with_id(self, id_: str) -> Node | None:
+        """Return the node with this ID, or None."""
+        nodes = map(self.node, (*self._node_ids.get(id_, ()), *self.registry.members.alive))
+        return next((node for node in nodes if node is not None and node.id == id_), None)
 
     def node_of(self, instance: Instance) -> Node:
         """Return the node whose address and checks apply to the instance."""
@@ -215,9 +232,9 @@ class CatalogBackend:
 
     def response(self, index: int, body: bytes, extra: tuple[tuple[str, str], ...]) -> Response:
         """Return a JSON response. Consecutive calls with equal arguments share one object."""
-        key = index, body, self.registry.silent_ms, extra
+        key = index, body, self.registry.service.leaderless_ms, extra
         if key != self._last[0]:
-            self._last = key, Response(200, body, JSON, (*headers(index, self.registry.silent_ms), *extra))
+            self._last = key, Response(200, body, JSON, (*headers(index, self.registry.service.leaderless_ms), *extra))
         return self._last[1]
 
     def is_cached(self, key: tuple[str, ...], index: int) -> bool:
@@ -247,15 +264,30 @@ class CatalogBackend:
 
         def respond(error: str) -> Response:
             if error:
-                raise write_error(error)
+                raise HttpError(500, error)
             return response()
 
         return respond_later(start, respond)
 
+    def transact(self, plan: Plan, response: Callable[[], Response] = lambda: Response(200)) -> Pending:
+        """Like ``write``, for a transaction. ``plan`` may also raise HttpError."""
+        status = 500
 
-def write_error(error: str) -> HttpError:
-    """Return the HTTP error for a failed registry write."""
-    return HttpError(500, NO_LEADER if error == UNAVAILABLE else error)
+        def checked(transaction: Transaction) -> None:
+            nonlocal status
+            status = 500
+            try:
+                plan(transaction)
+            except HttpError as error:
+                status = error.status
+                raise EditRejectedError(error) from None
+
+        def respond(error: str) -> Response:
+            if error:
+                raise HttpError(500 if error == UNAVAILABLE else status, error)
+            return response()
+
+        return respond_later(lambda done: self.registry.transact(checked, done), respond)
 
 
 def encode_json(value: object) -> bytes:

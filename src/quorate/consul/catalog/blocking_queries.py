@@ -7,11 +7,11 @@ from typing import Final
 from quorate.consul.acl.resolver import Authorizer
 from quorate.consul.catalog.acl_filter import AclFilter
 from quorate.consul.catalog.backend import CatalogBackend
-from quorate.consul.catalog.topics import Topic, record
+from quorate.consul.catalog.topics import Topic, table
 from quorate.consul.http.blocking_query import BlockingQuery, ComparingQuery, QueryResult
 from quorate.consul.http.parameters import has
 from quorate.net.http.message import Pending, Request, Response, error_response
-from quorate.registry.catalog.catalog import Watch
+from quorate.registry.catalog.rows import Table
 
 log = logging.getLogger(__name__)
 
@@ -24,59 +24,19 @@ Preparation = Callable[[], Iterator[None] | None]
 
 
 class CatalogQuery(BlockingQuery):
-    """A blocking query that waits for any change of the catalog."""
+    """A blocking query that waits for a change of one of the ``topics``."""
 
-    __slots__ = ("_backend", "_consistent", "_watch")
+    __slots__ = ("_backend", "_topics")
 
-    def __init__(self, backend: CatalogBackend, request: Request, reader: Callable[[], QueryResult]) -> None:
-        super().__init__(backend.env, request, reader, backend.backlog)
+    def __init__(
+        self, backend: CatalogBackend, request: Request, topics: Sequence[Topic], reader: Callable[[], QueryResult]
+    ) -> None:
+        super().__init__(backend.env, request, reader, backend.backlog, [backend.registry.barrier])
         self._backend = backend
-        self._consistent = has(request, "consistent")
-        self._watch: Watch | None = None
+        self._topics = topics
 
     def has_data(self) -> bool:
         return self._backend.registry.loaded
-
-    def sync_read(self, callback: Callable[[bool], None], staleness: int = 0) -> None:
-        self._backend.registry.sync_read(callback, staleness, self._consistent)
-
-    def hold(self, until: int) -> None:
-        """Wait for the ensemble without polling: retries of thousands of queries would delay its recovery."""
-        registry, env = self._backend.registry, self._backend.env
-        if registry.loaded and not registry.silent_ms:
-            super().hold(until)
-            return
-
-        def again() -> None:
-            timer.cancel()
-            self.refresh()
-
-        def late() -> None:
-            registry.drop(again)
-            self.refresh()
-
-        timer = env.call_at(until, late)
-        registry.hold(again)
-
-    def watch(self) -> None:
-        """Watch for changes after the current index. The caller has just read the catalog."""
-        catalog = self._backend.catalog
-        self._watch = catalog.watch(None, catalog.index, self.changed)
-
-    def unwatch(self) -> None:
-        if self._watch is not None:
-            self._watch.cancel()
-            self._watch = None
-
-
-class RecordQuery(CatalogQuery):
-    """A blocking query on the internal record ``name``."""
-
-    __slots__ = ("_topics",)
-
-    def __init__(self, backend: CatalogBackend, request: Request, name: str, reader: Callable[[], QueryResult]) -> None:
-        super().__init__(backend, request, reader)
-        self._topics = [record(name)]
 
     def watch(self) -> None:
         self._backend.watches.add(self._topics, self.changed)
@@ -85,21 +45,23 @@ class RecordQuery(CatalogQuery):
         self._backend.watches.remove(self._topics, self.changed)
 
 
-def read_record(backend: CatalogBackend, request: Request, name: str, respond: Callable[[int], Response]) -> Pending:
-    """Serve a blocking query on a part of an internal record.
+def read_tables(
+    backend: CatalogBackend, request: Request, tables: Sequence[Table], respond: Callable[[int], Response]
+) -> Pending:
+    """Serve a blocking query on a part of these tables, which waits until that part changes.
 
     ``respond`` builds the response for an index, and may raise HttpError.
     """
 
     def reader() -> QueryResult:
-        index = backend.catalog.index_of_node(name)
+        index = max(backend.catalog.table_index(one.name) for one in tables)
         return index, lambda: respond(index)
 
-    return _RecordPartQuery(backend, request, name, reader).start()
+    return _PartQuery(backend, request, [table(one.name) for one in tables], reader).start()
 
 
-class _RecordPartQuery(ComparingQuery, RecordQuery):
-    """A query that waits until its own part of the record changes."""
+class _PartQuery(ComparingQuery, CatalogQuery):
+    """A query on the catalog that waits until its own result changes."""
 
 
 class SharedQuery:
@@ -161,7 +123,7 @@ class SharedQuery:
                     body = make() if body is None else body
                     read.respond(read.response(index, body))
                 else:
-                    read.wait_after(index)
+                    read.watch()
         except Exception:
             log.exception("requests failed")
             for read in reads:
@@ -177,23 +139,20 @@ def read_list(
 
 
 class _ListQuery(CatalogQuery):
-    __slots__ = ("_acl_filter", "_ahead", "_authorizer", "_extra", "_shared")
+    __slots__ = ("_acl_filter", "_authorizer", "_extra", "_shared")
 
     def __init__(self, shared: SharedQuery, request: Request, acl_filter: AclFilter | None) -> None:
         backend = shared.backend
-        super().__init__(backend, request, _nothing)
-        mode = "stale" if self._staleness else "consistent" if self._consistent else "leader"
+        super().__init__(backend, request, (), _nothing)
+        mode = "stale" if self._staleness else "consistent" if has(request, "consistent") else "leader"
         self._extra = _EXTRA[mode, has(request, "cached")]
         self._shared = shared
-        self._ahead = False
-        """True if the client has seen a higher index than this member, and so perhaps another result."""
         self._authorizer: Authorizer = request.authorizer
         self._acl_filter = acl_filter
 
     def read(self) -> None:
         shared = self._shared
         index, body = shared.reader()
-        self._ahead = self._index > index
         parts = shared.parts() if self.is_satisfied_by(index) else None
         if parts is None:
             self.found(index, lambda: self.response(index, body()))
@@ -206,20 +165,10 @@ class _ListQuery(CatalogQuery):
             body = self._backend.acl_filter_cache.part(self._authorizer, self._acl_filter, body)
         return self._backend.response(index, body, self._extra)
 
-    def wait_after(self, index: int) -> None:
-        """Wait again, because the list's ``index`` is still too low."""
-        self._ahead = self._index > index
-        self.watch()
-
     def watch(self) -> None:
-        if self._ahead:
-            # Any change may raise the index, also one of the offset after the ensemble was restored.
-            super().watch()
-        else:
-            self._shared.join(self)
+        self._shared.join(self)
 
     def unwatch(self) -> None:
-        super().unwatch()
         self._shared.leave(self)
 
 

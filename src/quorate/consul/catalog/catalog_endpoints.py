@@ -3,23 +3,21 @@
 from collections.abc import Callable, Iterator
 from functools import partial
 
-from quorate.common.callbacks import recursive
-from quorate.consul.acl.resolver import DENIED, Authorizer, denied
+from quorate.consul.acl.resolver import Authorizer, denied
 from quorate.consul.catalog import acl_filter, selectors, topics
-from quorate.consul.catalog.backend import CONSUL_SERVICE, INTERNAL_PREFIX, CatalogBackend, encode_json
+from quorate.consul.catalog.backend import CONSUL_SERVICE, CatalogBackend, encode_json
 from quorate.consul.catalog.blocking_queries import SharedQuery, read_list
 from quorate.consul.catalog.definitions import SOURCE
 from quorate.consul.catalog.json import JsonObject, catalog_service_json, node_json, service_json
 from quorate.consul.catalog.query_params import filter_of, has_meta, has_tags, node_meta, require_name, tags
-from quorate.consul.catalog.read_barrier import sync_first
 from quorate.consul.catalog.register_request import RegisterRequest, name_conflict, parse_deregister, parse_register
 from quorate.consul.catalog.response_cache import EntryCache
-from quorate.consul.errors import HttpError, NotFoundError
+from quorate.consul.errors import HttpError
 from quorate.consul.http.responses import json_response
 from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.catalog.hosts import unless_implied
-from quorate.registry.catalog.records import Instance, Key, Node, without_check
-from quorate.registry.registry import UNKNOWN, Done, EditRejectedError
+from quorate.registry.catalog.records import Instance, Key, node_key, without_check
+from quorate.registry.registry import UNKNOWN, Done, Transaction
 
 
 class CatalogEndpoints:
@@ -102,14 +100,14 @@ class CatalogEndpoints:
             nonlocal service, key
             # The service may appear, with another spelling, while the query waits.
             service = backend.service_name(rest)
-            index, key = backend.catalog.index_of(service), ("catalog", service)
+            index, key = backend.index_of(service), ("catalog", service)
             if plain:
                 instances = backend.catalog.instances(service)
                 return index, lambda: backend.cached(key, index, lambda: self._entries.body(instances))
             return index, lambda: encode_json(entries())
 
         def parts() -> Iterator[None] | None:
-            ready = not plain or backend.is_cached(key, backend.catalog.index_of(service))
+            ready = not plain or backend.is_cached(key, backend.index_of(service))
             return None if ready else self._entries.parts(backend.catalog.instances(service))
 
         return SharedQuery(backend, [topics.service(service)], reader, parts).read(request, acl_filter.catalog_services)
@@ -152,74 +150,40 @@ class CatalogEndpoints:
 
     # ---- writes
 
-    def register(self, request: Request, rest: str) -> Response | Pending:
+    def register(self, request: Request, rest: str) -> Pending:
         """Handle ``PUT /v1/catalog/register``."""
         registration = parse_register(request.body, self._backend.datacenter)
-        _check_name(registration.node.name)
-        known = self._backend.catalog.nodes().get(registration.node.name)
-        if known is not None and (registration.skip_node or registration.node.id == known.id):
-            return self._register(request, registration)
-        # Another member may have just registered this ID, or this name with another spelling.
-        return sync_first(self._backend, lambda request, rest: self._register(request, registration))(request, rest)
+        plan = partial(self._register, request.authorizer, registration)
+        return self._backend.transact(plan, lambda: json_response(True))
 
-    def _register(self, request: Request, registration: RegisterRequest) -> Pending:
+    def _register(self, authorizer: Authorizer, registration: RegisterRequest, transaction: Transaction) -> None:
         backend, new = self._backend, registration.node
         holder = backend.node(new.name)
         renamed = None
         if new.id and (
             holder is None or (not registration.skip_node and (holder.name, holder.id) != (new.name, new.id))
         ):
-            renamed = next((node for node in backend.nodes().values() if node.id == new.id), None)
+            renamed = backend.node_with_id(new.id)
         if holder is not None and holder.name != new.name and renamed != holder:
             registration = registration.on_node(holder.name)
-        self._check_acls(request.authorizer, registration)
+        self._check_acls(authorizer, registration)
         if renamed is not None:
-            request.authorizer.require("node", renamed.name, write=True)
+            authorizer.require("node", renamed.name, write=True)
         if not registration.skip_node and (error := name_conflict(new, holder, renamed is not None)):
             raise HttpError(500, error)
-        self._check_services(registration)
-
-        def edit(before: Node | None) -> Node | None:
-            if not registration.skip_node and (error := name_conflict(new, before, False)):
-                raise EditRejectedError(error)
-            if before is None and holder is not None and holder.version < 0 and registration.skip_node:
-                # The node exists without a record, and needs one only for checks.
-                return registration.node_edit(holder._replace(checks=())) if registration.node_checks else None
-            return registration.node_edit(before)
-
-        def start(done: Done) -> None:
-            recorded: list[str] = []
-
-            def edit_and_note(before: Node | None) -> Node | None:
-                after = edit(before)
-                recorded[:] = [] if after is None else [after.name]
-                return after
-
-            def write_node(error: str) -> None:
-                if error:
-                    done(error)
-                else:
-                    backend.registry.change_node(registration.node.name, edit_and_note, node_done)
-
-            def node_done(error: str) -> None:
-                if error:
-                    done(error)
-                else:
-                    self._write_instances(request.authorizer, registration, instances_done)
-
-            def instances_done(error: str) -> None:
-                if error:
-                    done(error)
-                else:
-                    backend.registry.remove_orphans(recorded, done)
-
-            if renamed is None:
-                write_node("")
-            else:
-                # As in Consul, a renamed node loses its services and checks.
-                backend.registry.deregister_node(renamed.name, write_node)
-
-        return backend.write(start, lambda: json_response(True))
+        if renamed is not None:
+            # As in Consul, a renamed node loses its services and checks.
+            transaction.node(renamed.name)
+            transaction.deregister_node(renamed.name)
+        name = registration.node.name
+        before = transaction.node(name)
+        if before is None and holder is not None and not holder.created and registration.skip_node:
+            # The node exists without a record, and needs one only for checks.
+            if registration.node_checks:
+                transaction.set(node_key(name), registration.node_edit(holder._replace(checks=())))
+        else:
+            transaction.set(node_key(name), registration.node_edit(before))
+        self._write_instances(authorizer, registration, transaction)
 
     def _check_acls(self, authorizer: Authorizer, registration: RegisterRequest) -> None:
         """Check the ACLs. Write access to a service allows registering it on an existing, unchanged node."""
@@ -230,8 +194,7 @@ class CatalogEndpoints:
         if (node is None or registration.node_edit(node) is not node) and not authorizer.allows(
             "node", name, write=True
         ):
-            # Another member may have just registered the node, so the request is retried after a sync.
-            raise NotFoundError(*DENIED)
+            raise denied()
         if instance is not None:
             authorizer.require("service", instance.service, write=True)
         for id_ in (*registration.service_checks, *([] if instance is None else [instance.id])):
@@ -245,51 +208,29 @@ class CatalogEndpoints:
                 for holder in self._backend.with_check(name, check.id):
                     authorizer.require("service", holder.service, write=True)
 
-    def _check_services(self, registration: RegisterRequest) -> None:
-        """Verify that each service check belongs to the service in this request or to an existing one."""
-        for id_ in registration.service_checks:
-            if (registration.instance is None or registration.instance.id != id_) and self._instance_on_node(
-                registration.node.name, id_
-            ) is None:
-                raise NotFoundError(
-                    500, f'failed inserting check: Missing service registration on node "{registration.node.name}"'
-                )
-
     def _instance_on_node(self, node: str, id_: str) -> Instance | None:
         return next((found for found in self._backend.catalog.with_id(id_) if found.node == node), None)
 
-    def _write_instances(self, authorizer: Authorizer, registration: RegisterRequest, done: Done) -> None:
-        """Write the service and the checks of other services, and remove a service that had the ID, in this order."""
-        keys: list[Key] = [] if registration.instance is None else [registration.instance.key]
+    def _write_instances(self, authorizer: Authorizer, registration: RegisterRequest, transaction: Transaction) -> None:
+        """Write the service and the checks of other services, and remove a service that had the ID."""
+        new, node = registration.instance, registration.node.name
+        keys: list[Key] = [] if new is None else [new.key]
         for id_ in registration.service_checks:
-            found = self._instance_on_node(registration.node.name, id_)
-            if found is not None and all(key.id != id_ for key in keys):
+            if new is None or new.id != id_:
+                found = self._instance_on_node(node, id_)
+                if found is None:
+                    raise HttpError(500, f'failed inserting check: Missing service registration on node "{node}"')
                 keys.append(found.key)
-        new = registration.instance
-        replaced = [
-            old.key
-            for old in (() if new is None else self._backend.catalog.with_id(new.id))
-            if (old.node, old.source) == (registration.node.name, SOURCE)
-            and old.key not in keys
-            and authorizer.allows("service", old.service, write=True)
-        ]
-
-        @recursive
-        def write_next(resume: Done, error: str) -> None:
-            if error or not (keys or replaced):
-                done(error)
-            elif keys:
-                key = keys.pop(0)
-                self._backend.registry.change(key, lambda before: registration.instance_edit(key, before), resume)
-            else:
-                self._backend.registry.change(replaced.pop(), lambda before: None, resume)
-
-        write_next("")
+        for key in keys:
+            self._backend.registry.edit(transaction, key, partial(registration.instance_edit, key))
+        for old in () if new is None else self._backend.catalog.with_id(new.id):
+            replaced = (old.node, old.source) == (node, SOURCE) and old.key not in keys
+            if replaced and authorizer.allows("service", old.service, write=True):
+                transaction.set(old.key, None)
 
     def deregister(self, request: Request, rest: str) -> Pending:
         """Handle ``PUT /v1/catalog/deregister``. Deregistration is idempotent."""
         node, service, check = parse_deregister(request.body, self._backend.datacenter)
-        _check_name(node)
         node = known.name if (known := self._backend.node(node)) is not None else node
         registry = self._backend.registry
         if not request.authorizer.allows("node", node, write=True):
@@ -304,12 +245,6 @@ class CatalogEndpoints:
             def gone(error: str) -> None:
                 done("" if error == UNKNOWN else error)
 
-            def node_gone(error: str) -> None:
-                if error in ("", UNKNOWN):
-                    self._backend.end_sessions(node, done)
-                else:
-                    done(error)
-
             if service:
                 found = self._instance_on_node(node, service)
                 if found is None:
@@ -319,7 +254,7 @@ class CatalogEndpoints:
             elif check:
                 self._remove_check(node, check, gone)
             else:
-                registry.deregister_node(node, node_gone)
+                registry.deregister_node(node, done)
 
         return self._backend.write(start, lambda: json_response(True))
 
@@ -333,9 +268,3 @@ class CatalogEndpoints:
             self._backend.registry.change(holder.key, lambda before: without_check(before, check), done)
         else:
             self._backend.registry.change_node(node, lambda before: unless_implied(without_check(before, check)), done)
-
-
-def _check_name(node: str) -> None:
-    """Raise HttpError if the node name is reserved."""
-    if node.startswith(INTERNAL_PREFIX):
-        raise HttpError(500, f"Invalid node name '{node}': names that begin with {INTERNAL_PREFIX} are reserved")

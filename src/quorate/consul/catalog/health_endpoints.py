@@ -88,7 +88,7 @@ class HealthEndpoints:
             return found if predicate is None else [entry for entry in found if predicate(entry)]
 
         def reader() -> tuple[int, Callable[[], bytes]]:
-            return backend.catalog.index_of(backend.service_name(service)), lambda: encode_json(entries())
+            return backend.index_of(backend.service_name(service)), lambda: encode_json(entries())
 
         return read_list(backend, request, [topics.service_health(service)], reader, acl_filter.instances)
 
@@ -155,7 +155,7 @@ class HealthEndpoints:
 
         def reader() -> tuple[int, Callable[[], bytes]]:
             catalog = backend.catalog
-            return (catalog.index_of(backend.service_name(service)) if service else catalog.index), body
+            return (backend.index_of(backend.service_name(service)) if service else catalog.index), body
 
         return read_list(backend, request, [topic, *topics.node_meta(meta)], reader, acl_filter.checks)
 

@@ -62,29 +62,26 @@ def checks_in(status: str) -> Topic:
     return Topic("status", status)
 
 
-def record(name: str) -> Topic:
-    """Return the topic of an internal record, such as that of the events."""
-    return Topic("record", name)
+def table(name: str) -> Topic:
+    """Return the topic of a table of documents, such as the events."""
+    return Topic("table", name)
 
 
 class TopicWatches:
     """Turns the catalog's changes into topics.
 
-    The names of internal records start with ``internal_prefix``. The nodes for which ``is_member`` holds are instances
-    of ``member_service``.
+    The nodes for which ``is_member`` holds are instances of ``member_service``.
     """
 
-    def __init__(
-        self, catalog: Catalog, internal_prefix: str, member_service: str, is_member: Callable[[str], bool]
-    ) -> None:
+    def __init__(self, catalog: Catalog, member_service: str, is_member: Callable[[str], bool]) -> None:
         self._is_member = is_member
         self._member_service = member_service
         self._catalog = catalog
-        self._internal_prefix = internal_prefix
         self._callbacks: dict[Topic, dict[Callable[[], None], None]] = {}
         catalog.listeners.append(self._instance_changed)
         catalog.node_listeners.append(self._node_changed)
         catalog.member_listeners.append(self._member_changed)
+        catalog.document_listeners.append(lambda name, key: self._notify([table(name)]))
 
     def add(self, topics: Iterable[Topic], changed: Callable[[], None]) -> None:
         """Call ``changed`` in the middle of each change of a topic, until ``remove``. It must defer its reads."""
@@ -104,9 +101,7 @@ class TopicWatches:
             self._notify(_instance_topics(key, before, after))
 
     def _node_changed(self, name: str, before: Node | None, after: Node | None) -> None:
-        if name.startswith(self._internal_prefix):
-            self._notify([record(name)])
-        elif self._callbacks:
+        if self._callbacks:
             services = dict.fromkeys(instance.service for instance in self._catalog.on_node(name))
             if self._is_member(name):
                 services[self._member_service] = None
@@ -150,12 +145,12 @@ def _check_topics(node_name: str, changed: list[Check]) -> list[Topic]:
 
 def _definition(found: _Record) -> _Record:
     """Return the record without its checks, and without the fields that every write changes."""
-    return found._replace(checks=(), recoveries={}, owner="", modified=0, modified_ms=0, version=0)
+    return found._replace(checks=(), owner="", modified=0, modified_ms=0)
 
 
 def _changed_checks(before: Iterable[Check], after: Iterable[Check]) -> list[Check]:
-    """Return the old and new form of the checks that differ. A written heartbeat changes only the stamp."""
-    old, new = ({check.id: check._replace(stamp=0) for check in checks} for checks in (before, after))
+    """Return the old and new form of the checks that differ."""
+    old, new = ({check.id: check for check in checks} for checks in (before, after))
     return [
         check for checks, other in ((old, new), (new, old)) for check in checks.values() if other.get(check.id) != check
     ]

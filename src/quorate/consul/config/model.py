@@ -144,7 +144,7 @@ class ZooKeeperConfig(NamedTuple):
     """The ``zookeeper`` block, which Consul does not have. Only servers use it."""
 
     ensemble: str = ""
-    """The connection string of an external ensemble. If it is empty, each server runs a member of its own."""
+    """The connection string of the ensemble of Curator's clients. It turns the bridge on."""
     credentials: str = ""
     """As ``credentials`` in ``[registry]``: ``name:password``, ``sasl:name:password``, or empty."""
     curator_path: str = ""

@@ -37,7 +37,7 @@ class DnsEndpoint:
 
     def endpoints(self) -> dict[str, Endpoint]:
         """Return the endpoints by path."""
-        return {PATH: Endpoint("POST", self._handle, BODY_MAX)}
+        return {PATH: Endpoint("POST", self._handle, BODY_MAX, barrier=False)}
 
     def look_up(self, settings: DnsSettings, lookup: Lookup, done: Callable[[LookupResult | None], None]) -> None:
         """Look a name up with the permissions of a client without a token."""

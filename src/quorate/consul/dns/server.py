@@ -306,7 +306,7 @@ class _Resolution:
         nodes = [node for node in backend.nodes().values() if node.address == address and allows("node", node.name)]
         if nodes:
             # A node that stands for an address has no record, and comes after one that has a real name.
-            return self._node_name(min(nodes, key=lambda node: (node.version < 0, node.name)))
+            return self._node_name(min(nodes, key=lambda node: (not node.created, node.name)))
         services = [
             one.service
             for one in backend.catalog.all().values()

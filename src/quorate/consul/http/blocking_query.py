@@ -1,20 +1,17 @@
 """Consul's blocking queries: a read with ``?index=`` waits until its result has a greater index, or times out."""
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
-from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.common.environment import Environment, Timer
 from quorate.consul.errors import NO_LEADER, HttpError
 from quorate.consul.http.parameters import STALE, blocking, staleness
+from quorate.kv.server.barrier import ReadBarrier
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response, error_response
 
 log = logging.getLogger(__name__)
 
-HOLD_TIMEOUT = 7_000 * MILLISECOND
-"""The time that a request waits for a leader (Consul's ``rpc_hold_timeout``), so that an election is only a delay."""
-RETRY_DELAY = 50 * MILLISECOND
-"""The delay between two attempts while there is no leader."""
 QueryResult = tuple[int, Callable[[], Response]]
 """The index, and a function that builds the response. A blocking query often needs only the index."""
 
@@ -22,13 +19,14 @@ QueryResult = tuple[int, Callable[[], Response]]
 class BlockingQuery:
     """One request that ``reader`` serves from this member's data.
 
-    A subclass implements ``sync_read``, ``watch`` and ``unwatch`` for its data.
+    A subclass implements ``watch`` and ``unwatch`` for its data.
     """
 
     __slots__ = (
         "_backlog",
+        "_barriers",
+        "_current",
         "_env",
-        "_held_until",
         "_index",
         "_pending",
         "_staleness",
@@ -39,40 +37,50 @@ class BlockingQuery:
     )
 
     def __init__(
-        self, env: Environment, request: Request, reader: Callable[[], QueryResult], backlog: Backlog | None = None
+        self,
+        env: Environment,
+        request: Request,
+        reader: Callable[[], QueryResult],
+        backlog: Backlog | None = None,
+        barriers: Sequence[ReadBarrier] = (),
     ) -> None:
-        """Parse the request's parameters. A large response is built in a time slice. Raises HttpError."""
+        """Parse the request's parameters. Raises HttpError.
+
+        With ``backlog``, the response is built in a time slice. ``barriers`` are those of the shards that have the
+        data. Unless the query is ``?stale``, it fails when one of them has lost its leader.
+        """
         self._index, wait = blocking(request)
         """The index that the result must exceed; 0 once any result will do."""
         self._staleness = staleness(request)
+        self._current = list(barriers) == [request.barrier]
         self.reader = reader
         self.finished = False
         self._env = env
         self._backlog = backlog
-        self._held_until = 0
-        """The deadline for a leader. It starts when none is found, which a busy member may notice late."""
+        self._barriers = barriers
         self._watching = False
         self._pending = Pending(self._end)
         self._timer: Timer | None = None
         if self._index:
             self._timer = env.call_at(env.now() + wait + env.random.randrange(wait // 16 + 1), self._on_timeout)
+            for barrier in barriers if self._staleness != STALE else ():
+                barrier.cut_off[self._fail] = None
 
     def start(self) -> Pending:
         """Start the query and return its pending response."""
-        if self._staleness == STALE and self.has_data():
+        if not self._barriers or ((self._current or self._staleness == STALE) and self.has_data()):
             # Any member may serve a stale read, even without a leader.
             self._ready(True)
-        elif self._staleness == STALE:
-            self.sync_read(self._ready)
         else:
-            self.sync_read(self._ready, self._staleness)
+            self.sync_read(self._ready, 0 if self._staleness == STALE else self._staleness)
         return self._pending
 
     # ---- methods for subclasses
 
     def sync_read(self, callback: Callable[[bool], None], staleness: int = 0) -> None:
         """Call ``callback`` once the data is at most ``staleness`` nanoseconds old, or with False without a leader."""
-        raise NotImplementedError
+        (barrier,) = self._barriers
+        barrier.wait(callback, staleness)
 
     def has_data(self) -> bool:
         """Return whether this member has any data yet. Until then, even a stale read waits for a leader."""
@@ -85,10 +93,6 @@ class BlockingQuery:
     def unwatch(self) -> None:
         """Undo ``watch``, if it was called."""
         raise NotImplementedError
-
-    def hold(self, until: int) -> None:
-        """Wait for a leader: call ``refresh`` when there may be one, or at the time ``until``."""
-        self._env.call_at(self._env.now() + RETRY_DELAY, self.refresh)
 
     # ---- the query loop
 
@@ -116,7 +120,6 @@ class BlockingQuery:
 
     def _requery(self) -> None:
         self.unwatch()
-        self._held_until = 0
         self.read_again()
 
     def read_again(self) -> None:
@@ -129,17 +132,15 @@ class BlockingQuery:
             self.sync_read(self._ready)
 
     def _ready(self, fresh: bool) -> None:
-        if fresh and self._backlog is None:
+        if not fresh and not (self._staleness == STALE and self.has_data()):
+            self._fail()
+        elif self._backlog is None:
             self._guarded(self.read)
-            return
-        if fresh:
+        else:
             self._soon(self.read)
-            return
-        now = self._env.now()
-        self._held_until = self._held_until or now + HOLD_TIMEOUT
-        if now < self._held_until:
-            self.hold(self._held_until)
-        elif not self.finished:
+
+    def _fail(self) -> None:
+        if not self.finished:
             self.respond(HttpError(500, NO_LEADER).response())
 
     def _soon(self, work: Callable[[], None]) -> None:
@@ -159,7 +160,13 @@ class BlockingQuery:
     def _on_timeout(self) -> None:
         """End the wait. Without a watch, a sync is in progress and will respond; until then the data may be stale."""
         self._index = 0
-        self.changed()
+        if self._watching and self._staleness != STALE and self._barriers:
+            # The member may have been cut off meanwhile.
+            self._watching = False
+            self.unwatch()
+            self.refresh()
+        else:
+            self.changed()
 
     def respond(self, response: Response) -> None:
         """Send the response and stop waiting."""
@@ -170,6 +177,8 @@ class BlockingQuery:
         self.finished = True
         if self._timer is not None:
             self._timer.cancel()
+            for barrier in self._barriers:
+                barrier.cut_off.pop(self._fail, None)
         self.unwatch()
 
 
@@ -198,9 +207,6 @@ class ConstantQuery(BlockingQuery):
 
     def __init__(self, env: Environment, request: Request, response: Response) -> None:
         super().__init__(env, request, lambda: (1, lambda: response))
-
-    def sync_read(self, callback: Callable[[bool], None], staleness: int = 0) -> None:
-        callback(True)
 
     def watch(self) -> None:
         """Do nothing: only the timeout ends the wait."""

@@ -1,17 +1,22 @@
 """Routes requests to endpoints, with Consul's responses for unknown paths and methods."""
 
 import json
+import logging
 from collections.abc import Callable, Mapping
+from functools import partial
 from html import escape
 from typing import NamedTuple
 from urllib.parse import quote, urlencode
 
 from quorate.consul.acl.resolver import ACLS_DISABLED, AclResolver
-from quorate.consul.errors import HttpError
-from quorate.consul.http.parameters import check_scope, has
+from quorate.consul.errors import NO_LEADER, HttpError
+from quorate.consul.http.parameters import STALE, check_scope, has, staleness
 from quorate.consul.http.responses import DEFAULT_DATACENTER, JSON
 from quorate.consul.http.unsupported import no_endpoint
-from quorate.net.http.message import Pending, Request, Response
+from quorate.kv.server.barrier import ReadBarrier
+from quorate.net.http.message import Pending, Request, Response, error_response
+
+log = logging.getLogger(__name__)
 
 _BODY_MAX = 512 << 10
 _ROUTE_CACHE_MAX = 4096
@@ -30,6 +35,35 @@ class Endpoint(NamedTuple):
     """True if the token is ignored. Other handlers must check ``request.authorizer``."""
     management: bool = False
     """True if it needs ``acl = "write"``. Other clients are refused before they send a large body."""
+    barrier: bool | None = None
+    """Whether the handler looks at a server's copy, which must then be current. None: only the token is looked up."""
+
+
+def after_barrier(
+    wait: Callable[[Callable[[bool], None]], None],
+    call: Callable[[], Response | Pending],
+    failure: Callable[[], Response] = HttpError(500, NO_LEADER).response,  # noqa: B008
+) -> Pending:
+    """Respond with the result of ``call`` once ``wait`` has passed a read barrier. ``call`` may raise HttpError."""
+    pending = Pending()
+
+    def passed(current: bool) -> None:
+        try:
+            found = call() if current else failure()
+        except HttpError as error:
+            found = error.response()
+        except Exception:
+            # A bug fails only this request.
+            log.exception("a request failed")
+            found = error_response(500)
+        if isinstance(found, Pending):
+            pending.cancelled = found.cancel
+            found.attach(pending.respond)
+        else:
+            pending.respond(found)
+
+    wait(passed)
+    return pending
 
 
 def _cleaned(path: str) -> str:
@@ -59,14 +93,20 @@ def _indented(response: Response) -> Response:
 
 
 class Router:
-    """Dispatches by path. A path that ends in a slash matches as a prefix, and the longest match wins."""
+    """Dispatches by path. A path that ends in a slash matches as a prefix, and the longest match wins.
+
+    A server has a ``barrier``. No request is authorized or handled on a copy that may be outdated, except a read with
+    ``?stale``, and a read of ``/v1/agent``, which an agent also serves without a leader.
+    """
 
     def __init__(
         self,
         endpoints: Mapping[str, Endpoint],
         access: AclResolver = ACLS_DISABLED,
         datacenter: str = DEFAULT_DATACENTER,
+        barrier: ReadBarrier | None = None,
     ) -> None:
+        self._barrier = barrier
         self.datacenter = datacenter
         self._access = access
         self._endpoints = dict(sorted(endpoints.items(), key=lambda item: -len(item[0])))
@@ -133,6 +173,19 @@ class Router:
 
     def _respond(self, request: Request, endpoint: Endpoint, rest: str) -> Response | Pending:
         check_scope(request, self.datacenter)
+        barrier, needed = self._barrier, endpoint.barrier
+        if barrier is None or endpoint.public or not (self._access.may_change(request) if needed is None else needed):
+            return self._handle(request, endpoint, rest)
+        handle, age = partial(self._handle, request, endpoint, rest), 0
+        if request.method == "GET":
+            if (age := staleness(request)) == STALE:
+                return handle()
+            if request.path.startswith("/v1/agent/"):
+                return after_barrier(barrier.refresh, handle)
+        request.barrier = barrier
+        return after_barrier(partial(barrier.wait, staleness=age), handle)
+
+    def _handle(self, request: Request, endpoint: Endpoint, rest: str) -> Response | Pending:
         self._authorize(request, endpoint)
         return endpoint.handler(request, rest)
 

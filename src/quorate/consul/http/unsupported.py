@@ -10,14 +10,9 @@ from quorate.consul.http.go_json import Fields
 
 log = logging.getLogger(__name__)
 
-_STORE: Final = "this node has no key-value store: its configuration lacks a table [kv]"
 _REGISTRY: Final = "this node has no service registry: its configuration lacks a table [registry]"
-_OPTIONAL_APIS: Final = {
-    **dict.fromkeys(("kv", "session", "txn"), _STORE),
-    **dict.fromkeys(("catalog", "health", "event", "query", "agent/service", "agent/check"), _REGISTRY),
-    "snapshot": "snapshots need a node with both the tables [kv] and [registry]",
-}
-"""The APIs that only some nodes serve, by path prefix below /v1/, with the reason why a node does not."""
+_REGISTRY_APIS: Final = ("catalog", "health", "event", "query", "agent/service", "agent/check", "snapshot")
+"""The path prefixes below /v1/ of the APIs that only a node with the registry serves."""
 _INCOMPLETE_APIS: Final = (
     "acl/", "agent/", "catalog/gateway-services/", "config", "connect/", "coordinate/", "discovery-chain/",
     "exported-services", "health/ingress/", "internal/", "operator/", "peering",
@@ -40,9 +35,9 @@ def not_implemented(path: str, why: str = "") -> HttpError:
 def no_endpoint(path: str, served: Iterable[str]) -> HttpError:
     """Return the error for a path that matches none of the ``served`` paths. It is 404 if Consul's would be."""
     rest = path.removeprefix("/v1/")
-    api = next((api for api in _OPTIONAL_APIS if rest.startswith(api)), "")
+    api = next((api for api in _REGISTRY_APIS if rest.startswith(api)), "")
     if api and not any(other.startswith(f"/v1/{api}") for other in served):
-        return not_implemented(path, _OPTIONAL_APIS[api])
+        return not_implemented(path, _REGISTRY)
     error = not_implemented(path)
     missing = rest.startswith(_INCOMPLETE_APIS) and not rest.startswith(_ENTERPRISE_APIS)
     return error if missing else HttpError(404, str(error))

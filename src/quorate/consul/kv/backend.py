@@ -6,14 +6,14 @@ from typing import TypeVar
 
 from quorate.common.environment import Environment
 from quorate.consul.errors import NO_LEADER, HttpError
-from quorate.consul.http.blocking_query import HOLD_TIMEOUT, RETRY_DELAY, BlockingQuery, QueryResult
+from quorate.consul.http.blocking_query import BlockingQuery, QueryResult
 from quorate.consul.http.responses import DEFAULT_DATACENTER
-from quorate.consul.kv.forwarder import Forwarder
 from quorate.consul.kv.intent_resolver import Attempt, Callback, IntentResolver, locked, result_of
 from quorate.errors import RemoteProtocolError
 from quorate.kv.protocol import commands, validation, wire
 from quorate.kv.protocol.commands import LOCKED, Condition, Write
 from quorate.kv.protocol.results import Result, unpack_result
+from quorate.kv.server.forwarder import Forwarder
 from quorate.kv.server.server import KvServer
 from quorate.kv.server.service import KvService
 from quorate.kv.server.watches import Watch
@@ -42,13 +42,19 @@ class KvBackend:
         self.env = env
         self.server = server
         self.node = node
-        self._forwarder = forwarder
+        self.first = server.shards.services[0]
+        """The shard that has the registry, and from which sessions are read."""
+        self.forwarder = forwarder
         self.resolver = IntentResolver(env, server, forwarder, node)
         server.settle = self.resolver.settle
 
     def members(self) -> dict[str, dict[str, str]]:
         """Return the members' addresses by Consul node name."""
         return {f"node-{member['id']}": member for member in self.server.describe()["members"]}
+
+    def leader(self) -> str:
+        """Return the peer address of the first shard's leader, or an empty string."""
+        return self.members().get(f"node-{self.first.leader}", {}).get("peer", "")
 
     def shards(self, start: bytes, end: bytes) -> list[KvService]:
         """Return the shards that overlap the key range."""
@@ -59,7 +65,7 @@ class KvBackend:
         ]
 
     def sync_read(self, service: KvService, callback: Callable[[bool], None], staleness: int = 0) -> None:
-        """Like ``KvService.read``, but first advance a new shard to revision 1.
+        """Like ``ReadBarrier.wait``, but first advance a new shard to revision 1.
 
         Index 0 means "do not block", and an empty shard that reported 1 would hide its first write. A shard cannot
         simply start at 1, because existing logs must replay to the same revisions.
@@ -75,9 +81,9 @@ class KvBackend:
             if isinstance(result, HttpError):
                 callback(False)
             else:
-                service.read(callback)
+                service.barrier.wait(callback)
 
-        service.read(ready, staleness)
+        service.barrier.wait(ready, staleness)
 
     def _take_first_revision(self, service: KvService, callback: Callback[Result]) -> None:
         key = service.start or b"\0"
@@ -90,7 +96,7 @@ class KvBackend:
 
     def _submit(self, service: KvService, kind: int, body: bytes, callback: Callback[Result]) -> None:
         command = commands.pack_command(kind, body)
-        self._forwarder.submit(service, command, lambda status, response: callback(result_of(status, response)))
+        self.forwarder.submit(service, command, lambda status, response: callback(result_of(status, response)))
 
     def command(
         self, service: KvService, kind: int, body: bytes, callback: Callable[[Result | HttpError], None]
@@ -115,7 +121,7 @@ class KvBackend:
         """Run a SEQUENCE without writes on this member's data, as a linearizable read."""
         self._execute(service, commands.SEQUENCE, body, lambda one: self._read(service, body, one), callback)
 
-    def _read(self, service: KvService, body: bytes, callback: Callback[Result], held_until: int = 0) -> None:
+    def _read(self, service: KvService, body: bytes, callback: Callback[Result]) -> None:
         def reader() -> None:
             result: Result | HttpError
             try:
@@ -126,29 +132,17 @@ class KvBackend:
                 result = HttpError(500, "Internal Server Error")
             callback(result)
 
-        def ready(fresh: bool) -> None:
-            now = self.env.now()
-            until = held_until or now + HOLD_TIMEOUT
-            if fresh:
-                self.server.backlog.run(reader)
-            elif now < until:
-                self.env.call_at(now + RETRY_DELAY, lambda: self._read(service, body, callback, until))
-            else:
-                callback(HttpError(500, NO_LEADER))
-
-        service.read(ready)
+        service.barrier.wait(
+            lambda fresh: self.server.backlog.run(reader) if fresh else callback(HttpError(500, NO_LEADER))
+        )
 
     def _execute(
         self, service: KvService, kind: int, body: bytes, attempt: Attempt, callback: Callback[Result]
     ) -> None:
         try:
-            _, keys, _ = validation.check(commands.pack_command(kind, body))
-        except RemoteProtocolError as error:
-            callback(HttpError(400, str(error)))
-            return
-        if any(key.startswith(commands.RESERVED) for key in keys):
-            reason = f"keys that begin with {commands.RESERVED.decode()} hold the decisions of transactions"
-            callback(HttpError(403, f"Permission denied: {reason}"))
+            check_command(kind, body)
+        except HttpError as error:
+            callback(error)
             return
 
         def on_result(result: Result | HttpError) -> None:
@@ -159,25 +153,41 @@ class KvBackend:
 
         attempt(on_result)
 
-    def command_all_shards(self, kind: int, body: bytes, callback: Callable[[bool | HttpError], None]) -> None:
-        """Send a command to every shard. ``callback`` receives True, or the first error."""
+    def command_all_shards(
+        self, kind: int, body: bytes, callback: Callable[[bool | HttpError], None], shards: Sequence[KvService] = ()
+    ) -> None:
+        """Send a command to ``shards``, by default to all. ``callback`` receives True, or the first error."""
 
         def ended(results: list[Result | HttpError]) -> None:
             callback(next((result for result in results if isinstance(result, HttpError)), True))
 
-        gather(self.server.shards.services, lambda service, one: self.command(service, kind, body, one), ended)
+        gather(
+            shards or self.server.shards.services, lambda service, one: self.command(service, kind, body, one), ended
+        )
 
     def keep_alive(self, lease: int, callback: Callable[[bool | HttpError], None]) -> None:
         """Renew a lease in every shard. ``callback`` receives whether it exists in all of them."""
 
         def start(service: KvService, one: Callable[[tuple[int, bytes]], None]) -> None:
-            self._forwarder.keep_alive(service, lease, lambda status, gone: one((status, gone)))
+            self.forwarder.keep_alive(service, lease, lambda status, gone: one((status, gone)))
 
         def ended(responses: list[tuple[int, bytes]]) -> None:
             done = all(status == wire.DONE for status, _ in responses)
             callback(not any(gone for _, gone in responses) if done else HttpError(500, NO_LEADER))
 
         gather(self.server.shards.services, start, ended)
+
+
+def check_command(kind: int, body: bytes) -> tuple[list[bytes], list[validation.Range]]:
+    """Return the keys and ranges of a client's command. Raises HttpError if it is invalid or names a reserved key."""
+    try:
+        _, keys, ranges = validation.check(commands.pack_command(kind, body))
+    except RemoteProtocolError as error:
+        raise HttpError(400, str(error)) from None
+    if any(key.startswith(commands.RESERVED) for key in keys):
+        reason = f"keys that begin with {commands.RESERVED.decode()} hold the decisions of transactions"
+        raise HttpError(403, f"Permission denied: {reason}")
+    return keys, ranges
 
 
 def gather(
@@ -203,10 +213,11 @@ class KeyQuery(BlockingQuery):
     def __init__(
         self, backend: KvBackend, request: Request, start: bytes, end: bytes, reader: Callable[[], QueryResult]
     ) -> None:
-        super().__init__(backend.env, request, reader, None if end == start + b"\0" else backend.server.backlog)
+        self._services = backend.shards(start, end)
+        backlog = None if end == start + b"\0" else backend.server.backlog
+        super().__init__(backend.env, request, reader, backlog, [service.barrier for service in self._services])
         self._backend = backend
         self._range = start, end
-        self._services = backend.shards(start, end)
         self._revisions: list[int] = []
         """The revision of each shard at the latest read."""
         self._watches: list[tuple[KvService, Watch]] = []

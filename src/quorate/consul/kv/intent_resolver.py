@@ -8,11 +8,11 @@ from typing import TypeVar
 
 from quorate.common.environment import Environment
 from quorate.consul.errors import NO_LEADER, HttpError
-from quorate.consul.kv.forwarder import Forwarder
 from quorate.errors import RemoteProtocolError
 from quorate.kv.protocol import commands, intent_resolver, wire
 from quorate.kv.protocol.intent_resolver import Get, Pause, Settle, Submit, Work
 from quorate.kv.protocol.results import Locker, Result, unpack_result
+from quorate.kv.server.forwarder import OUTCOME_UNKNOWN, Forwarder
 from quorate.kv.server.server import KvServer
 from quorate.kv.server.service import KvService
 from quorate.kv.store.intents import Intent
@@ -120,5 +120,5 @@ def result_of(status: int, body: bytes) -> Result | HttpError:
     if status == wire.REFUSED:
         return HttpError(400, body.decode("utf-8", "replace"))
     if status == wire.UNKNOWN:
-        return HttpError(500, "rpc error making call: leadership lost while committing log")
+        return HttpError(500, OUTCOME_UNKNOWN)
     return HttpError(500, NO_LEADER)

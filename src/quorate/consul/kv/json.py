@@ -11,8 +11,8 @@ from quorate.common.environment import Environment
 from quorate.consul.errors import HttpError
 from quorate.consul.http.responses import JSON, headers
 from quorate.kv.protocol import commands
-from quorate.kv.protocol.items import StoredItem
-from quorate.kv.store.state_machine import CHOSEN_ELSEWHERE, StoredLease
+from quorate.kv.protocol.items import StoredItem, StoredLease
+from quorate.kv.store.state_machine import CHOSEN_ELSEWHERE
 from quorate.net.http.message import Response
 
 BEHAVIORS = {"release": commands.RELEASE_LOCKS, "delete": commands.DELETE_LOCKED}

@@ -16,14 +16,15 @@ from quorate.consul.acl.resolver import DENIED, Authorizer
 from quorate.consul.errors import HttpError
 from quorate.consul.http.go_json import Fields
 from quorate.consul.http.responses import respond_later
-from quorate.consul.kv.backend import KvBackend
+from quorate.consul.kv.backend import KvBackend, check_command
+from quorate.consul.kv.intent_resolver import Callback
 from quorate.consul.kv.json import ID_SIZE, NO_ID, PUT_OPTIONS, item_json, key_name, lease_of, session_id
-from quorate.errors import RemoteProtocolError
 from quorate.kv.client.records import prefix_end
-from quorate.kv.protocol import commands, validation
+from quorate.kv.protocol import commands
 from quorate.kv.protocol.commands import Condition, Read, Write
 from quorate.kv.protocol.items import StoredItem
 from quorate.kv.protocol.results import KeyConflict, Result
+from quorate.kv.server.service import KvService
 from quorate.kv.store.state_machine import KvStateMachine
 from quorate.net.http.message import Pending, Response
 
@@ -53,13 +54,21 @@ class KeyOperation(NamedTuple):
         return self.verb not in VERBS - READS
 
 
+Execute = Callable[[KvService, bytes, Callback[Result]], None]
+"""Runs the body of a SEQUENCE in a shard."""
+
+
 def run(
     backend: KvBackend,
     authorizer: Authorizer,
     operations: list[KeyOperation],
     respond: Callable[[Results, list[dict[str, Any]]], Response],
+    execute: Execute | None = None,
 ) -> Response | Pending:
-    """Run at least one operation. ``respond`` builds the response from the results and errors. Raises HttpError."""
+    """Run at least one operation. ``respond`` builds the response from the results and errors. Raises HttpError.
+
+    ``execute`` runs them together with operations on the catalog.
+    """
     missing = [
         {"OpIndex": operation.position, "What": "Must provide key"}
         for operation in operations
@@ -73,11 +82,7 @@ def run(
     if missing or forbidden:
         return respond([], missing or forbidden)
     body = commands.sequence_body([operation.body for operation in operations])
-    try:
-        _, keys, ranges = validation.check(commands.pack_command(commands.SEQUENCE, body))
-    except RemoteProtocolError as error:
-        raise HttpError(400, str(error)) from None
-    service = backend.server.shards.of_keys(keys, ranges)
+    service = backend.server.shards.of_keys(*check_command(commands.SEQUENCE, body))
     if service is None:
         raise HttpError(400, "the keys are in several shards, expected one shard per transaction")
 
@@ -88,6 +93,8 @@ def run(
             return respond([], _errors(operations, result, service.machine))
         return respond(_results(operations, result, service.machine, authorizer), [])
 
+    if execute is not None:
+        return respond_later(partial(execute, service, body), finished)
     if all(operation.reads_only for operation in operations):
         return respond_later(partial(backend.read_sequence, service, body), finished)
     return respond_later(partial(backend.command, service, commands.SEQUENCE, body), finished)

@@ -103,7 +103,7 @@ class Failover:
         elif call.request.path != _LEADER or outcome.body != b'""' or call.attempts > 1 or not self._pool.healthy:
             self._end(call)
             if outcome.status == 500 and outcome.body == NO_LEADER.encode() and call.server is self._pool.current:
-                # Heartbeats need only the ensemble, so they do not show that a server has lost the store's leader.
+                # The next heartbeat would show that this server has lost its leader.
                 self._pool.move()
             call.respond(outcome)
             return

@@ -1,29 +1,29 @@
 """The servers' record of the agents: their nodes, their liveness, and those that have left.
 
 An agent's node has ``agent`` set, its ``AgentMember``, its secret's digest and its epoch in ``extra``, and the TTL
-check ``serfHealth``. One internal record holds the cluster's ID and the agents that left recently.
+check ``serfHealth``. Two tables hold the cluster's ID and the agents that left recently.
 """
 
 import logging
-from collections.abc import Callable, Mapping
-from functools import partial
+from collections.abc import Callable
 from hashlib import sha256
-from typing import Any, Final
+from typing import Final
 from zlib import crc32
 
 from quorate.common.address import join_host_port
-from quorate.common.callbacks import recursive
 from quorate.common.environment import MILLISECOND
 from quorate.consul.agent.member import ALIVE, FAILED, LEFT, AgentMember
-from quorate.consul.catalog.backend import INTERNAL_PREFIX, CatalogBackend
+from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.config import AgentConfig
 from quorate.consul.link.protocol import AGENT, SERF_TTL_MS
 from quorate.registry.catalog.records import CRITICAL, PASSING, SERF_HEALTH, TTL, Check, Instance, Key, Node
-from quorate.registry.registry import UNAVAILABLE, UNKNOWN, Changes, Done, EditRejectedError
+from quorate.registry.catalog.rows import Document, Table
+from quorate.registry.registry import UNAVAILABLE, UNKNOWN, Done, EditRejectedError, Transaction
 
 log = logging.getLogger(__name__)
 
-_CLUSTER_RECORD: Final = f"{INTERNAL_PREFIX}cluster"
+CLUSTER: Final = Table("cluster")
+LEFT_AGENTS: Final = Table("left")
 _SERF: Final = Check(
     SERF_HEALTH,
     "Serf Health Status",
@@ -36,8 +36,6 @@ _SERF: Final = Check(
 _TOMBSTONE_MS: Final = 24 * 3_600_000
 _TOMBSTONES_MAX: Final = 500
 _REAP_INTERVAL: Final = 15_000 * MILLISECOND
-_REMOVALS_MAX: Final = 128
-"""The number of instances that one transaction removes."""
 
 
 def member_of(node: Node | None) -> AgentMember | None:
@@ -86,7 +84,7 @@ class Membership:
         self._sums: dict[str, int] = {}
         """By node, the sum of the indexes of the instances that its agent wrote."""
         self._servers = backend.server_agents
-        self._reaping: set[str] = set()
+        self._left = backend.catalog.documents(LEFT_AGENTS)
         for instance in self._catalog.all().values():
             self._instance_changed(instance.key, None, instance)
         for name, node in self._nodes().items():
@@ -112,7 +110,7 @@ class Membership:
     @property
     def cluster(self) -> str:
         """The cluster's ID; empty until the first agent has joined."""
-        return str(self._record().get("id", ""))
+        return str(self._catalog.documents(CLUSTER).get("id", {}).get("ID", ""))
 
     def servers(self) -> list[AgentMember]:
         """Return the agents that are servers, alive or not."""
@@ -126,7 +124,7 @@ class Membership:
 
     def members(self) -> list[tuple[AgentMember, int]]:
         """Return the agents with their status, including those that left within a day."""
-        found = {name: (AgentMember(*one["member"]), LEFT) for name, one in self._tombstones(self._record()).items()}
+        found = {name: (AgentMember(*one["member"]), LEFT) for name, one in self._tombstones().items()}
         for name, node in self._nodes().items():
             if (member := member_of(node)) is not None:
                 found[name] = member, ALIVE if is_alive(node) else FAILED
@@ -134,7 +132,7 @@ class Membership:
 
     def conflict(self, member: AgentMember, process: str, secret: str) -> str:
         """Return why the agent may not have its node, or an empty string."""
-        if self._record().get("left", {}).get(member.name, {}).get("process") == process != "":
+        if self._left.get(member.name, {}).get("process") == process != "":
             return f"node {member.name!r} has left the cluster"
         own = self._nodes().get(member.name)
         is_owner = has_secret(own, secret)
@@ -154,91 +152,99 @@ class Membership:
                 return f"Member '{member.name}' has conflicting node ID '{member.id}' with member '{other.name}'"
         return ""
 
-    def _record(self) -> Mapping[str, Any]:
-        found = self._nodes().get(_CLUSTER_RECORD)
-        return {} if found is None else found.extra
-
-    def _tombstones(self, record: Mapping[str, Any]) -> dict[str, Any]:
+    def _tombstones(self) -> dict[str, Document]:
+        """Return the agents that left within a day, oldest first."""
         oldest = self._env.wall_ms() - _TOMBSTONE_MS
-        return {name: one for name, one in record.get("left", {}).items() if one["at"] > oldest}
+        recent = [(name, one) for name, one in self._left.items() if one["at"] > oldest]
+        return dict(sorted(recent, key=lambda item: item[1]["ModifyIndex"]))
 
     # ---- writes
 
     def heartbeat(self, member: AgentMember, process: str, secret: str, done: Done) -> None:
         """Renew an agent's ``serfHealth``, after registering its node if necessary. ``done`` may get a ``conflict``."""
-        if not self.cluster:
-            self.create_cluster(lambda error: done(error) if error else self.heartbeat(member, process, secret, done))
-            return
-        node = self._nodes().get(member.name)
-        if node is not None and _is_intact(node, member) and has_secret(node, secret):
-            self._registry.heartbeat_node(member.name, SERF_HEALTH, PASSING, _SERF.output, done)
-            return
 
-        def plan() -> Changes:
-            if error := self.conflict(member, process, secret):
-                raise EditRejectedError(error)
-            if member.server and member.name not in self._registry.members.alive:
-                raise EditRejectedError(UNAVAILABLE)
-            before = self._nodes().get(member.name) or Node(member.name)
-            joined = {"member": list(member), "digest": _digest(secret)}
-            is_own = member_of(before) == member and has_secret(before, secret)
-            extra = before.extra if is_own else {**before.extra, AGENT: joined}
-            node = before._replace(id=member.id, address=member.address, agent=True, extra=extra)
-            return Changes({member.name: node.with_check(_SERF)._replace(owner=self._registry.member)}, {})
+        def is_registered(node: Node | None) -> bool:
+            return node is not None and _is_intact(node, member) and has_secret(node, secret)
 
-        self._registry.transact(plan, lambda _: log.info("agent %s joined from %s", member.name, member.address), done)
+        def plan(transaction: Transaction) -> None:
+            node = transaction.node(member.name)
+            if not self.cluster:
+                self._create_cluster(transaction)
+            if node is None or not is_registered(node):
+                transaction.get(LEFT_AGENTS, member.name)
+                node = self._joined(node or Node(member.name), member, process, secret)
+            if node.check(SERF_HEALTH) != _SERF:
+                node = node.with_check(_SERF)
+            transaction.set(node.key, node)
+            transaction.renew(node.key, SERF_HEALTH)
+
+        def commit(current: bool) -> None:
+            if current:
+                self._registry.transact(plan, done, repeatable=True)
+            else:
+                done(UNAVAILABLE)
+
+        if self._registry.service.leader and not is_registered(self._nodes().get(member.name)):
+            # A conflict depends on all nodes.
+            self._registry.barrier.wait(commit)
+        else:
+            # The agent tries another server at once if this one has no leader.
+            commit(bool(self._registry.service.leader))
+
+    def _joined(self, before: Node, member: AgentMember, process: str, secret: str) -> Node:
+        """Return the node of an agent that joins. Raises EditRejectedError."""
+        if error := self.conflict(member, process, secret):
+            raise EditRejectedError(error)
+        if member.server and member.name not in self._registry.members.alive:
+            raise EditRejectedError(UNAVAILABLE)
+        log.info("agent %s joins from %s", member.name, member.address)
+        is_own = member_of(before) == member and has_secret(before, secret)
+        extra = before.extra if is_own else {**before.extra, AGENT: {"member": list(member), "digest": _digest(secret)}}
+        return before._replace(
+            id=member.id, address=member.address, agent=True, extra=extra, owner=self._registry.member
+        )
 
     def create_cluster(self, done: Done) -> None:
         """Give the cluster an ID, unless it has one."""
         if self.cluster:
             done("")
-            return
-        new = Node(_CLUSTER_RECORD, extra={"id": self._env.secret(16).hex()})
-        self._registry.change_node(
-            _CLUSTER_RECORD, lambda before: before if before and before.extra.get("id") else new, done
-        )
+        else:
+            self._registry.transact(self._create_cluster, done)
+
+    def _create_cluster(self, transaction: Transaction) -> None:
+        if transaction.get(CLUSTER, "id") is None:
+            transaction.put(CLUSTER, "id", {"ID": self._env.secret(16).hex()})
 
     def remove(self, name: str, allowed: Callable[[Node], bool], process: str | None, done: Done) -> None:
-        """Remove an agent's node with its services, as long as ``allowed`` holds; ``done`` gets UNKNOWN otherwise.
+        """Remove an agent's node with its services, provided that ``allowed`` holds; ``done`` gets UNKNOWN otherwise.
 
         The agent is then listed as left, and its ``process`` cannot join again. With None, it is forgotten.
         """
-        more = False
 
-        def plan() -> Changes:
-            nonlocal more
-            node, record = self._nodes().get(name), self._nodes().get(_CLUSTER_RECORD)
-            if node is not None and not allowed(node):
-                raise EditRejectedError(UNKNOWN)
-            keys = [] if node is None else [one.key for one in self._catalog.on_node(name)]
-            more = len(keys) > _REMOVALS_MAX
-            nodes = {name: node if more else None}
-            if record is not None and not more and (node is not None or process is None):
-                left = self._tombstones(record.extra)
-                left.pop(name, None)
-                if process is not None and (member := member_of(node)) is not None:
-                    left[name] = {"member": list(member), "process": process, "at": self._env.wall_ms()}
-                kept = dict(list(left.items())[-_TOMBSTONES_MAX:])
-                nodes[_CLUSTER_RECORD] = record._replace(extra={**record.extra, "left": kept})
-            return Changes(nodes, dict.fromkeys(keys[:_REMOVALS_MAX]))
+        def plan(transaction: Transaction) -> None:
+            node = transaction.node(name)
+            if node is not None:
+                if not allowed(node):
+                    raise EditRejectedError(UNKNOWN)
+                transaction.deregister_node(name)
+            if process is None:
+                transaction.delete(LEFT_AGENTS, name)
+            elif (member := member_of(node)) is not None:
+                kept = dict.fromkeys(list(self._tombstones())[1 - _TOMBSTONES_MAX :])
+                for old in self._left:
+                    if old not in kept:
+                        transaction.delete(LEFT_AGENTS, old)
+                left = {"member": list(member), "process": process, "at": self._env.wall_ms()}
+                transaction.put(LEFT_AGENTS, name, left)
 
-        @recursive
-        def removed(resume: Done, error: str) -> None:
-            if error:
-                done(error)
-            elif more:
-                self._registry.transact(plan, lambda index: None, resume)
-            else:
-                self._registry.remove_orphans([name], done)
-
-        self._registry.transact(plan, lambda index: None, removed)
+        self._registry.transact(plan, done)
 
     def _reap(self) -> None:
-        """Remove the failed nodes whose agent has been renamed, or has been failed for too long."""
+        """On the leader, remove the failed nodes whose agent has been renamed, or has been failed for too long."""
         if self._registry.stopped:
             return
         self._env.call_at(self._env.next_period(_REAP_INTERVAL), self._reap)
-        if not self._registry.loaded:
+        if not self._registry.service.leading:
             return
         live_ids = {node.id for node in self._nodes().values() if node.id and is_alive(node)}
 
@@ -247,11 +253,6 @@ class Membership:
             expired = self._env.wall_ms() - node.modified_ms >= self.reconnect_timeout * 1000
             return node.agent and not is_alive(node) and (expired or node.id in live_ids)
 
-        for name, node in list(self._nodes().items()):
-            if overdue(node) and name not in self._reaping and self._registry.members.mine(node):
-                log.info("removing node %s, whose agent has been renamed, or failed for reconnect_timeout", name)
-                self._reaping.add(name)
-                self.remove(name, overdue, None, partial(self._reaped, name))
-
-    def _reaped(self, name: str, error: str) -> None:
-        self._reaping.discard(name)
+        for name in [name for name, node in self._nodes().items() if overdue(node)]:
+            log.info("removing node %s, whose agent has been renamed, or failed for reconnect_timeout", name)
+            self.remove(name, overdue, None, lambda error: None)

@@ -13,12 +13,12 @@ from typing import Any, Final, TypeVar
 from quorate.common.address import is_address, join_host_port
 from quorate.consul.acl.resolver import AclResolver, Authorizer, denied
 from quorate.consul.agent.member import ALIVE, AgentMember
-from quorate.consul.catalog.backend import CONSUL_SERVICE, INTERNAL_PREFIX, CatalogBackend, write_error
+from quorate.consul.catalog.backend import CONSUL_SERVICE, CatalogBackend
 from quorate.consul.catalog.definitions import SOURCE
 from quorate.consul.errors import NO_LEADER, HttpError
 from quorate.consul.http.parameters import BOOLEANS, has
 from quorate.consul.http.responses import json_response, respond_later
-from quorate.consul.http.router import Endpoint
+from quorate.consul.http.router import Endpoint, after_barrier
 from quorate.consul.link import protocol
 from quorate.consul.link.membership import Membership, epoch_of, has_secret, is_alive
 from quorate.consul.link.protocol import AGENT, CONFLICT, NODE_ITEM, Item, Record, for_catalog
@@ -34,7 +34,7 @@ from quorate.registry.catalog.records import (
     unpack_instance,
     unpack_node,
 )
-from quorate.registry.registry import UNKNOWN, Changes, Done, EditRejectedError
+from quorate.registry.registry import UNKNOWN, Done, EditRejectedError, Transaction
 
 _BODY_MAX: Final = 4 << 20
 _TEXT_MAX: Final = 256
@@ -66,8 +66,8 @@ class AgentEndpoints:
     def endpoints(self) -> dict[str, Endpoint]:
         """Return the endpoints for Consul's router. The entry for ``protocol.PREFIX`` sets the body limit."""
         return {
-            "/v1/agent/members": Endpoint("GET", self._list_members),
-            "/v1/agent/force-leave/": Endpoint("PUT", self._force_leave),
+            "/v1/agent/members": Endpoint("GET", self._list_members, barrier=True),
+            "/v1/agent/force-leave/": Endpoint("PUT", self._force_leave, barrier=True),
             protocol.PREFIX: Endpoint("POST", lambda request, rest: self.route(request), _BODY_MAX, public=True),
         }
 
@@ -76,8 +76,17 @@ class AgentEndpoints:
         handler = self._handlers.get(request.path)
         if handler is None or request.method != "POST":
             return Response(404)
-        try:
+        barrier = self._registry.barrier
+
+        def handle() -> Response | Pending:
             return handler(request, _typed(_decode(request.body), dict), agent_port)
+
+        if request.path == protocol.MEMBERS:
+            return after_barrier(barrier.refresh, handle)
+        if self._access.enabled and not (agent_port and request.path in (protocol.HEARTBEAT, protocol.TOKEN)):
+            return after_barrier(barrier.wait, handle)
+        try:
+            return handle()
         except HttpError as error:
             return error.response()
 
@@ -134,21 +143,16 @@ class AgentEndpoints:
         """Handle ``PUT /v1/agent/force-leave/<node>``. A live agent stays, as it would refute this in Consul."""
         request.authorizer.require("operator", write=True)
 
-        def start(done: Done) -> None:
-            def synced(fresh: bool) -> None:
-                if not fresh:
-                    done(NO_LEADER)
-                elif all(member.name != name for member, _ in self._all_members()):
-                    done(f"agent: No node found with name '{name}'")
-                else:
-                    self.membership.remove(
-                        name,
-                        lambda node: node.agent and not is_alive(node),
-                        None if has(request, "prune") else "",
-                        lambda error: done("" if error == UNKNOWN else error),
-                    )
+        if all(member.name != name for member, _ in self._all_members()):
+            raise HttpError(500, f"agent: No node found with name '{name}'")
 
-            self._registry.sync_read(synced)
+        def start(done: Done) -> None:
+            self.membership.remove(
+                name,
+                lambda node: node.agent and not is_alive(node),
+                None if has(request, "prune") else "",
+                lambda error: done("" if error == UNKNOWN else error),
+            )
 
         return self._backend.write(start)
 
@@ -171,24 +175,18 @@ class AgentEndpoints:
             if authorizer is None or authorizer.allows("node", member.name)
         ]
 
-    def _members(self, request: Request, body: dict[str, Any], agent_port: bool) -> Pending:
-        authorizer = None if agent_port else self._access.resolve_request(request)
-        return respond_later(self._registry.sync_read, lambda _: json_response(self._visible_members(authorizer)))
+    def _members(self, request: Request, body: dict[str, Any], agent_port: bool) -> Response:
+        return json_response(self._visible_members(None if agent_port else self._access.resolve_request(request)))
 
-    def _list_members(self, request: Request, rest: str) -> Response | Pending:
+    def _list_members(self, request: Request, rest: str) -> Response:
         """Handle ``GET /v1/agent/members`` for a client without an agent."""
-        if BOOLEANS.get(request.argument("wan") or ""):
-            return json_response([])
-        return respond_later(
-            self._registry.sync_read, lambda _: json_response(self._visible_members(request.authorizer))
-        )
+        wan = BOOLEANS.get(request.argument("wan") or "")
+        return json_response([] if wan else self._visible_members(request.authorizer))
 
-    def _token(self, request: Request, body: dict[str, Any], agent_port: bool) -> Pending:
+    def _token(self, request: Request, body: dict[str, Any], agent_port: bool) -> Response | Pending:
         secret = _typed(body.get("token"), str).encode(errors="replace").decode()
 
-        def respond(fresh: bool) -> Response:
-            if not fresh:
-                raise HttpError(500, NO_LEADER)
+        def respond() -> Response:
             found = self._authorizer(secret)
             rules = None if found.rules is None else found.rules.rules
             return json_response(
@@ -196,8 +194,8 @@ class AgentEndpoints:
             )
 
         if self._access.is_static(secret) or not self._access.enabled:
-            return respond_later(lambda done: done(True), respond)
-        return respond_later(self._registry.sync_read, respond)
+            return respond()
+        return after_barrier(self._registry.barrier.wait, respond)
 
     # ---- anti-entropy
 
@@ -259,14 +257,12 @@ class AgentEndpoints:
             if "too large" in error:
                 errors.extend([*item, error] for item, _, _ in writes)
             elif error:
-                raise HttpError(CONFLICT, error) if error == _OLD_EPOCH else write_error(error)
+                raise HttpError(CONFLICT if error == _OLD_EPOCH else 500, error)
             return json_response({"fingerprint": self.membership.fingerprint(name), "drift": drift, "errors": errors})
 
         def start(done: Done) -> None:
             if writes:
-                self._registry.transact(
-                    partial(self._plan, name, epoch, writes), lambda index: None, done, optimistic=True
-                )
+                self._registry.transact(partial(_plan, name, epoch, writes), done)
             else:
                 done("")
 
@@ -286,23 +282,22 @@ class AgentEndpoints:
             if not own.allows("node", node, write=True) and not own.allows(kind, name, write=True):
                 raise denied() from None
 
-    def _plan(self, name: str, epoch: str, writes: list[_Write]) -> Changes:
-        """Return a batch's changes. They include the node's record, so the ensemble verifies the epoch atomically."""
-        catalog = self._backend.catalog
-        node = catalog.nodes().get(name)
-        if node is None or epoch_of(node) != epoch:
-            raise EditRejectedError(_OLD_EPOCH)
-        instances: dict[Key, Instance | None] = {}
-        for item, record, keep_tags in writes:
-            if isinstance(record, Node) or not item[0]:
-                node = _with_item(node, item, record)
-                continue
-            key = Key(*item, name)
-            before = instances[key] = catalog.instance(key)
-            after = record._replace(tags=before.tags) if keep_tags and record and before else record
-            if before is None or AGENT not in before.extra or for_catalog(before, name) != after:
-                instances[key] = after
-        return Changes({name: node}, instances)
+
+def _plan(name: str, epoch: str, writes: list[_Write], transaction: Transaction) -> None:
+    """Write a batch, provided that the node's record still has the epoch."""
+    node = transaction.node(name)
+    if node is None or epoch_of(node) != epoch:
+        raise EditRejectedError(_OLD_EPOCH)
+    for item, record, keep_tags in writes:
+        if isinstance(record, Node) or not item[0]:
+            node = _with_item(node, item, record)
+            continue
+        key = Key(*item, name)
+        before = transaction.instance(key)
+        after = record._replace(tags=before.tags) if keep_tags and record and before else record
+        if before is None or AGENT not in before.extra or for_catalog(before, name) != after:
+            transaction.set(key, after)
+    transaction.set(node.key, node)
 
 
 def _with_item(node: Node, item: Item, record: Record | None) -> Node:
@@ -344,7 +339,7 @@ def _member(value: object) -> AgentMember:
     # Every client decodes the member list, and Consul's rejects all of it for one invalid port.
     if isinstance(member.port, bool) or not 0 <= member.port <= _PORT_MAX or not is_address(member.address):
         raise _malformed()
-    if not member.name or member.name.startswith(INTERNAL_PREFIX) or host_of_node(member.name):
+    if not member.name or host_of_node(member.name):
         raise HttpError(CONFLICT, f"the node name {member.name!r} is reserved, expected another node_name")
     return member
 

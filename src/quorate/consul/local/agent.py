@@ -9,7 +9,7 @@ from quorate.consul.agent.routes import Handler, agent_endpoints
 from quorate.consul.agent.state import respond_when_done
 from quorate.consul.config.model import AgentConfig, Limits
 from quorate.consul.errors import OPTIONS_URL, NotFoundError
-from quorate.consul.http.limits import SNAPSHOT_MAX, SNAPSHOT_PATH
+from quorate.consul.http.limits import CLIENT_SNAPSHOT_MAX, SNAPSHOT_PATH
 from quorate.consul.http.parameters import has
 from quorate.consul.http.responses import VERSION, json_response
 from quorate.consul.http.router import Endpoint, Router
@@ -24,7 +24,7 @@ from quorate.consul.local.health import LocalHealth
 from quorate.consul.local.journal import Journal
 from quorate.consul.local.state import LocalState
 from quorate.consul.local.tokens import AgentTokens
-from quorate.net.http.message import Pending, Request, Response
+from quorate.net.http.message import OversizeHandler, Pending, Request, Response
 from quorate.registry.health.checks import RunScript, Secured
 
 _LOCAL: Final = "/v1/agent/"
@@ -82,6 +82,8 @@ class LocalAgent:
         self._cached = self.link.access.guard(CachedReads(env, self.link.access, self.link.pool, self.link.forward))
         self._body_limits = _body_limits(config.limits, self.link.forward)
         self.max_body = min(self.router.max_body, self._body_limits.max_body)
+        self.server_larger: OversizeHandler | None = None
+        """A server's ``larger``, which checks the token before it accepts a large snapshot."""
         self.server_stats: Callable[[], dict[str, str]] = dict
         """Returns a server's additions to ``Stats.consul`` in ``/v1/agent/self``."""
 
@@ -106,7 +108,8 @@ class LocalAgent:
 
     def larger(self, request: Request, size: int) -> Response | None:
         """Return the 413 response if a body above ``max_body`` is too large for its endpoint, or None."""
-        return self._body_limits.larger(request, size)
+        is_restore = request.path == SNAPSHOT_PATH and self.server_larger is not None
+        return ((is_restore and self.server_larger) or self._body_limits.larger)(request, size)
 
     def reload(self, config: AgentConfig, definitions: Definitions) -> None:
         """Apply new settings and definitions. Raises ConfigError, and then nothing has changed."""
@@ -180,6 +183,6 @@ def _body_limits(limits: Limits, forward: Upstream) -> Router:
     """Return the routes with their own size limits. As in Consul, the agent that a client calls applies them."""
     value_max, txn_max = limits.kv_max_value_size, max(limits.txn_max_req_len, limits.kv_max_value_size)
     routes = (("/v1/kv/", value_max, "kv_max_value_size"), ("/v1/txn", txn_max, "txn_max_req_len"))
-    snapshot = Endpoint("PUT", lambda request, rest: forward(request), SNAPSHOT_MAX)
+    snapshot = Endpoint("PUT", lambda request, rest: forward(request), CLIENT_SNAPSHOT_MAX)
     others = {path: snapshot._replace(body_max=limit, setting=f"{OPTIONS_URL}#{name}") for path, limit, name in routes}
     return Router({**others, SNAPSHOT_PATH: snapshot})

@@ -1,7 +1,7 @@
-"""``/v1/query``: prepared queries. They are all in one record on the ensemble, which keeps their names unique."""
+"""``/v1/query``: prepared queries. One that is bound to a session ends with it."""
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 from uuid import UUID
@@ -9,8 +9,8 @@ from uuid import UUID
 from quorate.common.go_duration import parse_duration
 from quorate.consul.acl.resolver import ACLS_DISABLED, HIDDEN, AclResolver, Authorizer, denied
 from quorate.consul.catalog import acl_filter, topics
-from quorate.consul.catalog.backend import INTERNAL_PREFIX, CatalogBackend, encode_json
-from quorate.consul.catalog.blocking_queries import read_list, read_record
+from quorate.consul.catalog.backend import CatalogBackend, encode_json
+from quorate.consul.catalog.blocking_queries import read_list, read_tables
 from quorate.consul.catalog.json import JsonObject, checks_of, health_json, service_meta
 from quorate.consul.catalog.mesh import require_no_mesh
 from quorate.consul.catalog.near import nearest_first
@@ -20,26 +20,22 @@ from quorate.consul.http.go_json import Fields, decode
 from quorate.consul.http.parameters import has
 from quorate.consul.http.responses import json_response
 from quorate.consul.http.unsupported import check_scope_fields, warn_ignored
+from quorate.consul.kv.json import known_lease_of
 from quorate.consul.query.templates import KIND, TemplateError, render
 from quorate.net.http.message import Pending, Request, Response
-from quorate.registry.catalog.records import CRITICAL, PASSING, Instance, Node
-from quorate.registry.catalog.writer import RECORD_MAX
-from quorate.registry.registry import Done, EditRejectedError
+from quorate.registry.catalog.records import CRITICAL, PASSING, Instance
+from quorate.registry.catalog.rows import Table
+from quorate.registry.registry import Transaction
 
-QUERIES: Final = f"{INTERNAL_PREFIX}queries"
+QUERIES: Final = Table("queries", lambda query: query["Name"].lower())
 _EXECUTE, _EXPLAIN = "/execute", "/explain"
 _NOT_FOUND: Final = (404, "Query not found")
 _CANNOT_MODIFY: Final = "Cannot modify non-existent prepared query: '{}'"
 _NO_ID: Final = "failed prepared query lookup: index error: UUID must be 36 characters"
-_NO_SESSIONS: Final = "this node has no store for sessions, expected a query with a Name and without a Session"
 _ID_SIZE: Final = 36
 _NAME_MAX: Final = 1 << 10
 _TEMPLATE_MAX: Final = 16 << 10
 """The size limit of a template, in bytes. Every few bytes of a template can expand to a whole name."""
-_UNNAMED_MAX: Final = RECORD_MAX // 2
-"""The total size of unnamed queries, in bytes. They need no permission, so they must leave room for the others."""
-SessionCallback = Callable[[str], None]
-"""Receives an error text, or an empty string if the session exists."""
 _FIELDS: Final = ("id", "name", "session", "token", "template", "service", "dns", "createindex", "modifyindex")
 _SERVICE_FIELDS: Final = (
     "service", "failover", "onlypassing", "ignorecheckids", "near", "tags", "nodemeta", "servicemeta", "connect",
@@ -55,8 +51,7 @@ class QueryEndpoints:
     def __init__(self, backend: CatalogBackend, access: AclResolver = ACLS_DISABLED) -> None:
         self._backend = backend
         self._access = access
-        self.check_session: Callable[[str, SessionCallback], None] = lambda session, callback: callback(_NO_SESSIONS)
-        """Verifies that a session exists. It is replaced if a store runs beside the registry."""
+        self._known = backend.catalog.documents(QUERIES)
 
     def collection(self, request: Request, rest: str) -> Response | Pending:
         """Handle GET and POST of ``/v1/query``. Raises HttpError."""
@@ -64,12 +59,10 @@ class QueryEndpoints:
             return self._create(request)
 
         def reader() -> tuple[int, Callable[[], bytes]]:
-            found = self._known()
-            return self._backend.catalog.index_of_node(QUERIES), lambda: encode_json(
-                [found[id_] for id_ in sorted(found)]
-            )
+            index = self._backend.catalog.table_index(QUERIES.name)
+            return index, lambda: encode_json([query for _, query in sorted(self._known.items())])
 
-        return read_list(self._backend, request, [topics.record(QUERIES)], reader, _readable)
+        return read_list(self._backend, request, [topics.table(QUERIES.name)], reader, _readable)
 
     def by_id(self, request: Request, rest: str) -> Response | Pending:
         """Handle ``/v1/query/<id>``, and ``/execute`` and ``/explain`` with an ID or a name. Raises HttpError."""
@@ -82,101 +75,36 @@ class QueryEndpoints:
         if len(rest) != _ID_SIZE:
             raise HttpError(500, f"Prepared Query lookup failed: {_NO_ID}" if changes else _NO_ID)
         if not changes:
-            return read_record(self._backend, request, QUERIES, partial(self._show, request, rest))
-        found = self._known().get(rest)
-        if found is None:
-            raise HttpError(500, _CANNOT_MODIFY.format(rest))
-        _require(request.authorizer, found, write=True)
-        if request.method == "DELETE":
-            return self._change(rest, None, lambda: Response(200))
-        query = _parse(request.body)
-        _require(request.authorizer, query, write=True)
-        _check(query)
-        return self._change(rest, query, lambda: Response(200))
+            return read_tables(self._backend, request, [QUERIES], partial(self._show, request, rest))
+
+        def plan(transaction: Transaction) -> None:
+            found = transaction.get(QUERIES, rest)
+            if found is None:
+                raise HttpError(500, _CANNOT_MODIFY.format(rest))
+            _require(request.authorizer, found, write=True)
+            if request.method == "DELETE":
+                transaction.delete(QUERIES, rest)
+            else:
+                _store(transaction, request.authorizer, {**_parse(request.body), "ID": rest})
+
+        return self._backend.transact(plan)
 
     def _show(self, request: Request, id_: str, index: int) -> Response:
-        found = self._known().get(id_)
+        found = self._known.get(id_)
         if found is None:
             raise HttpError(*_NOT_FOUND)
         _require(request.authorizer, found)
         return self._respond(request, [_redacted(request.authorizer, found)], index)
 
-    # ---- storage
-
-    def _known(self) -> dict[str, JsonObject]:
-        """Return the stored queries by ID."""
-        record = self._backend.catalog.nodes().get(QUERIES)
-        return {} if record is None else _queries_in(record)
-
     def _create(self, request: Request) -> Pending:
         query = _parse(request.body)
         if query["ID"]:
             raise HttpError(500, "ID must be empty when creating a new prepared query")
-        _require(request.authorizer, query, write=True)
-        _check(query)
         id_ = str(UUID(bytes=self._backend.env.secret(16), version=4))
-        return self._change(id_, query, lambda: json_response({"ID": id_}), changed=False)
-
-    def _change(
-        self, id_: str, query: JsonObject | None, response: Callable[[], Response], *, changed: bool = True
-    ) -> Pending:
-        """Store ``query``, or delete it if None. With ``changed``, the query must already exist."""
-
-        def edit(session_error: str, before: Node | None) -> Node:
-            """Apply the change. ``session_error`` is the result of the session lookup."""
-            record = before or Node(QUERIES)
-            if changed and id_ not in _queries_in(record):
-                raise EditRejectedError(_CANNOT_MODIFY.format(id_))
-            others = {known: found for known, found in _queries_in(record).items() if known != id_}
-            if query is None:
-                return record._replace(extra={"queries": others})
-            if query["Name"] and any(found["Name"].lower() == query["Name"].lower() for found in others.values()):
-                raise EditRejectedError(f"name '{query['Name']}' aliases an existing query name")
-            if session_error:
-                raise EditRejectedError(session_error)
-            index = max((found["ModifyIndex"] for found in others.values()), default=record.modified) + 1
-            old = _queries_in(record).get(id_, {"CreateIndex": index, "ModifyIndex": index})
-            same = {**query, "ID": id_, "CreateIndex": old["CreateIndex"], "ModifyIndex": old["ModifyIndex"]}
-            new = same if same == old else {**same, "ModifyIndex": max(index, old["ModifyIndex"])}
-            queries = {**others, id_: new}
-            size = (
-                0
-                if _has_name(new)
-                else len(encode_json({at: one for at, one in queries.items() if not _has_name(one)}))
-            )
-            if size > _UNNAMED_MAX:
-                raise EditRejectedError(
-                    f"the queries without a Name would total {size} bytes, expected at most {_UNNAMED_MAX}"
-                )
-            return record._replace(extra={"queries": queries})
-
-        def start(done: Done) -> None:
-            def change(session_error: str) -> None:
-                self._backend.registry.change_node(QUERIES, partial(edit, session_error), done)
-
-            session = "" if query is None else query["Session"]
-            if session:
-                self.check_session(session, change)
-            else:
-                change("")
-
-        return self._backend.write(start, response)
-
-    # ---- sessions
-
-    def bound(self) -> dict[str, str]:
-        """Return the session ID of each query that is bound to a session, by query ID."""
-        return {id_: query["Session"] for id_, query in self._known().items() if query["Session"]}
-
-    def end(self, over: Mapping[str, str]) -> None:
-        """Delete the queries in ``over`` that are still bound to the given sessions."""
-
-        def edit(before: Node | None) -> Node:
-            record = before or Node(QUERIES)
-            left = {id_: query for id_, query in _queries_in(record).items() if over.get(id_) != query["Session"]}
-            return record._replace(extra={"queries": left})
-
-        self._backend.registry.change_node(QUERIES, edit, lambda error: None)
+        return self._backend.transact(
+            lambda transaction: _store(transaction, request.authorizer, {**query, "ID": id_}),
+            lambda: json_response({"ID": id_}),
+        )
 
     # ---- execution
 
@@ -184,7 +112,7 @@ class QueryEndpoints:
         """Return the query for a name or ID, as stored and as rendered. Names ignore case. Raises HttpError."""
         if len(name) > _NAME_MAX:
             raise HttpError(*_NOT_FOUND)
-        known, folded = self._known(), name.lower()
+        known, folded = self._known, name.lower()
         matching = [
             one
             for one in known.values()
@@ -266,15 +194,26 @@ class QueryEndpoints:
         return found
 
     def _respond(self, request: Request, value: object, index: int = 1) -> Response:
-        response = json_response(value, index)
+        response = json_response(value, index, self._backend.registry.service.leaderless_ms)
         mode = _meta(request)["ConsistencyLevel"]
         response.headers = (*response.headers, ("X-Consul-Effective-Consistency", str(mode)))
         return response
 
 
-def _queries_in(record: Node) -> dict[str, JsonObject]:
-    found = record.extra.get("queries")
-    return found if isinstance(found, dict) else {}
+def _store(transaction: Transaction, authorizer: Authorizer, query: JsonObject) -> None:
+    """Validate a query, and add or replace it. Raises HttpError."""
+    _require(authorizer, query, write=True)
+    _check(query)
+    other = transaction.find(QUERIES, QUERIES.unique(query)) if query["Name"] else None
+    if other is not None and other["ID"] != query["ID"]:
+        raise HttpError(500, f"name '{query['Name']}' aliases an existing query name")
+    try:
+        lease = known_lease_of(query["Session"]) if query["Session"] else 0
+    except HttpError as error:
+        raise HttpError(500, str(error).replace("failed session lookup", "invalid session")) from None
+    if lease and not transaction.has_session(lease):
+        raise HttpError(500, f'invalid session "{query["Session"]}"')
+    transaction.put(QUERIES, query["ID"], query, lease)
 
 
 def _is_template(query: JsonObject) -> bool:

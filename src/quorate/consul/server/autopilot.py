@@ -1,15 +1,11 @@
 """Adds and removes servers, one at a time (docs/decisions/0038).
 
-The store's Paxos log decides the member list, and each server restarts its Zab member when the list changes. Zab
-members connect only to members with the same list. The store's leader starts a change only when a majority has stored
-the current list and serves with it. So at most two lists can have a quorum, and they differ by one server: their
-majorities overlap.
+The store's Paxos log decides the member list. Each server keeps a copy, with which it finds the others after a restart.
 """
 
 import logging
 from collections.abc import Callable
 from functools import partial
-from itertools import count
 from typing import Final
 
 from quorate.common.environment import MILLISECOND, Environment
@@ -83,23 +79,7 @@ class Autopilot:
         return tuple(map(Voter.of, entries.members)) if entries.members_at <= entries.decided else ()
 
     def _may_change(self) -> bool:
-        voters = self._membership.state.voters
-        return self._group.leading and not self._changing and self._chosen() == voters and self._is_adopted()
-
-    def _is_adopted(self) -> bool:
-        """Return whether a majority has stored the current list and serves with it.
-
-        A quorum in Zab does not show that. If a server was added and removed again, the list equals an earlier one,
-        and a server that still has that one may yet move on to the list in between.
-        """
-        # This server's own stored list may be that earlier one, so the index must come from the store.
-        state, index = self._membership.state, self._group.peer.acceptor.log.members_at
-        adopted = [
-            id_
-            for id_, status in self._membership.statuses().items()
-            if status.zab_serving and status.state.log_index >= index and state.voter(id_) is not None
-        ]
-        return len(adopted) > len(state.voters) // 2
+        return self._group.leading and not self._changing and self._chosen() == self._membership.state.voters
 
     def _admit(self, joiner: Status, statuses: dict[str, Status]) -> None:
         """Add a server, after removing the one that it replaces."""
@@ -115,8 +95,7 @@ class Autopilot:
                 self._start_removal(old.id, lambda error: None)
             return
         log.info("adding server %s at %s", new.name, new.address)
-        zab_id = next(number for number in count(1) if all(voter.zab_id != number for voter in state.voters))
-        self._changing, self._joiner = True, Voter(new.id, joiner.state.store_id, zab_id)
+        self._changing, self._joiner = True, Voter(new.id, joiner.state.store_id)
         self._host.add_member(GROUP, self._joiner.store_member(), _CATCH_UP_TIMEOUT, self._ended)
 
     def _abandon_dead_joiner(self) -> None:

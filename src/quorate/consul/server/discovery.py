@@ -220,14 +220,10 @@ class Discovery:
         status, own = records.decode(Status, body), self._own()
         if status.contact.address != address:
             raise ValueError(f"it advertises the address {status.contact.address}")
-        if status.datacenter != own.datacenter or status.embedded != own.embedded:
-            if status.datacenter != own.datacenter:
-                reason = f"it is in datacenter {status.datacenter!r}, expected {own.datacenter!r}"
-            else:
-                reason = "only one of the two has zookeeper.ensemble, expected the same setting on all servers"
+        if status.datacenter != own.datacenter:
             # It must not delay a bootstrap, as a server that does not respond does.
             self._forget(address)
-            raise ValueError(reason)
+            raise ValueError(f"it is in datacenter {status.datacenter!r}, expected {own.datacenter!r}")
         return status
 
     def _forget(self, address: str) -> None:
@@ -247,7 +243,7 @@ class Discovery:
             return error_response(400, "expected an address, a datacenter and a revision")
         address, peer = words[0], self.peers.get(words[0])
         if peer is None:
-            if words[1] == _realm(own):
+            if words[1] == own.datacenter:
                 self._add(address)
         elif peer.status is None:
             self._poll(address)
@@ -257,11 +253,6 @@ class Discovery:
         return Response(200, records.encode(own._replace(peers=peers)), "application/json")
 
 
-def _realm(status: Status) -> str:
-    """Return a word that is the same for servers that may form a cluster."""
-    return f"{status.datacenter}/{status.embedded:d}"
-
-
 def _revision(status: Status) -> str:
     """Return two words that change with the server's state."""
-    return f"{_realm(status)} {status.contact.id}/{status.state.version}/{status.healthy:d}/{status.zab_serving:d}"
+    return f"{status.datacenter} {status.contact.id}/{status.state.version}/{status.healthy:d}"

@@ -226,7 +226,7 @@ class ServerMembership:
             and all(status.state.proposal is None for status in servers)
         ):
             contacts = tuple([status.contact for status in servers[:MEMBERS_MAX]])
-            founders = tuple([Voter(contact.id, number, number) for number, contact in enumerate(contacts, 1)])
+            founders = tuple([Voter(contact.id, number) for number, contact in enumerate(contacts, 1)])
             proposal = Proposal(self._env.secret(8).hex(), self.state.version + 1, founders)
             return self.state._replace(proposal=proposal, contacts=contacts)
         return None

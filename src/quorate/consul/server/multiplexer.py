@@ -20,11 +20,8 @@ class Channel(IntEnum):
     """The protocols. The values differ from the first byte of TLS and of Consul's RPC."""
 
     DISCOVERY = 0xA0
-    ELECTION = 0xA1
-    QUORUM = 0xA2
-    PAXOS = 0xA3
-    FORWARDING = 0xA4
-    WITNESS = 0xA5
+    PAXOS = 0xA1
+    FORWARDING = 0xA2
 
 
 class Route(NamedTuple):
@@ -65,7 +62,7 @@ class _Channels(DelegatingEnvironment):
     def listen(
         self, host: str, port: int, accept: Callable[[], Handler], backlog: int = 0, *, members: bool = False
     ) -> Listener:
-        return VirtualListener(self._listeners, (host, port), accept)
+        return _Listener(self._listeners, (host, port), accept)
 
     def connect(self, host: str, port: int, handler: Handler, timeout_ms: int) -> None:
         route = self._resolve(host, port)
@@ -77,7 +74,7 @@ class _Channels(DelegatingEnvironment):
         self.inner.connect(*split_host_port(route.address), _Outgoing(header, handler), timeout_ms)
 
 
-class VirtualListener:
+class _Listener:
     """A ``Listener`` without a socket. It is in ``listeners`` until it is closed."""
 
     def __init__(self, listeners: _Listeners, address: tuple[str, int], accept: Callable[[], Handler]) -> None:

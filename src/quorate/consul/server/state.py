@@ -2,7 +2,6 @@
 
 import json
 from collections.abc import Mapping
-from hashlib import blake2b
 from typing import Any, Final, NamedTuple, TypeVar, get_args, get_origin, get_type_hints
 
 from quorate.common.disk import Disk, Done, Remove, Rename, Sync, Write
@@ -11,8 +10,8 @@ from quorate.consul.server.multiplexer import Channel
 from quorate.errors import CorruptionError
 
 FILE: Final = "state.json"
-ENSEMBLE, STORE = "ensemble", "store"
-"""The data directories of the two replicated parts, below a directory with the server's ID as its name."""
+STORE: Final = "store"
+"""The store's data directory, below a directory with the server's ID as its name."""
 _FORMAT: Final = 1
 _Record = TypeVar("_Record")
 
@@ -31,21 +30,20 @@ class Contact(NamedTuple):
 
 
 class Voter(NamedTuple):
-    """A server with its member IDs. A Zab ID may be reused after a removal, and a store ID is not."""
+    """A server with its member ID in the store, which is never reused."""
 
     id: str
     store_id: int
-    zab_id: int
 
     def store_member(self) -> PaxosMember:
         """Return the entry in the store's member list. Its hosts are names for the ``Multiplexer``."""
         peer, client = f"{self.id}:{Channel.PAXOS}", f"{self.id}:{Channel.FORWARDING}"
-        return PaxosMember(self.store_id, {PEER: peer, "client": client, "zab_id": str(self.zab_id)})
+        return PaxosMember(self.store_id, {PEER: peer, "client": client})
 
     @classmethod
     def of(cls, member: PaxosMember) -> "Voter":
         """Return the voter that ``store_member`` describes."""
-        return cls(member.addresses[PEER].partition(":")[0], member.sid, int(member.addresses["zab_id"]))
+        return cls(member.addresses[PEER].partition(":")[0], member.sid)
 
 
 Voters = tuple[Voter, ...]
@@ -79,7 +77,7 @@ class State(NamedTuple):
     contacts: tuple[Contact, ...] = ()
     """The last known addresses of the voters."""
     served: bool = False
-    """True once this server has served as a voter. From then on, its logs must not be empty."""
+    """True once this server has served as a voter. From then on, its log must not be empty."""
     removed: bool = False
     """True if this server was a voter and is none now."""
     previous_id: str = ""
@@ -99,26 +97,17 @@ class Status(NamedTuple):
     datacenter: str
     expect: int
     """Its ``bootstrap_expect``."""
-    embedded: bool
-    """True if it runs a Zab member, and False if it uses an external ensemble."""
     state: State
     peers: tuple[str, ...] = ()
     """The server addresses that respond to its polls."""
     healthy: bool = False
     """True if it serves reads and writes."""
-    zab_serving: bool = False
-    """True if its Zab member serves with the list in ``state``, or if the ensemble is external."""
     journaled: bool = False
     """True if its store member's journal is on disk. A new member may serve before that."""
     applied: int = 0
     """The last applied index of the store's log."""
     term: int = 0
     """The highest ballot that its store member has promised."""
-
-
-def fingerprint(voters: Voters) -> str:
-    """Return a short text that differs for different member lists."""
-    return blake2b(repr([tuple(voter) for voter in voters]).encode(), digest_size=8).hexdigest()
 
 
 def encode(record: State | Status) -> bytes:
@@ -180,15 +169,14 @@ def load(disk: Disk, folder: str) -> State | None:
         state = decode(State, disk.read(FILE))
     except ValueError as error:
         raise CorruptionError(f"{folder}/{FILE}", 0, f"the file is damaged ({error}); {advice}") from None
-    for part in (ENSEMBLE, STORE) if state.cluster and not state.removed else ():
-        if not disk.exists(f"{state.id}/{part}"):
-            raise CorruptionError(f"{folder}/{state.id}/{part}", 0, f"the directory is missing; {advice}")
+    if state.cluster and not state.removed and not disk.exists(f"{state.id}/{STORE}"):
+        raise CorruptionError(f"{folder}/{state.id}/{STORE}", 0, f"the directory is missing; {advice}")
     return state
 
 
 def save(disk: Disk, state: State, done: Done) -> None:
     """Replace the stored state atomically and durably. Raises StorageError."""
-    for part in (ENSEMBLE, STORE) if state.cluster else ():
-        disk.make_folder(f"{state.id}/{part}")
+    if state.cluster:
+        disk.make_folder(f"{state.id}/{STORE}")
     new = f"{FILE}.new"
     disk.submit([Remove(new), Write(new, 0, [encode(state)]), Sync(new), Rename(new, FILE), Sync("")], done)

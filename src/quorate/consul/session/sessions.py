@@ -4,26 +4,26 @@ As in Consul, a session expires two TTLs after its creation or last renewal. Cli
 abandon their locks after one or two TTLs without a response. A client has therefore abandoned its locks before its
 session expires.
 
-A session also ends with its node and its checks: see ``bindings`` and ``invalidation``.
+A session also ends with its node and its checks, in the log entry that changes them (``Transaction.bind_session``).
+That entry is in the first shard, and the leaders of the other shards follow it.
 """
 
 import json
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
 from quorate.common.go_duration import format_duration, parse_duration
 from quorate.consul.acl.resolver import Authorizer, denied
 from quorate.consul.catalog.backend import CatalogBackend
-from quorate.consul.catalog.read_barrier import after_sync
-from quorate.consul.errors import DECODE_FAILED, NO_LEADER, HttpError
+from quorate.consul.errors import DECODE_FAILED, HttpError
 from quorate.consul.http.blocking_query import ComparingQuery, QueryResult
 from quorate.consul.http.go_json import Fields, decode
 from quorate.consul.http.parameters import NODE_HEADER
 from quorate.consul.http.responses import json_response, respond_later
 from quorate.consul.http.unsupported import check_scope_fields
-from quorate.consul.kv.backend import KvBackend, gather
+from quorate.consul.kv.backend import KvBackend
 from quorate.consul.kv.json import (
     BEHAVIORS,
     known_lease_of,
@@ -33,26 +33,19 @@ from quorate.consul.kv.json import (
     sessions_of,
 )
 from quorate.consul.kv.settings import TTL_MAX, ConsulSettings
-from quorate.consul.session.bindings import (
-    FIELD,
-    MISSING_NODE,
-    Binding,
-    bind,
-    binding_of,
-    checks_of,
-    is_agentless,
-    missing_check,
-)
 from quorate.kv.protocol import commands
+from quorate.kv.protocol.items import StoredLease
 from quorate.kv.server.service import KvService
-from quorate.kv.store.state_machine import StoredLease
 from quorate.net.http.message import Pending, Request, Response
-from quorate.registry.catalog.records import SERF_HEALTH
+from quorate.registry.catalog.records import CRITICAL, PASSING, SERF_HEALTH, node_key
+from quorate.registry.registry import Transaction
 
 log = logging.getLogger(__name__)
 
 TTL_MULTIPLIER = 2
 """A session expires after this many TTLs without a renewal."""
+_MISSING_NODE = "Missing node registration"
+_POLL_INTERVAL = 2 * 10**9
 _DELAY_DEFAULT, _DELAY_MAX = 15 * 10**9, 60 * 10**9
 
 
@@ -64,8 +57,9 @@ class SessionEndpoints:
         self._warned = False
         self._backend = backend
         self._settings = settings
-        if catalog is not None:
-            catalog.end_sessions = partial(self._end_agentless, catalog)
+        if catalog is not None and len(backend.server.shards.services) > 1:
+            backend.first.lease_waiters[self] = self._end_in_other_shards
+            self._poll()
 
     # ---- writes
 
@@ -91,54 +85,83 @@ class SessionEndpoints:
         if behavior not in BEHAVIORS:
             raise HttpError(500, f"Invalid Behavior setting '{behavior}'")
         ttl = self._ttl(fields.text("TTL"))
-        checks = checks_of(meta)
-        other_checks = [check for check in checks if check != SERF_HEALTH]
-        is_member = node in self._backend.members()
+        checks, is_member = _check_ids(meta), node in self._backend.members()
+        id_, lease = new_session_id(self._backend.env)
+        body = _grant_body(id_, lease, meta, ttl)
+        grant = partial(self._backend.command_all_shards, commands.GRANT_LEASE, body)
         if catalog is None:
             if not is_member:
-                raise HttpError(500, MISSING_NODE)
-            if other_checks:
-                raise missing_check(other_checks[0])
-            return self._grant(meta, ttl, Binding(node))
+                raise HttpError(500, _MISSING_NODE)
+            for check in checks:
+                if check != SERF_HEALTH:
+                    raise _missing_check(check)
+            self._warn_unless_expiring(node, ttl, checks)
+            return respond_later(grant, lambda _: json_response({"ID": id_}))
         forwarded = NODE_HEADER in request.headers
-        implicit = not forwarded and (node == caller or is_member)
-        if implicit and not other_checks and is_agentless(catalog, node):
-            # The session depends on nothing in the catalog, so it needs no ensemble.
-            return self._grant(meta, ttl, Binding(node))
 
-        def grant() -> Pending:
-            if forwarded and node == caller and is_agentless(catalog, node):
-                # A server's node exists before its agent has joined, but has no ``serfHealth`` that could fail.
-                raise HttpError(500, MISSING_NODE)
-            return self._grant(meta, ttl, bind(catalog, node, checks, implicit))
+        def plan(transaction: Transaction) -> None:
+            found = catalog.node(node)
+            name = node if found is None else found.name
+            stored = transaction.node(name)
+            has_serf = stored is not None and stored.check(SERF_HEALTH) is not None
+            # Such a node only stands for an address or a member, so nothing detects that its host has died.
+            agentless = not has_serf and (found is None or catalog.node_check_status(name, SERF_HEALTH) == PASSING)
+            # A server's node exists before its agent has joined, but has no ``serfHealth`` that could fail.
+            joining = forwarded and node == caller and agentless
+            if joining or (found is None and (forwarded or not (node == caller or is_member))):
+                raise HttpError(500, _MISSING_NODE)
+            bound = [check for check in checks if check != SERF_HEALTH or not agentless]
+            for check in bound:
+                _require_healthy(transaction, catalog, name, check)
+            if agentless:
+                self._warn_unless_expiring(name, ttl, checks)
+            transaction.bind_session(lease, name, bound)
+            transaction.command = commands.GRANT_LEASE, body
 
-        return after_sync(catalog, grant)
+        def start(callback: Callable[[bool | HttpError], None]) -> None:
+            def created(response: Response) -> None:
+                others = self._backend.server.shards.services[1:]
+                if response.status != 200:
+                    callback(HttpError(response.status, response.body.decode()))
+                elif others:
+                    self._backend.command_all_shards(commands.GRANT_LEASE, body, callback, others)
+                else:
+                    callback(True)
 
-    def _grant(self, meta: Mapping[str, Any], ttl: int, binding: Binding) -> Pending:
-        id_, lease = new_session_id(self._backend.env)
-        body = commands.grant_lease_body(
-            lease,
-            TTL_MULTIPLIER * ttl // 1_000_000,
-            BEHAVIORS[meta["Behavior"]],
-            min(meta["LockDelay"], _DELAY_MAX) // 1_000_000,
-            json.dumps({"ID": id_, **meta, FIELD: binding}, separators=(",", ":")).encode(),
-        )
-        if len(body) > commands.GRANT.size + commands.META_MAX:
-            size = len(body) - commands.GRANT.size
-            raise HttpError(
-                400, f"{DECODE_FAILED}: session too large: {size} bytes, expected at most {commands.META_MAX}"
-            )
-        if not ttl and not self._warned and SERF_HEALTH in checks_of(meta) and SERF_HEALTH not in binding.checks:
+            catalog.transact(plan).attach(created)
+
+        return respond_later(start, lambda _: json_response({"ID": id_}))
+
+    def _warn_unless_expiring(self, node: str, ttl: int, checks: Sequence[str]) -> None:
+        if not ttl and not self._warned and SERF_HEALTH in checks:
             self._warned = True
             log.warning(
                 "node %r has no agent, so its session without a TTL keeps its locks if the host dies: "
                 "set a TTL, or run an agent on the host (this is logged once)",
-                binding.node,
+                node,
             )
-        return respond_later(
-            partial(self._backend.command_all_shards, commands.GRANT_LEASE, body),
-            lambda results: json_response({"ID": id_}),
-        )
+
+    def _poll(self) -> None:
+        """Repeat ``_end_in_other_shards``, whose commands a change of leader may lose."""
+        env = self._backend.env
+        env.call_at(env.now() + _POLL_INTERVAL, self._poll)
+        self._end_in_other_shards()
+
+    def _end_in_other_shards(self) -> None:
+        """Revoke the sessions that have ended in the first shard. Each was created there before anywhere else."""
+        first, *others = self._backend.server.shards.services
+
+        def revoke(service: KvService, leases: Sequence[int], current: bool) -> None:
+            ended = [lease for lease in leases if lease not in first.machine.leases]
+            if current and ended:
+                self._backend.command(service, commands.REVOKE_LEASES, commands.numbers_body(ended), lambda _: None)
+
+        for service in others:
+            leases = service.machine.leases if service.leading else {}
+            if suspects := [
+                id_ for id_, one in leases.items() if id_ not in first.machine.leases and session_meta(one)
+            ]:
+                first.read(partial(revoke, service, suspects))
 
     def _ttl(self, text: str) -> int:
         if not text:
@@ -164,40 +187,13 @@ class SessionEndpoints:
             partial(self._backend.command_all_shards, commands.REVOKE_LEASES, body), lambda results: json_response(True)
         )
 
-    def _end_agentless(self, catalog: CatalogBackend, node: str, done: Callable[[str], None]) -> None:
-        """End the sessions of a node without an agent. It has no record whose removal ``invalidation`` could see."""
-
-        def is_selected(meta: Mapping[str, Any]) -> bool:
-            # A server's agent may have registered its node again, and created a session that is bound to the record.
-            binding = binding_of(meta)
-            is_bound = binding is not None and binding.created
-            return str(meta.get("Node")).lower() == node.lower() and not is_bound
-
-        def revoke(service: KvService, one: Callable[[object], None], fresh: bool) -> None:
-            leases = [id_ for id_, lease in service.machine.leases.items() if is_selected(session_meta(lease) or {})]
-            if fresh and leases:
-                self._backend.command(service, commands.REVOKE_LEASES, commands.numbers_body(leases), one)
-            else:
-                one(None if fresh else HttpError(500, NO_LEADER))
-
-        def start(service: KvService, one: Callable[[object], None]) -> None:
-            self._backend.sync_read(service, partial(revoke, service, one))
-
-        def ended(results: list[object]) -> None:
-            done(next((str(result) for result in results if isinstance(result, HttpError)), ""))
-
-        if is_agentless(catalog, node):
-            gather(self._backend.server.shards.services, start, ended)
-        else:
-            done("")
-
     def renew(self, request: Request, rest: str) -> Pending:
         """Handle ``PUT /v1/session/renew/<id>``."""
         lease = known_lease_of(_require_id(rest))
         self._require_write(request.authorizer, lease)
 
         def respond(exists: bool) -> Response:
-            found = self._backend.server.shards.services[0].machine.leases.get(lease)
+            found = self._backend.first.machine.leases.get(lease)
             if not exists or found is None or session_meta(found) is None:
                 raise HttpError(404, f"Session id '{rest}' not found")
             return json_response([session_json(found)])
@@ -205,14 +201,11 @@ class SessionEndpoints:
         return respond_later(partial(self._backend.keep_alive, lease), respond)
 
     def _require_write(self, authorizer: Authorizer, number: int) -> None:
-        """Raise HttpError unless the client may write the session.
-
-        A session that this member does not know has no node for a rule to match, so it requires access to all sessions.
-        """
-        if authorizer.allows_prefix("session", write=True):
+        """Raise HttpError unless the client may write the session. As in Consul, one that has ended needs no rule."""
+        lease = self._backend.first.machine.leases.get(number)
+        if lease is None or authorizer.allows_prefix("session", write=True):
             return
-        lease = self._backend.server.shards.services[0].machine.leases.get(number)
-        meta = None if lease is None else session_meta(lease)
+        meta = session_meta(lease)
         if meta is None or not authorizer.allows("session", str(meta.get("Node")), write=True):
             raise denied()
 
@@ -241,7 +234,7 @@ class SessionEndpoints:
         return self._show(request, lambda lease: True)
 
     def _show(self, request: Request, predicate: Callable[[StoredLease], bool]) -> Pending:
-        service = self._backend.server.shards.services[0]
+        service = self._backend.first
         authorizer = request.authorizer
 
         def shown(lease: StoredLease) -> bool:
@@ -262,7 +255,7 @@ class _SessionQuery(ComparingQuery):
     def __init__(
         self, backend: KvBackend, request: Request, service: KvService, reader: Callable[[], QueryResult]
     ) -> None:
-        super().__init__(backend.env, request, reader)
+        super().__init__(backend.env, request, reader, barriers=[service.barrier])
         self._backend = backend
         self._service = service
 
@@ -277,6 +270,38 @@ class _SessionQuery(ComparingQuery):
 
     def unwatch(self) -> None:
         self._service.lease_waiters.pop(self, None)
+
+
+def _grant_body(id_: str, lease: int, meta: Mapping[str, Any], ttl: int) -> bytes:
+    """Return the body of a new session's GRANT_LEASE. Raises HttpError."""
+    encoded = json.dumps({"ID": id_, **meta}, separators=(",", ":")).encode()
+    if len(encoded) > commands.META_MAX:
+        raise HttpError(
+            400, f"{DECODE_FAILED}: session too large: {len(encoded)} bytes, expected at most {commands.META_MAX}"
+        )
+    ttl_ms, delay_ms = TTL_MULTIPLIER * ttl // 1_000_000, min(meta["LockDelay"], _DELAY_MAX) // 1_000_000
+    return commands.grant_lease_body(lease, ttl_ms, BEHAVIORS[meta["Behavior"]], delay_ms, encoded)
+
+
+def _require_healthy(transaction: Transaction, catalog: CatalogBackend, node: str, id_: str) -> None:
+    """Raise HttpError unless the node or one of its services has the check, and it is not critical."""
+    for key in (node_key(node), *[instance.key for instance in catalog.with_check(node, id_)]):
+        holder = transaction.record(key)
+        if holder is not None and (check := holder.check(id_)) is not None:
+            if check.status == CRITICAL:
+                raise HttpError(500, f"Check '{id_}' is in critical state")
+            return
+    raise _missing_check(id_)
+
+
+def _missing_check(id_: str) -> HttpError:
+    return HttpError(500, f"Missing check '{id_}' registration")
+
+
+def _check_ids(meta: Mapping[str, Any]) -> list[str]:
+    """Return the IDs of all checks that a session names."""
+    service = [item["ID"] for item in meta["ServiceChecks"] or ()]
+    return list(dict.fromkeys([*meta["NodeChecks"], *service, *meta.get("Checks", ())]))
 
 
 def _require_id(session: str) -> str:

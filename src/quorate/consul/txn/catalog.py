@@ -7,14 +7,23 @@ from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
 from quorate.consul.acl.resolver import DENIED, Authorizer
-from quorate.consul.catalog.backend import INTERNAL_PREFIX, CatalogBackend
+from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.catalog.json import JsonObject, check_json, checks_of, node_json, service_json
 from quorate.consul.catalog.register_request import RegisterRequest, parse_check, parse_instance, parse_node_id
 from quorate.consul.errors import HttpError
 from quorate.consul.http.go_json import Fields
 from quorate.registry.catalog.hosts import unless_implied
-from quorate.registry.catalog.records import SERF_HEALTH, Check, Instance, Key, Node, without_check
-from quorate.registry.registry import Changes
+from quorate.registry.catalog.records import (
+    SERF_HEALTH,
+    Check,
+    Instance,
+    Key,
+    Node,
+    is_imported,
+    node_key,
+    without_check,
+)
+from quorate.registry.registry import EditRejectedError, Transaction
 
 KINDS: Final = ("Node", "Service", "Check")
 _VERBS: Final = ("get", "set", "cas", "delete", "delete-cas")
@@ -82,8 +91,6 @@ def parse(position: int, kind: str, envelope: Fields) -> CatalogOperation:
 
 def _value(operation: CatalogOperation, fields: Fields) -> Node | Instance | Check:
     name = operation.node
-    if name.startswith(INTERNAL_PREFIX):
-        raise HttpError(500, f"Invalid node name '{name}': names that begin with {INTERNAL_PREFIX} are reserved")
     if operation.kind == "Service":
         return parse_instance(fields, Node(name))
     if operation.kind == "Check":
@@ -108,6 +115,7 @@ class CatalogTxn:
         self.errors: list[JsonObject] = []
         self.nodes: dict[str, Node | None] = {}
         self.instances: dict[Key, Instance | None] = {}
+        self._deregistered: list[str] = []
         self._backend = backend
         self._authorizer = authorizer
         self._written: set[tuple[str, str, str]] = set()
@@ -124,22 +132,23 @@ class CatalogTxn:
         # Other errors would tell a client without permission what exists.
         self.errors = [error for error in self.errors if error["What"] == DENIED[1]] or self.errors
 
-    def changes(self) -> Changes:
-        """Return the records to write or verify. A member's node and service are derived; a read stores neither."""
-        catalog = self._backend.catalog
-        nodes: dict[str, Node | None] = {}
+    def write_to(self, transaction: Transaction) -> None:
+        """Add the reads and writes. A member's node and service are derived; a read stores neither."""
+        for key in (*map(node_key, self.nodes), *self.instances):
+            transaction.record(key)
+        for key, instance in self.instances.items():
+            before = transaction.instance(key)
+            if before is not None and is_imported(before) and instance is not before:
+                raise EditRejectedError(f"{key.id} was registered by a Curator client, and only it can change it")
+        for name in self._deregistered:
+            transaction.deregister_node(name)
         for name, node in self.nodes.items():
-            if node is not None and node.modified != _CHANGED:
-                nodes[name] = catalog.nodes().get(name)
-            elif node is not None and not node.agent and name in self._backend.registry.members.alive:
-                nodes[name] = without_check(node, SERF_HEALTH)
-            else:
-                nodes[name] = unless_implied(node)
-        instances = {
-            key: instance if instance is None or instance.modified == _CHANGED else catalog.instance(key)
-            for key, instance in self.instances.items()
-        }
-        return Changes({}, {}) if self.errors else Changes(nodes, instances)
+            if node is not None and node.modified == _CHANGED:
+                is_member = not node.agent and name in self._backend.registry.members.alive
+                transaction.set(node.key, without_check(node, SERF_HEALTH) if is_member else unless_implied(node))
+        for key, instance in self.instances.items():
+            if instance is None or instance.modified == _CHANGED:
+                transaction.set(key, instance)
 
     def results(self, index: int) -> list[tuple[int, JsonObject]]:
         """Return the results that the client may read, with their operations' positions. ``index`` is the commit's."""
@@ -148,8 +157,8 @@ class CatalogTxn:
         for position, record, check in self._results:
             if record.modified == _CHANGED:
                 stored = self._stored(record)
-                # Without a commit, the operations have restored what the catalog has.
-                modified = index or (1 if stored is None else stored.modified)
+                # The operations may have restored what the catalog has.
+                modified = min(index or stored.modified, stored.modified) if stored is not None else index or 1
                 record = record._replace(created=record.created or modified, modified=modified)
             instance = record if isinstance(record, Instance) else None
             node = record.node if isinstance(record, Instance) else record.name
@@ -182,7 +191,8 @@ class CatalogTxn:
         return node
 
     def _node_with_id(self, id_: str) -> Node | None:
-        nodes = {**self._backend.nodes(), **self.nodes}.values()
+        stored = self._backend.node_with_id(id_.lower())
+        nodes = {**({} if stored is None else {stored.name: stored}), **self.nodes}.values()
         return next((self._node(node.name) for node in nodes if node is not None and node.id == id_.lower()), None)
 
     def _on_node(self, node: Node | None) -> list[Instance]:
@@ -214,6 +224,7 @@ class CatalogTxn:
     def _remove_node(self, node: Node) -> None:
         self.instances.update(dict.fromkeys(instance.key for instance in self._on_node(node)))
         self.nodes[node.name] = None
+        self._deregistered.append(node.name)
 
     # ---- conditions
 

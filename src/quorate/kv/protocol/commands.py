@@ -11,6 +11,9 @@ none is.
 A PREPARE stores a commit as an *intent* and locks its keys (``kv.store.intents``). A FINISH with the same id applies or
 drops the intent. A TIDY deletes the outcomes of transactions whose deadline is long past.
 
+A CHANGE_ROWS changes the registry's rows (``rows``). STAGE commands collect another state beside the current one, and a
+RESTORE replaces the current one with it (``kv.store.staging``).
+
 Each kind of body has an encoder, ``..._body``, and a decoder, ``..._of``. The decoder raises RemoteProtocolError or
 struct.error unless the body is exactly one of that kind. ``validation`` checks the limits once, when a command arrives,
 and ``kv.store.state_machine`` executes the command.
@@ -21,7 +24,7 @@ from struct import Struct
 from typing import Final
 
 from quorate.errors import RemoteProtocolError
-from quorate.kv.protocol.items import StoredItem, pack_item, unpack_item
+from quorate.kv.protocol.rows import pack_fields, unpack_fields
 
 KEY_MAX: Final = 4096
 VALUE_MAX: Final = 1 << 20
@@ -46,11 +49,9 @@ PREPARE: Final = 9
 FINISH: Final = 10
 TIDY: Final = 11
 RESTORE: Final = 12
-REPLACE_RANGE: Final = 13
-"""REPLACE_RANGE is valid only as the step of a RESTORE."""
-RESTORE_SPAN: Final = 1 << 32
-"""The number of revisions from the start of a restore to its end."""
-COORDINATORS: Final = frozenset((PREPARE, FINISH, TIDY, RESTORE))
+STAGE: Final = 13
+CHANGE_ROWS: Final = 14
+COORDINATORS: Final = frozenset((PREPARE, FINISH, TIDY, RESTORE, STAGE, CHANGE_ROWS))
 """The commands that only transaction coordinators and members may send."""
 
 VERSION: Final = 1
@@ -103,6 +104,7 @@ LEASED: Final = 10
 FULL: Final = 11
 OTHER_INTENT: Final = 12
 TOO_LARGE: Final = 13
+OUTDATED: Final = 14
 MESSAGES: Final = {
     LOCKED: "keys are locked by a transaction that is not finished",
     FENCED: "the transaction was aborted before it was prepared",
@@ -110,6 +112,7 @@ MESSAGES: Final = {
     FULL: "too many transactions are prepared here, or too many outcomes are kept",
     OTHER_INTENT: "a different intent with the same id is already prepared",
     TOO_LARGE: f"the commit's reads are too large: at most {READ_MAX >> 20} MiB can be read, and nothing was written",
+    OUTDATED: "a row has changed since it was read",
     NO_SESSION: "there is no such session: it was closed, or expired",
     ALREADY_ACKED: "the command was already acknowledged, and its result is no longer stored",
     TOO_MANY: "the session has too many commands in flight",
@@ -141,7 +144,9 @@ LOCK_TAIL: Final = Struct(">QQ")
 GRANT: Final = Struct(">QQBI")
 PREPARE_HEAD: Final = Struct(">HHQB")
 FINISH_HEAD: Final = Struct(">HBQ")
-RESTORE_HEAD: Final = Struct(">QB")
+RESTORE_HEAD: Final = Struct(">QQ")
+STAGED_ITEM, STAGED_LEASE, STAGED_ROW = b"i", b"l", b"r"
+"""The first byte of a staged record. An item, the body of a GRANT_LEASE, or a row follows."""
 _first: Final = Struct(">IBQQQHHHBH").unpack_from
 """Unpacks a COMMIT up to the key of its first part: HEAD, COUNTS and KIND_KEY in one call."""
 _FIRST_SIZE: Final = 38
@@ -526,35 +531,17 @@ def tidy_of(body: bytes) -> tuple[bytes, int]:
     return body[U64.size :], int(U64.unpack_from(body)[0])
 
 
-def restore_body(floor: int, kind: int, body: bytes) -> bytes:
-    """Encode a RESTORE, one step of restoring a Consul snapshot: a GRANT_LEASE, REVOKE_LEASES or REPLACE_RANGE.
-
-    The shard's revision is first raised to ``floor``. The step is FENCED if the revision has reached
-    ``floor + RESTORE_SPAN``. A restore ends by raising it that far, so a late step cannot undo newer writes.
-    """
-    return RESTORE_HEAD.pack(floor, kind) + body
+def stage_body(session: int, revision: int, records: Sequence[bytes]) -> bytes:
+    """Encode a STAGE, which adds records to the state that ``session`` will restore at ``revision``."""
+    return RESTORE_HEAD.pack(session, revision) + pack_fields(records)
 
 
-def restore_of(body: bytes) -> tuple[int, int, bytes]:
-    floor, kind = RESTORE_HEAD.unpack_from(body)
-    return floor, kind, body[RESTORE_HEAD.size :]
+def restore_body(session: int, stages: int, deleted: Sequence[bytes]) -> bytes:
+    """Encode a RESTORE of what ``stages`` STAGE commands have collected. The names ``deleted`` are then deleted."""
+    return RESTORE_HEAD.pack(session, stages) + pack_fields(deleted)
 
 
-def replace_range_body(start: bytes, end: bytes, items: Sequence[StoredItem]) -> bytes:
-    """Encode a REPLACE_RANGE, which sets ``items`` and deletes the range's other keys.
-
-    Decision records and keys that were put with a lease are not deleted.
-    """
-    return keys_body([start, end]) + b"".join(map(pack_item, items))
-
-
-def replace_range_of(body: bytes) -> tuple[bytes, bytes, list[StoredItem]]:
-    start, at = _sized(U16, body, 0)
-    end, at = _sized(U16, body, at)
-    items = []
-    while at < len(body):
-        item, at = unpack_item(body, at)
-        items.append(item)
-    if at != len(body):
-        raise _length_error(body, at)
-    return start, end, items
+def restore_of(body: bytes) -> tuple[int, int, tuple[bytes, ...]]:
+    """Decode a STAGE or a RESTORE."""
+    session, number = RESTORE_HEAD.unpack_from(body)
+    return session, number, unpack_fields(body[RESTORE_HEAD.size :])

@@ -1,4 +1,4 @@
-"""Items (a key with its value and versions), and their encoding in responses, results and snapshots."""
+"""Items (a key with its value and versions), leases, and the items' encoding in responses, results and snapshots."""
 
 from struct import Struct
 from typing import Final
@@ -107,3 +107,20 @@ def unpack_item(data: bytes, at: int) -> tuple[StoredItem, int]:
             f"an item is truncated: key of {key_size} and value of {size} bytes, but {len(data) - at} remain"
         )
     return StoredItem(data[at:middle], data[middle:end], *numbers), end
+
+
+class StoredLease:
+    """A lease. ``keys`` were put with it, ``locks`` are held by it, and ``meta`` is its owner's opaque data."""
+
+    __slots__ = ("behaviour", "created", "id", "keys", "lock_delay_ms", "locks", "meta", "ttl_ms")
+
+    def __init__(self, id_: int, ttl_ms: int, behaviour: int, lock_delay_ms: int, meta: bytes, created: int) -> None:
+        self.id = id_
+        self.ttl_ms = ttl_ms
+        self.behaviour = behaviour
+        self.lock_delay_ms = lock_delay_ms
+        self.meta = meta
+        self.created = created
+        """The revision at which it was granted."""
+        self.keys: dict[bytes, None] = {}
+        self.locks: dict[bytes, None] = {}

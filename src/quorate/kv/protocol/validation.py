@@ -23,7 +23,8 @@ from quorate.kv.protocol.commands import (
     Command,
     Parts,
 )
-from quorate.kv.protocol.items import StoredItem
+from quorate.kv.protocol.items import unpack_item
+from quorate.kv.protocol.rows import change_rows_of, unpack_row
 
 _RESTORED_MAX = 1 << 60
 """The limit of the revisions and lock indexes that a restore sets. It leaves room to keep counting."""
@@ -138,34 +139,38 @@ def _check_body(kind: int, body: bytes, keys: list[bytes], ranges: list[Range]) 
             raise RemoteProtocolError(f"a lease of unknown behaviour {behaviour}")
     elif kind == commands.END_DELAYS:
         keys += check_keys(body)
+    elif kind == commands.CHANGE_ROWS:
+        _, _, inner, inner_body = change_rows_of(body)
+        if inner in (commands.SEQUENCE, commands.GRANT_LEASE):
+            _check_body(inner, inner_body, keys, ranges)
+        elif inner:
+            raise RemoteProtocolError(f"a change of rows with a command of kind {inner}")
+    elif kind == commands.STAGE:
+        _, revision, records = commands.restore_of(body)
+        _count("as the revision of a restore", revision, _RESTORED_MAX)
+        for record in records:
+            check_staged(record)
     elif kind == commands.RESTORE:
-        _check_restore(body)
+        commands.restore_of(body)
     else:
         raise RemoteProtocolError(f"a command of unknown kind {kind}")
 
 
-def _check_restore(body: bytes) -> None:
-    floor, kind, step = commands.restore_of(body)
-    _count("as the revision of a restore", floor, _RESTORED_MAX)
-    if kind in (commands.GRANT_LEASE, commands.REVOKE_LEASES):
-        _check_body(kind, step, [], [])
-    elif kind == commands.REPLACE_RANGE:
-        start, end, items = commands.replace_range_of(step)
-        _range(start, end)
-        for item in items:
-            check_restored_item(item)
-            if item.key < start or (end and item.key >= end):
-                raise RemoteProtocolError(f"a restore of the key {item.key!r}, which is outside its range")
+def check_staged(record: bytes) -> None:
+    """Validate a record of a STAGE. Raises RemoteProtocolError or struct.error."""
+    kind = record[:1]
+    if kind == commands.STAGED_ITEM:
+        item, _ = unpack_item(record, 1)
+        _value(item.value)
+        _count("as a lock index", item.lock_index, _RESTORED_MAX)
+        if _key(item.key).startswith(RESERVED):
+            raise RemoteProtocolError(f"a restore of a key under {RESERVED.decode()}, which is reserved for decisions")
+    elif kind == commands.STAGED_LEASE:
+        _check_body(commands.GRANT_LEASE, record[1:], [], [])
+    elif kind == commands.STAGED_ROW:
+        unpack_row(record[1:])
     else:
-        raise RemoteProtocolError(f"a restore with a step of unknown kind {kind}")
-
-
-def check_restored_item(item: StoredItem) -> None:
-    """Validate an item of a REPLACE_RANGE. Raises RemoteProtocolError."""
-    _value(item.value)
-    _count("as a lock index", item.lock_index, _RESTORED_MAX)
-    if _key(item.key).startswith(RESERVED):
-        raise RemoteProtocolError(f"a restore of a key under {RESERVED.decode()}, which is reserved for decisions")
+        raise RemoteProtocolError(f"a staged record of unknown kind {kind!r}")
 
 
 def _check_commit(body: bytes, keys: list[bytes], ranges: list[Range]) -> Parts:

@@ -19,12 +19,14 @@ from quorate.consensus.state_machine import Restorer as AnyRestorer
 from quorate.errors import RemoteProtocolError, StorageError
 from quorate.kv.protocol import commands, validation
 from quorate.kv.protocol.commands import Command
+from quorate.kv.server.barrier import ReadBarrier
 from quorate.kv.server.expiry import ExpiryTracker
 from quorate.kv.server.fair_queue import FairQueue
 from quorate.kv.server.retention import Retention
 from quorate.kv.server.watches import Watch, Watches
 from quorate.kv.store.snapshot import Restorer, snapshot
 from quorate.kv.store.state_machine import KvStateMachine
+from quorate.kv.store.tables import RowChange
 
 log = logging.getLogger(__name__)
 
@@ -86,6 +88,10 @@ class KvService:
         self.turns = FairQueue()
         self.lease_waiters: dict[object, Callable[[], None]] = {}
         """Callbacks that are called after each change of the leases."""
+        self.rows_changed: Callable[[list[RowChange] | None], None] = _ignore_rows
+        """Called with the changes of an entry before its results are sent, or with None if all rows were replaced."""
+        self.role_listeners: list[Callable[[], None]] = []
+        self.barrier = ReadBarrier(env, self.read)
         self.leader = 0
         self._leaderless_since = env.now()
         self.proposed_commands = 0
@@ -258,13 +264,20 @@ class KvService:
         return commands.batch_of(payload)
 
     def apply(self, index: int, payload: bytes) -> None:
-        store = self.machine.store
-        before, leases_before = store.revision, self.machine.lease_revision
+        tables = self.machine.tables
+        before, leases_before = self.machine.store.revision, self.machine.lease_revision
         try:
             results = self.machine.apply_batch(self._commands_of(payload))
         except RemoteProtocolError as error:
             # Entries are validated when they arrive, so this one is from a journal in another format.
             raise StorageError(f"entry {index} in the log of group {self.replica.group} has {error}") from None
+        store = self.machine.store
+        if tables.changes:
+            changes, tables.changes = tables.changes, []
+            self.rows_changed(changes)
+        if self.machine.tables is not tables:
+            self.machine.tables.changes.clear()
+            self.rows_changed(None)
         batches = self._batches
         if batches and batches[0].payload is payload:
             batch = batches.popleft()
@@ -294,10 +307,16 @@ class KvService:
     def role_changed(self, leader: int, leading: bool) -> None:
         if self.leader and not leader:
             self._leaderless_since = self.env.now()
+            self.barrier.leader_lost()
         self.leader = leader
         if leading:
             self.expiry.begin(self.env.now())
-            return
+        else:
+            self._step_down()
+        for listener in self.role_listeners:
+            listener()
+
+    def _step_down(self) -> None:
         self.expiry.end()
         self._compacting = 0
         batches, self._batches = self._batches, deque()
@@ -343,6 +362,7 @@ class KvService:
         for watch in watches:
             watch.behind = True
             self.watch(watch)
+        self.rows_changed(None)
         self._notify_lease_waiters()
         self._flushed()
 
@@ -432,6 +452,10 @@ def _notify_readers(callbacks: Sequence[ReadCallback], fresh: bool) -> None:
             callback(fresh)
         except Exception:
             log.exception("a read failed")
+
+
+def _ignore_rows(changes: list[RowChange] | None) -> None:
+    """Ignore the rows. This is the default on a member without the registry."""
 
 
 def _ignore_result(result: bytes | None) -> None:

@@ -12,17 +12,23 @@ A snapshot is a sequence of records, split into pieces of whole records. Each re
     8  intent      u16 length, u16 length, u64 deadline, u32 length, id, decision key, commit
     9  outcome     u16 length, u8 kind, u64 revision, u64 until, id
     10 tidied      u16 length, u64 before, prefix; the outcomes that have been deleted
+    11 row         u32 length, a row (``kv.protocol.rows``)
+    12 table       u32 length, u64 revision of its last change, name
+    13 stage       u32 length, the body of a STAGE whose restore is in progress
 """
 
 from collections.abc import Iterator
+from itertools import chain
 from struct import Struct
 from struct import error as malformed
 
 from quorate.errors import CorruptionError, RemoteProtocolError
-from quorate.kv.protocol.commands import ABORTED, COMMITTED
-from quorate.kv.protocol.items import StoredItem, pack_item, unpack_item
+from quorate.kv.protocol import commands, validation
+from quorate.kv.protocol.commands import ABORTED, COMMITTED, U64
+from quorate.kv.protocol.items import StoredItem, StoredLease, pack_item, unpack_item
+from quorate.kv.protocol.rows import pack_row, unpack_row
 from quorate.kv.store.intents import Intent
-from quorate.kv.store.state_machine import KvStateMachine, StoredLease, StoredSession
+from quorate.kv.store.state_machine import KvStateMachine, StoredSession
 
 PIECE_BYTES = 64 << 10
 _NUMBERS_END = (1 << 63) + (1 << 62)
@@ -36,7 +42,8 @@ _END = Struct(">BQ")
 _INTENT = Struct(">BHHQI")
 _OUTCOME = Struct(">BHBQQ")
 _TIDIED = Struct(">BHQ")
-NUMBERS, LEASE, SESSION, REPLY, DELAY, ITEM, END, INTENT, OUTCOME, TIDIED = range(1, 11)
+_SIZED = Struct(">BI")
+NUMBERS, LEASE, SESSION, REPLY, DELAY, ITEM, END, INTENT, OUTCOME, TIDIED, ROW, TABLE, STAGE = range(1, 14)
 
 
 def snapshot(machine: KvStateMachine) -> Iterator[bytes]:
@@ -58,7 +65,19 @@ def snapshot(machine: KvStateMachine) -> Iterator[bytes]:
     for id_, found in machine.outcomes.of.items():
         records.append(_OUTCOME.pack(OUTCOME, len(id_), found.kind, found.revision, found.until_ms) + id_)
     records += [_TIDIED.pack(TIDIED, len(of), before) + of for of, before in machine.outcomes.tidied.items()]
-    return _pieces(records, (b"\6" + pack_item(item) for item in store.pinned()))
+    tables = machine.tables
+    stages = [body for staged in machine.staged.values() for body in staged.bodies]
+    later = chain(
+        (b"\6" + pack_item(item) for item in store.pinned()),
+        (_sized(ROW, pack_row(name, row)) for name, row in tables.rows.copy().items()),
+        (_sized(TABLE, U64.pack(revision) + name) for name, revision in tables.modified.copy().items()),
+        (_sized(STAGE, body) for body in stages),
+    )
+    return _pieces(records, later)
+
+
+def _sized(kind: int, data: bytes) -> bytes:
+    return _SIZED.pack(kind, len(data)) + data
 
 
 def _pieces(records: list[bytes], items: Iterator[bytes]) -> Iterator[bytes]:
@@ -183,6 +202,18 @@ class Restorer:
             _, size, before = _TIDIED.unpack_from(piece, at)
             at += _TIDIED.size
             machine.outcomes.tidied[self._take(piece, at, size)] = before
+            at += size
+        elif kind in (ROW, TABLE, STAGE):
+            _, size = _SIZED.unpack_from(piece, at)
+            at += _SIZED.size
+            data = self._take(piece, at, size)
+            if kind == ROW:
+                machine.tables.restore(*unpack_row(data))
+            elif kind == TABLE:
+                (machine.tables.modified[data[U64.size :]],) = U64.unpack_from(data)
+            else:
+                validation.check(commands.pack_command(commands.STAGE, data))
+                machine.stage(data)
             at += size
         else:
             raise self._corruption_error(at, f"an unexpected record of kind {kind}")

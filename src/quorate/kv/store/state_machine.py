@@ -1,4 +1,4 @@
-"""The state machine of one shard: items, leases, sessions and intents.
+"""The state machine of one shard: items, leases, sessions, intents and rows.
 
 The same commands in the same order must produce the same state, so this module has no clock. ``apply`` takes a batch
 and returns the encoded result of each command. Changes that depend on time are commands too: the expiry of a lease or a
@@ -53,11 +53,14 @@ from quorate.kv.protocol.commands import (
     Put,
     Write,
 )
-from quorate.kv.protocol.items import ITEM_SIZE, StoredItem
+from quorate.kv.protocol.items import ITEM_SIZE, StoredItem, StoredLease
 from quorate.kv.protocol.results import KeyConflict, pack_conflicts, pack_done, pack_done_one, pack_error, pack_locked
+from quorate.kv.protocol.rows import LEASES, change_rows_of, lease_row
 from quorate.kv.store import intents
 from quorate.kv.store.intents import NOTHING, Intent, Locks, Outcomes
 from quorate.kv.store.mvcc import MvccStore
+from quorate.kv.store.staging import Staging
+from quorate.kv.store.tables import Tables
 
 CHOSEN_ELSEWHERE: Final = 1 << 63
 """The store assigns lease ids below this number. Larger ids are random, and come with the request."""
@@ -75,23 +78,6 @@ class StoredSession:
         self.ttl_ms = ttl_ms
         self.acked = 0
         self.replies: dict[int, bytes] = {}
-
-
-class StoredLease:
-    """A lease. ``keys`` were put with it, ``locks`` are held by it, and ``meta`` is its owner's opaque data."""
-
-    __slots__ = ("behaviour", "created", "id", "keys", "lock_delay_ms", "locks", "meta", "ttl_ms")
-
-    def __init__(self, id_: int, ttl_ms: int, behaviour: int, lock_delay_ms: int, meta: bytes, created: int) -> None:
-        self.id = id_
-        self.ttl_ms = ttl_ms
-        self.behaviour = behaviour
-        self.lock_delay_ms = lock_delay_ms
-        self.meta = meta
-        self.created = created
-        """The revision at which it was granted."""
-        self.keys: dict[bytes, None] = {}
-        self.locks: dict[bytes, None] = {}
 
 
 class _View:
@@ -172,6 +158,9 @@ class KvStateMachine:
         self.locks = Locks()
         """The intents of cross-shard transactions, and their locks."""
         self.outcomes = Outcomes()
+        self.tables = Tables()
+        self.staged: dict[int, Staging] = {}
+        """The restores in progress, by the session with which each is abandoned."""
         self.next_id = 1
         """The next id of a session or lease."""
         self.lease_revision = 0
@@ -220,6 +209,8 @@ class KvStateMachine:
             return self._commit(commands.commit_of(body))
         if kind == SEQUENCE:
             return self._sequence(body)
+        if kind == commands.CHANGE_ROWS:
+            return self._change_rows(body)
         if kind == PREPARE:
             return self._prepare(body)
         if kind == FINISH:
@@ -237,14 +228,17 @@ class KvStateMachine:
         if kind == CLOSE_SESSIONS:
             closed = [id_ for id_ in commands.numbers_of(body) if self.sessions.pop(id_, None) is not None]
             for id_ in closed:
+                self.staged.pop(id_, None)
                 self.timed((SESSION, id_), ENDED)
             return pack_done(store.revision, [len(closed)])
         if kind == GRANT_LEASE:
             return self._grant(body)
         if kind == REVOKE_LEASES:
             return self._revoke(commands.numbers_of(body))
+        if kind == commands.STAGE:
+            return self.stage(body)
         if kind == commands.RESTORE:
-            return self._restore(*commands.restore_of(body))
+            return self._restore(body)
         if kind == END_DELAYS:
             for key in commands.keys_of(body):
                 if self.delays.pop(key, None) is not None:
@@ -611,46 +605,76 @@ class KvStateMachine:
             for id_ in ids:
                 if self.leases.pop(id_, None) is not None:
                     self.timed((LEASE, id_), ENDED)
+                    self.tables.delete(lease_row(id_), revision)
         return pack_done(store.revision, [gone])
+
+    # ---- Rows
+
+    def _change_rows(self, body: bytes) -> bytes:
+        """Apply a CHANGE_ROWS. The result is that of its inner command, if it has one."""
+        store = self.store
+        now_ms, operations, kind, inner = change_rows_of(body)
+        if not self.tables.hold(operations):
+            return pack_error(commands.OUTDATED, store.revision)
+        # Consul's clients take the index 1 for "not ready".
+        revision = max(store.revision + 1, 2)
+        result = self._execute(kind, inner) if kind else pack_done(0, [0])
+        if result[0] == commands.OK:
+            changed = self.tables.apply(operations, revision, now_ms)
+            if changed:
+                store.revision = revision
+            result = result[:1] + commands.U64.pack(store.revision) + result[9:]
+            self._revoke_deleted(changed)
+        return result
+
+    def _revoke_deleted(self, names: list[bytes]) -> None:
+        """Revoke the leases whose rows are among ``names`` and no longer exist."""
+        keys = [name[len(LEASES) :] for name in names if name.startswith(LEASES) and name not in self.tables.rows]
+        if keys:
+            self._revoke([int(key) for key in keys if key.isdigit() and len(key) <= 20])
 
     # ---- Restores
 
-    def _restore(self, floor: int, kind: int, body: bytes) -> bytes:
-        store = self.store
-        if store.revision >= floor + commands.RESTORE_SPAN:
-            return pack_error(commands.FENCED, store.revision)
-        if store.revision < floor:
-            store.revision = self.lease_revision = floor
-        if kind == commands.REPLACE_RANGE:
-            return self._replace_range(*commands.replace_range_of(body))
-        return self._execute(kind, body)
+    def stage(self, body: bytes) -> bytes:
+        """Apply a STAGE. It renews its session."""
+        id_, revision, records = commands.restore_of(body)
+        session = self.sessions.get(id_)
+        if session is None:
+            return pack_error(NO_SESSION, self.store.revision)
+        self.timed((SESSION, id_), session.ttl_ms)
+        if id_ not in self.staged:
+            self.staged[id_] = Staging(revision)
+        self.staged[id_].add(body, records)
+        return pack_done(self.store.revision, [0])
 
-    def _replace_range(self, start: bytes, end: bytes, items: list[StoredItem]) -> bytes:
-        """Give a range the values, flags and locks of ``items``, at a new revision. No counter of a key goes back."""
-        store = self.store
-        if blocking := self.locks.against([([], [Write(DELETE_RANGE, start, end)], [])]):
-            return pack_locked(store.revision, blocking)
-        view, revision = _View(store), store.revision + 1
-        kept = {item.key for item in items}
-        for old in view.range(start, end):
-            if old.key not in kept and not old.lease and not old.key.startswith(RESERVED):
-                view.changed[old.key] = StoredItem(old.key, b"", 0, 0, revision)
-        for item in items:
-            before = store.current.get(item.key) or StoredItem(item.key, b"", 0, revision, 0)
-            after = StoredItem(
-                item.key,
-                item.value,
-                before.version + 1,
-                before.created,
-                revision,
-                flags=item.flags,
-                lock_index=max(item.lock_index, before.lock_index),
-                holder=item.holder if item.holder in self.leases else 0,
-            )
-            if not before.version or before.modified < item.modified or not after.same_as(before):
-                view.changed[item.key] = after
-        self._install(view)
-        return pack_done(store.revision, [len(view.changed)])
+    def _restore(self, body: bytes) -> bytes:
+        """Replace the keys, the rows and the leases that have a row.
+
+        Other leases belong to running clients of the store's own protocol. They stay with their keys and locks, and so
+        do the decisions of transactions.
+        """
+        id_, stages, deleted = commands.restore_of(body)
+        store, staged = self.store, self.staged.get(id_)
+        if staged is None or len(staged.bodies) != stages or store.revision >= staged.store.revision:
+            return pack_error(commands.FENCED, store.revision)
+        if self.locks.intents:
+            return pack_locked(store.revision, list(self.locks.intents.values()))
+        del self.staged[id_]
+        for lease in staged.leases.values():
+            self.timed((LEASE, lease.id), lease.ttl_ms)
+        staged.keep(store, [one for one in self.leases.values() if lease_row(one.id) not in self.tables.rows])
+        for lease in self.leases.values():
+            if lease.id not in staged.leases:
+                self.timed((LEASE, lease.id), ENDED)
+            for key in lease.locks if lease.lock_delay_ms else ():
+                item = staged.store.current.get(key)
+                if item is None or item.holder != lease.id:
+                    self.delays[key] = lease.lock_delay_ms
+                    self.timed((DELAY, key), lease.lock_delay_ms)
+        self.store, self.leases, self.tables = staged.store, staged.leases, staged.tables
+        revision = self.lease_revision = self.store.revision
+        self._revoke_deleted([name for parent in deleted for name in self.tables.delete(parent, revision)])
+        return pack_done(self.store.revision, [0])
 
     # ---- For tests and the simulation's checks
 
@@ -674,6 +698,10 @@ class KvStateMachine:
         for name, outcome in sorted(self.outcomes.of.items()):
             hashed.update(repr((name, outcome.kind, outcome.revision, outcome.until_ms)).encode())
         hashed.update(repr(sorted(self.outcomes.tidied.items())).encode())
+        for name, row in sorted(self.tables.rows.items()):
+            hashed.update(repr((name, row[:-1], sorted(row.renewals.items()))).encode())
+        hashed.update(repr(sorted(self.tables.modified.items())).encode())
+        hashed.update(repr(sorted([(id_, staged.bodies) for id_, staged in self.staged.items()])).encode())
         return hashed.digest()
 
 

@@ -30,9 +30,10 @@ class Request:
         headers: The headers by lower-case name.
         certificate: The client's verified TLS certificate (DER), or empty.
         authorizer: The client's permissions. Only routers that check ACLs set this attribute.
+        barrier: The read barrier that a router has let the request pass, or None.
     """
 
-    __slots__ = ("_first", "authorizer", "body", "certificate", "headers", "method", "path", "peer", "query")
+    __slots__ = ("_first", "authorizer", "barrier", "body", "certificate", "headers", "method", "path", "peer", "query")
     authorizer: Any
 
     def __init__(
@@ -53,6 +54,7 @@ class Request:
         self.body = body
         self.peer = peer
         self.certificate = certificate
+        self.barrier: object = None
 
     def with_query(self, query: list[tuple[str, str]]) -> "Request":
         """Return a copy of the request with another query."""

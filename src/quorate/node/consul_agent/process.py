@@ -109,6 +109,7 @@ class AgentProcess:
                 self._server = server.ServerPart(env, config, self._tls, self._backlog, self.agent.link.flush)
                 self.agent.link.join_as_server = self._server.join
                 self.agent.link.leave_as_server = self._server.leave
+                self.agent.server_larger = self._server.larger
                 self.agent.server_stats = self._server.stats
             # Last, so that a second agent that fails to start leaves the first one's file alone.
             if config.pid_file:

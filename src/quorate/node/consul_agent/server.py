@@ -1,7 +1,7 @@
-"""The server of ``quorate consul agent -server``: a Zab member, a store member and a registry member in one process.
+"""The server of ``quorate consul agent -server``: a member of the store with the registry.
 
 It has two ports. The server port carries all traffic between servers. The agent port serves the HTTP API to agents.
-Nothing else reaches the ensemble or the store, because their protocols have no ACL tokens.
+Nothing else reaches the store, because its protocol has no ACL tokens.
 """
 
 import logging
@@ -12,7 +12,7 @@ from typing import Final
 
 from quorate.common.address import join_host_port, split_host_port
 from quorate.common.environment import MILLISECOND, Listener, Timer
-from quorate.consensus.zab.configuration import Address, Configuration, ServerSpec
+from quorate.consensus.paxos.members import PaxosMember
 from quorate.consul.acl.resolver import ACLS_DISABLED, MANAGEMENT, AclResolver, Authorizer
 from quorate.consul.acl.rules import Rules
 from quorate.consul.config import AgentConfig
@@ -24,16 +24,13 @@ from quorate.consul.link.protocol import PREFIX as AGENTS
 from quorate.consul.server import state as records
 from quorate.consul.server.autopilot import GROUP, Autopilot
 from quorate.consul.server.discovery import ADDRESS_PATH
-from quorate.consul.server.in_process import ADDRESS, InProcessNetwork
 from quorate.consul.server.membership import ServerMembership
 from quorate.consul.server.multiplexer import Channel, Multiplexer, Route
 from quorate.consul.server.operator import FORCE_LEAVE, OperatorEndpoints
-from quorate.consul.server.state import Contact, State, Status, Voter, Voters, fingerprint
+from quorate.consul.server.state import Contact, State, Status, Voter
 from quorate.errors import CorruptionError, QuorateError, UsageError
-from quorate.eureka.settings import EurekaSettings
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response, not_found
-from quorate.net.http.server import HttpServer
 from quorate.node import open_ports
 from quorate.node.config import CURATOR_PATH, OFF, KvConfig, RegistryConfig
 from quorate.node.consul_agent.tls import AgentTls
@@ -41,19 +38,14 @@ from quorate.node.http_server import create_http_server
 from quorate.node.kv import StorePart
 from quorate.node.open_ports import OpenPort
 from quorate.node.registry import RegistryPart
-from quorate.node.zookeeper import MemberProcess
 from quorate.runtime.disk.file_disk import LOCK_FILE, FileDisk
 from quorate.runtime.disk.memory_disk import MemoryVolume, OpenDisk
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
-from quorate.runtime.process.sd_notify import ELECTING
-from quorate.zookeeper.config.member_config import MemberConfig
-from quorate.zookeeper.server.member import Ports
 
 log = logging.getLogger(__name__)
 
 FOLDER: Final = "server"
 """The server's directory in ``data_dir``."""
-_COLLECT_DELAY: Final = 100 * MILLISECOND
 _LEAVE_TIMEOUT: Final = 2_000 * MILLISECOND
 """The time for which a server that was removed at its own request waits for the new member list."""
 
@@ -91,16 +83,12 @@ class ServerPart:
         self._backlog = backlog
         self._sync_agent = sync_agent
         self._agent_synced = False
-        self._external = _external_ensemble(config)
         self.access = _access(config)
         self._agents_env = with_key(tls.internal, config.encrypt)
         self._servers_env = with_key(tls.servers, config.encrypt)
         self._multiplexer = Multiplexer(self._servers_env)
         self._members_env = self._multiplexer.environment(self._route_to_member)
-        self._in_process = InProcessNetwork(env)
         self._listeners: list[Listener] = []
-        self._zab: MemberProcess | None = None
-        self._zab_voters: Voters = ()
         self._registry: RegistryPart | None = None
         self._store: StorePart | None = None
         self._autopilot: Autopilot | None = None
@@ -122,7 +110,7 @@ class ServerPart:
         stored = records.load(self._disk, self._folder)
         if self._open_disk is None:
             os.chmod(self._folder, 0o700)
-            _check_files(self._folder, stored, embedded=not self._external)
+            _check_files(self._folder, stored)
         self._membership = ServerMembership(
             agents, self._multiplexer, self._disk, stored, self._describe, self._update, self._fail
         )
@@ -147,7 +135,7 @@ class ServerPart:
         if self._store is None or self._registry is None:
             return self._leaderless(request)
         if request.path.startswith(AGENTS):
-            return self._registry.agents.route(request, agent_port=True)
+            return self._store.api.agents.route(request, agent_port=True)
         if self.access.enabled and not self._registry.registry.loaded:
             # The anonymous token's rules are not known yet.
             return self._leaderless(request)
@@ -155,15 +143,15 @@ class ServerPart:
 
     def larger(self, request: Request, size: int) -> Response | None:
         """Return the 413 response if a body above ``max_body`` is too large for its endpoint, or None."""
-        return (self._leaderless if self._store is None else self._store.consul).larger(request, size)
+        return (self._leaderless if self._store is None else self._store.api.router).larger(request, size)
 
     def leader(self) -> Contact | None:
-        """Return the store's leader if this server can read and write both keys and the catalog, or else None."""
+        """Return the store's leader if this server is a voter and is in the catalog, or else None."""
         state, part = self._membership.state, self._registry
         if self._autopilot is None or part is None or state.voter(state.id) is None:
             return None
         registry = part.registry
-        listed = registry.loaded and not registry.silent_ms and registry.member in registry.members.alive
+        listed = registry.loaded and registry.member in registry.members.alive
         return self._autopilot.leader() if listed else None
 
     def stats(self) -> dict[str, str]:
@@ -220,16 +208,13 @@ class ServerPart:
             self._join_timer.cancel()
 
         def finish() -> None:
-            self._stop_zab()
             self._disk.close()
             stopped()
 
         if self._store is None:
             finish()
         else:
-            # The Zab member stops last, so that the registry can close its session.
             self._store.stop(lambda: self._env.call_soon(finish))
-            self._in_process.refuse_waiting()
 
     # ---- joining
 
@@ -258,13 +243,12 @@ class ServerPart:
             join_host_port(config.advertise_addr, port) for port in (config.server_port, config.serf_lan_port)
         )
         contact = Contact(state.id, config.node_name, config.node_id, address, agent_address)
-        status = Status(contact, config.datacenter, config.bootstrap_expect, not self._external, state)
+        status = Status(contact, config.datacenter, config.bootstrap_expect, state)
         if self._store is None or self._store.host is None:
             return status
         group = self._store.host.groups[GROUP]
         return status._replace(
             healthy=self.leader() is not None,
-            zab_serving=self._ensemble_serves(state.voters),
             journaled=self._store.host.journal.is_on_disk,
             applied=group.applied,
             term=group.peer.acceptor.promised,
@@ -289,8 +273,8 @@ class ServerPart:
         if self._autopilot is not None:
             self._autopilot.step()
         healthy = self.leader() is not None
-        if healthy and self._registry is not None and self._registry.tokens is not None:
-            self._registry.tokens.close_bootstrap()
+        if healthy and self._store is not None and self._store.api.tokens is not None:
+            self._store.api.tokens.close_bootstrap()
         if healthy != self._healthy:
             self._healthy = healthy
             self._membership.discovery.announce()
@@ -308,110 +292,54 @@ class ServerPart:
             log.error("%s", reason)
             self._env.end(1)
 
-    # ---- the three members
+    # ---- the store
 
     def _start_parts(self) -> None:
-        state = self._membership.state
-        if not state.cluster or state.removed:
+        state, env, config = self._membership.state, self._env, self._config
+        if not state.cluster or state.removed or self._store is not None:
             return
-        own = state.voter(state.id)
-        if own is not None and not self._external and state.voters != self._zab_voters:
-            if self._zab is not None:
-                self._stop_zab()
-                # The old member's tree is garbage once its connections have closed.
-                self._env.call_at(self._env.now() + _COLLECT_DELAY, self._env.collect_garbage)
-            self._zab_voters = state.voters
-            ports = Ports(self._in_process, None, self._members_env)
-            config = self._zab_config(state, own)
-            self._zab = MemberProcess(self._env, config, ports, self._zab_role_changed, self._open_disk)
-        if self._store is None:
-            self._start_store(state)
-
-    def _stop_zab(self) -> None:
-        zab, self._zab = self._zab, None
-        self._in_process.set_ready(False)
-        if zab is not None:
-            zab.stop(lambda: None)
-
-    def _zab_role_changed(self, role: str) -> None:
-        self._in_process.set_ready(role != ELECTING)
-        self._env.call_soon(self._membership.discovery.announce)
-        self._update_soon()
-
-    def _ensemble_serves(self, voters: Voters) -> bool:
-        return bool(self._external) or (
-            self._zab is not None and self._zab_voters == voters and self._zab.member.role.serving
+        store = StorePart(
+            env,
+            self._members_env,
+            self._store_config(state),
+            _registry_config(config),
+            self.access,
+            self._backlog,
+            self._update_soon,
+            self._open_disk,
+            self._describe_member,
         )
-
-    def _start_store(self, state: State) -> None:
-        env, access, backlog = self._env, self.access, self._backlog
-        witnesses = self._multiplexer.environment(self._route_to_witness)
-        private = None if self._external else self._in_process
-        part = RegistryPart(env, witnesses, self._registry_config(), access, backlog, private)
-        part.endpoints.update(self._operator.endpoints())
-        part.endpoints[FORCE_LEAVE] = self._operator.also_removing(part.endpoints[FORCE_LEAVE])
-        part.agents.membership.reconnect_timeout = self._config.reconnect_timeout
-        part.registry.read_listeners.append(self._update_soon)
-        part.consul.server_port = self._server_port
-        config = self._store_config(state)
-        store = StorePart(env, self._members_env, config, part, access, backlog, self._update_soon, self._open_disk)
+        part, endpoints = store.registry, store.api.endpoints
+        assert part is not None
         assert store.host is not None
+        endpoints.update(self._operator.endpoints())
+        endpoints[FORCE_LEAVE] = self._operator.also_removing(endpoints[FORCE_LEAVE])
+        store.api.agents.membership.reconnect_timeout = config.reconnect_timeout
+        part.registry.catalog.member_listeners.append(self._update_soon)
+        part.registry.barrier.wait(self._update_soon)
+        part.catalog.server_port = self._server_port
         self._registry, self._store = part, store
         self._autopilot = Autopilot(env, self._membership, store.host)
-        witness = HttpServer(env, part.registry.health.witnesses.route)
-        self._listeners.append(self._members_env.listen(state.id, Channel.WITNESS, witness.accept))
         self._listeners.append(self._members_env.listen(state.id, Channel.FORWARDING, store.kv_server.accept))
+
+    def _describe_member(self, member: PaxosMember) -> tuple[str, str] | None:
+        contact = self._membership.contacts().get(Voter.of(member).id)
+        return None if contact is None else (contact.name, contact.agent_address)
 
     def _server_port(self, name: str) -> int:
         contacts = self._membership.contacts().values()
         return next((split_host_port(contact.address)[1] for contact in contacts if contact.name == name), 0)
 
     def _route_to_member(self, name: str, channel: int) -> Route | None:
-        """Resolve a host name of a Zab or store member, which starts with its server's ID."""
-        contact = self._membership.contacts().get(name.partition(".")[0])
+        """Resolve a host name of a store member, which is its server's ID."""
+        contact = self._membership.contacts().get(name)
         return None if contact is None else Route(contact.address, channel, name)
-
-    def _route_to_witness(self, host: str, port: int) -> Route | None:
-        """Resolve the address of a registry member, which is its server's agent port."""
-        for contact in reversed(self._membership.contacts().values()):
-            if split_host_port(contact.agent_address) == (host, port):
-                return Route(contact.address, Channel.WITNESS, contact.id)
-        return None
-
-    def _zab_config(self, state: State, own: Voter) -> MemberConfig:
-        # The host names contain the member list, so only members with the same list connect (see ``autopilot``).
-        hosts = {voter.zab_id: f"{voter.id}.{fingerprint(state.voters)}" for voter in state.voters}
-        servers = [
-            ServerSpec(zab_id, Address(host, int(Channel.QUORUM)), Address(host, int(Channel.ELECTION)))
-            for zab_id, host in sorted(hosts.items())
-        ]
-        folder = os.path.join(self._folder, state.id, records.ENSEMBLE)
-        return MemberConfig(
-            "",
-            folder,
-            folder,
-            own.zab_id,
-            tick_time=500,
-            init_limit_ticks=60,
-            sync_limit_ticks=8,
-            ensemble=Configuration(tuple(servers)),
-            standalone_enabled=False,
-            client_address=Address(*ADDRESS),
-            max_client_connections=0,
-            min_session_timeout=1_000,
-            max_session_timeout=60_000,
-            preallocate=64 << 10 if self._config.dev else 16 << 20,
-            # With Apache's limit of 4 GiB, the logs of the kept snapshots could fill a small disk, or the memory.
-            snap_size_limit=8 << 20 if self._config.dev else 128 << 20,
-            purge_interval=500 if self._config.dev else 30_000,
-            admin_enabled=False,
-        )
 
     def _store_config(self, state: State) -> KvConfig:
         config = self._config
         founder = any(voter.id == state.id for voter in state.founders)
         others = [voter for voter in state.voters if voter.id != state.id]
-        voters = state.founders if founder else (*others, Voter(state.id, state.store_id, 0))
+        voters = state.founders if founder else (*others, Voter(state.id, state.store_id))
         limits = config.limits
         store = KvConfig(
             os.path.join(self._folder, records.FILE),
@@ -426,28 +354,20 @@ class ServerPart:
         )
         return store._replace(journal_segment_mib=1, snapshot_mib=4) if config.dev else store
 
-    def _registry_config(self) -> RegistryConfig:
-        config = self._config
-        curator = config.zookeeper.curator_path or CURATOR_PATH
-        return RegistryConfig(
-            self._external or [ADDRESS],
-            member=config.node_name,
-            address=join_host_port(config.advertise_addr, config.serf_lan_port),
-            listen="",
-            # Curator's clients cannot reach an embedded ensemble.
-            curator=curator if self._external and curator != OFF else "",
-            dns="",
-            eureka=EurekaSettings(),
-            page={},
-            credentials=config.zookeeper.credentials if self._external else "",
-            spring=False,
-            script_checks=False,
-            datacenter=config.datacenter,
-        )
+
+def _registry_config(config: AgentConfig) -> RegistryConfig:
+    zookeeper = config.zookeeper
+    return RegistryConfig(
+        config.node_name,
+        join_host_port(config.advertise_addr, config.serf_lan_port),
+        [split_host_port(address.strip()) for address in zookeeper.ensemble.split(",") if address],
+        curator="" if zookeeper.curator_path == OFF else zookeeper.curator_path or CURATOR_PATH,
+        credentials=zookeeper.credentials,
+    )
 
 
-def _check_files(folder: str, state: State | None, embedded: bool) -> None:
-    """Raise CorruptionError if the logs have lost their state file, or a voter has lost all files of a log.
+def _check_files(folder: str, state: State | None) -> None:
+    """Raise CorruptionError if the log has lost its state file, or a voter has lost all files of its log.
 
     The server would otherwise form a new, empty cluster, or vote without the writes that it has acknowledged.
     """
@@ -455,10 +375,8 @@ def _check_files(folder: str, state: State | None, embedded: bool) -> None:
     if state is None:
         if any(_has_data(os.path.join(folder, name, records.STORE)) for name in os.listdir(folder)):
             raise CorruptionError(os.path.join(folder, records.FILE), 0, f"the file is missing; {advice}")
-    elif state.served and not state.removed:
-        for part in (records.ENSEMBLE, records.STORE) if embedded else (records.STORE,):
-            if not _has_data(path := os.path.join(folder, state.id, part)):
-                raise CorruptionError(path, 0, f"the directory is empty; {advice}")
+    elif state.served and not state.removed and not _has_data(path := os.path.join(folder, state.id, records.STORE)):
+        raise CorruptionError(path, 0, f"the directory is empty; {advice}")
 
 
 def _has_data(folder: str) -> bool:
@@ -479,12 +397,6 @@ def _no_leader(request: Request, rest: str) -> Response:
 
 def _join_hosts(config: AgentConfig) -> list[str]:
     return [host for host, _ in (*config.start_join, *config.retry_join)]
-
-
-def _external_ensemble(config: AgentConfig) -> list[tuple[str, int]]:
-    """Return the servers in ``zookeeper.ensemble``."""
-    text = config.zookeeper.ensemble
-    return [split_host_port(address.strip()) for address in text.split(",")] if text else []
 
 
 def _access(config: AgentConfig) -> AclResolver:

@@ -1,1 +1,1 @@
-"""The catalog of service instances, in memory and in the ZooKeeper ensemble."""
+"""The registry's replicated state: its records, the transactions that change them, and each member's copy."""

@@ -1,40 +1,21 @@
-"""The in-memory catalog of instances and nodes, which serves reads without a request to the ensemble.
+"""A member's decoded copy of the registry's rows, which serves reads.
 
-The catalog and each service have an index, derived from the zxid of their last change, so all members have the same
-index for the same state. An index never decreases, even if zxids do (see ``index_offset``). A service that does not
-exist has the catalog's index, as in Consul. A change that is discovered late gets the index after the last visible one,
-so that no blocking query misses it.
+An index is a revision of the store, so all members have the same index for the same state, and keys and services share
+one sequence. As in Consul, a service without instances has the index at which any service last lost its last one.
 
-``listeners`` receive every change with the old and new record. A watch fires once, at the first change after its index.
+The listeners are called in the middle of a change, so they must defer any read of the catalog.
 """
 
 from collections.abc import Callable, Mapping
 from types import MappingProxyType
 
 from quorate.registry.catalog.hosts import implied_node
-from quorate.registry.catalog.records import Instance, Key, Node
+from quorate.registry.catalog.records import Instance, Key, Node, Record, node_key
+from quorate.registry.catalog.rows import MEMBERS, SERVICES, Document, Table
 
 Listener = Callable[[Key, Instance | None, Instance | None], None]
 """Receives the key and the instance before and after a change. None means that the instance does not exist."""
 NodeListener = Callable[[str, Node | None, Node | None], None]
-
-
-class Watch:
-    """A one-time watch, as returned by ``Catalog.watch``."""
-
-    __slots__ = ("_changed", "_siblings")
-
-    def __init__(self, siblings: "dict[Watch, None]", changed: Callable[[], None]) -> None:
-        self._siblings = siblings
-        self._changed = changed
-
-    def cancel(self) -> None:
-        """Cancel the watch. This does nothing once it has fired."""
-        self._siblings.pop(self, None)
-
-    def fire(self) -> None:
-        """Call the watch's callback."""
-        self._changed()
 
 
 class Service:
@@ -67,29 +48,27 @@ class Service:
 
 
 class Catalog:
-    """All instances and nodes. The APIs read it; only code that follows the ensemble calls ``begin`` to ``reached``."""
+    """All instances, nodes and documents. ``table_index`` returns the index of a table's last change."""
 
-    def __init__(self) -> None:
-        self.index = 2
-        """The index of the last change. It starts at 2, because Consul's test tools take 1 for "not ready"."""
-        self.offset = 0
-        """The number that is added to a zxid to get an index."""
-        self._floor = 1
-        """The index at which the offset last changed. No service or node has a lower index."""
+    def __init__(self, table_index: Callable[[str], int]) -> None:
+        self.table_index = table_index
+        self.index = 1
+        """The index of the last change of an instance, node or member."""
         self.changes = 0
-        """The number of changes so far. A cached response is valid until this grows."""
+        """The number of these changes so far. A cached response is valid until this grows."""
+        self.members: dict[str, str] = {}
+        """The addresses of the live members, by name."""
         self.listeners: list[Listener] = []
         self.node_listeners: list[NodeListener] = []
         self.member_listeners: list[Callable[[str], None]] = []
-        self._shown = 0
-        """The index before the current batch of changes."""
+        self.document_listeners: list[Callable[[str, str], None]] = []
+        """Receive the name of the table and the key."""
+        self._documents: dict[str, dict[str, Document]] = {}
         self._services: dict[str, Service] = {}
         self._nodes: dict[str, Node] = {}
-        self._node_indexes: dict[str, int] = {}
         self._by_node: dict[str, dict[Key, Instance]] = {}
         self._by_id: dict[str, dict[Key, Instance]] = {}
         self._all: dict[Key, Instance] = {}
-        self._watches: dict[str | None, dict[Watch, None]] = {}
 
     # ---- reads
 
@@ -105,11 +84,12 @@ class Catalog:
     def index_of(self, service: str) -> int:
         """Return the index for a blocking query on a service, including its instances' nodes and checks."""
         found = self._services.get(service)
-        return found.index if found is not None else self.index
+        return found.index if found is not None else self.table_index(SERVICES)
 
-    def index_of_node(self, name: str) -> int:
-        """Return the index for a blocking query on a node's own record."""
-        return max(self._node_indexes.get(name, 1), self._floor)
+    def record(self, key: Key) -> Record | None:
+        """Return the instance with this key, or the node's stored record for a ``node_key``, or None."""
+        found = self._all.get(key) if key.service else self._nodes.get(key.node)
+        return found if found is not None and found.created else None
 
     def instance(self, key: Key) -> Instance | None:
         """Return the instance with this key, or None."""
@@ -128,7 +108,7 @@ class Catalog:
         return MappingProxyType(self._all)
 
     def nodes(self) -> Mapping[str, Node]:
-        """Return the nodes by name. Each instance's node is among them; one without a znode has the version -1."""
+        """Return the nodes by name. Each instance's node is among them; ``created`` is 0 if it has no record."""
         return MappingProxyType(self._nodes)
 
     def node_of(self, instance: Instance) -> Node:
@@ -139,94 +119,66 @@ class Catalog:
         """Return the number of instances."""
         return len(self._all)
 
-    def watch(self, service: str | None, index: int, changed: Callable[[], None]) -> Watch:
-        """Call ``changed`` once, as soon as the index of ``service`` exceeds ``index``, which may be at once.
+    def documents(self, table: Table) -> Mapping[str, Document]:
+        """Return a table's documents by key. The result follows later changes."""
+        return self._documents.setdefault(table.name, {})
 
-        If ``service`` is None, the catalog's index is watched. The callback runs in the middle of a change, so it must
-        defer any read of the catalog.
-        """
-        # A service that does not exist has the catalog's index.
-        scope = service if service in self._services else None
-        watches = self._watches.setdefault(scope, {})
-        watch = Watch(watches, changed)
-        if (self.index if scope is None else self.index_of(scope)) > index:
-            watch.fire()
-        else:
-            watches[watch] = None
-        return watch
+    def find(self, table: Table, unique: str) -> Document | None:
+        """Return the document with this unique value, or None."""
+        found = self.documents(table.by_unique).get(unique)
+        return None if found is None else self.documents(table).get(found["Key"])
 
-    # ---- updates from the ensemble
+    # ---- updates from the rows
 
-    def begin(self, shown: int | None = None) -> None:
-        """Start a batch of changes that readers see together, or resume one that began at the index ``shown``."""
-        self._shown = self.index if shown is None else shown
-
-    def shift(self, offset: int, zxid: int) -> None:
-        """Set the offset that was written at ``zxid``.
-
-        A new offset counts as a change of everything, so that all members have the same indexes again.
-        """
-        if offset != self.offset:
-            self.offset = offset
-            self._floor = self._changed(list(self._services.values()), zxid)
-
-    def put(self, instance: Instance) -> None:
-        """Add or replace an instance.
-
-        It may be older than the known one, if the ensemble was restored from a backup.
-        """
-        key = instance.key
-        before = self._all.get(key)
-        if instance != before:
-            self._replace(key, before, instance, instance.modified)
-
-    def remove(self, key: Key, index: int) -> None:
-        """Remove an instance. ``index`` is the zxid of the removal."""
-        before = self._all.get(key)
-        if before is not None:
-            self._replace(key, before, None, index)
-
-    def put_node(self, node: Node) -> None:
-        """Add or replace a node."""
-        before = self._nodes.get(node.name)
-        if node != before:
-            self._nodes[node.name] = node
-            self._node_changed(node.name, before, node, node.modified)
-
-    def remove_node(self, name: str, index: int) -> None:
-        """Remove a node's record. While the node has instances, the node that its name implies takes its place."""
-        before = self._nodes.get(name)
-        after = implied_node(name) if name in self._by_node else None
-        if before is not None and before != after:
-            if after is None:
+    def set(self, key: Key, record: Record | None, index: int) -> None:
+        """Replace or remove a record. A node without one stays while it has instances, as its name implies it."""
+        if key.service:
+            assert not isinstance(record, Node)
+            if record != (before := self._all.get(key)):
+                self._replace(key, before, record, index)
+            return
+        assert not isinstance(record, Instance)
+        name = key.node
+        old, new = self._nodes.get(name), record or (implied_node(name) if name in self._by_node else None)
+        if old != new:
+            if new is None:
                 del self._nodes[name]
             else:
-                self._nodes[name] = after
-            self._node_changed(name, before, after, index)
+                self._nodes[name] = new
+            self._node_changed(name, index)
+            for listener in self.node_listeners:
+                listener(name, old, new)
 
-    def member_changed(self, name: str, index: int) -> None:
-        """Count a member's arrival or departure as a change. The APIs show members as nodes, without a record."""
-        touched = {key.service: None for key in self._by_node.get(name, ())}
-        self._changed([self._services[service] for service in touched], index)
-        for listener in self.member_listeners:
-            listener(name)
+    def set_document(self, table: str, key: str, document: Document | None, index: int) -> None:
+        """Replace or remove a document. The APIs show a member as a node, so its arrival changes the catalog."""
+        documents = self._documents.setdefault(table, {})
+        if document == documents.get(key):
+            return
+        if document is None:
+            del documents[key]
+        else:
+            documents[key] = document
+        if table == MEMBERS.name:
+            if document is None:
+                del self.members[key]
+            else:
+                self.members[key] = document["Address"]
+            self._node_changed(key, index)
+            for changed in self.member_listeners:
+                changed(key)
+        for listener in self.document_listeners:
+            listener(table, key)
 
-    def reached(self, index: int, service: str) -> None:
-        """Advance the indexes to the zxid of a change that left no record, such as a removal from ``service``."""
-        index += self.offset
-        known = self._services.get(service)
-        if index > (self.index if known is None else known.index):
-            self.changes += 1
-            self.index = max(self.index, index)
-            if known is not None:
-                known.index = index
-                self._wake(service)
-            self._wake(None)
+    def reached(self, index: int, service: str = "") -> None:
+        """Advance the index of the catalog, and that of the service if it exists."""
+        self.changes += 1
+        self.index = max(self.index, index)
+        if service in self._services:
+            self._services[service].changed(index)
 
     def _replace(self, key: Key, before: Instance | None, after: Instance | None, index: int) -> None:
         if after is not None and key.node not in self._nodes:
-            node = self._nodes[key.node] = implied_node(key.node)
-            self._node_changed(key.node, None, node, index)
+            self.set(node_key(key.node), implied_node(key.node), index)
         service = self._services.get(key.service)
         if service is None:
             service = self._services[key.service] = Service(key.service)
@@ -242,34 +194,16 @@ class Catalog:
             del self._by_id[key.id]
         if not service.by_key:
             del self._services[key.service]
-        self._changed([service], index)
+        self.reached(index, key.service)
         for listener in self.listeners:
             listener(key, before, after)
-        if after is None and key.node in self._nodes and self._nodes[key.node] == implied_node(key.node):
-            self.remove_node(key.node, index)
+        if key.node not in self._by_node and self.record(node_key(key.node)) is None:
+            self.set(node_key(key.node), None, index)
 
-    def _node_changed(self, name: str, before: Node | None, after: Node | None, index: int) -> None:
-        touched = {instance.service: None for instance in self.on_node(name)}
-        self._node_indexes[name] = self._changed([self._services[service] for service in touched], index)
-        if after is None:
-            del self._node_indexes[name]
-        for listener in self.node_listeners:
-            listener(name, before, after)
-
-    def _changed(self, services: list[Service], zxid: int) -> int:
-        """Advance the indexes, fire the watches, and return the index of the change."""
-        self.changes += 1
-        index = max(zxid + self.offset, self._shown + 1, self._floor)
-        self.index = max(self.index, index)
-        for service in services:
-            service.changed(index)
-            self._wake(service.name)
-        self._wake(None)
-        return index
-
-    def _wake(self, service: str | None) -> None:
-        for watch in self._watches.pop(service, {}):
-            watch.fire()
+    def _node_changed(self, name: str, index: int) -> None:
+        self.reached(index)
+        for key in self._by_node.get(name, ()):
+            self.reached(index, key.service)
 
 
 def _order(instance: Instance) -> tuple[str, str]:

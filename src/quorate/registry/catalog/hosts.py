@@ -1,7 +1,7 @@
 """The nodes that stand for hosts without an agent.
 
 Such a node is named after its address, so all members derive the same node without a write. It is in the catalog while
-it has an instance or a check, and it has a znode only for its checks.
+it has an instance or a check, and it has a record only for its checks.
 """
 
 import re
@@ -57,7 +57,7 @@ def host_of_node(name: str) -> str:
 
 
 def implied_node(name: str) -> Node:
-    """Return the node of instances whose node has no znode. It is empty unless ``node_name`` gave the name."""
+    """Return the node of instances whose node has no record. It is empty unless ``node_name`` gave the name."""
     host = host_of_node(name)
     return derived_node(name, host) if host else Node(name)
 

@@ -1,132 +1,90 @@
 """The live members of the registry, and the owner of each record.
 
-The owner is the member that accepted the registration, or a successor while that member is down. Each live member has
-an ephemeral znode with its address. All members see the same znodes and choose the same successor by rendezvous
-hashing, so a member's failure or return needs no message and no write.
+The leader records which members of the Paxos group it reaches. The owner of a record is the member that accepted the
+registration, or a successor while that member is down. All members choose the same successor by rendezvous hashing.
 """
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from hashlib import blake2b
+from typing import Final
 
 from quorate.common.address import is_loopback
-from quorate.common.environment import MILLISECOND, Environment
-from quorate.registry.catalog.ensemble import Ensemble
+from quorate.common.environment import MILLISECOND, Timer
 from quorate.registry.catalog.hosts import LOCALHOST, canonical_host
-from quorate.registry.catalog.records import Instance, Node, encode_name
-from quorate.zookeeper.client import Reply, UnsentError, requests
-from quorate.zookeeper.protocol.constants import Code
+from quorate.registry.catalog.records import Instance, Record
+from quorate.registry.catalog.replica import Replica
+from quorate.registry.catalog.rows import MEMBERS
+from quorate.registry.catalog.transaction import Transaction
 
 log = logging.getLogger(__name__)
 
-_RETRY_DELAY = 1000 * MILLISECOND
+_POLL_INTERVAL: Final = 500 * MILLISECOND
+_FAILED_AFTER: Final = 2000 * MILLISECOND
+"""The time without a connection to the leader after which other members take over a member's checks."""
+
+Reachable = Callable[[], Mapping[str, str]]
+"""Returns this member and those to which it has a connection: the "host:port" of each one's HTTP API, by name."""
 
 
 class Members:
-    """The member list. ``changed`` is called when a member joins or leaves."""
+    """The member list, as seen by the member ``name``. ``alive`` has the addresses of the live members, by name."""
 
-    def __init__(
-        self, env: Environment, ensemble: Ensemble, folder: str, name: str, address: str, changed: Callable[[], None]
-    ) -> None:
+    def __init__(self, replica: Replica, name: str, reachable: Reachable) -> None:
         self.name = name
-        self.alive: dict[str, str] = {}
-        """The addresses of the live members, by name."""
-        self._env = env
-        self._ensemble = ensemble
-        self._folder = folder
-        self._path = f"{folder}/{encode_name(name)}"
-        self._address = address
-        self._changed = changed
-        self._sessions: set[int] = set()
-        """The sessions in which this process created its znode. An older znode belongs to a dead process of this
-        name.
-        """
-        self._conflict_logged = False
+        self.alive = replica.catalog.members
+        self._replica = replica
+        self._reachable = reachable
+        self._missing_since: dict[str, int] = {}
+        self._writing = False
+        self._timer: Timer | None = None
+        replica.service.role_listeners.append(self.poll)
 
-    def owner(self, record: Instance | Node) -> str:
+    def owner(self, record: Record) -> str:
         """Return the name of the record's current owner, or an empty string if no member is alive."""
         if record.owner in self.alive or not self.alive:
             return record.owner if self.alive else ""
-        return self._choose("/".join(record.key) if isinstance(record, Instance) else record.name)
+        what = "/".join(record.key) if isinstance(record, Instance) else record.name
+        return max(self.alive, key=lambda name: (blake2b(f"{name}/{what}".encode(), digest_size=8).digest(), name))
+
+    def mine(self, record: Record) -> bool:
+        """Return whether this member owns the record."""
+        return self.owner(record) == self.name
 
     def on_host(self, host: str) -> list[str]:
         """Return the sorted names of the live members that run on a host, given as ``canonical_host`` spells it."""
         hosts = {name: canonical_host(address.rpartition(":")[0].strip("[]")) for name, address in self.alive.items()}
         return sorted(name for name, own in hosts.items() if own == host or (host == LOCALHOST and is_loopback(own)))
 
-    def chosen(self, what: str) -> bool:
-        """Return whether this member is the one that is responsible for the task ``what``."""
-        return bool(self.alive) and self._choose(what) == self.name
-
-    def _choose(self, what: str) -> str:
-        if len(self.alive) == 1:
-            return next(iter(self.alive))
-        return max(self.alive, key=lambda name: (blake2b(f"{name}/{what}".encode(), digest_size=8).digest(), name))
-
-    def mine(self, record: Instance | Node) -> bool:
-        """Return whether this member owns the record."""
-        return self.owner(record) == self.name
-
-    def found(self, name: str, address: str | None) -> None:
-        """Record a member's address from the ensemble. None means that the member is gone."""
-        if address == self.alive.get(name):
+    def poll(self) -> None:
+        """While this member leads, record the members that have arrived or failed."""
+        self.stop()
+        if not self._replica.service.leading:
+            self._missing_since.clear()
             return
-        if address is None:
-            del self.alive[name]
-            log.info("member %s left the registry", name)
-            if name == self.name:
-                self.announce()
-        else:
-            self.alive[name] = address
-            log.info("member %s has the address %s", name, address)
-        self._changed()
+        env, reachable = self._replica.env, self._reachable()
+        now = env.now()
+        self._timer = env.call_at(now + _POLL_INTERVAL, self.poll)
+        self._missing_since = {name: self._missing_since.get(name, now) for name in self.alive if name not in reachable}
+        arrived = {name: address for name, address in reachable.items() if self.alive.get(name) != address}
+        failed = [name for name, since in self._missing_since.items() if now - since >= _FAILED_AFTER]
 
-    # ---- this member's znode
+        def plan(transaction: Transaction) -> None:
+            for name, address in arrived.items():
+                log.info("member %s has the address %s", name, address)
+                transaction.put(MEMBERS, name, {"Address": address})
+            for name in failed:
+                log.info("member %s left the registry", name)
+                transaction.delete(MEMBERS, name)
 
-    def announce(self) -> None:
-        """Create this member's znode, or verify that it exists. Called on each connection and when it disappears."""
-        self._send(self._ensemble.create(self._path, self._address.encode(), ephemeral=True), self._created)
+        if (arrived or failed) and not self._writing:
+            self._writing = True
+            self._replica.commit(plan, self._written)
 
-    def _created(self, reply: Reply) -> None:
-        if reply.code == 0:
-            self._sessions.add(self._ensemble.session)
-            self._conflict_logged = False
-        elif reply.code == Code.NO_NODE:
-            self._create_parent(self._folder)
-        elif reply.code == Code.NODE_EXISTS:
-            self._send(requests.exists(self._path), self._on_exists)
-        elif not reply.unknown:
-            log.error("%s cannot be created: error %d", self._path, reply.code)
+    def _written(self, error: str) -> None:
+        self._writing = False
 
-    def _on_exists(self, reply: Reply) -> None:
-        if reply.code or reply.value is None:
-            self._retry()
-        elif reply.value.ephemeral_owner == self._ensemble.session:
-            self._sessions.add(self._ensemble.session)
-        elif self._sessions and reply.value.ephemeral_owner not in self._sessions:
-            if not self._conflict_logged:
-                self._conflict_logged = True
-                log.error("another member of the registry has the name %s, expected a unique name", self.name)
-            self._retry()
-        else:
-            again = self._ensemble.create(self._path, self._address.encode(), ephemeral=True)
-            replace = requests.multi([requests.delete(self._path, reply.value.version), again])
-            self._send(replace, lambda reply: self._retry() if reply.code else self._created(reply))
-
-    def _create_parent(self, path: str) -> None:
-        def on_created(reply: Reply) -> None:
-            if reply.code == Code.NO_NODE:
-                self._create_parent(path.rpartition("/")[0])
-            else:
-                self._retry()
-
-        self._send(self._ensemble.create(path, container=True), on_created)
-
-    def _retry(self) -> None:
-        self._env.call_at(self._env.now() + (_RETRY_DELAY if self._conflict_logged else MILLISECOND), self.announce)
-
-    def _send(self, request: requests.Request, done: Callable[[Reply], None]) -> None:
-        try:
-            self._ensemble.submit(request, done)
-        except UnsentError:
-            return  # The next connection tries again.
+    def stop(self) -> None:
+        """Stop polling."""
+        if self._timer is not None:
+            self._timer.cancel()

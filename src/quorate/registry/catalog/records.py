@@ -1,4 +1,4 @@
-"""The records of instances, checks and nodes, and their JSON encoding on the ensemble.
+"""The records of instances, checks and nodes, and their JSON encoding.
 
 Records are immutable; ``_replace`` creates a changed copy. Fields with their default value are not stored. Data that
 only one API uses is in ``extra`` under that API's name, so each API returns what it received.
@@ -35,12 +35,14 @@ SERF_HEALTH: Final = "serfHealth"
 SECURE_TAG: Final = "secure=true"
 """The tag of an instance whose port expects TLS. It is the convention of Spring Cloud Consul before version 3."""
 
+CURATOR: Final = "curator"
+"""The source of the instances that Curator clients registered."""
 NEVER: Final = -1
 _VERSION: Final = 1
 
 
 class InvalidRecordError(QuorateError):
-    """A znode does not hold a valid record."""
+    """A row does not hold a valid record."""
 
 
 class Key(NamedTuple):
@@ -81,8 +83,6 @@ class Check(NamedTuple):
     use ``tls``. All four use ``skip_verify`` and ``server_name``. SCRIPT uses ``args``. ``output_max`` limits the
     output in bytes, and ``warning_after`` is the number of consecutive failures before the check turns to warning.
     """
-    stamp: int = 0
-    """A counter that grows with each write that restarts the TTL. ``health.monitor.stamped`` sets it."""
 
 
 class Instance(NamedTuple):
@@ -110,16 +110,12 @@ class Instance(NamedTuple):
     """API-specific data, by API name."""
     owner: str = ""
     """The member that runs the checks and is the first to expire them. The registry sets it."""
-    recoveries: Mapping[str, int] = {}
-    """See ``Node.recoveries``."""
     created: int = 0
-    """The zxid of the creation. This field and the following ones come from the znode's stat and are not stored."""
+    """The revision of the creation, or 0 if the record is not stored. This and the following fields are the row's."""
     modified: int = 0
     created_ms: int = 0
     """Milliseconds since the Unix epoch."""
     modified_ms: int = 0
-    version: int = -1
-    """The znode's version."""
 
     @property
     def key(self) -> Key:
@@ -163,16 +159,15 @@ class Node(NamedTuple):
     owner: str = ""
     agent: bool = False
     """True if an agent runs the checks of the node and its services. Members then only expire ``SERF_HEALTH``."""
-    recoveries: Mapping[str, int] = {}
-    """By check ID: the record's version at which the check was added or last stopped being critical; 0 is left out.
-
-    It shows a failure to a reader who missed the critical state. ``with_recoveries`` sets it on each write.
-    """
     created: int = 0
     modified: int = 0
     created_ms: int = 0
     modified_ms: int = 0
-    version: int = -1
+
+    @property
+    def key(self) -> Key:
+        """The node's key among the keys of instances."""
+        return node_key(self.name)
 
     @property
     def health(self) -> str:
@@ -188,7 +183,18 @@ class Node(NamedTuple):
         return self._replace(checks=_with(self.checks, check))
 
 
+Record = Instance | Node
 _Record = TypeVar("_Record", Instance, Node)
+
+
+def node_key(name: str) -> Key:
+    """Return the key that stands for a node among the keys of instances."""
+    return Key("", "", name)
+
+
+def is_imported(instance: Instance) -> bool:
+    """Return whether the instance is the bridge's copy of a Curator client's znode."""
+    return instance.source == CURATOR
 
 
 def without_check(before: _Record | None, check: str) -> _Record | None:
@@ -196,18 +202,6 @@ def without_check(before: _Record | None, check: str) -> _Record | None:
     if before is None or before.check(check) is None:
         return before
     return before._replace(checks=tuple(found for found in before.checks if found.id != check))
-
-
-def with_recoveries(before: Instance | Node | None, after: Instance | Node) -> Instance | Node:
-    """Return ``after`` with the ``recoveries`` that it must have if it replaces ``before``."""
-    recoveries = {}
-    if before is not None:
-        healthy = {check.id for check in before.checks if check.status != CRITICAL}
-        for check in after.checks:
-            version = before.recoveries.get(check.id, 0) if check.id in healthy else before.version + 1
-            if version and check.status != CRITICAL:
-                recoveries[check.id] = version
-    return after if after.recoveries == recoveries else after._replace(recoveries=recoveries)
 
 
 def worst(checks: tuple[Check, ...]) -> str:
@@ -224,14 +218,14 @@ def _with(checks: tuple[Check, ...], new: Check) -> tuple[Check, ...]:
     return (*checks, new)
 
 
-# ---- znode names
+# ---- row names
 
 _UNRESERVED: Final = re.compile(r"[A-Za-z0-9_.~-]*")
 """The names that ``quote`` would leave unchanged."""
 
 
 def encode_name(name: str) -> str:
-    """Escape ``name`` for use as one path segment."""
+    """Escape ``name`` for use in a row's name, or as one segment of a path."""
     encoded = name if _UNRESERVED.fullmatch(name) else quote(name, safe="")
     return encoded.replace(".", "%2E") if encoded in (".", "..") else encoded
 
@@ -242,12 +236,12 @@ def decode_name(part: str) -> str:
 
 
 def instance_name(id: str, node: str) -> str:
-    """Return an instance's znode name, ``<id>@<node>``."""
+    """Return an instance's name within its service, ``<id>@<node>``."""
     return f"{encode_name(id)}@{encode_name(node)}"
 
 
 def split_instance_name(part: str) -> tuple[str, str]:
-    """Return the ID and the node in an instance's znode name. The node is empty if the name has none."""
+    """Return the ID and the node in an ``instance_name``. The node is empty if the name has none."""
     id, _, node = part.partition("@")
     return decode_name(id), decode_name(node)
 
@@ -261,14 +255,14 @@ _TYPES: dict[type, dict[str, type]] = {
     for kind, fields in ((Instance, _INSTANCE_FIELDS), (Node, _NODE_FIELDS), (Check, Check._fields))
 }
 _WEIGHTS = Instance._field_defaults["weights"]
-_INNER: dict[str, type] = {"tags": str, "weights": int, "meta": str, "tagged_addresses": str, "recoveries": int}
+_INNER: dict[str, type] = {"tags": str, "weights": int, "meta": str, "tagged_addresses": str}
 _DEFAULTS = {kind: tuple(map(kind._field_defaults.get, kind._fields)) for kind in (Instance, Node, Check)}
 compact_json: Final = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False, check_circular=False).encode
 """Returns compact JSON. ``json.dumps`` would create an encoder on each call."""
 
 
 def pack(record: Instance | Node) -> bytes:
-    """Encode a record as the data of its znode."""
+    """Encode a record as the data of its row."""
     fields = _INSTANCE_FIELDS if isinstance(record, Instance) else _NODE_FIELDS
     stored = _stored(record, fields)
     if record.checks:
@@ -311,7 +305,7 @@ def _check(stored: Mapping[str, Any]) -> Check:
 def _verified(kind: type[Instance] | type[Node] | type[Check], stored: Mapping[str, Any]) -> dict[str, Any]:
     """Return the fields of a JSON object, without those of a later format version.
 
-    Raises TypeError if a value has the wrong type. Any client of the ensemble could have written it.
+    Raises TypeError if a value has the wrong type. It may come from an agent or a snapshot.
     """
     types = _TYPES[kind]
     values: dict[str, Any] = {}

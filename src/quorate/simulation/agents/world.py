@@ -17,7 +17,6 @@ from quorate.consul.api import create_router
 from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.config import AgentConfig
 from quorate.consul.kv.backend import KvBackend
-from quorate.consul.kv.forwarder import Forwarder
 from quorate.consul.kv.settings import ConsulSettings
 from quorate.consul.link.interfaces import Upstream
 from quorate.consul.link.protocol import HEARTBEAT, PREFIX
@@ -26,6 +25,7 @@ from quorate.consul.local.agent import LocalAgent
 from quorate.consul.local.journal import FOLDER, Journal
 from quorate.consul.query.prepared_queries import QueryEndpoints
 from quorate.consul.session.invalidation import SessionInvalidator
+from quorate.kv.server.forwarder import Forwarder
 from quorate.kv.server.server import KvServer
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response

@@ -7,7 +7,8 @@ Curator's znodes are::
 An instance that a Curator client registers is imported into the catalog, on its address's node, while its znode
 exists. A catalog instance that is not critical is published as a znode. That znode is persistent, so a member's failure
 does not affect it, and has the field ``registry``, which keeps it from being imported again. If both sides register the
-same instance (see ``_is_twin``), the Curator client keeps the znode and the catalog shows its own record.
+same instance (see ``_is_twin``), the Curator client keeps the znode and the catalog shows its own record. Every member
+follows the znodes, and the leader writes in both directions.
 
 Other frameworks, such as Dubbo, keep their own payloads under the same base, and their clients fail on ours. So each
 service is published in the format of the znodes that others keep under its name. If the registry cannot write that
@@ -22,29 +23,36 @@ deletion together with the new znodes of its service.
 import json
 import logging
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from ipaddress import ip_address
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import MILLISECOND
 from quorate.net.time_slicing import in_steps
-from quorate.registry.catalog.catalog import Catalog
-from quorate.registry.catalog.catalog_updater import STEP_RECORDS
-from quorate.registry.catalog.ensemble import Ensemble
 from quorate.registry.catalog.hosts import node_name
-from quorate.registry.catalog.members import Members
-from quorate.registry.catalog.records import CRITICAL, SECURE_TAG, Instance, Key, Node, compact_json, encode_name
-from quorate.registry.catalog.tree_cache import ChildData
+from quorate.registry.catalog.records import (
+    CRITICAL,
+    CURATOR,
+    SECURE_TAG,
+    Instance,
+    Key,
+    Node,
+    compact_json,
+    encode_name,
+    is_imported,
+    to_fields,
+)
+from quorate.registry.curator.ensemble import Ensemble
+from quorate.registry.curator.tree_cache import ChildData
+from quorate.registry.registry import OUTCOME_UNKNOWN, UNAVAILABLE, Done, Registry, Transaction
 from quorate.zookeeper.client import Reply, UnsentError, requests
 from quorate.zookeeper.client.requests import Request, Stat
 from quorate.zookeeper.protocol.constants import Code
 
 log = logging.getLogger(__name__)
 
-CURATOR: Final = "curator"
-"""The source of instances that Curator clients registered. The bridge's own keys have it in place of a node."""
 _MARKER: Final = ("registry", "quorate")
 _REMOVAL_DELAY: Final = 1000 * MILLISECOND
 _FOREIGN_HOLD: Final = 600_000 * MILLISECOND
@@ -53,6 +61,7 @@ _BATCH_INTERVAL: Final = 50 * MILLISECOND
 """The minimum time between two batches of new znodes."""
 _BATCH_BYTES: Final = 64 << 10
 """The maximum size of the paths and data in a multi that creates several znodes."""
+_STEP_ZNODES: Final = 250
 _PORT_MAX: Final = 0xFFFF
 _SPRING: Final = "org.springframework.cloud.zookeeper.discovery.ZookeeperInstance"
 """The payload class in which Spring Cloud clients keep an instance's metadata."""
@@ -73,11 +82,6 @@ _END: Final = b"," + compact_json({"serviceType": "DYNAMIC", "uriSpec": _URI, _M
 """The constant end of each published znode. It saves most of the encoding, and identifies one without decoding."""
 
 
-def is_imported(instance: Instance) -> bool:
-    """Return whether the instance comes from a Curator client's znode and has no record in the registry."""
-    return instance.source == CURATOR and instance.version < 0
-
-
 class _Published(NamedTuple):
     """A znode that the registry published."""
 
@@ -94,24 +98,27 @@ class CuratorBridge:
 
     def __init__(
         self,
-        env: Environment,
-        ensemble: Ensemble,
-        members: Members,
-        catalog: Catalog,
+        registry: Registry,
+        servers: Sequence[tuple[str, int]],
         base: str,
+        credentials: str = "",
         spring: bool = False,
     ) -> None:
         self._spring = spring
-        self._env = env
-        self._ensemble = ensemble
-        self._members = members
-        self._catalog = catalog
+        self._env = registry.env
+        self._registry = registry
+        self._catalog = catalog = registry.catalog
         self._base = base
+        self._ensemble = Ensemble(registry.env, servers, credentials, base, self._found, self._settle_all)
         self._published: dict[str, _Published] = {}
         """The published znodes, by path relative to the base."""
         self._imported: dict[str, Instance] = {}
         self._paths: dict[Key, dict[str, None]] = {}
         """The paths of each imported instance. DYNAMIC_SEQUENTIAL clients leave several znodes with one ID."""
+        self._gone_until: dict[Key, int] = {}
+        """The time until which an imported instance stays although its znodes are gone."""
+        self._importing: dict[Key, bool] = {}
+        """The instances whose import is being written, each with whether it must be looked at again afterwards."""
         self._desired: dict[str, Key] = {}
         """The instances that should be published, by path."""
         self._queued: dict[str, None] = {}
@@ -128,63 +135,70 @@ class CuratorBridge:
         """The time until which a service is withheld although its foreign znodes are gone, in nanoseconds."""
         self._reported: set[str] = set()
         """The withheld services that the log has named."""
-        ensemble.follow(base, self._found)
         catalog.listeners.append(self._changed)
         catalog.node_listeners.append(self._node_changed)
+        registry.service.role_listeners.append(self._settle_all)
+        registry.remove_imported = self._remove
+        for instance in catalog.all().values():
+            self._changed(instance.key, None, instance)
+        self._ensemble.client.start()
 
-    def remove(self, key: Key, done: Callable[[str], None]) -> None:
-        """Delete the znodes of an imported instance."""
-        key = _twin(key)
-        paths = list(self._paths.get(key, ()))
-        foreign = next((path for path in paths if self._formats[path] not in _WRITABLE), None)
-        if foreign is not None:
-            done(f"{self._base}/{foreign} belongs to another framework, and only that framework can remove it")
-            return
+    def stop(self, stopped: Callable[[], None]) -> None:
+        """Close the ZooKeeper session, then call ``stopped``."""
+        self._ensemble.stop(stopped)
+
+    @property
+    def _active(self) -> bool:
+        """Whether this member writes: it leads, and it has read the znodes on its current connection."""
+        return self._registry.service.leading and self._ensemble.current
+
+    def _remove(self, key: Key, done: Done) -> None:
+        """Delete the znodes of an imported instance, and then its record."""
+
+        def plan(transaction: Transaction) -> None:
+            found = transaction.instance(key)
+            if found is not None and is_imported(found):
+                transaction.set(key, None)
 
         def deleted(reply: Reply) -> None:
-            if reply.code not in (0, Code.NO_NODE):
-                done(f"{self._base}/{paths[0]} cannot be deleted: error {reply.code}")
-            elif len(paths) > 1:
-                paths.pop(0)
-                submit()
+            if reply.code in (0, Code.NO_NODE):
+                self._remove(key, done)
             else:
-                self._ensemble.after(removed)
+                done(f"the znode of {key.id} cannot be deleted: error {reply.code}")
 
-        def removed(_: bool) -> None:
-            self._remove_imported(key, 0)
-            done("")
+        def synced(current: bool) -> None:
+            paths = list(self._paths.get(_twin(key), ()))
+            foreign = next((path for path in paths if self._formats[path] not in _WRITABLE), None)
+            if not current:
+                done(f"{key.id} was registered by a Curator client, and its ZooKeeper ensemble cannot be reached")
+            elif foreign is not None:
+                done(f"{self._base}/{foreign} belongs to another framework, and only that framework can remove it")
+            elif not paths:
+                self._registry.transact(plan, done)
+            else:
+                try:
+                    self._ensemble.client.send(requests.delete(f"{self._base}/{paths[0]}"), deleted)
+                except UnsentError as error:
+                    done(str(error))
 
-        def submit() -> None:
-            try:
-                self._ensemble.submit(requests.delete(f"{self._base}/{paths[0]}"), deleted)
-            except UnsentError as error:
-                done(str(error))
-
-        if paths:
-            submit()
-        else:
-            done("")
+        self._ensemble.sync(synced)
 
     # ---- importing
 
     def _found(self, found: list[ChildData], whole: bool) -> Iterator[None]:
-        """Apply one batch from ``TreeCache``: in steps while no client reads the catalog, and otherwise at once."""
+        """Apply one batch from ``TreeCache``. A whole subtree is applied in steps, while nothing is written."""
         nodes = {node.path: node for node in found if node.path}
         if whole:
             for path in (*self._published, *self._formats):
                 if path not in nodes:
-                    nodes[path] = ChildData(path, b"", None, 0)
+                    nodes[path] = ChildData(path, b"", None)
                 elif self._is_as_published(nodes[path]):
-                    del nodes[path]  # ``settle`` follows the load.
-        shown, left = self._catalog.index, iter(nodes.items())
-        step = STEP_RECORDS if whole and not self._ensemble.loaded else None
-        while True:
-            self._catalog.begin(shown)
-            batch = dict(islice(left, step))
+                    del nodes[path]  # ``_settle_all`` follows the load.
+        left = iter(nodes.items())
+        while batch := dict(islice(left, _STEP_ZNODES if whole else None)):
             self._apply(batch)
-            if len(batch) != step:
-                return
-            yield
+            if whole:
+                yield
 
     def _is_as_published(self, node: ChildData) -> bool:
         stat = node.stat
@@ -192,13 +206,17 @@ class CuratorBridge:
         return stat is not None and not stat.ephemeral_owner and known == (node.data, stat.version)
 
     def _apply(self, nodes: dict[str, ChildData]) -> None:
-        touched: dict[Key, int] = {}
+        touched: dict[Key, None] = {}
         before = {service: self._service_format(service) for service in {_service(path) for path in nodes}}
         for node in nodes.values():
             self._update_znode(node, touched)
         changed = {service for service, was in before.items() if self._format_changed(service, was)}
-        for key, zxid in touched.items():
-            self._import(key, zxid)
+        for key in touched:
+            if not self._paths[key]:
+                del self._paths[key]
+                until = self._gone_until[key] = self._env.now() + _REMOVAL_DELAY
+                self._env.call_at(until, partial(self._gone, key, until))
+            self._import(key)
         # Writes come last, because any znode of the batch may forbid them.
         for path, node in nodes.items():
             as_sent = self._creating.pop(path, None) == node.data and path in self._published
@@ -207,11 +225,11 @@ class CuratorBridge:
         if changed:
             self._settle(changed)
 
-    def _update_znode(self, node: ChildData, touched: dict[Key, int]) -> None:
+    def _update_znode(self, node: ChildData, touched: dict[Key, None]) -> None:
         path, service = node.path, _service(node.path)
         before = self._imported.pop(path, None)
         if before is not None:
-            touched[before.key] = node.zxid
+            touched[before.key] = None
             self._paths[before.key].pop(path)
         self._published.pop(path, None)
         if path in self._formats:
@@ -232,7 +250,7 @@ class CuratorBridge:
         if instance is not None:
             self._imported[path] = instance
             self._paths.setdefault(instance.key, {})[path] = None
-            touched[instance.key] = node.zxid
+            touched[instance.key] = None
 
     def _service_format(self, service: str) -> str:
         """Return the format that the service's znodes call for. It is foreign if one of them is."""
@@ -256,22 +274,48 @@ class CuratorBridge:
             self._env.call_at(until, release)
         return now != before
 
-    def _import(self, key: Key, zxid: int) -> None:
-        """Update the catalog from the instance's current znodes."""
-        known, records = self._in_catalog(key)
-        if not self._paths.get(key):
-            self._paths.pop(key, None)
-            if known is not None:
-                self._env.call_at(self._env.now() + _REMOVAL_DELAY, lambda: self._remove_imported(key, zxid))
-        else:
-            newest = self._newest(key)
-            hidden = any(map(self._is_twin, records))
-            if known is not None and (hidden or known.key != newest.key):
-                self._catalog.remove(known.key, zxid)
-            if not hidden and (known is None or _content(known) != _content(newest)):
-                self._catalog.put(newest)
-        for record in records:
+    def _gone(self, key: Key, until: int) -> None:
+        if self._gone_until.get(key) == until:
+            del self._gone_until[key]
+            self._import(key)
+
+    def _import(self, key: Key) -> None:
+        """Bring the catalog in line with the instance's znodes, and the znodes of its twins in line with both."""
+        for record in self._in_catalog(key)[1]:
             self._publish(record, True)
+        if key in self._importing:
+            self._importing[key] = True
+        elif self._active and self._import_changes(key):
+            self._importing[key] = False
+            # Another member may have just deleted the znodes and the record.
+            self._ensemble.sync(partial(self._write_import, key))
+
+    def _write_import(self, key: Key, current: bool) -> None:
+        def plan(transaction: Transaction) -> None:
+            for changed, instance in self._import_changes(key).items() if current and self._active else ():
+                transaction.set(changed, instance)
+
+        def written(error: str) -> None:
+            again = self._importing.pop(key)
+            if error and error not in (UNAVAILABLE, OUTCOME_UNKNOWN):
+                log.warning("%s/%s/%s is not imported: %s", self._base, key.service, key.id, error)
+            elif again or error:
+                self._import(key)
+
+        self._registry.transact(plan, written)
+
+    def _import_changes(self, key: Key) -> dict[Key, Instance | None]:
+        """Return the records to write or remove for a Curator client's instance."""
+        imported, records = self._in_catalog(key)
+        if key not in self._paths and key in self._gone_until:
+            return {}
+        changes: dict[Key, Instance | None] = dict.fromkeys(one.key for one in imported)
+        if key in self._paths and not any(map(self._is_twin, records)):
+            newest = self._newest(key)
+            changes[newest.key] = newest
+            if _content(newest) in map(_content, imported):
+                del changes[newest.key]
+        return changes
 
     def _newest(self, key: Key) -> Instance:
         """Return the instance in the latest of a Curator client's znodes, on its address's node."""
@@ -286,26 +330,18 @@ class CuratorBridge:
         addresses = filter(None, (record.address, self._catalog.node_of(record).address))
         return record.unique_id == record.id or self._newest(key).node in map(node_name, addresses)
 
-    def _in_catalog(self, key: Key) -> tuple[Instance | None, list[Instance]]:
-        """Return the imported instance with the key's service and ID, and the registry's records with them."""
+    def _in_catalog(self, key: Key) -> tuple[list[Instance], list[Instance]]:
+        """Return the imported instances with the key's service and ID, and the other APIs' records with them."""
         found = [one for one in self._catalog.with_id(key.id) if one.service == key.service]
-        return next(filter(is_imported, found), None), [one for one in found if not is_imported(one)]
-
-    def _remove_imported(self, key: Key, zxid: int) -> None:
-        known, _ = self._in_catalog(key)
-        if key not in self._paths and known is not None:
-            self._catalog.begin()
-            self._catalog.remove(known.key, zxid)
+        return list(filter(is_imported, found)), [one for one in found if not is_imported(one)]
 
     # ---- publishing
 
     def _changed(self, key: Key, before: Instance | None, after: Instance | None) -> None:
         """Handle a change in the catalog."""
+        if _twin(key) in self._paths or (after is not None and is_imported(after)):
+            self._env.call_soon(partial(self._import, _twin(key)))
         before, after = (None if one is None or is_imported(one) else one for one in (before, after))
-        twin = _twin(key)
-        if twin in self._paths and (before is not None or after is not None):
-            # Update the twin at once, so that readers always see one of the two.
-            self._import(twin, 0)
         if before is not None and (after is None or after.unique_id != before.unique_id):
             # A Eureka ID that was registered on two nodes at once has another record for the same znode.
             _, records = self._in_catalog(key)
@@ -332,9 +368,12 @@ class CuratorBridge:
             del self._desired[path]
         self._reconcile(path)
 
-    def settle(self) -> None:
-        """Reconcile all published znodes, because another member may have left work undone."""
-        in_steps(self._env, list({**self._published, **self._desired}), self._reconcile)
+    def _settle_all(self) -> None:
+        """Reconcile everything, because this member may have become the one that writes."""
+        if self._active:
+            imported = dict.fromkeys(_twin(key) for key, one in self._catalog.all().items() if is_imported(one))
+            in_steps(self._env, list({**self._paths, **imported}), self._import)
+            in_steps(self._env, list({**self._published, **self._desired}), self._reconcile)
 
     def _settle(self, services: set[str]) -> None:
         for path in {**self._published, **self._desired}:
@@ -358,12 +397,12 @@ class CuratorBridge:
         return True
 
     def _reconcile(self, path: str, new: dict[str, bytes] | None = None) -> None:
-        """Create, update or delete the znode as needed, if this member is responsible for it.
+        """Create, update or delete the znode as needed, if this member leads.
 
         A missing znode is added to ``new``, or else queued. The queue holds only paths, so the decision is made again.
         """
         self._creating.pop(path, None)
-        if path in self._imported or not self._ensemble.loaded or self._ensemble.rereading:
+        if path in self._imported or not self._active:
             return
         key, published = self._desired.get(path), self._published.get(path)
         if key is not None and self._withheld(_service(path)):
@@ -371,7 +410,7 @@ class CuratorBridge:
         if key is None and published is not None and _service(path) in map(_service, self._queued):
             # A new instance may replace this one, and clients must not be left without either.
             self._create_queued()
-        if (key is None and published is None) or not self._members.chosen(path):
+        if key is None and published is None:
             return
         instance = self._catalog.instance(key) if key is not None else None
         if instance is None:
@@ -424,12 +463,13 @@ class CuratorBridge:
 
         written = {f"{self._base}/{path}": data for path, data in batch.items()}
         # A published znode never has version 0, which is that of a replacement by a Curator client.
-        operations = [self._ensemble.create(whole) for whole in written]
+        operations = [requests.create(whole) for whole in written]
         operations += [requests.set_data(whole, data, 0) for whole, data in written.items()]
         try:
             for whole in written:
                 self._ensemble.prepare_parent(whole)
-            self._ensemble.write(requests.multi(operations), written, done, events=2)
+            request = requests.multi(operations)
+            self._ensemble.client.send(request, self._ensemble.cache.track(request, written, 2, done))
         except UnsentError:
             return  # The next connection reconciles everything.
         self._creating.update(batch)
@@ -452,7 +492,7 @@ class CuratorBridge:
 
     def _send(self, request: Request, path: str) -> None:
         try:
-            self._ensemble.submit(request, partial(self._on_reply, path))
+            self._ensemble.client.send(request, partial(self._on_reply, path))
         except UnsentError:
             return  # The next connection reconciles everything.
 
@@ -479,7 +519,7 @@ class CuratorBridge:
                 self._reconcile(path)
 
         try:
-            self._ensemble.submit(self._ensemble.create(parent, container=True), on_created)
+            self._ensemble.client.send(requests.create(parent, container=True), on_created)
         except UnsentError:
             return
 
@@ -560,12 +600,9 @@ def _instance(service: str, fields: dict[str, Any], stat: Stat) -> Instance | No
         meta={name: value for name, value in meta.items() if isinstance(value, str)},
         source=CURATOR,
         extra={CURATOR: fields},
-        created=stat.czxid,
         modified=stat.mzxid,
-        created_ms=stat.ctime,
-        modified_ms=stat.mtime,
     )
 
 
-def _content(instance: Instance) -> Instance:
-    return instance._replace(created=0, modified=0, created_ms=0, modified_ms=0)
+def _content(instance: Instance) -> str:
+    return json.dumps(to_fields(instance))

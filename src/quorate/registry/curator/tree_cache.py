@@ -28,16 +28,12 @@ _PASSES_MAX = 8
 
 
 class ChildData(NamedTuple):
-    """The current state of a znode.
-
-    If ``stat`` is None, the znode was deleted, and ``zxid`` is the pzxid of its nearest remaining ancestor.
-    """
+    """The current state of a znode. If ``stat`` is None, the znode was deleted."""
 
     path: str
     """The path relative to the root, without a leading slash."""
     data: bytes
     stat: Stat | None
-    zxid: int
 
 
 BatchListener = Callable[[list[ChildData], bool], Iterator[None] | None]
@@ -60,8 +56,6 @@ class _Round:
         self.passes = 0
         self.read_paths: set[str] = set()
         """The paths of the current pass."""
-        self.denied = False
-        """True if an ACL denied a required read."""
 
 
 class _Write:
@@ -78,7 +72,6 @@ class TreeCache:
         submit: Sends a request to the ensemble.
         soon: Schedules a call on the event loop.
         listener: Receives each batch.
-        own: True if a partial view is useless. A round then fails if an ACL hides a znode.
     """
 
     def __init__(
@@ -87,11 +80,9 @@ class TreeCache:
         submit: Callable[[Request, Done], None],
         soon: Callable[[Callable[[], None]], None],
         listener: BatchListener,
-        own: bool = True,
     ) -> None:
         self.root = root
         self._prefix = f"{root}/"
-        self._own = own
         self.connected = False
         self._submit = submit
         self._soon = soon
@@ -175,11 +166,6 @@ class TreeCache:
 
         return on_reply
 
-    def behind(self, path: str) -> bool:
-        """Return whether the last delivered state of this absolute path may be outdated until a round ends."""
-        round = self._round
-        return path in self._changed or (round is not None and (path in round.read_paths or path in round.nodes))
-
     def after(self, done: Callable[[bool], None]) -> None:
         """Call ``done(True)`` once all events so far are delivered, or ``done(False)`` on a connection loss."""
         if not self.connected:
@@ -237,13 +223,6 @@ class TreeCache:
                     )
             elif reply.code == Code.NO_NODE:
                 round.nodes[path] = None
-                if path != "/" and not recursive:
-                    # The parent's stat has the zxid of the deletion.
-                    self._read(round, path.rpartition("/")[0] or "/")
-            elif reply.code == Code.NO_AUTH and self._own:
-                if not round.denied:
-                    log.error("access to %s is denied: expected the credentials with which it was created", path)
-                round.denied = True
             else:
                 log.warning("%s cannot be read: error %d", path, reply.code)
 
@@ -282,12 +261,11 @@ class TreeCache:
         """Return whether the results may show only a part of a multi.
 
         The first pass may have begun between two events of a multi. Later ones begin at a reply, which follows them
-        all. A read in any pass may have seen a newer multi, whose event for that path has then arrived. A parent's
-        pzxid may be that of a newer change too, and a removal would then get an index that belongs to another state.
+        all. A read in any pass may have seen a newer multi, whose event for that path has then arrived.
         """
         if round.passes == 1:
             return bool(self._changed)
-        return any(path in round.read_paths or path.rpartition("/")[0] in round.read_paths for path in self._changed)
+        return any(path in round.read_paths for path in self._changed)
 
     def _fail_round(self) -> None:
         """End the round without a complete batch. The next round reads everything."""
@@ -296,18 +274,8 @@ class TreeCache:
         self._fail_waiters()
 
     def _end(self, round: _Round) -> None:
-        if round.denied:
-            self._fail_round()
-            return
         skip = len(self.root) + 1
-        found = []
-        for path, node in round.nodes.items():
-            if path.startswith(self.root):
-                if node is None:
-                    found.append(ChildData(path[skip:], b"", None, self._deletion_zxid(round, path)))
-                else:
-                    found.append(ChildData(path[skip:], *node, max(node[1].mzxid, node[1].pzxid)))
-        found.sort(key=lambda node: node.zxid)
+        found = [ChildData(path[skip:], *(node or (b"", None))) for path, node in round.nodes.items()]
         self._deliver(round, self._listener(found, round.whole))
 
     def _deliver(self, round: _Round, steps: Iterator[None] | None) -> None:
@@ -327,11 +295,3 @@ class TreeCache:
             done(True)
         if self._changed or self._waiting:
             self._schedule()
-
-    def _deletion_zxid(self, round: _Round, path: str) -> int:
-        while path != "/":
-            path = path.rpartition("/")[0] or "/"
-            parent = round.nodes.get(path)
-            if parent is not None:
-                return parent[1].pzxid
-        return 0

@@ -3,7 +3,7 @@
 A command is sent only once. If the connection breaks before the response arrives, or the leader steps down, the outcome
 is unknown, and the response to the client says so.
 
-While there is no leader, requests are held in the same way as reads in ``consul.http.blocking_query``.
+While there is no leader, requests are held in the same way as reads in ``barrier``.
 """
 
 import json
@@ -14,10 +14,12 @@ from quorate.common.address import split_host_port
 from quorate.common.callbacks import recursive
 from quorate.common.environment import MILLISECOND, BaseHandler, Connection, Environment
 from quorate.consensus.paxos.handshake import Keys, no_key
-from quorate.consul.http.blocking_query import HOLD_TIMEOUT, RETRY_DELAY
 from quorate.kv.protocol import coordinator_auth, wire
+from quorate.kv.server.barrier import HOLD_TIMEOUT, RETRY_DELAY
 from quorate.kv.server.service import KvService
 
+OUTCOME_UNKNOWN = "rpc error making call: leadership lost while committing log"
+"""Consul's text for a write that may or may not be applied."""
 TIMEOUT = 10_000 * MILLISECOND
 _SWEEP = 250 * MILLISECOND
 """The interval between checks for overdue responses, in nanoseconds."""

@@ -1,0 +1,75 @@
+"""Waits until a member's copy of a shard is current, so that an election is only a delay for its clients."""
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from quorate.common.environment import MILLISECOND, Environment
+
+HOLD_TIMEOUT: Final = 7_000 * MILLISECOND
+"""The time that a request waits for a leader (Consul's ``rpc_hold_timeout``)."""
+RETRY_DELAY: Final = 50 * MILLISECOND
+"""The delay between two attempts while there is no leader."""
+
+_Callback = Callable[[bool], None]
+
+
+class ReadBarrier:
+    """Repeats a shard's ``read`` while there is no leader. All waiting requests share the attempts.
+
+    Attributes:
+        passed: True once the copy has been current.
+        cut_off: Callbacks that are called when the member has had no leader for ``HOLD_TIMEOUT``. Whoever waits for a
+            change would otherwise not notice that no change can arrive.
+    """
+
+    def __init__(self, env: Environment, read: Callable[[_Callback, int], None]) -> None:
+        self.passed = False
+        self.cut_off: dict[Callable[[], None], None] = {}
+        self._env = env
+        self._read = read
+        self._held: list[tuple[int, _Callback]] = []
+
+    def wait(self, callback: _Callback, staleness: int = 0) -> None:
+        """Call ``callback`` once the copy is at most ``staleness`` ns old, or with False after ``HOLD_TIMEOUT``."""
+        self._read(partial(self._finish, 0, callback), staleness)
+
+    def refresh(self, callback: _Callback) -> None:
+        """Like ``wait``, but settle for a copy that has been current before if there is no leader now."""
+        self._read(lambda fresh: self._finish(0, callback, fresh or self.passed), 0)
+
+    def leader_lost(self) -> None:
+        """Report that the member no longer knows a leader."""
+        if self.cut_off:
+            self.wait(self._notify)
+
+    def _notify(self, fresh: bool) -> None:
+        for callback in () if fresh else list(self.cut_off):
+            callback()
+
+    def _finish(self, deadline: int, callback: _Callback, fresh: bool) -> None:
+        if fresh:
+            self.passed = True
+            callback(True)
+            return
+        # The wait starts when no leader is found, which a busy member may notice late.
+        now = self._env.now()
+        if 0 < deadline <= now:
+            callback(False)
+            return
+        if not self._held:
+            self._env.call_at(now + RETRY_DELAY, self._retry)
+        self._held.append((deadline or now + HOLD_TIMEOUT, callback))
+
+    def _retry(self) -> None:
+        held, self._held = self._held, []
+        self._read(partial(self._release, held), 0)
+
+    def _release(self, held: list[tuple[int, _Callback]], fresh: bool) -> None:
+        now = self._env.now()
+        for deadline, callback in held:
+            if fresh or deadline <= now:
+                # An exception must fail only its own request.
+                self._env.call_soon(partial(self._finish, deadline, callback, fresh))
+            else:
+                self._finish(deadline, callback, False)

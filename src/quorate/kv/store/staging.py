@@ -1,0 +1,70 @@
+"""The state that a restore builds beside the current one, over many log entries, so that one entry can adopt it.
+
+All of it gets the restore's revision, which is above every revision that a client has seen. So no index, version or
+fencing token goes back, and every watch starts again.
+"""
+
+from collections.abc import Iterable, Sequence
+
+from quorate.kv.protocol import commands
+from quorate.kv.protocol.items import StoredItem, StoredLease, unpack_item
+from quorate.kv.protocol.rows import unpack_row
+from quorate.kv.store.mvcc import MvccStore
+from quorate.kv.store.tables import Tables
+
+
+class Staging:
+    """The records of one restore. ``bodies`` has its STAGE commands, from which a snapshot builds it again."""
+
+    def __init__(self, revision: int) -> None:
+        self.bodies: list[bytes] = []
+        self.store = MvccStore()
+        self.store.revision = self.store.compacted = revision
+        self.leases: dict[int, StoredLease] = {}
+        self.tables = Tables()
+        self.tables.modified[b""] = revision
+
+    def add(self, body: bytes, records: Iterable[bytes]) -> None:
+        """Add the validated records of a STAGE. A lease must come before the keys whose locks it holds."""
+        self.bodies.append(body)
+        revision = self.store.revision
+        for record in records:
+            if record[:1] == commands.STAGED_ITEM:
+                item, _ = unpack_item(record, 1)
+                item.version, item.modified, item.lease = revision, revision, 0
+                item.created = min(item.created, revision)
+                self._put(item)
+            elif record[:1] == commands.STAGED_LEASE:
+                lease = StoredLease(*commands.grant_of(record[1:]), created=revision)
+                if lease.id:
+                    self.leases.setdefault(lease.id, lease)
+            else:
+                name, row = unpack_row(record[1:])
+                self.tables.restore(name, row._replace(created=min(row.created, revision), modified=revision))
+
+    def keep(self, store: MvccStore, leases: Sequence[StoredLease]) -> None:
+        """Add these leases of ``store`` with their keys and locks, and its decisions of transactions."""
+        for one in leases:
+            copy = StoredLease(one.id, one.ttl_ms, one.behaviour, one.lock_delay_ms, one.meta, one.created)
+            self.leases.setdefault(one.id, copy)
+        items = [store.current[key] for one in leases for key in (*one.keys, *one.locks)]
+        for item in items + store.range(commands.RESERVED, commands.RESERVED_END, store.revision, 0)[0]:
+            self._put(item)
+
+    def _put(self, item: StoredItem) -> None:
+        key, leases = item.key, self.leases
+        lease, holder = (id_ if id_ in leases else 0 for id_ in (item.lease, item.holder))
+        item = StoredItem(
+            key, item.value, item.version, item.created, item.modified, lease, item.flags, item.lock_index, holder
+        )
+        before = self.store.current.get(key)
+        if before is None:
+            self.store.restore(item)
+        else:
+            self.store.current[key] = item
+            if before.holder:
+                del leases[before.holder].locks[key]
+        if lease:
+            leases[lease].keys[key] = None
+        if holder:
+            leases[holder].locks[key] = None

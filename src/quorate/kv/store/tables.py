@@ -1,0 +1,117 @@
+"""The rows of a shard (``kv.protocol.rows``), and the revision at which each table last changed."""
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from quorate.kv.protocol.rows import DELETE, EXPECT, EXPECT_RENEWALS, PUT, RENEW, Row, RowOperation
+
+
+class RowChange(NamedTuple):
+    """A row that was put, deleted (``row`` is None) or renewed."""
+
+    name: bytes
+    row: Row | None
+    revision: int
+    renewed: bytes | None = None
+    """The label, if the change is only a renewal."""
+
+
+class Tables:
+    """The rows by name.
+
+    Attributes:
+        modified: The revision of each table's last change. A table ``a/b`` is forgotten with its last row, and leaves
+            that revision under ``a``. The empty name has the revision of the last restore.
+        changes: The changes since the owner last emptied this list.
+    """
+
+    def __init__(self) -> None:
+        self.rows: dict[bytes, Row] = {}
+        self.modified: dict[bytes, int] = {}
+        self.changes: list[RowChange] = []
+        self._sizes: dict[bytes, int] = {}
+        self._children: dict[bytes, dict[bytes, None]] = {}
+
+    def index(self, table: bytes) -> int:
+        """Return a revision that is not below the table's last change, or 0. It is the same on all members."""
+        modified = self.modified
+        return modified.get(table) or modified.get(table.partition(b"/")[0]) or modified.get(b"", 0)
+
+    def hold(self, operations: Iterable[RowOperation]) -> bool:
+        """Return whether the expectations among the operations hold."""
+        for kind, name, number, label, _ in operations:
+            if kind == EXPECT:
+                row = self.rows.get(name)
+                if number != (0 if row is None else row.modified):
+                    return False
+            elif kind == EXPECT_RENEWALS:
+                row = self.rows.get(name)
+                if row is None or number != row.renewals.get(label, 0):
+                    return False
+        return True
+
+    def apply(self, operations: Iterable[RowOperation], revision: int, now_ms: int) -> list[bytes]:
+        """Carry out the operations in order, and return the names of the rows that were put or deleted."""
+        changed: list[bytes] = []
+        for kind, name, _, data, parents in operations:
+            if kind == DELETE:
+                changed += self.delete(name, revision)
+            elif kind == PUT:
+                before = self.rows.get(name)
+                created, created_ms = (revision, now_ms) if before is None else (before.created, before.created_ms)
+                row = Row(data, parents, created, revision, created_ms, now_ms)
+                self.restore(name, row)
+                self.modified[table_of(name)] = revision
+                self.changes.append(RowChange(name, row, revision))
+                changed.append(name)
+            elif kind == RENEW and (before := self.rows.get(name)) is not None:
+                renewals = {**before.renewals, data: before.renewals.get(data, 0) + 1}
+                row = self.rows[name] = before._replace(renewals=renewals)
+                self.changes.append(RowChange(name, row, revision, data))
+        return changed
+
+    def restore(self, name: bytes, row: Row) -> None:
+        """Add or replace a row, without recording a change."""
+        before = self.rows.get(name)
+        if before is None:
+            table = table_of(name)
+            self._sizes[table] = self._sizes.get(table, 0) + 1
+        else:
+            self._unlink(name, before)
+        self.rows[name] = row
+        for parent in row.parents:
+            self._children.setdefault(parent, {})[name] = None
+
+    def delete(self, name: bytes, revision: int) -> list[bytes]:
+        """Delete a name and its descendants, and return the names of the deleted rows."""
+        deleted, pending = [], [name]
+        for one in pending:
+            # The order of the children depends on whether the member was restored from a snapshot.
+            pending += sorted(self._children.pop(one, ()))
+            row = self.rows.pop(one, None)
+            if row is None:
+                continue
+            self._unlink(one, row)
+            table = table_of(one)
+            self._sizes[table] -= 1
+            if not self._sizes[table]:
+                del self._sizes[table]
+                self.modified.pop(table, None)
+                table = table.partition(b"/")[0]
+            self.modified[table] = revision
+            self.changes.append(RowChange(one, None, revision))
+            deleted.append(one)
+        return deleted
+
+    def _unlink(self, name: bytes, row: Row) -> None:
+        for parent in row.parents:
+            children = self._children.get(parent)
+            if children is not None:
+                children.pop(name, None)
+                if not children:
+                    del self._children[parent]
+
+
+def table_of(name: bytes) -> bytes:
+    """Return the table of a row."""
+    return name.partition(b" ")[0]

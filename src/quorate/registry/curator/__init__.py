@@ -1,0 +1,1 @@
+"""The optional bridge to Curator's service discovery, on any ZooKeeper ensemble."""
