@@ -1,7 +1,8 @@
-"""Client agents, three registry members and one ZooKeeper server, in virtual time and on a virtual network."""
+"""Client agents, three servers and a ZooKeeper server for the bridge, in virtual time and on a virtual network."""
 
 import json
 from collections.abc import Callable
+from copy import copy
 from functools import partial
 from random import Random
 from typing import Any
@@ -10,22 +11,28 @@ from uuid import NAMESPACE_DNS, uuid5
 
 from tests.support.virtual_consul import OPTIONS, Exchange
 
-from quorate.consul import registry_endpoints
+from quorate.common.environment import Environment
+from quorate.consensus.paxos import host as paxos
+from quorate.consensus.paxos.host import HostSettings
+from quorate.consensus.paxos.members import PEER, PaxosMember
+from quorate.consensus.state_machine import LogReplica
 from quorate.consul.acl.resolver import ACLS_DISABLED, AclResolver
-from quorate.consul.api import create_router
+from quorate.consul.api import ConsulApi
 from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.config import AgentConfig
-from quorate.consul.errors import NO_LEADER
+from quorate.consul.kv.backend import KvBackend
+from quorate.consul.kv.settings import ConsulSettings
 from quorate.consul.link.authentication import with_key
 from quorate.consul.link.protocol import PREFIX
-from quorate.consul.link.server_endpoints import AgentEndpoints
 from quorate.consul.local.agent import LocalAgent
 from quorate.consul.local.journal import FOLDER, Journal
-from quorate.consul.query.prepared_queries import QueryEndpoints
+from quorate.kv.server.forwarder import Forwarder
+from quorate.kv.server.server import KvServer
+from quorate.kv.server.service import KvService
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response
 from quorate.net.http.server import HttpServer
-from quorate.registry.health.witnesses import PATHS
+from quorate.registry.curator.bridge import CuratorBridge
 from quorate.registry.registry import Registry
 from quorate.simulation.engine.disk.device import VirtualDisk
 from quorate.simulation.engine.disk.files import VirtualFiles
@@ -38,6 +45,7 @@ from quorate.zookeeper.persistence.store import Store, StoreSettings
 from quorate.zookeeper.server.member import ZooKeeperMember
 
 PORT = 8301
+_PAXOS, _FORWARDING = 8300, 7002
 _ZOOKEEPER = {
     "tick": SECOND,
     "init_limit": 5,
@@ -168,42 +176,64 @@ class Ensemble(Host):
         store = Store(self.disk, self.disk, self.env, StoreSettings(preallocate=4096))
         config = member_config(_ZOOKEEPER, 9, [9], [9])
         failed = self.world.world.report_violation
-        ZooKeeperMember(self.env, config, store, lambda word, argument, secure: None, failed).start()
+        self.member = ZooKeeperMember(self.env, config, store, lambda word, argument, secure: None, failed)
+        self.member.start()
 
 
 class Server(Host):
-    """A registry member with an agent port. ``requests`` lists what has reached its Consul API."""
+    """A member of the store and the registry, with an agent port. ``requests`` lists what has reached its API."""
 
-    def __init__(self, cluster: "Cluster", name: str, address: str) -> None:
-        super().__init__(cluster.world, name, address)
-        self.cluster = cluster
+    def __init__(self, cluster: "Cluster", sid: int) -> None:
+        super().__init__(cluster.world, f"s{cluster.number}{sid}", f"10.{cluster.number}.0.{sid}")
+        self.cluster, self.sid = cluster, sid
         self.requests: list[Request] = []
-        self.store_has_leader = True
-        """If false, requests for keys fail as on a server that reaches only the ensemble."""
 
     def _start(self) -> None:
-        env, cluster, address = self.env, self.cluster, f"{self.address}:{PORT}"
-        keyed = with_key(env, cluster.key)
-        self.registry = Registry(env, [(cluster.ensemble.address, CLIENT_PORT)], self.name, address, members_env=keyed)
-        backend = CatalogBackend(env, self.registry, address, Backlog(env))
-        self.agents = AgentEndpoints(backend, cluster.access)
-        endpoints = registry_endpoints.endpoints(backend, QueryEndpoints(backend)) | self.agents.endpoints()
-        consul = create_router(env, cluster.access, backend.datacenter, registry=endpoints)
+        env, cluster, servers = self.env, self.cluster, self.cluster.servers
+        keyed, clients = with_key(env, cluster.key), {one.sid: f"{one.address}:{_FORWARDING}" for one in servers}
+        members = [PaxosMember(one.sid, {PEER: f"{one.address}:{_PAXOS}"}) for one in servers]
+        settings = HostSettings(
+            self.sid,
+            members,
+            ("", _PAXOS),
+            heartbeat=200 * MILLISECOND,
+            election_timeout=600 * MILLISECOND,
+            preallocate=0,
+        )
+        server = KvServer(
+            env, lambda: {"id": self.sid, "members": [{"id": one.sid, **one.addresses} for one in members]}
+        )
+
+        def service(env: Environment, replica: LogReplica) -> KvService:
+            self.service = KvService(env, replica, b"", b"", 10_000, server.flush)
+            return self.service
+
+        host = paxos.Host(env, self.disk, self.disk, settings, service, self.world.world.report_violation)
+        server.serve([self.service])
+        env.listen("", _FORWARDING, server.accept)
+        store = KvBackend(env, server, Forwarder(env, lambda: clients), f"node-{self.sid}")
+
+        def reachable() -> dict[str, str]:
+            return {one.name: f"{one.address}:{PORT}" for one in servers if one is self or host.linked(one.sid)}
+
+        self.registry = Registry(env, self.service, store.forwarder, self.name, reachable)
+        catalog = CatalogBackend(env, self.registry, f"{self.address}:{PORT}", Backlog(env))
+        api = ConsulApi(store, ConsulSettings(), catalog, copy(cluster.access))
+        self.agents = api.agents
+        if cluster.ensemble is not None:
+            self.bridge = CuratorBridge(self.registry, [(cluster.ensemble.address, CLIENT_PORT)], "/services")
 
         def route(request: Request) -> Response | Pending:
-            if request.path in PATHS:
-                return self.registry.health.witnesses.route(request)
             self.requests.append(request)
-            if not self.store_has_leader and request.path.startswith("/v1/kv/"):
-                return Response(500, NO_LEADER.encode())
-            return consul(request)
+            return api.router(request)
 
         def agent_port(request: Request) -> Response | Pending:
             return self.agents.route(request, agent_port=True) if request.path.startswith(PREFIX) else route(request)
 
         self.route = route
-        self.http = HttpServer(env, agent_port, max_body=consul.max_body, on_oversize=consul.larger)
+        self.http = HttpServer(env, agent_port, max_body=api.router.max_body, on_oversize=api.router.larger)
         keyed.listen("", PORT, self.http.accept)
+        host.start()
         self.registry.start()
 
 
@@ -237,22 +267,30 @@ class Cluster:
         *,
         key: bytes = b"",
         access: AclResolver = ACLS_DISABLED,
+        bridge: bool = False,
     ) -> None:
         self.world = world or VirtualWorld()
         self.number, self.key, self.access = number, key, access
-        self.ensemble = Ensemble(self.world, f"zookeeper-{number}", f"10.{number}.0.9")
-        self.servers = [Server(self, f"s{number}{one}", f"10.{number}.0.{one}") for one in (1, 2, 3)]
+        self.ensemble = Ensemble(self.world, f"zookeeper-{number}", f"10.{number}.0.9") if bridge else None
+        self.servers = [Server(self, sid) for sid in (1, 2, 3)]
         self._agents = 0
+        if self.ensemble is not None:
+            self.ensemble.start()
         self.start()
 
     def start(self) -> None:
-        for host in (self.ensemble, *self.servers):
-            host.start()
+        for server in self.servers:
+            server.start()
+        self.world.until(lambda: all(one.registry.barrier.passed for one in self.servers))
         self.world.until(lambda: all(len(one.registry.members.alive) == 3 for one in self.servers))
 
     def kill(self) -> None:
-        for host in (self.ensemble, *self.servers):
-            host.kill()
+        for server in self.servers:
+            server.kill()
+
+    @property
+    def leader(self) -> Server:
+        return next(one for one in self.servers if one.service.leading and one.machine.environment is not None)
 
     def agent(self, name: str, *, joins: bool = True, **settings: Any) -> Agent:
         """Start an agent that knows the first server. With ``joins``, wait until it is in the catalog."""

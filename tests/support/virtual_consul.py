@@ -7,12 +7,14 @@ from typing import Any, Self
 from urllib.parse import parse_qsl
 
 from quorate.common.environment import Environment
+from quorate.consul.acl.resolver import AclResolver
+from quorate.consul.api import ConsulApi
+from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.http.parameters import NODE_HEADER
 from quorate.consul.http.router import Endpoint, Router
 from quorate.consul.kv.backend import KvBackend
-from quorate.kv.server.forwarder import Forwarder
 from quorate.consul.kv.settings import ConsulSettings
-from quorate.consul.store_endpoints import endpoints
+from quorate.kv.server.forwarder import Forwarder
 from quorate.kv.server.server import KvServer
 from quorate.kv.server.service import KvService
 from quorate.net.http.message import Pending, Request, Response
@@ -51,6 +53,11 @@ class Exchange:
         return 0 if self.response is None else self.response.status
 
     @property
+    def index(self) -> int:
+        assert self.response is not None, "the request has not completed"
+        return int(dict(self.response.headers)["X-Consul-Index"])
+
+    @property
     def json(self) -> Any:
         assert self.response is not None, "the request has not completed"
         return json.loads(self.response.body)
@@ -62,13 +69,19 @@ class VirtualConsul:
     Args:
         seed: the seed of the simulation.
         others: returns additional endpoints for each member.
+        access: returns each member's ACLs.
         options: simulation options that extend or override OPTIONS.
     """
 
     def __init__(
-        self, seed: int = 1, others: Callable[[Environment], dict[str, Endpoint]] = lambda env: {}, **options: int
+        self,
+        seed: int = 1,
+        others: Callable[[Environment], dict[str, Endpoint]] = lambda env: {},
+        access: Callable[[], AclResolver] = AclResolver,
+        **options: int,
     ) -> None:
         self._others = others
+        self._access = access
         self.world = World(seed, complete(seed, OPTIONS | options), keep_trace=False)
         self.routers: dict[int, Router] = {}
         for sid in MEMBERS:
@@ -107,10 +120,12 @@ class VirtualConsul:
         server.serve(shards)
         env.listen("", CLIENTS, server.accept)
         backend = KvBackend(env, server, Forwarder(env, lambda: clients), f"node-{sid}")
-        self.routers[sid] = Router({**self._endpoints(sid, backend), **self._others(env)})
+        api = ConsulApi(backend, ConsulSettings(), self._catalog(sid, backend), self._access())
+        api.endpoints |= self._others(env)
+        self.routers[sid] = api.router
 
-    def _endpoints(self, sid: int, backend: KvBackend) -> dict[str, Endpoint]:
-        return endpoints(backend, ConsulSettings())
+    def _catalog(self, sid: int, store: KvBackend) -> CatalogBackend | None:
+        return None
 
     def cut_off(self, sid: int) -> None:
         """Partition the member from the others until the network is healed."""

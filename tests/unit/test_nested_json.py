@@ -6,8 +6,8 @@ from quorate.consul.acl import rules
 from quorate.errors import RemoteProtocolError
 from quorate.kv.protocol import decisions
 from quorate.kv.protocol.items import StoredItem
-from quorate.registry import curator
 from quorate.registry.catalog import records
+from quorate.registry.curator import bridge
 
 NESTED = b'{"a":' * 100_000
 
@@ -23,6 +23,6 @@ def test_nested_transaction_decision() -> None:
 
 
 def test_nested_registry_znode() -> None:
-    assert curator._fields(NESTED) is None
+    assert bridge._fields(NESTED) is None
     with pytest.raises(records.InvalidRecordError):
         records._loaded(NESTED, records.Instance, ())

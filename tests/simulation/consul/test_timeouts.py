@@ -202,7 +202,7 @@ def test_blocking_query_survives_a_snapshot_install() -> None:
         one = next(sid for sid in MEMBERS if sid != store.world.leader())
         store.request(one, "PUT", "/v1/kv/key", "1")
         (found,) = store.request(one, "GET", "/v1/kv/key").json
-        exchange = store.send(one, "GET", f"/v1/kv/key?index={found['ModifyIndex']}&wait=10m")
+        exchange = store.send(one, "GET", f"/v1/kv/key?index={found['ModifyIndex']}&wait=10m&stale")
         store.advance(1)
         store.cut_off(one)
         for number in range(50):

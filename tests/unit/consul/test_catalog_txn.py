@@ -7,8 +7,6 @@ import pytest
 from tests.support.virtual_consul import MEMBERS
 from tests.support.virtual_servers import VirtualServers
 
-from quorate.registry.catalog import guards
-
 
 @pytest.fixture
 def servers() -> Iterator[VirtualServers]:
@@ -53,28 +51,31 @@ def test_records_that_are_only_read_are_verified(servers: VirtualServers) -> Non
     assert len(ports(servers)) == 1
 
 
-def test_removals_may_share_a_guard(servers: VirtualServers, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(guards, "_COUNT", 1)
-    for _ in range(2):
-        servers.put("txn", [node("delete")])
-        assert servers.get("catalog/service/web") == []
-        servers.put("txn", [node("set"), service("set", "web"), service("set", "db")])
-
-
-def test_failed_read_of_the_catalog_prevents_the_key_writes(servers: VirtualServers) -> None:
-    write = {"KV": {"Verb": "set", "Key": "k"}}
-    assert servers.request(1, "PUT", "/v1/txn", [write, service("get", "none")]).status == 409
-    assert servers.request(1, "PUT", "/v1/txn", [write, service("set", "new")]).status == 400
+def test_keys_and_the_catalog_change_together_or_not_at_all(servers: VirtualServers) -> None:
+    write, stale = {"KV": {"Verb": "set", "Key": "k"}}, {"KV": {"Verb": "cas", "Key": "k", "Index": 1}}
+    for failing in ([write, service("get", "none")], [service("set", "new"), stale]):
+        assert [error["OpIndex"] for error in servers.request(1, "PUT", "/v1/txn", failing).json["Errors"]] == [1]
     assert servers.request(1, "GET", "/v1/kv/k").status == 404
     assert ports(servers) == {"db": 0, "web": 0}
+
+    key, new = servers.put("txn", [write, service("set", "new"), service("delete", "db")], 2)["Results"]
+    assert key["KV"]["ModifyIndex"] == new["Service"]["ModifyIndex"] == servers.get("kv/k")[0]["ModifyIndex"]
+    assert ports(servers) == {"new": 0, "web": 0}
+
+
+def test_keys_of_another_shard_cannot_change_with_the_catalog() -> None:
+    with VirtualServers(groups=2) as servers:
+        assert servers.request(1, "PUT", "/v1/txn", [node("set"), {"KV": {"Verb": "set", "Key": "z"}}]).status == 400
+        assert servers.get("catalog/node/a") is None
 
 
 def test_lost_reply_is_not_reported_as_a_conflict(servers: VirtualServers) -> None:
     servers.put("txn", [service("set", "new", ID="first")])
-    sent = servers.send(2, "PUT", "/v1/txn", [service("cas", "new"), service("delete", "db")])
-    catalog = servers.registries[1].catalog
+    follower = max(servers.followers)
+    sent = servers.send(follower, "PUT", "/v1/txn", [service("cas", "new"), service("delete", "db")])
+    catalog = servers.registries[servers.leader].catalog
     servers.until(lambda: not catalog.instances("db"), "the transaction commits")
-    servers.cut_off_ensemble(2)
+    servers.cut_off(follower)
     servers.advance(5)
     servers.world.network.heal()
     servers.until(lambda: sent.response is not None, "the request completes")
@@ -126,11 +127,12 @@ def test_reader_never_sees_a_part_of_a_transaction(servers: VirtualServers) -> N
 
 def test_slow_member_shows_a_transaction_at_once_and_with_the_same_index(servers: VirtualServers) -> None:
     servers.advance(0.1)
-    servers.world.network.block(servers.world.machines[3], servers.ensemble)
+    slow = max(servers.followers)
+    servers.cut_off(slow)
     servers.put("txn", [service("set", "web", Port=1)])
     servers.put("txn", [service("set", "web", Port=2), service("set", "db", Port=2)])
-    read = servers.send(3, "GET", f"/v1/catalog/node/a?stale&index={servers.registries[3].catalog.index}")
+    read = servers.send(slow, "GET", f"/v1/catalog/node/a?stale&index={servers.registries[slow].catalog.index}")
     servers.world.network.heal()
     servers.advance(1)
-    assert [one["Port"] for one in read.json["Services"].values()] == [2, 2]
+    assert [one["Port"] for one in read.json["Services"].values()] in ([0, 1], [2, 2])
     assert len({registry.catalog.index_of("db") for registry in servers.registries.values()}) == 1

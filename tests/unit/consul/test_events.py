@@ -2,8 +2,7 @@
 
 from tests.support.virtual_agents import Agent, Cluster
 
-from quorate.consul.agent.events import EVENTS
-from quorate.registry.catalog.records import Node
+from quorate.consul.agent.events import KEPT_MAX
 
 
 def received(agent: Agent) -> list[str]:
@@ -27,13 +26,8 @@ def test_an_event_reaches_the_agents_that_match_when_it_is_fired() -> None:
         assert web.request("PUT", f"/v1/event/fire/bad?{filters}").status == 500
 
 
-def test_an_event_without_recipients_is_reported() -> None:
-    cluster = Cluster()
-    server, record = cluster.servers[0], Node(EVENTS, extra={"events": [{"Name": "deploy"}]})
-    server.run(lambda: server.registry.change_node(EVENTS, lambda before: record, lambda error: None))
-    cluster.world.advance(1)
-    response = server.request("GET", "/v1/event/list").response
-    assert response is not None
-    assert response.status == 500
-    assert b"nodes/_consul_events has an event without 'recipients'" in response.body
-    assert server.registry.catalog.nodes()[EVENTS].extra == record.extra
+def test_only_the_latest_events_are_kept() -> None:
+    agent = Cluster().agent("a")
+    for number in range(KEPT_MAX + 2):
+        agent.put(f"/v1/event/fire/{number}")
+    assert received(agent) == [str(number) for number in range(2, KEPT_MAX + 2)]

@@ -1,16 +1,15 @@
 """The indexes of the store's blocking queries, and the topics of the catalog's."""
 
 import pytest
-from tests.support.virtual_consul import Exchange, VirtualConsul
+from tests.support.virtual_consul import VirtualConsul
 
 from quorate.consul.catalog import topics
 from quorate.registry.catalog.catalog import Catalog
-from quorate.registry.catalog.records import CRITICAL, PASSING, Check, Instance, Node
+from quorate.registry.catalog.records import CRITICAL, PASSING, Check, Instance, Node, Record
 
 
-def index_of(exchange: Exchange) -> int:
-    assert exchange.response is not None
-    return int(dict(exchange.response.headers)["X-Consul-Index"])
+def put(catalog: Catalog, record: Record) -> None:
+    catalog.set(record.key, record._replace(created=1), 1)
 
 
 @pytest.mark.parametrize(
@@ -24,14 +23,14 @@ def index_of(exchange: Exchange) -> int:
 )
 def test_the_first_write_of_a_new_store_has_a_higher_index(query: str, write: str) -> None:
     with VirtualConsul(groups=2) as consul:
-        index = index_of(consul.request(1, "GET", f"/v1/{query}"))
+        index = consul.request(1, "GET", f"/v1/{query}").index
         parked = consul.send(2, "GET", f"/v1/{query}&index={index}")
         consul.advance(1)
         assert parked.response is None
         assert consul.request(3, "PUT", f"/v1/{write}").status == 200
         consul.until(lambda: parked.response is not None, "the query wakes", seconds=1)
         assert len(parked.json) == 1
-        assert index_of(parked) > index
+        assert parked.index > index
 
 
 def test_no_write_gets_the_index_of_an_empty_store() -> None:
@@ -45,36 +44,36 @@ def test_compaction_does_not_hide_a_deletion_under_a_prefix() -> None:
         for key in ("a/deleted", "a/kept"):
             consul.request(1, "PUT", f"/v1/kv/{key}")
         consul.request(1, "DELETE", "/v1/kv/a/deleted")
-        index = index_of(consul.request(1, "GET", "/v1/kv/a/?recurse"))
+        index = consul.request(1, "GET", "/v1/kv/a/?recurse").index
         for number in range(10):
             consul.request(1, "PUT", "/v1/kv/other", number)
-        assert index_of(consul.request(1, "GET", "/v1/kv/a/?recurse")) >= index
+        assert consul.request(1, "GET", "/v1/kv/a/?recurse").index >= index
 
 
 def test_a_change_reaches_only_the_queries_of_its_node_and_service() -> None:
-    catalog = Catalog()
-    watches = topics.TopicWatches(catalog, "_", "consul", lambda name: False)
+    catalog = Catalog(lambda table: 1)
+    watches = topics.TopicWatches(catalog, "consul", lambda name: False)
     woken: list[topics.Topic] = []
     for number in range(300):
-        catalog.put_node(Node(f"n{number}", checks=(Check("alive", status=PASSING),)))
-        catalog.put(Instance(f"s{number}", "id", f"n{number}"))
+        put(catalog, Node(f"n{number}", checks=(Check("alive", status=PASSING),)))
+        put(catalog, Instance(f"s{number}", "id", f"n{number}"))
         of_node = [make(f"n{number}") for make in (topics.node, topics.node_checks)]
         of_service = [make(f"s{number}") for make in (topics.service, topics.service_checks, topics.service_health)]
         for topic in (*of_node, *of_service):
             watches.add([topic], lambda topic=topic: woken.append(topic))  # type: ignore[misc]
-    catalog.put_node(Node("n7", checks=(Check("alive", status=PASSING, stamp=2),), owner="other", modified=5))
+    put(catalog, Node("n7", checks=(Check("alive", status=PASSING),), owner="other", modified=5))
     assert woken == []
-    catalog.put_node(Node("n7", checks=(Check("alive", status=CRITICAL),), modified=6))
+    put(catalog, Node("n7", checks=(Check("alive", status=CRITICAL),), modified=6))
     assert set(woken) == {topics.node_checks("n7"), topics.service_health("s7")}
 
 
 def test_a_check_of_a_servers_node_reaches_the_queries_of_the_service_consul() -> None:
-    catalog = Catalog()
-    watches = topics.TopicWatches(catalog, "_", "consul", lambda name: name == "server")
+    catalog = Catalog(lambda table: 1)
+    watches = topics.TopicWatches(catalog, "consul", lambda name: name == "server")
     woken: list[bool] = []
     for name in ("client", "server"):
-        catalog.put_node(Node(name, checks=(Check("alive", status=PASSING),)))
+        put(catalog, Node(name, checks=(Check("alive", status=PASSING),)))
     watches.add([topics.service_health("consul")], lambda: woken.append(True))
     for name in ("client", "server"):
-        catalog.put_node(Node(name, checks=(Check("alive", status=CRITICAL),), modified=2))
+        put(catalog, Node(name, checks=(Check("alive", status=CRITICAL),), modified=2))
         assert bool(woken) == (name == "server")

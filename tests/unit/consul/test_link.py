@@ -26,9 +26,7 @@ FAULTS: dict[str, Callable[[Cluster, Server, Agent], None]] = {
     "without power": lambda cluster, server, agent: server.kill(powered=False),
     "hung": lambda cluster, server, agent: server.hang(60),
     "cut off from the agent": lambda cluster, server, agent: cluster.world.partition(server, agent),
-    "without a leader": lambda cluster, server, agent: cluster.world.partition(
-        server, cluster.ensemble, *cluster.others(server)
-    ),
+    "without a leader": lambda cluster, server, agent: cluster.world.partition(server, *cluster.others(server)),
 }
 
 
@@ -179,14 +177,6 @@ def test_a_dns_query_moves_to_another_server() -> None:
     assert dns.PATH in [request.path for server in cluster.others(hung) for request in server.requests]
 
 
-def test_an_agent_leaves_a_server_that_takes_heartbeats_but_has_no_leader_for_keys() -> None:
-    cluster, agent = settled()
-    server = cluster.server_of(agent)
-    server.store_has_leader = False
-    assert agent.request("GET", "/v1/kv/a").status == 500
-    cluster.world.until(lambda: cluster.server_of(agent) is not server, 1)
-
-
 def test_heartbeats_need_no_new_connection_while_queries_take_the_others() -> None:
     cluster, agent = settled()
     world, server = cluster.world, cluster.server_of(agent)
@@ -320,8 +310,8 @@ def test_a_delayed_write_does_not_overwrite_a_newer_one(restart: bool) -> None:
     cluster, agent = settled()
     world, slow = cluster.world, cluster.server_of(agent)
     other = cluster.others(slow)[0]
-    # The server has checked the write and sent it to the ensemble, where it arrives late.
-    world.partition(slow, cluster.ensemble)
+    # The server has planned the write, which reaches the other servers late.
+    world.partition(slow, *cluster.others(slow))
     agent.send("PUT", REGISTER, {"Name": "web", "ID": "old"})
     world.advance(0.1)
     world.partition(slow, agent)
@@ -382,7 +372,8 @@ def test_an_agent_survives_an_outage_of_all_servers(data_lost: bool) -> None:
     cluster, agent = settled()
     cluster.kill()
     if data_lost:
-        cluster.ensemble.disk = cluster.ensemble.new_disk()
+        for server in cluster.servers:
+            server.disk = server.new_disk()
     cluster.world.advance(20)
     agent.put(REGISTER, {"Name": "db"})
     assert agent.request("GET", "/v1/catalog/nodes").status == 500
@@ -485,23 +476,19 @@ def test_leave_force_leave_and_reaping() -> None:
     assert members(a) == {"a": 1, "b": 1, "c": 3}
 
 
-def test_a_service_that_is_registered_while_its_agent_leaves_goes_with_the_node() -> None:
+@pytest.mark.parametrize("step", range(-4, 5))
+def test_a_service_that_is_registered_while_its_agent_leaves_is_on_no_stale_node(step: int) -> None:
     cluster, agent = settled()
-    world, server = cluster.world, cluster.server_of(agent)
-    world.network.block(server.machine, cluster.ensemble.machine)
-    agent.send("PUT", "/v1/agent/leave")
-    world.advance(0.1)
-    # The server gets the reply to its sync before the registration, and its removal arrives after it.
-    world.network.block(cluster.ensemble.machine, server.machine)
-    world.network.unblock(server.machine, cluster.ensemble.machine)
-    world.advance(0.1)
-    world.network.block(server.machine, cluster.ensemble.machine)
-    world.network.unblock(cluster.ensemble.machine, server.machine)
-    other = cluster.others(server)[0]
-    other.put("/v1/catalog/register", {"Node": "a", "SkipNodeUpdate": True, "Service": {"Service": "late"}})
-    world.network.heal()
-    world.advance(1)
-    assert (agent.exit_status, other.get("/v1/catalog/service/late")) == (0, [])
+    other = cluster.others(cluster.server_of(agent))[0]
+    late = {"Node": "a", "Address": "10.9.9.9", "SkipNodeUpdate": True, "Service": {"Service": "late"}}
+    requests = [partial(agent.send, "PUT", "/v1/agent/leave"), partial(other.send, "PUT", "/v1/catalog/register", late)]
+    for send in requests[:: 1 if step > 0 else -1]:
+        send()
+        cluster.world.advance(abs(step) * 0.001)
+    cluster.world.advance(1)
+    assert agent.exit_status == 0
+    # It has gone with the agent's node, or has come later with a node of its own.
+    assert [one["Address"] for one in other.get("/v1/catalog/service/late")] in ([], ["10.9.9.9"])
 
 
 # ---- ACLs

@@ -12,9 +12,10 @@ CHANGES = {
 }
 
 
-@pytest.fixture
-def servers() -> Iterator[VirtualServers]:
-    with VirtualServers() as started:
+@pytest.fixture(params=["log", "snapshot"])
+def servers(request: pytest.FixtureRequest) -> Iterator[VirtualServers]:
+    """A cluster whose members catch up from the log, or from a snapshot."""
+    with VirtualServers(snapshot_entries=1 if request.param == "snapshot" else 10_000, kept_entries=0) as started:
         started.put("agent/service/register", {"Name": "web"})
         started.advance(0.1)
         yield started
@@ -32,10 +33,11 @@ def add_and_remove(servers: VirtualServers, change: str) -> str:
 
 @pytest.mark.parametrize("change", CHANGES)
 def test_member_that_starts_after_a_removal(servers: VirtualServers, change: str) -> None:
-    servers.world.kill(3, powered=True, reason="the test restarts it")
+    late = max(servers.followers)
+    servers.world.kill(late, powered=True, reason="the test restarts it")
     query = add_and_remove(servers, change)
-    servers.start(3)
-    read = servers.send(3, "GET", query)
+    servers.start(late)
+    read = servers.send(late, "GET", query)
     servers.until(lambda: read.response is not None, "the member responds", 5)
     assert read.json == servers.request(1, "GET", WEB).json
     assert len({registry.catalog.index_of("web") for registry in servers.registries.values()}) == 1
@@ -43,10 +45,23 @@ def test_member_that_starts_after_a_removal(servers: VirtualServers, change: str
 
 @pytest.mark.parametrize("change", CHANGES)
 def test_member_that_is_too_slow_to_see_the_record(servers: VirtualServers, change: str) -> None:
-    servers.world.network.block(servers.world.machines[3], servers.ensemble)
-    read = servers.send(3, "GET", add_and_remove(servers, change))
+    slow = max(servers.followers)
+    servers.cut_off(slow)
+    read = servers.send(slow, "GET", add_and_remove(servers, change))
     servers.advance(0.1)
     servers.world.network.heal()
     servers.until(lambda: read.response is not None, "the member responds", 5)
     assert read.json == servers.request(1, "GET", WEB).json
     assert len({registry.catalog.index_of("web") for registry in servers.registries.values()}) == 1
+
+
+def test_a_service_without_instances_keeps_its_index_while_others_change(servers: VirtualServers) -> None:
+    index = servers.request(1, "GET", "/v1/health/service/db").index
+    servers.put("agent/service/register", {"Name": "web", "Port": 1})
+    assert servers.request(2, "GET", "/v1/health/service/db").index == index
+    servers.put("agent/service/register", {"Name": "db"})
+    present = servers.request(1, "GET", "/v1/health/service/db").index
+    servers.put("agent/service/deregister/db")
+    servers.restart(3)
+    assert index < present < servers.request(3, "GET", "/v1/health/service/db").index
+    assert len({servers.request(sid, "GET", "/v1/health/service/db").index for sid in servers.registries}) == 1

@@ -1,18 +1,19 @@
-"""The nodes of hosts without an agent, with two members on different hosts, in virtual time.
+"""The nodes of hosts without an agent, with three members on different hosts, in virtual time.
 
 tests/compat/consul/test_nodes.py compares with Consul.
 """
 
 import json
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from ipaddress import ip_network
 from random import Random
 from typing import Any
 from urllib.parse import parse_qsl
 
 import pytest
+from tests.support import virtual_agents
 
-from quorate.consul.acl.resolver import ALLOW_ALL
+from quorate.consul.acl.resolver import ACLS_DISABLED
 from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.http.router import Router
 from quorate.consul.query.prepared_queries import QueryEndpoints
@@ -23,15 +24,11 @@ from quorate.eureka.settings import EurekaSettings
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response
 from quorate.net.http.server import HttpServer
-from quorate.registry import curator
 from quorate.registry.catalog.hosts import host_of_node, node_name
-from quorate.registry.catalog.records import PASSING, SERF_HEALTH, TCP, TTL, Check, Instance, Node
+from quorate.registry.catalog.records import OUT_OF_SERVICE, PASSING, SERF_HEALTH, TCP, TTL, Check, Instance, Node
+from quorate.registry.curator import bridge
 from quorate.registry.health.checks import needs_host
-from quorate.registry.registry import ROOT, Registry
 from quorate.simulation.engine.scheduler import SECOND
-from quorate.simulation.registry.nodes import PORT, RegistryNode
-from quorate.simulation.registry.options import complete
-from quorate.simulation.zookeeper.world import World
 from quorate.zookeeper.client import requests
 from quorate.zookeeper.protocol.acl import AclEntry, intern_acl
 from quorate.zookeeper.protocol.constants import ALL, READ
@@ -40,48 +37,36 @@ A, B, PROXY = "10.1.0.5", "10.1.0.6", "10.1.0.9"
 NODE_A, NODE_B = "addr-10-1-0-5", "addr-10-1-0-6"
 WEB = {"Name": "web", "Port": 80, "Check": {"TTL": "30s", "Status": "passing"}}
 APP_PORT = 8080
+MEMBERS = ("s11", "s12", "s13")
 
 
 class Cluster:
-    """Two registry members with Consul's and Eureka's API. ``member`` arguments are 0 or 1."""
+    """Three registry members with Consul's and Eureka's API, and the Curator bridge. A ``member`` is 0, 1 or 2."""
 
     def __init__(self) -> None:
-        self.world = World(1, complete(1, {"voters": 1, "observers": 0, "curator": True, "enabled": []}), False)
-        self.world.start(1)
-        self.nodes = [RegistryNode(self.world, number, self) for number in (1, 2)]
-        self.registries: list[Registry] = []
-        self.backends: list[CatalogBackend] = []
+        servers = virtual_agents.Cluster(bridge=True)
+        assert servers.ensemble is not None
+        self.world, self.znodes = servers.world, servers.ensemble.member.server.tree.nodes
+        self.nodes = [servers.leader, *servers.others(servers.leader)]
+        self.registries = [node.registry for node in self.nodes]
         self._routes: list[tuple[Router, EurekaEndpoints]] = []
         for node in self.nodes:
-            node.start()
-            assert node.registry is not None
-            registry, env = node.registry, node.registry.env
-            address = f"{node.machine.address}:{PORT}"
+            registry, env, address = node.registry, node.env, f"{node.address}:{virtual_agents.PORT}"
             backend = CatalogBackend(env, registry, address, Backlog(env), trusted_proxies=[ip_network(PROXY)])
-            eureka = EurekaEndpoints(env, registry, EurekaSettings(), Backlog(env))
-            self._routes.append((Router(endpoints(backend, QueryEndpoints(backend))), eureka))
-            self.registries.append(registry)
-            self.backends.append(backend)
-        self.until(lambda: all(len(registry.members.alive) == 2 for registry in self.registries))
-
-    def heartbeat_forwarded(self, *_: object) -> None:
-        """Ignore the event."""
-
-    instance_changed = heartbeat_forwarded
+            eureka = EurekaEndpoints(env, registry, EurekaSettings(), Backlog(env), ACLS_DISABLED)
+            self._routes.append((Router(endpoints(backend, QueryEndpoints(backend)), barrier=registry.barrier), eureka))
+        self.advance = self.world.advance
+        self.until(lambda: self.nodes[0].bridge._ensemble.current)
 
     def until(self, condition: Callable[[], object]) -> None:
-        end = self.world.scheduler.now + 300 * SECOND
-        while not condition():
-            assert self.world.scheduler.step()
-            assert self.world.scheduler.now < end
-            assert not self.world.failure
-
-    def advance(self, seconds: int) -> None:
-        end = self.world.scheduler.now + seconds * SECOND
-        self.until(lambda: self.world.scheduler.now >= end)
+        self.world.until(condition, 300)
 
     def run(self, member: int, call: Callable[..., None], *arguments: object) -> None:
-        self.nodes[member].machine.enter(self.registries[member].env, call, *arguments)  # type: ignore[arg-type]
+        self.nodes[member].run(lambda: call(*arguments))
+
+    def create_znode(self, path: str, *arguments: Any) -> None:
+        self.run(0, self.nodes[0].bridge._ensemble.client.send, requests.create(path, *arguments), lambda reply: None)
+        self.until(lambda: path in self.znodes)
 
     def write(self, call: Callable[..., None], *arguments: object) -> None:
         """Call a write method of the first member's registry, and wait for it."""
@@ -102,7 +87,6 @@ class Cluster:
 
         def dispatch() -> None:
             consul, eureka = self._routes[member]
-            request.authorizer = ALLOW_ALL
             found = consul(request) if path.startswith("/v1/") else eureka(request)
             found.attach(responses.append) if isinstance(found, Pending) else responses.append(found)
 
@@ -119,6 +103,8 @@ class Cluster:
         assert response.status == 200, response.body
 
     def get(self, path: str, host: str = A, member: int = 1) -> Any:
+        if path.startswith("/eureka/"):
+            self.advance(0.1)  # Eureka's reads pass no barrier.
         return json.loads(self.send(host, "GET", path if path[0] == "/" else f"/v1/{path}", member=member).body)
 
     def node_names(self) -> list[str]:
@@ -133,16 +119,12 @@ class Cluster:
 
     def in_curator(self) -> list[str]:
         self.advance(1)
-        member = self.world.member(1)
-        assert member is not None
-        return sorted(path.rpartition("/")[2] for path in member.server.tree.nodes if path.startswith("/services/web/"))
+        return sorted(path.rpartition("/")[2] for path in self.znodes if path.startswith("/services/web/"))
 
 
 @pytest.fixture
-def cluster() -> Iterator[Cluster]:
-    running = Cluster()
-    yield running
-    assert not running.world.failure
+def cluster() -> Cluster:
+    return Cluster()
 
 
 def eureka_instance(address: str, dirty: int = 1) -> dict[str, object]:
@@ -178,20 +160,20 @@ def test_every_spelling_of_a_loopback_target_needs_the_host(kind: str) -> None:
 
 
 def test_node_exists_only_while_it_has_a_service_or_check(cluster: Cluster) -> None:
-    assert cluster.node_names() == ["node-1", "node-2"]
+    assert cluster.node_names() == [*MEMBERS]
     members = [(one["Node"]["Address"], one["Checks"][0]["CheckID"]) for one in cluster.get("health/service/consul")]
-    assert members == [(node.machine.address, SERF_HEALTH) for node in cluster.nodes]
+    assert members == sorted((node.address, SERF_HEALTH) for node in cluster.nodes)
     cluster.put(A, "agent/service/register", WEB)
     cluster.put(A, "agent/check/register", {"Name": "disk", "TTL": "30s"}, member=1)
     cluster.put(
         B, "agent/service/register", {"Name": "db", "Check": {"TTL": "9s", "DeregisterCriticalServiceAfter": "1m"}}
     )
-    assert cluster.node_names() == [NODE_A, NODE_B, "node-1", "node-2"]
+    assert cluster.node_names() == [NODE_A, NODE_B, *MEMBERS]
     cluster.put(A, "agent/service/deregister/web", member=1)
     cluster.advance(62)
-    assert cluster.node_names() == [NODE_A, "node-1", "node-2"]
+    assert cluster.node_names() == [NODE_A, *MEMBERS]
     cluster.put(A, "agent/check/deregister/disk")
-    assert cluster.node_names() == ["node-1", "node-2"]
+    assert cluster.node_names() == [*MEMBERS]
 
 
 @pytest.mark.parametrize("path", ["catalog/nodes", "health/service/consul"])
@@ -200,7 +182,7 @@ def test_member_that_leaves_wakes_blocking_queries(cluster: Cluster, path: str) 
     responses = cluster.start(A, "GET", f"/v1/{path}?index={index}&wait=10m", member=1)
     cluster.nodes[0].machine.end(True)
     cluster.until(lambda: responses)
-    assert len(json.loads(responses[0].body)) == 1
+    assert len(json.loads(responses[0].body)) == 2
 
 
 def test_critical_node_check_shows_in_every_api(cluster: Cluster) -> None:
@@ -255,7 +237,7 @@ def test_loopback_check_runs_only_on_its_host(cluster: Cluster) -> None:
 
 def test_redirect_to_loopback_is_not_followed_for_another_host(cluster: Cluster) -> None:
     redirect = Response(302, headers=(("Location", f"http://localhost:{APP_PORT}/"),))
-    machine = cluster.world.client_machine(50)
+    machine = cluster.world.world.client_machine(50)
     env = machine.start(Random(1))
     env.listen("", APP_PORT, HttpServer(env, lambda request: redirect).accept)
     check = {"Name": "c", "HTTP": f"http://{machine.address}:{APP_PORT}/", "Interval": "1s"}
@@ -281,23 +263,6 @@ def test_members_leave_the_checks_of_a_node_with_an_agent_alone(cluster: Cluster
     cluster.write(registry.register, Instance("web", "web", "a", checks=(ttl, tcp)))
     cluster.advance(10)
     assert [check["CheckID"] for check in cluster.get("health/state/critical")] == [SERF_HEALTH]
-
-
-def test_instance_without_a_node_is_reported_and_left_unchanged(
-    cluster: Cluster, caplog: pytest.LogCaptureFixture
-) -> None:
-    ensemble, member = cluster.registries[0]._ensemble, cluster.world.member(1)
-    assert member is not None
-    cluster.put(A, "agent/service/register", WEB)
-    path, data = f"{ROOT}/services/web/web", b'{"v":1,"service":"web","id":"web","address":"10.1.0.6"}'
-    cluster.run(0, ensemble.submit, ensemble.create(path, data), lambda reply: None)
-    cluster.advance(1)
-    assert cluster.healthy() == [A]
-    cluster.put(A, "agent/service/deregister/web")
-    cluster.advance(1)
-    warning = "ignoring services/web/web: the znode's name has no node, expected <id>@<node>"
-    assert caplog.messages.count(warning) == len(cluster.registries)
-    assert member.server.tree.nodes[path].data == data
 
 
 def test_node_checks_apply_to_a_hosts_services(cluster: Cluster) -> None:
@@ -346,36 +311,32 @@ def test_consul_instance_that_a_peer_sends_back_is_not_listed_twice(cluster: Clu
 @pytest.mark.parametrize("meanwhile", ["nothing", "refusal", "foreign data", "maintenance"])
 def test_new_curator_znodes_are_batched(cluster: Cluster, meanwhile: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """A batch reflects what happened while it waited, and a refused znode does not hold up the others."""
-    monkeypatch.setattr(curator, "_BATCH_INTERVAL", 20 * SECOND)
-    registry, member = cluster.registries[0], cluster.world.member(1)
-    assert member is not None
-    znodes = member.server.tree.nodes
+    monkeypatch.setattr(bridge, "_BATCH_INTERVAL", 20 * SECOND)
+    registry, znodes = cluster.registries[0], cluster.znodes
 
     def register(service: str) -> list[str]:
         for number in range(10):
             cluster.write(registry.register, Instance(service, f"i{number}", NODE_A, A, 80))
         return [f"/services/{service}/{NODE_A}:i{number}" for number in range(10)]
 
-    def create(path: str, *arguments: Any) -> None:
-        cluster.run(0, registry._ensemble.submit, requests.create(path, *arguments), lambda reply: None)
-        cluster.until(lambda: path in znodes)
-
-    # This starts the interval on both members.
+    # This starts the interval.
     register("first")
     cluster.advance(1)
-    create("/services/db", b"", intern_acl((AclEntry(READ if meanwhile == "refusal" else ALL, "world", "anyone"),)))
+    cluster.create_znode(
+        "/services/db", b"", intern_acl((AclEntry(READ if meanwhile == "refusal" else ALL, "world", "anyone"),))
+    )
     db, web = register("db"), register("web")
     assert not any(path in znodes for path in db + web)
     if meanwhile == "foreign data":
-        create("/services/db/member_0", b"text")
+        cluster.create_znode("/services/db/member_0", b"text")
     elif meanwhile == "maintenance":
         for instance in registry.catalog.instances("db"):
-            cluster.write(registry.maintenance, instance.key, True, "")
+            cluster.write(registry.override, instance.key, OUT_OF_SERVICE, "")
     changes = znodes["/services/db"].pzxid
     cluster.advance(25)
     assert all(znodes[path].version == 1 and json.loads(znodes[path].data or b"")["port"] == 80 for path in web)
     if meanwhile == "nothing":
-        assert len({znodes[path].czxid for path in db + web}) == len(cluster.registries)
+        assert len({znodes[path].czxid for path in db + web}) == 1
     else:
         assert znodes["/services/db"].pzxid == changes
 
@@ -384,13 +345,11 @@ def test_new_curator_znode_is_not_held_back_when_another_goes(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise Curator's clients would find no instance while one replaces another."""
-    monkeypatch.setattr(curator, "_BATCH_INTERVAL", 20 * SECOND)
-    registry, member = cluster.registries[0], cluster.world.member(1)
-    assert member is not None
-    # This starts the interval on both members.
+    monkeypatch.setattr(bridge, "_BATCH_INTERVAL", 20 * SECOND)
+    registry, znodes = cluster.registries[0], cluster.znodes
+    # This starts the interval.
     for number in range(10):
         cluster.write(registry.register, Instance("web", f"i{number}", NODE_A, A, 80))
-    znodes = member.server.tree.nodes
     cluster.until(lambda: all(f"/services/web/{NODE_A}:i{number}" in znodes for number in range(10)))
     # ZooKeeper refuses the second name, so the batch fails.
     for id_ in ("new", "\ufffd"):
@@ -401,11 +360,10 @@ def test_new_curator_znode_is_not_held_back_when_another_goes(
 
 
 def test_curator_and_consul_clients_on_different_hosts_may_use_one_id(cluster: Cluster) -> None:
-    ensemble = cluster.registries[0]._ensemble
     cluster.put(A, "agent/service/register", WEB)
     cluster.advance(1)
     data = json.dumps({"name": "web", "id": "web", "address": B, "port": 80}).encode()
-    cluster.run(0, ensemble.submit, ensemble.create("/services/web/web", data), lambda reply: None)
+    cluster.create_znode("/services/web/web", data)
     assert cluster.in_curator() == [f"{NODE_A}:web", "web"]
     assert (cluster.healthy(), list(cluster.in_eureka())) == ([A, B], [f"{NODE_A}:web", "web"])
     # With the same address, they are one instance.

@@ -8,9 +8,10 @@ from tests.support.virtual_consul import Exchange, VirtualConsul
 
 from quorate.common.environment import Environment
 from quorate.consul.errors import HttpError
-from quorate.consul.http.blocking_query import HOLD_TIMEOUT, BlockingQuery, QueryResult
+from quorate.consul.http.blocking_query import BlockingQuery, QueryResult
 from quorate.consul.http.responses import json_response
 from quorate.consul.http.router import Endpoint
+from quorate.kv.server.barrier import HOLD_TIMEOUT
 from quorate.net.http.message import Pending, Request, Response
 
 

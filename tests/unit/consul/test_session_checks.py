@@ -1,16 +1,10 @@
-"""Sessions end with their node and its checks, also if no member could act at the time. The clusters are simulated."""
+"""Sessions end with their node and its checks. The clusters are simulated."""
 
-import json
 from collections.abc import Iterator
-from functools import partial
 
 import pytest
 from tests.support.virtual_consul import MEMBERS
 from tests.support.virtual_servers import VirtualServers
-
-from quorate.consul.kv.json import new_session_id
-from quorate.consul.session.invalidation import SessionInvalidator
-from quorate.kv.protocol import commands
 
 
 @pytest.fixture
@@ -62,35 +56,24 @@ def test_failure_ends_the_sessions_of_that_node_only(
     assert not servers.put(f"kv/a/b?acquire={other}"), "the lock delay applies"
 
 
-@pytest.mark.parametrize("failure", ["serf", "web", "node", "check"])
-def test_failure_that_no_member_saw_ends_the_session(failure: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    with VirtualServers(groups=2) as servers:
-        report(servers, "a")
-        lock(servers, "a", **({"Checks": []} if failure == "node" else {"Checks": ["up"]}))
-        with monkeypatch.context() as patch:
-            patch.setattr(SessionInvalidator, "_check", lambda self, nodes: False)
-            if failure in ("node", "check"):
-                servers.put("catalog/deregister", {"Node": "a", "CheckID": "up" if failure == "check" else ""})
-            else:
-                report(servers, "a", *(("critical", "passing") if failure == "serf" else ("passing", "critical")))
-            report(servers, "a")
-            assert locked(servers)
-        for sid in MEMBERS:
-            servers.world.kill(sid, powered=True, reason="the test")
-            servers.start(sid)
-        servers.advance(8)
-        assert not locked(servers)
-
-
-def test_failure_while_the_store_has_no_leader_ends_the_session(servers: VirtualServers) -> None:
+def test_a_session_ends_in_the_entry_that_fails_its_check(servers: VirtualServers) -> None:
     lock(servers, "a")
-    for sid in MEMBERS:
-        servers.cut_off(sid)
+    query = {"Session": servers.get("session/list")[0]["ID"], "Service": {"Service": "web"}}
+    id_ = servers.request(1, "POST", "/v1/query", query).json["ID"]
     report(servers, "a", web="critical")
-    report(servers, "a")
-    servers.advance(10)
-    servers.world.network.heal()
-    servers.advance(12)
+    machine = servers.stores[1].first.machine
+    assert not machine.leases
+    assert not machine.store.current[b"a/a"].holder
+    assert servers.request(1, "GET", f"/v1/query/{id_}").status == 404
+
+
+def test_the_other_shards_follow_after_a_restart(servers: VirtualServers) -> None:
+    lock(servers, "a")
+    servers.send(1, "PUT", "/v1/catalog/deregister", {"Node": "a"})
+    servers.until(lambda: any(not one.first.machine.leases for one in servers.stores.values()), "the session ends")
+    for sid in MEMBERS:
+        servers.restart(sid)
+    servers.advance(8)
     assert not locked(servers)
 
 
@@ -112,7 +95,8 @@ def test_session_that_races_with_the_failure_does_not_survive(servers: VirtualSe
 def test_member_with_a_stale_catalog_neither_ends_nor_creates_sessions(servers: VirtualServers) -> None:
     report(servers, "a", web="critical")
     servers.advance(0.1)
-    servers.cut_off_ensemble(3)
+    servers.cut_off(3)
+    servers.advance(4)
     report(servers, "a")
     report(servers, "new")
     for node in ("a", "new"):
@@ -130,9 +114,7 @@ def test_server_whose_agent_has_not_joined_gets_no_session(servers: VirtualServe
     assert (response.status, response.body) == (500, b"Missing node registration")
 
 
-def test_agentless_session_needs_no_ensemble_and_outlives_the_services(
-    servers: VirtualServers, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_agentless_session_outlives_the_services(servers: VirtualServers, caplog: pytest.LogCaptureFixture) -> None:
     servers.put("agent/service/register", {"Name": "db", "Check": {"TTL": "1h", "Status": "passing"}})
     servers.put("session/create", {"Name": "bound", "Checks": ["service:db"]})
     servers.put("session/create", {"Name": "free"})
@@ -140,9 +122,6 @@ def test_agentless_session_needs_no_ensemble_and_outlives_the_services(
     servers.advance(2.5)
     assert [session["Name"] for session in servers.get("session/list")] == ["free"]
     assert caplog.text.count("has no agent") == 1
-    servers.cut_off_ensemble(1)
-    servers.advance(5)
-    servers.put("session/create", {"TTL": "10s"})
 
 
 def test_agentless_session_ends_when_its_node_is_deregistered(servers: VirtualServers) -> None:
@@ -151,19 +130,5 @@ def test_agentless_session_ends_when_its_node_is_deregistered(servers: VirtualSe
     for shard in "az":
         assert servers.put(f"kv/{shard}/agentless?acquire={session}")
     servers.put("catalog/deregister", {"Node": servers.get(f"session/info/{session}")[0]["Node"]}, 2)
+    servers.advance(0.1)
     assert locked(servers) == {"a/a", "z/a"}
-
-
-def test_session_without_a_binding_is_reported_and_kept(
-    servers: VirtualServers, caplog: pytest.LogCaptureFixture
-) -> None:
-    id_, lease = new_session_id(servers.registries[1].env)
-    meta = {"ID": id_, "Name": "unbound", "Node": "a", "NodeChecks": ["serfHealth"]}
-    body = commands.grant_lease_body(lease, 0, commands.RELEASE_LOCKS, 0, json.dumps(meta).encode())
-    servers.world.enter(1, partial(servers.stores[1].command_all_shards, commands.GRANT_LEASE, body, lambda _: None))
-    servers.advance(2.5)
-    report(servers, "a", serf="critical")
-    servers.advance(2.5)
-    assert [session["Name"] for session in servers.get("session/list")] == ["unbound"]
-    warning = f"the session of lease {lease} ignores its node and checks: expected 'Binding' in its metadata"
-    assert caplog.messages.count(warning) == 2 * len(MEMBERS), "each member warns once for each shard"

@@ -7,19 +7,21 @@ from random import Random
 import pytest
 from tests.support.virtual_servers import HTTP, VirtualServers
 
-from quorate.consul.acl_api.token_store import ACL_RECORD
 from quorate.consul.agent.member import AgentMember
 from quorate.consul.link.membership import Membership
 from quorate.consul.snapshot import archive
-from quorate.consul.snapshot.restorer import COMMITTED, RESTORE
-from quorate.registry.catalog.records import Instance, Node
+from quorate.kv.protocol.commands import STAGED_ROW
+from quorate.kv.protocol.rows import Row, pack_row
+from quorate.kv.store.backup import SKIPPED
+from quorate.registry.catalog.records import Instance, pack
 
 NODE = {"Node": "n", "Address": "10.9.9.9", "Check": {"CheckID": "serfHealth", "Status": "passing"}}
 
 
 @pytest.fixture
 def servers() -> Iterator[VirtualServers]:
-    with VirtualServers(groups=2) as servers:
+    # Each member writes snapshots of its own in the middle of a restore.
+    with VirtualServers(snapshot_entries=2, kept_entries=0, chunk=1 << 20) as servers:
         yield servers
 
 
@@ -30,9 +32,8 @@ def save(servers: VirtualServers) -> bytes:
     return response.body
 
 
-def phase(servers: VirtualServers) -> str:
-    record = servers.registries[2].catalog.nodes().get(RESTORE)
-    return "" if record is None else record.extra["phase"]
+def stages(servers: VirtualServers, sid: int) -> int:
+    return sum(len(staged.bodies) for staged in servers.stores[sid].first.machine.staged.values())
 
 
 def value(servers: VirtualServers, key: str) -> bytes:
@@ -41,71 +42,71 @@ def value(servers: VirtualServers, key: str) -> bytes:
     return response.body
 
 
-@pytest.mark.parametrize("fault", ["killed", "cut off from the store", "cut off from the ensemble"])
-def test_finishing_a_restore_overwrites_no_acknowledged_write(servers: VirtualServers, fault: str) -> None:
-    large = Random(1).randbytes(400_000)  # The file has two parts.
+def save_and_change(servers: VirtualServers) -> bytes:
+    """Return a file of several stages with the key "a" and no node "n", after changing both."""
+    for key in "vwxyz":
+        servers.put(f"kv/{key}", Random(key).randbytes(300_000))
     servers.put("kv/a", "saved")
-    servers.put("kv/z", large)
     file = save(servers)
-    servers.put("kv/z", "newer")
     servers.put("kv/a", "newer")
+    servers.put("catalog/register", NODE)
+    return file
+
+
+def test_a_restore_survives_the_loss_of_the_leader_and_is_seen_at_once(servers: VirtualServers) -> None:
+    file, leader, (restoring, other) = save_and_change(servers), servers.leader, servers.followers
+    restore = servers.send(restoring, "PUT", "/v1/snapshot", file)
+    servers.until(lambda: stages(servers, other) == 2, "the staging is under way")
+    servers.restart(leader)
+
+    def finished() -> bool:
+        for sid, store in servers.stores.items():
+            item = store.first.machine.store.current.get(b"a")
+            if item is not None and item.modified > SKIPPED:
+                assert item.value == b"saved"
+                assert "n" not in servers.registries[sid].catalog.nodes()
+        return restore.response is not None
+
+    servers.until(finished, "the restore ends", 60)
+    assert restore.status == 200
+    servers.put("kv/b", "later")
+    servers.advance(5)
+    assert value(servers, "a") == b"saved"
+    assert len({store.first.machine.digest() for store in servers.stores.values()}) == 1
+
+
+def test_a_restore_whose_member_dies_changes_nothing_and_is_forgotten(servers: VirtualServers) -> None:
+    servers.send(1, "PUT", "/v1/snapshot", save_and_change(servers))
+    servers.until(lambda: stages(servers, 2) == 2, "the staging is under way")
+    servers.world.kill(1, powered=True, reason="the test")
+    servers.until(lambda: not stages(servers, 2), "its session expires", 90)
     assert value(servers, "a") == b"newer"
-    servers.send(1, "PUT", "/v1/snapshot", file)
-    servers.until(
-        lambda: servers.stores[2].server.shards.services[0].machine.store.current[b"a"].value == b"saved", "a"
-    )
-    assert phase(servers) == COMMITTED
-    if fault == "killed":
-        servers.world.kill(1, powered=True, reason="the test")
-    else:
-        (servers.cut_off if fault.endswith("store") else servers.cut_off_ensemble)(1)
-    for method, target, body in (("PUT", "kv/a", "acknowledged"), ("PUT", "catalog/register", NODE)):
-        while servers.request(2, method, f"/v1/{target}", body).status != 200:
-            assert servers.now < 40, "writes wait too long"
-    servers.until(lambda: not phase(servers), "another member finishes", 60)
-    assert value(servers, "a") == b"acknowledged"
-    assert value(servers, "z") == large
     assert servers.get("catalog/node/n", 2)
 
 
-@pytest.mark.parametrize(
-    ("snapshot", "error"),
-    [
-        (
-            archive.Snapshot(1, 1, instances=[Instance("web", "w1")]),
-            b"the instance 'w1' in state.bin has no node, expected the field 'node'",
-        ),
-        (
-            archive.Snapshot(1, 1, nodes=[Node(ACL_RECORD, "", extra={"tokens": {"a": {"AccessorID": "a"}}})]),
-            b"the token a has no secret, expected the field 'SecretID'",
-        ),
-    ],
-    ids=["instance", "token"],
-)
-def test_a_file_with_an_incomplete_record_changes_nothing(
-    servers: VirtualServers, snapshot: archive.Snapshot, error: bytes
-) -> None:
+def test_a_file_that_is_damaged_at_its_end_changes_nothing(servers: VirtualServers) -> None:
+    response = servers.request(1, "PUT", "/v1/snapshot", save_and_change(servers)[:-4]).response
+    assert response is not None
+    assert (response.status, b"nothing was restored" in response.body) == (400, True)
+    servers.until(lambda: not stages(servers, 2), "the stages are dropped", 1)
+    assert value(servers, "a") == b"newer"
+
+
+def test_a_file_with_an_invalid_record_changes_nothing(servers: VirtualServers) -> None:
+    record = STAGED_ROW + pack_row(b"service/web w1@n", Row(pack(Instance("web", "w1"))))
+
     def steps() -> Iterator[bytes | None]:
-        yield (yield from archive.write(snapshot, 0))
+        yield (yield from archive.write(1, lambda: [record], 0))
 
     *_, file = steps()
     servers.put("kv/a", "newer")
-    response = servers.request(1, "PUT", "/v1/snapshot", file).response
-    assert response is not None
-    assert response.status == 400
-    assert error in response.body
+    assert servers.request(1, "PUT", "/v1/snapshot", file).status == 400
     assert value(servers, "a") == b"newer"
 
 
-def test_a_restore_whose_member_dies_before_the_commit_changes_nothing(servers: VirtualServers) -> None:
-    file = save(servers)
-    servers.put("kv/a", "newer")
-    servers.send(1, "PUT", "/v1/snapshot", file)
-    servers.until(lambda: bool(phase(servers)), "the staging begins")
-    servers.world.kill(1, powered=True, reason="the test")
-    servers.until(lambda: not phase(servers), "another member discards it", 60)
-    assert value(servers, "a") == b"newer"
-    assert not [name for name in servers.registries[2].catalog.nodes() if name.startswith(RESTORE)]
+def test_a_store_with_several_shards_has_no_snapshots() -> None:
+    with VirtualServers(groups=2) as servers:
+        assert servers.request(1, "GET", "/v1/snapshot").status == 501
 
 
 def test_a_member_with_a_stale_store_does_not_end_a_restored_session(servers: VirtualServers) -> None:

@@ -1,16 +1,12 @@
 """Prepared query templates: the limits that the comparison with Consul in tests/compat does not cover."""
 
-import json
+import re
 from typing import Any
-from unittest.mock import MagicMock
 
 import pytest
+from tests.support.virtual_servers import VirtualServers
 
-from quorate.consul.acl.resolver import ALLOW_ALL
-from quorate.consul.errors import HttpError
-from quorate.consul.query.prepared_queries import QueryEndpoints
 from quorate.consul.query.templates import TemplateError, render
-from quorate.net.http.message import Request
 
 
 def template(service: str, pattern: str = "") -> dict[str, Any]:
@@ -27,11 +23,10 @@ def test_pathological_pattern_terminates() -> None:
 
 
 def test_template_size_is_limited() -> None:
-    body = json.dumps(template("${name.full}" * 2000)).encode()
-    request = Request("POST", "/v1/query", [], {}, body, ("10.0.0.5", 1))
-    request.authorizer = ALLOW_ALL
-    with pytest.raises(HttpError, match=r"Service has 24[0-9]{3} bytes, expected at most 16384"):
-        QueryEndpoints(MagicMock()).collection(request, "")
+    with VirtualServers() as servers:
+        response = servers.request(1, "POST", "/v1/query", template("${name.full}" * 2000)).response
+    assert response is not None
+    assert re.search(rb"Service has 24[0-9]{3} bytes, expected at most 16384", response.body)
 
 
 @pytest.mark.parametrize(

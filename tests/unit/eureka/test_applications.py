@@ -10,13 +10,13 @@ from quorate.simulation.engine.scheduler import Scheduler
 
 
 def test_old_changes_are_dropped_without_a_delta_request() -> None:
-    scheduler, catalog = Scheduler(), Catalog()
+    scheduler, catalog = Scheduler(), Catalog(lambda table: 1)
     env = VirtualTime(scheduler, 1)
     applications = Applications(env, catalog, Backlog(env))
     for number in range(10):
         instance = Instance("web", f"web-{number}")
-        catalog.put(instance)
-        catalog.remove(instance.key, number)
+        catalog.set(instance.key, instance, number)
+        catalog.set(instance.key, None, number)
         scheduler.at(scheduler.now + DELTA_RETENTION // 2, lambda: None)
         scheduler.step()
     assert [key.id for key in applications._changes] == ["web-8", "web-9"]

@@ -1,4 +1,4 @@
-"""The ``[registry]`` table of node.toml, with and without a key-value store."""
+"""The ``[registry]`` table of node.toml."""
 
 import re
 from pathlib import Path
@@ -8,15 +8,7 @@ import pytest
 from quorate.errors import ConfigError
 from quorate.node.config import load
 
-REGISTRY_ONLY = """
-[node]
-id = 2
-
-[registry]
-ensemble = "10.0.0.1:2181, [::1]:2181"
-http = "10.0.0.1:8500"
-"""
-WITH_STORE = """
+NODE = """
 [node]
 id = 1
 data_dir = "data"
@@ -33,56 +25,41 @@ curator = "off"
 """
 
 
-def test_node_with_registry_only(tmp_path: Path) -> None:
+def test_the_bridge_is_off_without_an_ensemble(tmp_path: Path) -> None:
     path = tmp_path / "node.toml"
-    path.write_text(REGISTRY_ONLY)
-    config = load(str(path))
-    assert config.kv is None
-    assert config.registry is not None
-    assert config.registry.ensemble == [("10.0.0.1", 2181), ("::1", 2181)]
-    assert (config.registry.member, config.registry.address, config.registry.listen, config.registry.curator) == (
-        "node-2",
-        "10.0.0.1:8500",
-        "10.0.0.1:8500",
-        "/services",
-    )
+    path.write_text(NODE.partition("ensemble")[0])
+    registry = load(str(path)).registry
+    assert registry is not None
+    assert (registry.member, registry.ensemble) == ("node-1", ())
 
 
 def test_registry_shares_the_http_address_of_the_store(tmp_path: Path) -> None:
     path = tmp_path / "node.toml"
-    path.write_text(WITH_STORE)
+    path.write_text(NODE)
     config = load(str(path))
-    assert config.kv is not None
     assert config.registry is not None
     assert (config.registry.address, config.registry.curator) == ("10.0.0.1:8500", "")
 
 
 @pytest.mark.parametrize(
-    ("text", "old", "new", "message"),
+    ("old", "new", "message"),
     [
-        (REGISTRY_ONLY, "10.0.0.1:2181,", "10.0.0.1,", 'registry.ensemble: expected "host:port,host:port"'),
-        (REGISTRY_ONLY, 'http = "10.0.0.1:8500"', "", "registry.http: expected|registry.http is missing"),
+        ("10.0.0.1:2181", "10.0.0.1,", 'registry.ensemble: expected "host:port,host:port"'),
+        ('ensemble = "10.0.0.1:2181"', "", "registry.curator: it is for the Curator bridge"),
+        ("[[kv.members]]", "[[members]]", "kv is missing"),
+        ('"off"', '"services"', 'registry.curator: expected "off" or a path'),
         (
-            REGISTRY_ONLY,
-            "id = 2",
-            'id = 2\ndata_dir = "x"',
-            "node.data_dir: the registry keeps everything on its ensemble",
-        ),
-        (REGISTRY_ONLY, "[registry]", "[registri]", "is missing"),
-        (WITH_STORE, '"off"', '"services"', 'registry.curator: expected "off" or a path'),
-        (
-            WITH_STORE,
             "curator =",
             'credentials = "secret"\ncurator =',
             'registry.credentials: expected "name:password"$',
         ),
-        (WITH_STORE, "curator =", 'http = "10.0.0.1:1"\ncurator =', "registry.http is not known"),
+        ("curator =", 'http = "10.0.0.1:1"\ncurator =', "registry.http is not known"),
     ],
 )
-def test_invalid_registry_setting_is_reported(text: str, old: str, new: str, message: str, tmp_path: Path) -> None:
-    assert old in text
+def test_invalid_registry_setting_is_reported(old: str, new: str, message: str, tmp_path: Path) -> None:
+    assert old in NODE
     path = tmp_path / "node.toml"
-    path.write_text(text.replace(old, new))
+    path.write_text(NODE.replace(old, new))
     with pytest.raises(ConfigError, match=message):
         load(str(path))
 
@@ -113,6 +90,6 @@ def test_invalid_registry_setting_is_reported(text: str, old: str, new: str, mes
 )
 def test_invalid_acl_setting_is_reported(acl: str, message: str, tmp_path: Path) -> None:
     file = tmp_path / "node.toml"
-    file.write_text(f"{REGISTRY_ONLY}\n{acl}\n")
+    file.write_text(f"{NODE}\n{acl}\n")
     with pytest.raises(ConfigError, match=re.escape(message)):
         load(str(file))

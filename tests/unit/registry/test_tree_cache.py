@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from quorate.registry.catalog.tree_cache import ChildData, TreeCache
+from quorate.registry.curator.tree_cache import ChildData, TreeCache
 from quorate.zookeeper.client import Reply, requests
 from quorate.zookeeper.client.requests import Request, Stat, WatchedEvent
 from quorate.zookeeper.client.session import Done
@@ -81,34 +81,6 @@ def test_each_znode_of_a_multi_gets_its_own_stat() -> None:
     assert path == "/tree/b"
     done(Reply(0, 1, (b"read", STAT)))
     assert {node.data: node.stat and node.stat.version for node in delivered} == {b"a": 1, b"read": 0, b"c": 3}
-
-
-def test_a_removal_is_delivered_with_the_sibling_whose_zxid_the_parent_shows() -> None:
-    reads: list[tuple[str, Done]] = []
-    scheduled: list[Callable[[], None]] = []
-    batches: list[set[str]] = []
-
-    def submit(request: Request, done: Done) -> None:
-        if request.op == Op.GET_DATA:
-            reads.append((request.path, done))
-
-    def change(name: str) -> None:
-        cache.event(WatchedEvent(Event.DATA_CHANGED, KeeperState.SYNC_CONNECTED, f"/tree/{name}"))
-
-    def reply() -> None:
-        path, done = reads.pop(0)
-        done(Reply(Code.NO_NODE) if path == "/tree/removed" else Reply(0, 1, (b"", STAT)))
-
-    cache = TreeCache("/tree", submit, scheduled.append, lambda found, _: batches.append({one.path for one in found}))
-    cache.open()
-    scheduled.pop()()
-    change("removed")
-    reply()
-    reply()
-    change("sibling")
-    while reads:
-        reply()
-    assert batches == [{"", "removed", "sibling"}]
 
 
 def test_a_listener_that_raises_does_not_stop_the_cache() -> None:

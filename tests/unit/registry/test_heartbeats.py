@@ -1,0 +1,61 @@
+"""TTLs across changes of the leader, and the work that members take over. The clusters are simulated."""
+
+from collections.abc import Iterator
+
+import pytest
+from tests.support.virtual_consul import MEMBERS
+from tests.support.virtual_servers import VirtualServers
+
+TTL_S = 10
+
+
+@pytest.fixture
+def servers() -> Iterator[VirtualServers]:
+    with VirtualServers() as servers:
+        servers.put("agent/service/register", {"Name": "web", "Check": {"TTL": f"{TTL_S}s", "Status": "passing"}})
+        yield servers
+
+
+def health(servers: VirtualServers, sid: int) -> str:
+    (instance,) = servers.registries[sid].catalog.instances("web")
+    return instance.health
+
+
+def test_a_heartbeat_changes_no_index(servers: VirtualServers) -> None:
+    index = servers.request(1, "GET", "/v1/health/service/web").index
+    for sid in MEMBERS * 2:
+        servers.advance(TTL_S - 1)
+        servers.put("agent/check/pass/service:web", sid=sid)
+    assert servers.request(1, "GET", "/v1/health/service/web").index == index
+
+
+def test_a_new_leader_keeps_the_deadline_of_the_last_heartbeat(servers: VirtualServers) -> None:
+    leader, follower = servers.leader, servers.followers[0]
+    servers.advance(3)
+    servers.put("agent/check/pass/service:web", sid=leader)
+    deadline = servers.now + TTL_S
+    servers.advance(3)
+    servers.world.kill(leader, powered=True, reason="the test")
+    servers.until(lambda: health(servers, follower) == "critical", "the check expires", 60)
+    assert servers.now == pytest.approx(deadline, abs=0.1)
+
+
+def test_nothing_expires_because_the_servers_had_no_leader(servers: VirtualServers) -> None:
+    for sid in MEMBERS:
+        servers.cut_off(sid)
+    servers.advance(3 * TTL_S)
+    servers.world.network.heal()
+    leader = servers.leader
+    servers.advance(TTL_S - 1)
+    assert health(servers, leader) == "passing"
+    servers.advance(2)
+    assert health(servers, leader) == "critical"
+
+
+def test_a_member_that_fails_leaves_the_catalog_and_returns(servers: VirtualServers) -> None:
+    leader, follower = servers.leader, servers.followers[0]
+    alive = servers.registries[leader].members.alive
+    servers.world.kill(follower, powered=False, reason="the test")
+    servers.until(lambda: f"node-{follower}" not in alive, "it leaves", 10)
+    servers.start(follower)
+    servers.until(lambda: f"node-{follower}" in alive, "it returns", 10)
