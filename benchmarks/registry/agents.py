@@ -11,7 +11,7 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -39,11 +39,11 @@ DEATHS: Final = 10
 _MIB: Final = 2**20
 
 
-def start_servers(agents: Agents, count: int) -> list[Agent]:
+def start_servers(agents: Agents, count: int, settings: Mapping[str, object] = {}) -> list[Agent]:
     servers = [agents.create(f"server-{one}", "-server", f"-bootstrap-expect={count}") for one in range(count)]
     for server in servers:
         joins = [other.lan for other in servers if other is not server]
-        server.configure("join", {"retry_join": joins, "retry_interval": "1s"})
+        server.configure("join", {"retry_join": joins, "retry_interval": "1s", **settings})
         server.start()
     return [server.wait_for_catalog() for server in servers]
 
