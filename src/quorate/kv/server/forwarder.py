@@ -138,11 +138,15 @@ class _Channel(BaseHandler):
         if not self._sweeping:
             self._sweeping = True
             self._env.call_at(self._env.now() + _SWEEP, self._sweep)
-        data = wire.request(id_ & 0xFFFFFFFF, op, body)
-        if not self._greeted or self._connection is None:
-            self._unsent.append(data)
-        else:
-            self._connection.write(data)
+        if self._greeted and not self._unsent:
+            # The requests of one turn share a write, and so tend to share a log entry.
+            self._env.call_soon(self._flush)
+        self._unsent.append(wire.request(id_ & 0xFFFFFFFF, op, body))
+
+    def _flush(self) -> None:
+        unsent, self._unsent = self._unsent, []
+        if self._connection is not None:
+            self._connection.write(b"".join(unsent))
 
     def _sweep(self) -> None:
         """Fail overdue requests, and requests to a former leader, which may never respond."""
@@ -168,8 +172,7 @@ class _Channel(BaseHandler):
         challenge = bytes.fromhex(hello.get("challenge", ""))
         if challenge:
             connection.write(wire.request(0, wire.PROVE, coordinator_auth.proof(self._keys()[0], challenge)))
-        unsent, self._unsent = self._unsent, []
-        connection.write(b"".join(unsent))
+        self._flush()
 
     def received(self, data: bytes) -> None:
         for id_, status, body in self._frames.feed(data):
