@@ -17,7 +17,6 @@ from quorate.errors import UsageError
 from quorate.net.http.message import OversizeHandler, Router
 from quorate.net.http.origin_check import OriginCheck
 from quorate.net.http.server import HttpServer
-from quorate.net.http.server_state import MAX_UNHANDLED_BYTES
 from quorate.node import open_ports as exposure
 from quorate.node.open_ports import OpenPort
 from quorate.runtime import loop
@@ -37,7 +36,7 @@ from quorate.zookeeper.admin.commands import AdminCommands
 from quorate.zookeeper.admin.four_letter_words import execute
 from quorate.zookeeper.admin.member_status import MemberStatus
 from quorate.zookeeper.admin.metrics import MetricsEndpoint
-from quorate.zookeeper.admin.privileged_commands import RESTORE_MAX_BYTES, PrivilegedCommands
+from quorate.zookeeper.admin.privileged_commands import PrivilegedCommands
 from quorate.zookeeper.config.dynamic_files import FALLBACK_ACTIVE, DynamicFiles
 from quorate.zookeeper.config.member_config import MemberConfig
 from quorate.zookeeper.persistence.purge import Purger
@@ -132,8 +131,7 @@ class MemberProcess:
             if config.admin_enabled:
                 host, port = config.admin_address.bind_host, config.admin_address.port
                 router = origin_check.protect_monitoring(host, self._commands, commands.changes)
-                upload_bytes = RESTORE_MAX_BYTES if config.admin_privileged and config.standalone else 0
-                self._serve_http(self._admin, host, port, router, self._commands.check_oversize, upload_bytes)
+                self._serve_http(self._admin, host, port, router, self._commands.check_oversize)
             if config.metrics_address is not None:
                 host, port = config.metrics_address.bind_host, config.metrics_address.port
                 self._serve_http(env, host, port, origin_check.protect_monitoring(host, MetricsEndpoint(report)))
@@ -231,22 +229,10 @@ class MemberProcess:
         return DynamicFiles(disk, config, path)
 
     def _serve_http(
-        self,
-        env: AsyncioEnvironment,
-        host: str,
-        port: int,
-        router: Router,
-        on_oversize: OversizeHandler | None = None,
-        upload_bytes: int = 0,
+        self, env: AsyncioEnvironment, host: str, port: int, router: Router, on_oversize: OversizeHandler | None = None
     ) -> None:
         idle = self._config.admin_idle_timeout
-        server = HttpServer(
-            env,
-            router,
-            on_oversize=on_oversize,
-            max_unhandled=MAX_UNHANDLED_BYTES + upload_bytes,
-            idle_ms=idle if idle > 0 else _FOR_EVER_MS,
-        )
+        server = HttpServer(env, router, on_oversize=on_oversize, idle_ms=idle if idle > 0 else _FOR_EVER_MS)
         self._listeners.append(env.listen(host, port, server.accept))
 
     def _fail(self, reason: str) -> None:

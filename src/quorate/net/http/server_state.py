@@ -27,8 +27,8 @@ class ServerState:
 
     Args:
         max_body: The maximum size of a request body in bytes.
-        on_oversize: May accept individual bodies that exceed ``max_body``.
-        max_unhandled: The budget in bytes of all connections for incomplete bodies and queued requests.
+        on_oversize: May accept individual bodies that exceed ``max_body``. One of them at a time may exceed
+            ``MAX_UNHANDLED_BYTES``.
         max_connections: The connection limit. No single address can use all of it.
     """
 
@@ -39,7 +39,6 @@ class ServerState:
         *,
         max_body: int = MAX_BODY_BYTES,
         on_oversize: OversizeHandler | None = None,
-        max_unhandled: int = MAX_UNHANDLED_BYTES,
         idle_ms: int = IDLE_MS,
         max_connections: int = 256,
         backlog: Backlog | None = None,
@@ -51,7 +50,6 @@ class ServerState:
         self._watchdog = Watchdog(environment, lambda: [partial(self._fail, pending) for pending in self.waiting])
         self.max_body = max_body
         self.on_oversize = on_oversize
-        self.max_unhandled = max_unhandled
         self.idle = idle_ms * MILLISECOND
         self.max_connections = max_connections
         self.connections = 0
@@ -64,6 +62,8 @@ class ServerState:
         self._unhandled: dict[_Evictable, int] = {}
         """Unhandled bytes by connection, oldest first."""
         self._unhandled_bytes = 0
+        self._upload: _Evictable | None = None
+        """The one connection whose body is limited only by ``on_oversize``."""
         self._second = -1
         self._date = ""
 
@@ -84,10 +84,14 @@ class ServerState:
     def holds(self, connection: _Evictable, size: int) -> None:
         """Record that ``connection`` has ``size`` unhandled bytes. This may evict it or other connections."""
         unhandled = self._unhandled
+        if size > MAX_UNHANDLED_BYTES // 2 and self._upload in (None, connection):
+            self._upload, size = connection, 0
+        elif self._upload is connection:
+            self._upload = None
         if not size:
             self._unhandled_bytes -= unhandled.pop(connection, 0)
             return
         self._unhandled_bytes += size - unhandled.get(connection, 0)
         unhandled[connection] = size
-        while self._unhandled_bytes > self.max_unhandled:
-            next(iter(unhandled)).evict(self.max_unhandled)
+        while self._unhandled_bytes > MAX_UNHANDLED_BYTES:
+            next(iter(unhandled)).evict(MAX_UNHANDLED_BYTES)

@@ -14,7 +14,7 @@ from quorate.net.http.connection import HttpConnection
 from quorate.net.http.message import Pending, Request, Response, Router, error_response, http_date, json_response
 from quorate.net.http.parser import MAX_HEADER_BYTES
 from quorate.net.http.server import HttpServer
-from quorate.net.http.server_state import IDLE_MS, MAX_BODY_BYTES
+from quorate.net.http.server_state import IDLE_MS, MAX_BODY_BYTES, MAX_UNHANDLED_BYTES
 
 SECOND = 1_000_000_000
 WALL = 1795430524000
@@ -338,6 +338,22 @@ def test_on_oversize_can_accept_or_reject_large_bodies() -> None:
     client = Client(server)
     client.send("POST", "/", b"x" * 11)
     assert client.receive()[::2] == (413, b"too large: 11")
+
+
+def test_one_accepted_body_at_a_time_may_exceed_the_budget() -> None:
+    server = HttpServer(World(), lambda request: Response(200), on_oversize=lambda request, size: None)
+    body = bytes(MAX_UNHANDLED_BYTES + 1)
+
+    def upload() -> Client:
+        client = Client(server)
+        client.raw(b"PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n%b" % (len(body) + 1, body))
+        return client
+
+    first, second = upload(), upload()
+    first.raw(b"a")
+    third = upload()
+    third.raw(b"a")
+    assert [client.link.sent[9:12] for client in (first, second, third)] == [b"200", b"503", b"200"]
 
 
 @given(st.lists(st.binary(max_size=60), max_size=6))
