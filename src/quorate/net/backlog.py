@@ -39,7 +39,7 @@ class Client(Protocol):
 class Backlog:
     """The queue of expensive work, shared by all client ports of a process."""
 
-    __slots__ = ("_check_scheduled", "_env", "_scheduled", "_stall_timeout", "_total", "_unread", "_work")
+    __slots__ = ("_check_scheduled", "_env", "_resume_at", "_scheduled", "_stall_timeout", "_total", "_unread", "_work")
 
     def __init__(self, env: Environment, stall_timeout: int = _STALL_TIMEOUT) -> None:
         self._env = env
@@ -48,6 +48,8 @@ class Backlog:
         self._unread: dict[Client, int] = {}
         self._total = 0
         self._scheduled = False
+        self._resume_at = 0
+        """The end of the pause after a long slice, in nanoseconds."""
         self._check_scheduled = False
         """True while a check for stalled clients is scheduled."""
 
@@ -97,14 +99,15 @@ class Backlog:
         self._schedule()
 
     def _run_slice(self) -> None:
-        self._scheduled = False
         started_at = now = self._env.now()
+        if now < self._resume_at:
+            self._env.call_at(self._resume_at, self._run_slice)
+            return
+        self._scheduled = False
         work = self._work
         while work and self._total < UNREAD_MAX and now - started_at < _SLICE:
             work.popleft()()
             now = self._env.now()
         if now - started_at >= _LONG_SLICE:
-            self._scheduled = True
-            self._env.call_at(now + _PAUSE, self._run_slice)
-        else:
-            self._schedule()
+            self._resume_at = now + _PAUSE
+        self._schedule()
