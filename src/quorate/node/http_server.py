@@ -46,3 +46,8 @@ def create_http_server(
         max_connections=_CONNECTIONS_MAX,
         backlog=backlog,
     )
+
+
+def default_policy_header(allow: bool) -> bytes:
+    """Return the header line that Consul adds to every response, for ``HttpServer.headers``."""
+    return b"X-Consul-Default-ACL-Policy: %b\r\n" % (b"allow" if allow else b"deny")

@@ -27,7 +27,7 @@ from quorate.net.http.message import Pending, Request, Response, not_found
 from quorate.net.http.server import HttpServer
 from quorate.node import open_ports as exposure
 from quorate.node.config import KvConfig, RegistryConfig
-from quorate.node.http_server import create_http_server
+from quorate.node.http_server import create_http_server, default_policy_header
 from quorate.node.open_ports import OpenPort
 from quorate.node.registry import RegistryPart, open_http
 from quorate.node.tls import NodeTls
@@ -234,6 +234,7 @@ class KvProcess:
             self._administer(store.administration)
             self._listeners.append(tls.clients.listen(*config.address("client"), store.kv_server.accept))
             http = create_http_server(env, store.route, store.api.router, hosts, backlog)
+            http.headers = default_policy_header(access.default_allow or not access.enabled)
             self._listeners.append(tls.clients.listen(*config.address("http"), http.accept))
             if store.registry is not None:
                 store.registry.listen_for_eureka(tls.clients, http)

@@ -10,7 +10,7 @@ from quorate.consul.catalog.json import JsonObject, check_json, checks_of
 from quorate.consul.catalog.query_params import filter_of
 from quorate.consul.errors import DECODE_FAILED, NOTHING_TO_DO, HttpError, NotFoundError
 from quorate.consul.http.go_json import Fields, decode
-from quorate.consul.http.responses import json_response
+from quorate.consul.http.responses import json_response, mark_filtered
 from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.catalog.records import CRITICAL, PASSING, TTL, WARNING
 
@@ -32,9 +32,11 @@ class CheckEndpoints:
                 found.setdefault(check.id, check_json(check, node.name, instance, 0, 0))
         for check in node.checks if request.authorizer.allows("node", node.name) else ():
             found[check.id] = check_json(check, node.name, None, 0, 0)
-        return json_response(
-            {id_: entry for id_, entry in sorted(found.items()) if predicate is None or predicate(entry)}
+        shown = {id_: entry for id_, entry in sorted(found.items()) if predicate is None or predicate(entry)}
+        hidden = request.authorizer.restricted and any(
+            check.id not in found for checks in (node.checks, *map(checks_of, state.services())) for check in checks
         )
+        return mark_filtered(request, json_response(shown), hidden)
 
     def register(self, request: Request, rest: str) -> Pending:
         """Handle ``PUT /v1/agent/check/register``."""

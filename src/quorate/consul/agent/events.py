@@ -16,7 +16,7 @@ from quorate.consul.catalog.blocking_queries import CatalogQuery
 from quorate.consul.errors import HttpError
 from quorate.consul.http.blocking_query import QueryResult
 from quorate.consul.http.parameters import NODE_HEADER
-from quorate.consul.http.responses import json_response
+from quorate.consul.http.responses import json_response, mark_filtered
 from quorate.net.http.message import Pending, Request
 from quorate.registry.catalog.rows import Document, Table
 from quorate.registry.registry import Transaction
@@ -100,9 +100,12 @@ class EventEndpoints:
 
         def reader() -> QueryResult:
             found = [_shown(one) for one in self._events() if is_recipient(one)]
-            found = acl_filter.events(request.authorizer, [one for one in found if not name or one["Name"] == name])
+            named = [one for one in found if not name or one["Name"] == name]
+            found = acl_filter.events(request.authorizer, named)
             index = _index_of(found[-1]) if found else 1
-            return index, lambda: self._backend.response(index, encode_json(found), ())
+            return index, lambda: mark_filtered(
+                request, self._backend.response(index, encode_json(found), ()), len(found) < len(named)
+            )
 
         return _EventQuery(self._backend, request, [topics.table(EVENTS.name)], reader).start()
 

@@ -25,7 +25,7 @@ from quorate.consul.catalog.query_params import filter_of
 from quorate.consul.errors import NOTHING_TO_DO, HttpError, NotFoundError
 from quorate.consul.http.blocking_query import BlockingQuery, QueryResult
 from quorate.consul.http.parameters import BOOLEANS, has
-from quorate.consul.http.responses import JSON, json_response
+from quorate.consul.http.responses import JSON, json_response, mark_filtered
 from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.catalog.records import CRITICAL, PASSING, WARNING, Check, Instance, Node
 
@@ -109,12 +109,14 @@ class ServiceEndpoints:
         """Handle ``GET /v1/agent/services``."""
         predicate = filter_of(request, selectors.SERVICE)
         found: dict[str, JsonObject] = {}
-        for one in sorted(self._state_of(request).services(), key=_order):
+        services = sorted(self._state_of(request).services(), key=_order)
+        readable = [one for one in services if request.authorizer.allows("service", one.service)]
+        for one in readable:
             entry = agent_service_json(one)
-            if request.authorizer.allows("service", one.service) and (predicate is None or predicate(entry)):
+            if predicate is None or predicate(entry):
                 # The ID of a Eureka instance is unique only within its service.
                 found[entry["ID"] if entry["ID"] not in found else f"{one.service}:{one.id}"] = entry
-        return json_response(found)
+        return mark_filtered(request, json_response(found), len(readable) < len(services))
 
     def service(self, request: Request, rest: str) -> Pending:
         """Handle ``GET /v1/agent/service/<id>``, a blocking query on the content hash."""

@@ -79,12 +79,14 @@ class AclFilterCache:
         self._bytes = 0
 
     def part(self, authorizer: Authorizer, acl_filter: AclFilter, body: bytes) -> bytes:
-        """Return the part of the JSON ``body`` that the authorizer may read."""
+        """Return the part of the JSON ``body`` that the authorizer may read, which is ``body`` itself if it is all."""
         key = authorizer.rules, acl_filter, id(body)
         known = self._kept.get(key)
         if known is None:
-            shown = json.dumps(acl_filter(authorizer, json.loads(body)), separators=(",", ":"), ensure_ascii=False)
-            known = self._kept[key] = body, shown.encode("utf-8", "replace")
+            whole = json.loads(body)
+            shown = acl_filter(authorizer, whole)
+            text = "" if shown == whole else json.dumps(shown, separators=(",", ":"), ensure_ascii=False)
+            known = self._kept[key] = body, text.encode("utf-8", "replace") or body
             self._bytes += sum(map(len, known))
             while self._bytes > _KEPT_BYTES_MAX:
                 self._bytes -= sum(map(len, self._kept.popitem(last=False)[1]))

@@ -4,12 +4,12 @@ import logging
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
-from quorate.consul.acl.resolver import Authorizer
 from quorate.consul.catalog.acl_filter import AclFilter
 from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.catalog.topics import Topic, table
 from quorate.consul.http.blocking_query import BlockingQuery, ComparingQuery, QueryResult
 from quorate.consul.http.parameters import has
+from quorate.consul.http.responses import mark_filtered
 from quorate.net.http.message import Pending, Request, Response, error_response
 from quorate.registry.catalog.rows import Table
 
@@ -139,7 +139,7 @@ def read_list(
 
 
 class _ListQuery(CatalogQuery):
-    __slots__ = ("_acl_filter", "_authorizer", "_extra", "_shared")
+    __slots__ = ("_acl_filter", "_extra", "_request", "_shared")
 
     def __init__(self, shared: SharedQuery, request: Request, acl_filter: AclFilter | None) -> None:
         backend = shared.backend
@@ -147,7 +147,7 @@ class _ListQuery(CatalogQuery):
         mode = "stale" if self._staleness else "consistent" if has(request, "consistent") else "leader"
         self._extra = _EXTRA[mode, has(request, "cached")]
         self._shared = shared
-        self._authorizer: Authorizer = request.authorizer
+        self._request = request
         self._acl_filter = acl_filter
 
     def read(self) -> None:
@@ -161,9 +161,11 @@ class _ListQuery(CatalogQuery):
 
     def response(self, index: int, body: bytes) -> Response:
         """Return the response with the part of ``body`` that this client may read."""
-        if self._acl_filter is not None and self._authorizer.restricted:
-            body = self._backend.acl_filter_cache.part(self._authorizer, self._acl_filter, body)
-        return self._backend.response(index, body, self._extra)
+        request = self._request
+        if self._acl_filter is None or not request.authorizer.restricted:
+            return self._backend.response(index, body, self._extra)
+        shown = self._backend.acl_filter_cache.part(request.authorizer, self._acl_filter, body)
+        return mark_filtered(request, self._backend.response(index, shown, self._extra), shown is not body)
 
     def watch(self) -> None:
         self._shared.join(self)

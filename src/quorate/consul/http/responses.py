@@ -6,8 +6,9 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from quorate import __version__
+from quorate.consul.acl.resolver import token_of
 from quorate.consul.errors import HttpError
-from quorate.net.http.message import Pending, Response, error_response
+from quorate.net.http.message import Pending, Request, Response, error_response
 
 log = logging.getLogger(__name__)
 
@@ -37,6 +38,17 @@ def headers(index: int, leaderless_ms: int = 0) -> tuple[tuple[str, str], ...]:
         ("X-Consul-KnownLeader", "false" if leaderless_ms else "true"),
         ("X-Consul-LastContact", str(leaderless_ms)),
     )
+
+
+def mark_filtered(request: Request, response: Response, hidden: bool) -> Response:
+    """Return the response, with Consul's header if ACLs have ``hidden`` some of its entries.
+
+    As in Consul, a client without a token does not learn that. With ``?filter=``, the header would reveal their fields.
+    """
+    if not hidden or not token_of(request) or request.argument("filter"):
+        return response
+    marked = (*response.headers, ("X-Consul-Results-Filtered-By-ACLs", "true"))
+    return Response(response.status, response.body, response.content_type, marked)
 
 
 def respond_later(

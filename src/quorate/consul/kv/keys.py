@@ -7,7 +7,7 @@ from quorate.consul.acl.resolver import Authorizer, denied
 from quorate.consul.errors import HttpError
 from quorate.consul.http.blocking_query import QueryResult
 from quorate.consul.http.parameters import has, number
-from quorate.consul.http.responses import headers, json_response, respond_later
+from quorate.consul.http.responses import headers, json_response, mark_filtered, respond_later
 from quorate.consul.kv.backend import KeyQuery, KvBackend
 from quorate.consul.kv.json import PUT_OPTIONS, items_response, key_name, known_lease_of, lease_of
 from quorate.kv.client.records import prefix_end
@@ -50,7 +50,7 @@ class KvEndpoint:
             # Consul also accepts its original misspelling.
             separator = (request.argument("separator") or request.argument("seperator") or "").encode()
             return KeyQuery(
-                self._backend, request, key, end, lambda: self._prefix(key, end, keys_only, separator, authorizer)
+                self._backend, request, key, end, lambda: self._prefix(key, end, keys_only, separator, request)
             ).start()
         if not key:
             raise HttpError(400, "Missing key name")
@@ -77,11 +77,10 @@ class KvEndpoint:
             )
         return item.modified, lambda: items_response([(item, machine.leases)], item.modified, service.leaderless_ms)
 
-    def _prefix(
-        self, start: bytes, end: bytes, keys_only: bool, separator: bytes, authorizer: Authorizer
-    ) -> QueryResult:
+    def _prefix(self, start: bytes, end: bytes, keys_only: bool, separator: bytes, request: Request) -> QueryResult:
         """Read a prefix from all shards that it spans. The index is the sum of their indexes, so it grows with each."""
-        index = leaderless_ms = 0
+        index = leaderless_ms = total = 0
+        authorizer: Authorizer = request.authorizer
         found: list[tuple[StoredItem, KvService]] = []
         # One check of the prefix avoids a check for each key.
         all_seen = authorizer.allows_prefix("key", key_name(start))
@@ -91,22 +90,23 @@ class KvEndpoint:
             if overlaps_decisions(start, end):
                 items = [item for item in items if not item.key.startswith(commands.RESERVED)]
             found += [(item, service) for item in items if all_seen or authorizer.allows("key", key_name(item.key))]
+            total += len(items)
             newest = max((item.modified for item in items), default=0)
             changed = store.changed_after(start, end, newest)
             # Compaction drops tombstones, so any compacted revision may have been a deletion.
             index += changed.modified if changed is not None else max(newest or store.revision, store.compacted)
             leaderless_ms = max(leaderless_ms, service.leaderless_ms)
         index = max(index, 1)
-        # As in Consul, listing all keys of an empty store gives [], and a prefix without keys gives 404.
-        if not found and not (keys_only and not start):
-            return index, lambda: Response(404, b"", headers=headers(index, leaderless_ms))
-        if keys_only:
-            return index, lambda: json_response(
-                _keys([item.key for item, _ in found], start, separator), index, leaderless_ms
-            )
-        return index, lambda: items_response(
-            [(item, service.machine.leases) for item, service in found], index, leaderless_ms
-        )
+
+        def respond() -> Response:
+            # As in Consul, listing all keys of an empty store gives [], and a prefix without keys gives 404.
+            if not found and not (keys_only and not start):
+                return Response(404, b"", headers=headers(index, leaderless_ms))
+            if keys_only:
+                return json_response(_keys([item.key for item, _ in found], start, separator), index, leaderless_ms)
+            return items_response([(item, service.machine.leases) for item, service in found], index, leaderless_ms)
+
+        return index, lambda: mark_filtered(request, respond(), len(found) < total)
 
     # ---- writes
 

@@ -13,7 +13,7 @@ from quorate.consul.agent.member import ALIVE, AgentMember
 from quorate.consul.config import AgentConfig
 from quorate.consul.errors import NO_LEADER, HttpError
 from quorate.consul.http.parameters import BOOLEANS, NODE_HEADER
-from quorate.consul.http.responses import json_response
+from quorate.consul.http.responses import json_response, mark_filtered
 from quorate.consul.http.router import Endpoint
 from quorate.consul.link import protocol
 from quorate.consul.link.authentication import with_key
@@ -251,10 +251,11 @@ class AgentLink:
                 self._members = json.loads(response.body)
             others = [one for one in self._members if one["Name"] != self.member.name]
             shown = [one for one in (self.describe_member(), *others) if request.authorizer.allows("node", one["Name"])]
+            hidden = len(shown) <= len(others)
             if BOOLEANS.get(request.argument("wan") or ""):
                 servers = [one for one in shown if self.member.server and one["Tags"]["role"] == "consul"]
                 shown = [one | {"Name": f"{one['Name']}.{self._config.datacenter}"} for one in servers]
-            pending.respond(json_response(shown))
+            pending.respond(mark_filtered(request, json_response(shown), hidden))
 
         if self.pool.current is None:
             listed(Response(500))

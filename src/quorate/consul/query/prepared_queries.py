@@ -18,7 +18,7 @@ from quorate.consul.catalog.query_params import has_meta
 from quorate.consul.errors import DECODE_FAILED, HttpError
 from quorate.consul.http.go_json import Fields, decode
 from quorate.consul.http.parameters import has
-from quorate.consul.http.responses import json_response
+from quorate.consul.http.responses import json_response, mark_filtered
 from quorate.consul.http.unsupported import check_scope_fields, warn_ignored
 from quorate.consul.kv.json import known_lease_of
 from quorate.consul.query.templates import KIND, TemplateError, render
@@ -152,9 +152,8 @@ class QueryEndpoints:
         if near := request.argument("near") or service["Near"]:
             nodes = nearest_first(self._backend, request, near, nodes)
         result = {"Service": service["Service"], "Nodes": nodes[:limit] if limit else nodes, "DNS": query["DNS"]}
-        return self._respond(
-            request, {**result, "Datacenter": self._backend.datacenter, "Failovers": 0, **_meta(request)}
-        )
+        result |= {"Datacenter": self._backend.datacenter, "Failovers": 0, **_meta(request)}
+        return mark_filtered(request, self._respond(request, result), len(nodes) < len(found))
 
     def find(self, name: str, authorizer: Authorizer, agent: str) -> tuple[list[Instance], int | None]:
         """Execute a query for DNS. ``agent`` is the node that ``_agent`` stands for, or empty. Raises HttpError.

@@ -21,7 +21,7 @@ from quorate.consul.errors import DECODE_FAILED, HttpError
 from quorate.consul.http.blocking_query import ComparingQuery, QueryResult
 from quorate.consul.http.go_json import Fields, decode
 from quorate.consul.http.parameters import NODE_HEADER
-from quorate.consul.http.responses import json_response, respond_later
+from quorate.consul.http.responses import json_response, mark_filtered, respond_later
 from quorate.consul.http.unsupported import check_scope_fields
 from quorate.consul.kv.backend import KvBackend
 from quorate.consul.kv.json import (
@@ -238,15 +238,18 @@ class SessionEndpoints:
         authorizer = request.authorizer
 
         def shown(lease: StoredLease) -> bool:
-            return predicate(lease) and (
-                not authorizer.restricted or authorizer.allows("session", str((session_meta(lease) or {}).get("Node")))
-            )
+            return bool(authorizer.allows("session", str((session_meta(lease) or {}).get("Node"))))
 
         def reader() -> QueryResult:
             machine = service.machine
-            found = sessions_of(lease for lease in machine.leases.values() if shown(lease))
+            matching = sessions_of(filter(predicate, machine.leases.values()))
+            found = list(filter(shown, matching)) if authorizer.restricted else matching
             index = max(machine.lease_revision, 1)
-            return index, lambda: json_response([session_json(lease) for lease in found], index, service.leaderless_ms)
+            return index, lambda: mark_filtered(
+                request,
+                json_response([session_json(lease) for lease in found], index, service.leaderless_ms),
+                len(found) < len(matching),
+            )
 
         return _SessionQuery(self._backend, request, service, reader).start()
 

@@ -31,7 +31,7 @@ from quorate.node.consul_agent.telemetry import Gauge, LogMonitor, Telemetry
 from quorate.node.consul_agent.tls import AgentTls
 from quorate.node.consul_agent.watch_handlers import WatchHandlers
 from quorate.node.dns_listener import DnsListener
-from quorate.node.http_server import create_http_server
+from quorate.node.http_server import create_http_server, default_policy_header
 from quorate.runtime import loop
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process.scripts import Script
@@ -136,7 +136,7 @@ class AgentProcess:
             ports.callback(DnsListener(self._env, lambda: agent.config.dns, catalog, *address).close)
         sockets = config.unix_sockets
         local = create_http_server(self._env, route, agent, None, self._backlog)
-        self._http.headers = local.headers = f"X-Consul-Default-ACL-Policy: {config.acl.default_policy}\r\n".encode()
+        self._http.headers = local.headers = default_policy_header(config.acl.default_policy == "allow")
         for env, paths in ((self._env, sockets.http), (self._tls.https, sockets.https)):
             for path in paths:
                 ports.callback(env.listen_on([unix_sockets.bind(path, sockets)], local.accept).close)
