@@ -93,7 +93,7 @@ def import_acls(saved: Entry) -> None:
     for kind, plural in (("policy", "policies"), ("role", "roles")):
         existing = {entry["Name"] for entry in call(f"acl/{plural}")}
         for entry in saved[plural]:
-            if entry["Name"] not in existing:
+            if entry["Name"] not in existing and not entry["Name"].startswith("builtin/"):
                 call(f"acl/{kind}", portable(entry, "ID"))
     secrets = {TOKEN, *(token["SecretID"] for token in read_tokens())}
     for token in saved["tokens"]:

@@ -46,6 +46,11 @@ RULES = {
 }
 SECRETS = {name: f"30a5b1f0-0000-4000-8000-0000000001{at:02}" for at, name in enumerate(RULES)}
 TOKENS = {"nobody": "", "unknown": "30a5b1f0-0000-4000-8000-000000000099", **SECRETS}
+ANONYMOUS_DENIED = (
+    "Permission denied: anonymous token lacks permission 'acl:read'."
+    " The anonymous token is used implicitly when a request does not specify a token."
+)
+"""The text of later versions of Consul. Consul 1.8.7 gives no reason."""
 NODE = """
 [node]
 id = 1
@@ -195,6 +200,8 @@ class Server:
     def outcome(self, request: Request, token: str) -> tuple[int, Any]:
         status, text = self.send(*request, token)
         body: Any = re.sub("current modify index [0-9]+", "current modify index", text.replace(self.node, "NODE"))
+        if text == ANONYMOUS_DENIED:
+            body = "Permission denied"
         if text == "ACL not found":
             # Consul rejects an event with a different status.
             status = 403

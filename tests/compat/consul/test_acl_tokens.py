@@ -7,6 +7,7 @@ import re
 import subprocess
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime
 from itertools import count
 from pathlib import Path
 from typing import Any
@@ -32,6 +33,7 @@ UNKNOWN_ID = "11111111-1111-1111-1111-111111111111"
 OTHER = "22222222-1111-1111-1111-111111111111"
 GLOBAL_MANAGEMENT = "00000000-0000-0000-0000-000000000001"
 ANONYMOUS = "00000000-0000-0000-0000-000000000002"
+PAST = "2001-01-01T00:00:00Z"
 NODE = {"NodeName": "n1", "Datacenter": "dc1"}
 IDENTITIES = {
     "ServiceIdentities": [{"ServiceName": "b"}, {"ServiceName": "a", "Datacenters": ["dc2"]}],
@@ -125,6 +127,14 @@ ROWS: tuple[tuple[str, str, str, object], ...] = (
     ("", "DELETE", "acl/role/{role}", None),
     ("", "GET", "acl/token/{two}", None),
     ("", "DELETE", f"acl/token/{ANONYMOUS}", None),
+    ("lease", "PUT", "acl/token", {"ExpirationTTL": "1h"}),
+    *[("", "PUT", "acl/token", body) for body in (
+        {"ExpirationTTL": "59s"}, {"ExpirationTTL": "25h"}, {"ExpirationTTL": "-1s"}, {"ExpirationTTL": 60 * 10**9},
+        {"ExpirationTime": PAST}, {"ExpirationTime": PAST, "ExpirationTTL": "1h"}, {"ExpirationTime": "soon"},
+        {"ExpirationTime": "0001-01-01T00:00:00Z", "ExpirationTTL": "24h"},
+    )],
+    *[("", "PUT", "acl/token/{lease}", body) for body in ({"ExpirationTTL": "2h"}, {"ExpirationTime": PAST}, {})],
+    ("", "PUT", "acl/token/{lease}/clone", {}),
     ("old", "PUT", "acl/create", {"Name": "n", "Rules": 'key "a" { policy = "read" }'}),
     ("", "GET", "acl/info/{old}", None),
     ("", "PUT", "acl/update", {"ID": "{old}", "Name": "m", "Type": "management"}),
@@ -176,9 +186,15 @@ def comparable(text: str) -> object:
         # Each parser has its own wording for invalid rules.
         return re.sub("(parse ACL rules|decoding failed|reset index): .*", r"\1", ID.sub("id", text.strip()))
     if isinstance(found, list):
+        # Only later versions of Consul list the secrets.
+        found = [{name: value for name, value in item.items() if name != "SecretID"} for item in found]
         return sorted((comparable(json.dumps(item)) for item in found), key=json.dumps)
     if not isinstance(found, dict):
         return found
+    if found.get("ExpirationTime"):
+        lifetime = datetime.fromisoformat(found["ExpirationTime"]) - datetime.fromisoformat(found["CreateTime"])
+        # A clone is created later, and expires at the same time.
+        found["ExpirationTime"] = round(lifetime.total_seconds() / 60)
     left_out = ("Hash", "CreateTime", "CreateIndex", "ModifyIndex")
     return {name: ID.sub("id", json.dumps(value)) for name, value in found.items() if name not in left_out}
 

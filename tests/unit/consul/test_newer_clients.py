@@ -1,12 +1,14 @@
 """The parameters, fields and headers that clients newer than Consul 1.8.7 use, and requests through a proxy."""
 
 from base64 import b64encode
+from typing import Any
 
 import pytest
-from tests.support.virtual_agents import Agent, Cluster
+from tests.support.virtual_agents import Agent, Cluster, Host
 
 from quorate.consul.acl.resolver import AclResolver, Authorizer, token_of
 from quorate.consul.acl.rules import Rules, parse
+from quorate.consul.acl_api.token_store import TOKENS
 from quorate.consul.catalog.definitions import decode_definition, parse_service
 from quorate.consul.config.model import AclConfig
 from quorate.consul.errors import HttpError
@@ -32,6 +34,13 @@ def headers_of(agent: Agent, target: str, token: str = "") -> dict[str, str]:
     assert response is not None
     assert response.status == 200, response.body
     return dict(response.headers)
+
+
+def create(host: Host, kind: str, **fields: object) -> Any:
+    created = host.request("PUT", f"/v1/acl/{kind}", fields, "root")
+    assert created.response is not None
+    assert created.status == 200, created.response.body
+    return created.json
 
 
 @pytest.mark.parametrize(("path", "token"), [("/v1/catalog/services", ""), ("/eureka/apps", "pw"), ("/ui/", "pw")])
@@ -107,3 +116,94 @@ def test_a_cached_read_outlasts_the_servers(down_policy: str, status: int) -> No
     if status == 200:
         assert agent.get(target, "web")[0]["Service"]["Port"] == 81
         assert int(headers_of(agent, target, "web")["Age"]) >= 20
+
+
+def test_a_header_shows_that_acls_have_hidden_entries() -> None:
+    agent = secured().agent("a")
+    agent.put(REGISTER, {"Name": "web", "Check": {"TTL": "1h", "Status": "passing"}}, "root")
+    agent.put("/v1/kv/key", 1, "root")
+    agent.put("/v1/session/create", {}, "root")
+    agent.put("/v1/event/fire/deploy", None, "root")
+    query = agent.request("POST", "/v1/query", {"Name": "q", "Service": {"Service": "web"}}, "root").json["ID"]
+
+    def is_marked(path: str, token: str) -> bool:
+        return headers_of(agent, f"/v1/{path}", token).get("X-Consul-Results-Filtered-By-ACLs") == "true"
+
+    services = ("health/service/web", "agent/services", "agent/checks", "agent/members", f"query/{query}/execute")
+    for path in (*services, "catalog/services", "kv/?keys", "session/list", "event/list"):
+        marked = [token for token in ("", "nothing", "web", "root") if is_marked(path, token)]
+        assert marked == (["nothing"] if path in services else ["nothing", "web"]), path
+    assert not is_marked("health/service/web?filter=Service.Port == 0", "nothing")
+
+
+# ---- tokens
+
+
+@pytest.mark.parametrize("down_policy", ["extend-cache", "allow"])
+def test_an_agent_rejects_an_expired_token_without_a_server(down_policy: str) -> None:
+    cluster = secured()
+    agent = cluster.agent("a", acl=AclConfig(True, down_policy=down_policy, token_ttl=3600.0))
+    secret = create(agent, "token", ServiceIdentities=[{"ServiceName": "web"}], ExpirationTTL="1m")["SecretID"]
+    expires, targets = cluster.world.now + 60, ("/v1/agent/services", "/v1/catalog/services?cached")
+    assert [agent.request("GET", target, token=secret).status for target in targets] == [200, 200]
+    cluster.kill()
+    cluster.world.advance(expires - cluster.world.now - 1)
+    assert [agent.request("GET", target, token=secret).status for target in targets] == [200, 200]
+    cluster.world.advance(expires - cluster.world.now)
+    assert [agent.request("GET", target, token=secret).status for target in targets] == [403, 403]
+
+
+def test_a_token_expires_without_a_leader_and_the_next_leader_deletes_it() -> None:
+    cluster = secured()
+    world, (survivor, *others) = cluster.world, cluster.servers
+    token = create(survivor, "token", Policies=[{"Name": "global-management"}], ExpirationTTL=60 * 10**9)
+    expires, secret = world.now + 60, token["SecretID"]
+    survivor.put("/v1/kv/key", 1, secret)
+    index = survivor.get("/v1/kv/key", secret)[0]["ModifyIndex"]
+    for server in others:
+        server.kill()
+    blocked = survivor.send("GET", f"/v1/kv/key?stale&index={index}&wait=61s", token=secret)
+    world.advance(expires - world.now)
+    assert survivor.request("GET", "/v1/kv/key?stale", token=secret).status == 403
+    assert token["AccessorID"] not in [one["AccessorID"] for one in survivor.get("/v1/acl/tokens?stale", "root")]
+    world.until(lambda: blocked.response)
+    assert blocked.status == 403
+    assert survivor.registry.catalog.documents(TOKENS)
+    survivor.kill()
+    cluster.start()
+    world.until(lambda: not any(one.registry.catalog.documents(TOKENS) for one in cluster.servers))
+
+
+def test_the_read_only_policy_allows_all_reads_and_cannot_be_changed() -> None:
+    server = secured().servers[0]
+    policy = server.get("/v1/acl/policy/name/builtin/global-read-only", "root")
+    secret = create(server, "token", Policies=[{"Name": policy["Name"]}])["SecretID"]
+    server.put("/v1/kv/key", 1, "root")
+    assert [server.request(method, "/v1/kv/key", token=secret).status for method in ("GET", "PUT")] == [200, 403]
+    assert {one["SecretID"] for one in server.get("/v1/acl/tokens", secret)} == {"<hidden>"}
+    assert secret in [one["SecretID"] for one in server.get("/v1/acl/tokens", "root")]
+    for method in ("PUT", "DELETE"):
+        assert server.request(method, f"/v1/acl/policy/{policy['ID']}", {"Name": "other"}, "root").status == 500
+
+
+def test_templated_policies_give_permissions_and_are_listed_by_service() -> None:
+    agent = secured().agent("a")
+    web, db = ({"TemplateName": "builtin/service", "TemplateVariables": {"Name": name}} for name in ("web", "db"))
+    create(agent, "role", Name="nomad", TemplatedPolicies=[{"TemplateName": "builtin/nomad-server"}])
+    token = create(agent, "token", TemplatedPolicies=[web, {**db, "Datacenters": ["dc2"]}])
+    nomad = create(agent, "token", Roles=[{"Name": "nomad"}])["SecretID"]
+    statuses = [agent.request("PUT", REGISTER, {"Name": name}, token["SecretID"]).status for name in ("web", "db")]
+    assert statuses == [200, 403]
+    assert agent.get("/v1/acl/tokens?servicename=web", nomad) == [token]
+    for invalid in ({"TemplateName": "builtin/service"}, {"TemplateName": "other"}):
+        assert agent.request("PUT", "/v1/acl/token", {"TemplatedPolicies": [invalid]}, "root").status == 500
+
+
+def test_an_expanded_token_has_its_roles_and_all_their_policies() -> None:
+    server = secured().servers[0]
+    policies = [create(server, "policy", Name=name, Rules='operator = "read"') for name in ("own", "of-role")]
+    role = create(server, "role", Name="role", Policies=[{"Name": "of-role"}, {"Name": "own"}])
+    token = create(server, "token", Policies=[{"Name": "own"}], Roles=[{"Name": "role"}])
+    found = server.get(f"/v1/acl/token/{token['AccessorID']}?expanded=true", "root")
+    assert (found["ExpandedPolicies"], found["ExpandedRoles"]) == (policies, [role])
+    assert (found["SecretID"], found["AgentACLDefaultPolicy"]) == (token["SecretID"], "deny")

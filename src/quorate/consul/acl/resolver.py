@@ -20,11 +20,12 @@ import binascii
 from base64 import b64decode
 from collections.abc import Callable, Mapping
 from hashlib import blake2b
+from math import inf
 from typing import Final
 from uuid import UUID
 
 from quorate.common.toml import Table
-from quorate.consul.acl.rules import WRITE, Rules, parse
+from quorate.consul.acl.rules import READ, WRITE, Rules, parse
 from quorate.consul.errors import HttpError
 from quorate.errors import ConfigError
 from quorate.net.http.message import Pending, Request, Response, Router
@@ -36,6 +37,10 @@ HIDDEN: Final = "<hidden>"
 """The text that replaces a secret in a response."""
 ZERO_TIME: Final = "0001-01-01T00:00:00Z"
 """Go's zero time, which stands for "never" in a response."""
+_ANONYMOUS_LACKS: Final = (
+    ": anonymous token lacks permission 'acl:{}'."
+    " The anonymous token is used implicitly when a request does not specify a token."
+)
 _DEFAULT: Final = "default"
 _POLICIES: Final = ("allow", "deny")
 _CHALLENGE: Final = (("WWW-Authenticate", 'Basic realm="quorate"'),)
@@ -44,13 +49,15 @@ _CHALLENGE: Final = (("WWW-Authenticate", 'Basic realm="quorate"'),)
 class Authorizer:
     """The permissions of one token. ``kind`` is a resource type of ``rules``, and ``name`` is a resource's name."""
 
-    __slots__ = ("__weakref__", "_rules", "name", "secret", "text")
+    __slots__ = ("__weakref__", "_rules", "expires_ms", "name", "secret", "text")
 
     def __init__(self, name: str = "", secret: str = "", rules: Rules | None = None, text: str = "") -> None:
         """Create an authorizer. ``rules`` is None if everything is allowed, and ``text`` is the rules' source."""
         self.name = name
         self.secret = secret
         self.text = text
+        self.expires_ms = inf
+        """The wall-clock time at which the token expires."""
         self._rules = rules
 
     def replace_rules(self, other: "Authorizer") -> None:
@@ -83,7 +90,8 @@ class Authorizer:
     def require(self, kind: str, name: str = "", *, write: bool = False) -> None:
         """Raise HttpError 403 unless the access is allowed."""
         if not self.allows(kind, name, write=write):
-            raise denied()
+            is_anonymous = kind == "acl" and not self.secret and self.name == "anonymous"
+            raise denied(_ANONYMOUS_LACKS.format(WRITE if write else READ) if is_anonymous else "")
 
     def require_write(self, kind: str, name: str) -> None:
         """Raise HttpError 403, with the text of a Consul agent, unless the resource may be written."""

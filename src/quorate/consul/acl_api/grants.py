@@ -1,18 +1,28 @@
-"""The sources of the permissions of a token or role: policies, roles, service identities and node identities.
+"""The sources of the permissions of a token or role: policies, roles, identities and templated policies.
 
-Source: Consul's documentation ("Service identities", "Node identities") and the behavior of Consul 1.8.7.
+Source: Consul's documentation ("Service identities", "Node identities", "Templated policies") and the behavior of
+Consul 1.8.7.
 """
 
 import re
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
-from quorate.consul.acl.rules import READ, WRITE, Rule
+from quorate.consul.acl.rules import NAMED_RESOURCES, Rule
 from quorate.consul.catalog.json import JsonObject
 from quorate.consul.errors import HttpError
 from quorate.consul.http.go_json import Fields
 
-GRANTS: Final = ("Policies", "Roles", "ServiceIdentities", "NodeIdentities")
+GRANTS: Final = ("Policies", "Roles", "ServiceIdentities", "NodeIdentities", "TemplatedPolicies")
+_TEMPLATES: Final = {
+    "builtin/service": "service:{}:write service:{}-sidecar-proxy:write service::read node::read",
+    "builtin/node": "node:{}:write service::read",
+    "builtin/api-gateway": "service:{}:write service::read node::read",
+    "builtin/dns": "node::read service::read query::read",
+    "builtin/nomad-server": "acl::write agent::read node::read service::write",
+    "builtin/nomad-client": "agent::read node::read service::write key::read",
+}
+"""The rules of each templated policy, as type:name:policy. An empty name matches all, and {} is the variable."""
 _NAME: Final = re.compile("[a-z0-9]([a-z0-9_-]{0,254}[a-z0-9])?")
 _INVALID_NAME: Final = "has an invalid name. Only alphanumeric characters, '-' and '_' are allowed"
 
@@ -48,7 +58,19 @@ def parse_grants(fields: Fields, holder: str) -> JsonObject:
             for name in sorted(services)
         ],
         "NodeIdentities": [{"NodeName": name, "Datacenter": datacenter} for name, datacenter in sorted(set(nodes))],
+        "TemplatedPolicies": [_parse_templated_policy(one) for one in fields.objects("TemplatedPolicies")],
     }
+
+
+def _parse_templated_policy(fields: Fields) -> JsonObject:
+    template, variables = fields.text("TemplateName"), fields.object("TemplateVariables")
+    name, datacenters = variables.text("Name") if variables else "", fields.texts("Datacenters")
+    if template not in _TEMPLATES:
+        raise HttpError(500, f'no such ACL templated policy with Name "{template}"')
+    if "{}" in _TEMPLATES[template] and not _NAME.fullmatch(name):
+        raise HttpError(500, f'Templated policy "{template}" {_INVALID_NAME}')
+    shown = {"TemplateName": template, "TemplateVariables": name and {"Name": name}, "Datacenters": datacenters}
+    return {field: value for field, value in shown.items() if value}
 
 
 def resolve_links(grants: JsonObject, find: Callable[[str, str, str], JsonObject | None]) -> JsonObject:
@@ -76,13 +98,27 @@ def grants_json(holder: JsonObject, policies: Mapping[str, JsonObject], roles: M
     return {kind: found for kind, found in shown.items() if found}
 
 
+def identity_services(holder: JsonObject) -> list[str]:
+    """Return the services for which a stored token or role has an identity, or the templated policy of one."""
+    templated = [one for one in holder.get("TemplatedPolicies", ()) if one["TemplateName"] == "builtin/service"]
+    names = [one["TemplateVariables"]["Name"] for one in templated]
+    return names + [one["ServiceName"] for one in holder.get("ServiceIdentities", ())]
+
+
 def identity_rules(holder: JsonObject, datacenter: str) -> Iterator[Rule]:
-    """Yield the rules that the identities of a stored token or role have in this datacenter."""
+    """Yield the rules that the identities and templated policies of a stored token or role have in this datacenter."""
     for service in holder.get("ServiceIdentities", ()):
         if datacenter in service.get("Datacenters", [datacenter]):
-            for suffix in ("", "-sidecar-proxy"):
-                yield Rule("service", service["ServiceName"] + suffix, False, WRITE)
-            yield from (Rule("service", "", True, READ), Rule("node", "", True, READ))
+            yield from _template_rules("builtin/service", service["ServiceName"])
     for node in holder.get("NodeIdentities", ()):
         if node["Datacenter"] == datacenter:
-            yield from (Rule("node", node["NodeName"], False, WRITE), Rule("service", "", True, READ))
+            yield from _template_rules("builtin/node", node["NodeName"])
+    for policy in holder.get("TemplatedPolicies", ()):
+        if datacenter in policy.get("Datacenters", [datacenter]):
+            yield from _template_rules(policy["TemplateName"], policy.get("TemplateVariables", {}).get("Name", ""))
+
+
+def _template_rules(template: str, variable: str) -> Iterator[Rule]:
+    for rule in _TEMPLATES[template].split():
+        kind, name, policy = rule.split(":")
+        yield Rule(kind, name.format(variable), not name and kind in NAMED_RESOURCES, policy)

@@ -8,21 +8,23 @@ Source: the behavior of Consul 1.8.7.
 import re
 from base64 import b64encode
 from collections.abc import Callable
-from datetime import UTC, datetime
 from functools import partial
 from hashlib import blake2b
+from math import inf
 from typing import Final
 from uuid import UUID
 
 from quorate.consul.acl.resolver import HIDDEN, acl_not_found, denied, token_of
 from quorate.consul.acl.rules import parse
-from quorate.consul.acl_api.grants import GRANTS, grants_json, parse_grants, resolve_links
+from quorate.consul.acl_api.expiration import expires_ms, format_time, parse_expiration, requested_ms
+from quorate.consul.acl_api.grants import GRANTS, grants_json, identity_services, parse_grants, resolve_links
 from quorate.consul.acl_api.legacy_rules import parse_legacy, translate
 from quorate.consul.acl_api.token_store import (
     ANONYMOUS_ID,
     BOOTSTRAPPED,
     GLOBAL_MANAGEMENT_ID,
     POLICIES,
+    READ_ONLY_ID,
     ROLES,
     TOKENS,
     TokenStore,
@@ -33,6 +35,7 @@ from quorate.consul.catalog.blocking_queries import read_tables
 from quorate.consul.catalog.json import JsonObject
 from quorate.consul.errors import DECODE_FAILED, HttpError
 from quorate.consul.http.go_json import Fields, decode
+from quorate.consul.http.parameters import BOOLEANS
 from quorate.consul.http.responses import headers, json_response
 from quorate.consul.http.router import Endpoint
 from quorate.net.http.message import Pending, Request, Response
@@ -45,13 +48,7 @@ _STATIC: Final = ": it is defined in the [acl] table of the nodes' configuration
 _ECHOED_FIELDS: Final = ("hash", "createindex", "modifyindex")
 """The read-only fields that clients send back unchanged."""
 _POLICY: Final = ("id", "name", "description", "rules", "datacenters", *_ECHOED_FIELDS)
-_ROLE: Final = ("id", "name", "description", "policies", "serviceidentities", "nodeidentities", *_ECHOED_FIELDS)
-_UNSUPPORTED_FIELDS: Final = (
-    "TemplatedPolicies",
-    "AuthMethod",
-    "ExpirationTTL",
-    "ExpirationTime",
-)
+_ROLE: Final = ("id", "name", "description", *[kind.lower() for kind in GRANTS if kind != "Roles"], *_ECHOED_FIELDS)
 _TOKEN: Final = (
     "accessorid",
     "secretid",
@@ -59,7 +56,9 @@ _TOKEN: Final = (
     *map(str.lower, GRANTS),
     "local",
     "createtime",
-    *map(str.lower, _UNSUPPORTED_FIELDS),
+    "authmethod",
+    "expirationttl",
+    "expirationtime",
     *_ECHOED_FIELDS,
 )
 
@@ -119,8 +118,15 @@ class _Endpoints:
     def _linked(self, transaction: Transaction, grants: JsonObject) -> JsonObject:
         return resolve_links(grants, partial(self._tokens.find, transaction))
 
+    def _role_json(self, role: JsonObject | None) -> JsonObject | None:
+        if role is None:
+            return None
+        shown = {name: value for name, value in role.items() if name not in GRANTS}
+        shown |= grants_json(role, self._tokens.policies, {})
+        return {**shown, "Hash": _hash(shown)}
+
     def _now(self) -> str:
-        return datetime.fromtimestamp(self._backend.env.wall_ms() / 1000, UTC).isoformat().replace("+00:00", "Z")
+        return format_time(self._backend.env.wall_ms())
 
     def _new_id(self) -> str:
         return str(UUID(bytes=self._backend.env.secret(16), version=4))
@@ -130,9 +136,12 @@ class _PolicyEndpoints(_Endpoints):
     """The policy endpoints. Each may raise HttpError."""
 
     def list_all(self, request: Request, rest: str) -> Pending:
-        """Handle ``GET /v1/acl/policies``."""
+        """Handle ``GET /v1/acl/policies``. Clients of Consul 1.8.7 expect only one built-in policy in the list."""
         request.authorizer.require("acl")
-        return self._read(request, lambda: [_policy_summary(one) for _, one in sorted(self._tokens.policies.items())])
+        known = self._tokens.policies
+        return self._read(
+            request, lambda: [_policy_summary(known[id_]) for id_ in sorted(known) if id_ != READ_ONLY_ID]
+        )
 
     def by_name(self, request: Request, rest: str) -> Pending:
         """Handle ``GET /v1/acl/policy/name/<name>``."""
@@ -169,12 +178,7 @@ class _PolicyEndpoints(_Endpoints):
         body_id, policy = _parse_policy(body)
         if body_id not in ("", id_):
             raise HttpError(400, "Bad request: Policy ID in URL and payload do not match")
-        if id_ in self._tokens.static_policies:
-            raise (
-                denied(_STATIC)
-                if id_ != GLOBAL_MANAGEMENT_ID
-                else HttpError(500, "Changing the Rules for the builtin global-management policy is not permitted")
-            )
+        self._require_stored(id_, "Changing the Rules for the builtin {} policy is not permitted")
 
         def plan(transaction: Transaction) -> None:
             if transaction.get(POLICIES, id_) is None:
@@ -187,14 +191,14 @@ class _PolicyEndpoints(_Endpoints):
         return self._write(plan, lambda: _policy_json(self._tokens.policies.get(id_)))
 
     def _delete(self, id_: str) -> Pending:
-        if id_ in self._tokens.static_policies:
-            raise (
-                denied(_STATIC)
-                if id_ != GLOBAL_MANAGEMENT_ID
-                else HttpError(500, "Delete operation not permitted on the builtin global-management policy")
-            )
-
+        self._require_stored(id_, "Delete operation not permitted on the builtin {} policy")
         return self._write(lambda transaction: transaction.delete(POLICIES, id_), lambda: True)
+
+    def _require_stored(self, id_: str, builtin_error: str) -> None:
+        if id_ in (GLOBAL_MANAGEMENT_ID, READ_ONLY_ID):
+            raise HttpError(500, builtin_error.format(self._tokens.policies[id_]["Name"]))
+        if id_ in self._tokens.static_policies:
+            raise denied(_STATIC)
 
 
 class _RoleEndpoints(_Endpoints):
@@ -263,13 +267,6 @@ class _RoleEndpoints(_Endpoints):
 
         return self._write(plan, lambda: self._role_json(self._tokens.roles.get(id_)))
 
-    def _role_json(self, role: JsonObject | None) -> JsonObject | None:
-        if role is None:
-            return None
-        shown = {name: value for name, value in role.items() if name not in GRANTS}
-        shown |= grants_json(role, self._tokens.policies, {})
-        return {**shown, "Hash": _hash(shown)}
-
 
 class _TokenEndpoints(_Endpoints):
     """The token endpoints. Each may raise HttpError."""
@@ -277,17 +274,23 @@ class _TokenEndpoints(_Endpoints):
     def list_all(self, request: Request, rest: str) -> Pending:
         """Handle ``GET /v1/acl/tokens``."""
         request.authorizer.require("acl")
-        policy, role, method = (request.argument(name) for name in ("policy", "role", "authmethod"))
+        policy, role, method, service = filters = [
+            request.argument(name) for name in ("policy", "role", "authmethod", "servicename")
+        ]
+        if sum(map(bool, filters)) > 1:
+            raise HttpError(500, "can only filter by one of policy, role, serviceName, or methodName at a time")
 
         def find() -> list[JsonObject]:
-            found = [
-                self._token_json(id_)
+            now_ms = self._backend.env.wall_ms()
+            return [
+                self._shown(one, self._secret_for(request, id_))
                 for id_, one in sorted(self._tokens.tokens.items())
                 if (not policy or (policy in one["Policies"] and policy in self._tokens.policies))
                 and (not role or role in one.get("Roles", ()))
+                and (not service or service in identity_services(one))
                 and not method
+                and now_ms < expires_ms(one)
             ]
-            return [{name: value for name, value in one.items() if name != "SecretID"} for one in found]
 
         return self._read(request, find)
 
@@ -325,7 +328,8 @@ class _TokenEndpoints(_Endpoints):
             raise HttpError(500, "Invalid Token: SecretID is not a valid UUID")
         if self._tokens.is_static(secret):
             raise HttpError(500, "Invalid Token: SecretID is already in use")
-        now = self._now()
+        now_ms = self._backend.env.wall_ms()
+        times = {"CreateTime": format_time(now_ms), **parse_expiration(fields, now_ms)}
 
         def plan(transaction: Transaction) -> None:
             if bootstrap:
@@ -339,7 +343,7 @@ class _TokenEndpoints(_Endpoints):
                 "Description": description,
                 **self._linked(transaction, grants),
                 "Local": local,
-                "CreateTime": now,
+                **times,
                 "SecretID": secret,
             }
             transaction.put(TOKENS, id_, token)
@@ -360,18 +364,20 @@ class _TokenEndpoints(_Endpoints):
                 500, lookup if request.method == "GET" else f"Failed acl token lookup by accessor: {lookup}"
             )
         if request.method == "GET":
-            return self._read(request, lambda: self._token_json(id_, self._secret_for(request, id_)))
+            show = self._expanded_json if BOOLEANS.get(request.argument("expanded") or "") else self._token_json
+            return self._read(request, lambda: show(id_, self._secret_for(request, id_)))
         fields = _parse_token(request.body)
         if not clone:
             return self._update(id_, fields, request)
-        found = self._tokens.tokens.get(id_)
+        found = self._tokens.token(id_)
         if clone != "clone" or found is None:
             raise acl_not_found()
         if found.get("Rules"):
             raise HttpError(500, "Cannot clone a legacy ACL with this endpoint")
         shown = grants_json(found, self._tokens.policies, self._tokens.roles)
+        ids = {name: fields.text(name) for name in ("AccessorID", "SecretID")}
         return self._create(
-            fields,
+            Fields({**ids, "ExpirationTime": found.get("ExpirationTime")}, ""),
             parse_grants(Fields(shown, ""), "token"),
             found["Local"],
             fields.text("Description") or found["Description"],
@@ -386,8 +392,10 @@ class _TokenEndpoints(_Endpoints):
 
         def plan(transaction: Transaction) -> None:
             before = transaction.get(TOKENS, id_) or self._tokens.tokens.get(id_)
-            if before is None:
+            if before is None or self._tokens.token(id_) is None:
                 raise HttpError(500, f'Cannot find token "{id_}"')
+            if fields.duration("ExpirationTTL") or requested_ms(fields) not in (inf, expires_ms(before)):
+                raise HttpError(500, f"Cannot change expiration time of {id_}")
             if secret not in ("", HIDDEN, secret_of(before)):
                 raise HttpError(500, "Changing a tokens SecretID is not permitted")
             if fields.flag("Local") != before["Local"]:
@@ -430,16 +438,31 @@ class _TokenEndpoints(_Endpoints):
 
     def _token_json(self, id_: str, secret: str = HIDDEN) -> JsonObject:
         """Return a token's JSON. Raises HttpError if it does not exist."""
-        token = self._tokens.tokens.get(id_)
+        token = self._tokens.token(id_)
         if token is None:
             raise acl_not_found()
+        return self._shown(token, secret)
+
+    def _expanded_json(self, id_: str, secret: str) -> JsonObject:
+        """Like ``_token_json``, with the token's roles and with the policies of both."""
+        shown = self._token_json(id_, secret)
+        roles = [self._role_json(self._tokens.roles[link["ID"]]) or {} for link in shown.get("Roles", ())]
+        linked = dict.fromkeys(link["ID"] for holder in (shown, *roles) for link in holder.get("Policies", ()))
+        return shown | {
+            "ExpandedPolicies": [_policy_json(self._tokens.policies[policy]) for policy in linked],
+            "ExpandedRoles": roles,
+            "AgentACLDefaultPolicy": "allow" if self._tokens.default_allow else "deny",
+            "ResolvedByAgent": self._backend.registry.member,
+        }
+
+    def _shown(self, token: JsonObject, secret: str) -> JsonObject:
         grants = grants_json(token, self._tokens.policies, self._tokens.roles)
         return {
-            "AccessorID": id_,
+            "AccessorID": token["AccessorID"],
             "SecretID": secret,
             "Description": token["Description"],
             **grants,
-            **({"Rules": token["Rules"]} if token.get("Rules") else {}),
+            **{name: token[name] for name in ("Rules", "ExpirationTime") if token.get(name)},
             "Local": token["Local"],
             "CreateTime": token["CreateTime"],
             "Hash": _hash([token["Description"], grants]),
@@ -554,7 +577,7 @@ def _legacy_type(token: JsonObject) -> str:
     """Return "client" or "management", or an empty string if the legacy API cannot express the token."""
     if "Type" in token:
         return str(token["Type"])
-    grants = {kind: token[kind] for kind in GRANTS if token.get(kind)}
+    grants = {kind: token[kind] for kind in (*GRANTS, "ExpirationTime") if token.get(kind)}
     return "management" if grants == {"Policies": [GLOBAL_MANAGEMENT_ID]} else "" if grants else "client"
 
 
@@ -614,7 +637,6 @@ def _parse_token(body: bytes) -> Fields:
     error_prefix = "Bad request: Token decoding failed"
     fields = Fields(decode(body, error_prefix, dict), error_prefix)
     fields.only(_TOKEN)
-    other = next((name for name in _UNSUPPORTED_FIELDS if fields.value(name) not in (None, "", "0s", 0, [])), None)
-    if other is not None:
-        raise HttpError(500, f"Invalid Token: {other} is not supported, expected policies, roles or identities")
+    if fields.text("AuthMethod"):
+        raise HttpError(500, "Invalid Token: AuthMethod is not supported, expected policies, roles or identities")
     return fields

@@ -62,6 +62,7 @@ def endpoints(env: Environment, access: AclResolver) -> dict[str, Endpoint]:
 
     return {
         "/v1/acl/": Endpoint("GET,PUT,POST,DELETE", acl.reject),
+        **dict.fromkeys(("/v1/acl/templated-policies", "/v1/acl/templated-policy/"), Endpoint("GET,POST", _missing)),
         **{f"/v1/acl/{path}": Endpoint("GET,PUT,POST,DELETE", _no_auth_methods, public=True) for path in _AUTH_METHODS},
         "/v1/acl/token/self": Endpoint("GET", acl.read_self),
         "/v1/acl/token/": Endpoint("GET,PUT,DELETE", acl.token),
@@ -73,6 +74,10 @@ def endpoints(env: Environment, access: AclResolver) -> dict[str, Endpoint]:
 
 def _disabled(request: Request, rest: str) -> Response:
     raise HttpError(401, "ACL support disabled")
+
+
+def _missing(request: Request, rest: str) -> Response:
+    raise not_implemented(request.path)
 
 
 def _no_auth_methods(request: Request, rest: str) -> Response:

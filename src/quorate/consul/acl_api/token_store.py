@@ -8,12 +8,22 @@ The static tokens of node.toml are listed too, each with a policy of the same na
 import logging
 from collections import ChainMap
 from collections.abc import Mapping, Sequence
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Final
 from weakref import WeakValueDictionary
 
-from quorate.consul.acl.resolver import HIDDEN, MANAGEMENT, MANAGEMENT_POLICY, ZERO_TIME, AclResolver, Authorizer
+from quorate.common.environment import MILLISECOND, Timer
+from quorate.consul.acl.resolver import (
+    HIDDEN,
+    MANAGEMENT,
+    MANAGEMENT_POLICY,
+    ZERO_TIME,
+    AclResolver,
+    Authorizer,
+    acl_not_found,
+)
 from quorate.consul.acl.rules import GLOBAL_RESOURCES, NAMED_RESOURCES, Rule, Rules, parse
+from quorate.consul.acl_api.expiration import expires_ms
 from quorate.consul.acl_api.grants import identity_rules
 from quorate.consul.acl_api.legacy_rules import parse_legacy
 from quorate.consul.catalog.backend import CatalogBackend
@@ -31,6 +41,8 @@ _BOOTSTRAP: Final = Table("bootstrap")
 """It has the document "acl" once the ACLs have been bootstrapped."""
 GLOBAL_MANAGEMENT_ID: Final = "00000000-0000-0000-0000-000000000001"
 """The ID of the built-in policy that allows everything."""
+READ_ONLY_ID: Final = "00000000-0000-0000-0000-000000000002"
+"""The ID of the built-in policy that allows reading everything."""
 ANONYMOUS_ID: Final = "00000000-0000-0000-0000-000000000002"
 """The accessor ID of the built-in token whose permissions clients without a token have."""
 _ANONYMOUS_SECRET: Final = "anonymous"
@@ -43,6 +55,8 @@ _ALL_RULES: Final = "\n".join(
 BOOTSTRAPPED: Final = "Permission denied: ACL bootstrap no longer allowed (reset index: {})"
 _STATIC_DESCRIPTION: Final = "In the nodes' files"
 _RECENT_MAX: Final = 4096
+_NOT_BOOTSTRAPPED: Final = "ACL system must be bootstrapped before making any requests that require authorization"
+_DELETE_RETRY_MS: Final = 10_000
 
 ObjectsById = dict[str, JsonObject]
 """Tokens, roles or policies, by ID."""
@@ -53,7 +67,7 @@ class TokenStore:
 
     def __init__(self, backend: CatalogBackend, access: AclResolver) -> None:
         self._backend = backend
-        self._default_allow = access.default_allow
+        self.default_allow = access.default_allow
         self._anonymous = None if access.anonymous.secret else access.anonymous
         """None if the configuration gives clients without a token another token's permissions."""
         self._resolve = access.resolve
@@ -61,7 +75,13 @@ class TokenStore:
         self.static_policies: ObjectsById = {
             GLOBAL_MANAGEMENT_ID: _policy(
                 GLOBAL_MANAGEMENT_ID, MANAGEMENT_POLICY, "Builtin Policy that grants unlimited access", _ALL_RULES
-            )
+            ),
+            READ_ONLY_ID: _policy(
+                READ_ONLY_ID,
+                "builtin/global-read-only",
+                "A built-in policy that grants read-only access to all Consul features",
+                _ALL_RULES.replace("write", "read"),
+            ),
         }
         """The policies that cannot be changed over HTTP."""
         self.static_tokens: ObjectsById = {}
@@ -83,7 +103,18 @@ class TokenStore:
         self._closing = False
         access.find_managed = self._find
         catalog.document_listeners.append(self._changed)
+        self._timers: dict[str, Timer] = {}
+        """For the tokens that expire, by accessor ID."""
         self._refresh(ANONYMOUS_ID)
+        for id_ in catalog.documents(TOKENS):
+            self._schedule(id_)
+
+    def token(self, id_: str) -> JsonObject | None:
+        """Return the token with this accessor ID, or None. An expired token counts as deleted."""
+        return self._unexpired(self.tokens.get(id_))
+
+    def _unexpired(self, token: JsonObject | None) -> JsonObject | None:
+        return token if token is not None and self._backend.env.wall_ms() < expires_ms(token) else None
 
     def find(self, transaction: Transaction, what: str, id_: str, name: str = "") -> JsonObject | None:
         """Return the "policy" or "role" with this ID, or with this name if the ID is empty, or None."""
@@ -102,7 +133,9 @@ class TokenStore:
         """Return the static or stored token that has this secret, or None."""
         if self.is_static(secret):
             return self.tokens[self._resolve(secret).id]
-        return self.tokens[ANONYMOUS_ID] if secret == _ANONYMOUS_SECRET else self._backend.catalog.find(TOKENS, secret)
+        if secret == _ANONYMOUS_SECRET:
+            return self.tokens[ANONYMOUS_ID]
+        return self._unexpired(self._backend.catalog.find(TOKENS, secret))
 
     def bootstrap(self, transaction: Transaction) -> None:
         """Record that the ACLs are bootstrapped. Raises HttpError if they were already."""
@@ -128,11 +161,14 @@ class TokenStore:
             raise HttpError(500, NO_LEADER)
         token = self.with_secret(secret)
         if token is None:
+            if not self.static_tokens and not self._backend.catalog.documents(_BOOTSTRAP):
+                raise HttpError(403, f"{_NOT_BOOTSTRAPPED}: {acl_not_found()}")
             return None
         id_ = token["AccessorID"]
         found = self._authorizers.get(id_)
         if found is None:
             found = self._authorizers[id_] = Authorizer(id_, secret, self._rules(token))
+        found.expires_ms = expires_ms(token)
         if len(self._recent) >= _RECENT_MAX:
             self._recent.clear()
         self._recent[id_] = found
@@ -141,14 +177,39 @@ class TokenStore:
     def _changed(self, table: str, key: str) -> None:
         if table == TOKENS.name:
             self._refresh(key)
+            self._schedule(key)
         elif table in (POLICIES.name, ROLES.name):
             self._recent.clear()
             for id_ in (ANONYMOUS_ID, *self._authorizers):
                 self._refresh(id_)
 
+    def _schedule(self, id_: str, min_delay_ms: int = 0) -> None:
+        """Set or cancel the timer of a token."""
+        if (timer := self._timers.pop(id_, None)) is not None:
+            timer.cancel()
+        env, token = self._backend.env, self.tokens.get(id_, {})
+        if "ExpirationTime" in token:
+            delay_ms = max(int(expires_ms(token)) - env.wall_ms(), min_delay_ms)
+            self._timers[id_] = env.call_at(env.now() + delay_ms * MILLISECOND, partial(self._expire, id_))
+
+    def _expire(self, id_: str) -> None:
+        """End the permissions of an expired token's blocking queries. The leader also deletes the token."""
+
+        def plan(transaction: Transaction) -> None:
+            if (token := transaction.get(TOKENS, id_)) is not None and self._unexpired(token) is None:
+                transaction.delete(TOKENS, id_)
+
+        registry, is_expired = self._backend.registry, self.token(id_) is None
+        if not registry.stopped:
+            # The wall clock may have been set back, and the deletion may fail or fall to another leader.
+            self._schedule(id_, _DELETE_RETRY_MS if is_expired else 1)
+            self._refresh(id_)
+            if is_expired and registry.service.leading:
+                registry.transact(plan, lambda error: None)
+
     def _refresh(self, id_: str) -> None:
         """Give the token's current rules to the requests that hold its authorizer."""
-        token, held = self.tokens.get(id_), self._authorizers.get(id_)
+        token, held = self.token(id_), self._authorizers.get(id_)
         if held is not None and (token is None or secret_of(token) != held.secret):
             held.replace_rules(Authorizer(rules=Rules([], False)))
             del self._authorizers[id_]
@@ -175,7 +236,7 @@ class TokenStore:
                     # The invalid policy might deny something, so it cannot just be skipped.
                     log.error("token %s has no permissions: policy %s: %s", token["AccessorID"], policy["Name"], error)
                     return Rules([], False)
-        return Rules(rules, self._default_allow)
+        return Rules(rules, self.default_allow)
 
 
 def secret_of(token: JsonObject) -> str:

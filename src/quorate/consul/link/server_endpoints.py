@@ -8,6 +8,7 @@ that an agent writes is authorized item by item.
 import json
 from collections.abc import Callable, Mapping
 from functools import partial
+from math import inf
 from typing import Any, Final, TypeVar
 
 from quorate.common.address import is_address, join_host_port
@@ -189,9 +190,9 @@ class AgentEndpoints:
         def respond() -> Response:
             found = self._authorizer(secret)
             rules = None if found.rules is None else found.rules.rules
-            return json_response(
-                {"name": found.name, "rules": rules, "allow": found.rules and found.rules.default_allow}
-            )
+            shown = {"name": found.name, "rules": rules, "allow": found.rules and found.rules.default_allow}
+            remaining_ms = found.expires_ms - self._backend.env.wall_ms()
+            return json_response(shown if remaining_ms == inf else {**shown, "remaining_ms": remaining_ms})
 
         if self._access.is_static(secret) or not self._access.enabled:
             return respond()

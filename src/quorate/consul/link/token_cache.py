@@ -10,6 +10,7 @@ import hmac
 import json
 from collections.abc import Callable
 from functools import partial
+from math import inf
 from typing import Final, NamedTuple
 
 from quorate.common.environment import MILLISECOND, Environment
@@ -30,6 +31,8 @@ class _Cached(NamedTuple):
     """None if the servers do not know the token."""
     expires: int
     """0 if the last attempt to refresh the entry failed."""
+    valid_until: float = inf
+    """The time at which the token itself expires. No ``down_policy`` extends it."""
 
 
 class TokenCache(AclResolver):
@@ -87,6 +90,8 @@ class TokenCache(AclResolver):
         if self._is_recovery(secret):
             return self._recovery
         cached, policy = self._cache.get(secret), self.config.acl.down_policy
+        if cached is not None and self._env.now() >= cached.valid_until:
+            raise acl_not_found()
         if cached is None or (not cached.expires and policy in ("allow", "deny")):
             return ALLOW_ALL if policy == "allow" else _DENY_ALL
         if cached.authorizer is None:
@@ -116,12 +121,11 @@ class TokenCache(AclResolver):
         if secret not in self._fetching:
             self._fetching[secret] = []
             request = protocol.request(protocol.TOKEN, {"token": secret}, "")
-            self._failover.call(
-                request, lambda response: self._env.call_soon(partial(self._fetched, secret, response)), repeatable=True
-            )
+            fetched = partial(self._fetched, secret, self._env.now())
+            self._failover.call(request, lambda found: self._env.call_soon(partial(fetched, found)), repeatable=True)
         return self._fetching[secret]
 
-    def _fetched(self, secret: str, response: Response) -> None:
+    def _fetched(self, secret: str, sent_at: int, response: Response) -> None:
         now, before = self._env.now(), self._cache.pop(secret, None)
         held = None if before is None else before.authorizer
         if response.status == 200:
@@ -132,7 +136,9 @@ class TokenCache(AclResolver):
                 held.replace_rules(fresh)
             # A server's own agent can ask at no cost, so it sees every change at once.
             ttl = 0 if self.config.server else int(self.config.acl.token_ttl * 1000) * MILLISECOND
-            self._cache[secret] = _Cached(held or fresh, now + ttl or 1)
+            # The servers send a duration, because the clocks of two hosts may differ.
+            valid_until = sent_at + found.get("remaining_ms", inf) * MILLISECOND
+            self._cache[secret] = _Cached(held or fresh, now + ttl or 1, valid_until)
         elif response.status == DENIED[0]:
             if held is not None:
                 held.replace_rules(_DENY_ALL)

@@ -1,0 +1,52 @@
+"""The expiration time of a token. Source: the behavior of Consul 1.8.7."""
+
+from datetime import UTC, datetime, timedelta
+from math import inf
+from typing import Final
+
+from quorate.common.go_duration import format_duration
+from quorate.consul.acl.resolver import ZERO_TIME
+from quorate.consul.catalog.json import JsonObject
+from quorate.consul.errors import HttpError
+from quorate.consul.http.go_json import Fields
+
+_EPOCH: Final = datetime.fromtimestamp(0, UTC)
+_MILLISECOND: Final = timedelta(milliseconds=1)
+_MIN_MS, _MAX_MS = 60_000, 24 * 3_600_000
+
+
+def format_time(wall_ms: int) -> str:
+    """Return a time in the format of RFC 3339."""
+    return (_EPOCH + wall_ms * _MILLISECOND).isoformat().replace("+00:00", "Z")
+
+
+def expires_ms(token: JsonObject) -> float:
+    """Return the wall-clock time at which a token expires, or infinity. Raises ValueError or TypeError."""
+    text = token.get("ExpirationTime") or ZERO_TIME
+    return inf if text == ZERO_TIME else (datetime.fromisoformat(text) - _EPOCH) // _MILLISECOND
+
+
+def requested_ms(fields: Fields) -> float:
+    """Like ``expires_ms``, for the ``ExpirationTime`` of a request. Raises HttpError."""
+    try:
+        return expires_ms({"ExpirationTime": fields.text("ExpirationTime")})
+    except (ValueError, TypeError):
+        raise fields.type_error("ExpirationTime", "time.Time") from None
+
+
+def parse_expiration(fields: Fields, now_ms: int) -> JsonObject:
+    """Return the ``ExpirationTime`` of a new token as its stored field, or no field. Raises HttpError."""
+    ttl, time_ms = fields.duration("ExpirationTTL"), requested_ms(fields)
+    if ttl < 0:
+        raise HttpError(500, f"Token Expiration TTL '-{format_duration(-ttl)}' should be > 0")
+    if ttl and time_ms != inf:
+        raise HttpError(500, "Token Expiration TTL and Expiration Time cannot both be set")
+    if not ttl and time_ms == inf:
+        return {}
+    left_ms = ttl // 1_000_000 if ttl else int(time_ms) - now_ms
+    if left_ms < 0:
+        raise HttpError(500, "ExpirationTime cannot be before CreateTime")
+    if not _MIN_MS <= left_ms <= _MAX_MS:
+        limit, was = "less than 1m0s" if left_ms < _MIN_MS else "more than 24h0m0s", format_duration(left_ms * 10**6)
+        raise HttpError(500, f"ExpirationTime cannot be {limit} in the future (was {was})")
+    return {"ExpirationTime": format_time(now_ms + left_ms)}
