@@ -257,6 +257,25 @@ def test_mariadb_votes_only_with_its_replica_at_the_default_wait_point(ledgers: 
     assert ledgers.entries() == (committed, committed)
 
 
+@pytest.mark.parametrize("ledgers", [("mariadb", SYNCHRONOUS)], indirect=True)
+def test_new_source_does_not_confirm_a_vote_that_it_lacks(ledgers: Ledgers, decisions: Path) -> None:
+    database, source = ledgers.database, ledgers.database.server
+
+    def fail_over(when: str, point: str) -> None:
+        if (when, point) == ("before", "failing: replicate") and database.server is source:
+            database.fail_over()
+
+    database.query("set global rpl_semi_sync_master_wait_point = default")
+    with Coordinator(
+        decisions, ledgers.participants(), sweep_every=None, timeout=TIMEOUT, watch=fail_over
+    ) as coordinator:
+        tx = book(coordinator.transaction())
+        database.cut()
+        with pytest.raises(AbortedError, match="replaced before its replica had the branch"):
+            tx.commit()
+    assert ledgers.entries() == (set(), set())
+
+
 @pytest.mark.parametrize("ledgers", cells((SYNCHRONOUS, ASYNCHRONOUS, RESTART)), indirect=True)
 def test_transfers_under_load(ledgers: Ledgers, decisions: Path, caplog: pytest.LogCaptureFixture) -> None:
     database = ledgers.database
