@@ -4,7 +4,6 @@ import re
 from copy import deepcopy
 from random import Random
 from typing import Any
-from unittest.mock import Mock
 
 import pytest
 from tests.simulation.zookeeper.fault_free import ignore, quiet
@@ -24,12 +23,12 @@ Image = list[dict[str, Any]]
 
 
 class OperatedWorld(World):
-    """Three members whose disks an operator replaces. The usual checks are off, because they expect one history."""
+    """Three members whose disks an operator replaces. ``rolled_back`` is the checker for the history on old disks."""
 
     def __init__(self, seed: int) -> None:
         options = quiet(seed, 3, terms=True, two_disks=True, snap_count=100_000).options
         super().__init__(seed, options, keep_trace=False)
-        self.checker = Mock()
+        self.rolled_back = deepcopy(self.checker)
         self.damaged.update(self.members)
         self.refused: dict[int, str] = {}
 
@@ -106,6 +105,7 @@ def forgotten(disks: str, seed: int = 1) -> OperatedWorld:
     world.write(3)
     if disks != "empty":
         images = [world.image(sid) for sid in (1, 2)]
+        world.rolled_back = deepcopy(world.checker)
     if disks == "of an earlier epoch":
         world.stop(1, 2, 3)
         world.run(1, 2, 3)
@@ -119,16 +119,19 @@ def forgotten(disks: str, seed: int = 1) -> OperatedWorld:
 def forked(disks: str, writes: int, epochs: int) -> OperatedWorld:
     """Let members 1 and 2 make a history without member 3, and then start that one."""
     world = forgotten(disks)
+    # A checker follows one history.
+    original, world.checker = world.checker, world.rolled_back
     for _ in range(epochs):
         world.stop(1, 2)
         world.run(1, 2)
     if writes:
         world.write(writes)
     before = [world.data(sid) for sid in world.members]
+    world.checker = original
     world.run(3)
     assert [world.data(sid) for sid in world.members] == before, "a history was merged or overwritten"
     assert world.refused
-    assert all(re.search("two histories.*quorate rejoin", reason) for reason in world.refused.values())
+    assert all(re.search("two histories.*quorate rejoin", reason) for reason in world.refused.values()), world.refused
     return world
 
 
