@@ -117,6 +117,16 @@ def test_postgres_settings_and_privileges(bank: Bank, doctor: Doctor) -> None:
     assert doctor.says("error", "replication", "read only")
 
 
+def test_settings_of_the_direct_address(bank: Bank, doctor: Doctor) -> None:
+    def examine(options: str) -> Doctor:
+        conninfo = bank.postgres.conninfo
+        return doctor.examine(Postgres("orders", conninfo, direct=f"{conninfo} options='{options}'"))
+
+    assert examine("-c statement_timeout=4s -c synchronous_commit=off").holds("crash") is False
+    assert doctor.says("warning", "timeouts", "statement_timeout is 4 s")
+    assert examine("-c default_transaction_read_only=on").says("error", "replication", "read only")
+
+
 def test_pgbouncer(bank: Bank, doctor: Doctor, tmp_path: Path) -> None:
     if reason := databases.why_no_pgbouncer():
         pytest.skip(reason)

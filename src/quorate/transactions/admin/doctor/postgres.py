@@ -11,6 +11,7 @@ from quorate.transactions.participants.postgres import PostgresParticipant
 from quorate.transactions.protocol.flow import Flow
 
 _TIMEOUTS = ("statement_timeout", "idle_in_transaction_session_timeout", "transaction_timeout")
+_COMMIT_LEVELS = ("off", "local", "remote_write", "on", "remote_apply")
 _SETTINGS = (
     "select name, setting from pg_settings union all values ('backend', pg_backend_pid()::text), "
     "('standby', pg_is_in_recovery()::text)"
@@ -33,6 +34,10 @@ def examine(checkup: Checkup, database: PostgresParticipant, own: Pool, timeout:
     ``prepares`` is false for the database that holds the decision log.
     """
     settings, pooled = yield from own.use(_settings)
+    recovery_pooled = pooled
+    if database.has_direct_address:
+        direct, recovery_pooled = yield from database.pool.use(_settings)
+        settings = _weaker(settings, direct)
     if settings["standby"] == "true" or settings["transaction_read_only"] == "on":
         state = "a standby" if settings["standby"] == "true" else "read only"
         checkup.add("replication", ERROR, f"the server is {state}, expected the writable primary")
@@ -49,7 +54,7 @@ def examine(checkup: Checkup, database: PostgresParticipant, own: Pool, timeout:
     durable = _check_durability(checkup, settings)
     synchronous = _check_replication(checkup, settings, (yield from rows_from(database.pool, _STANDBYS)))
     check_timeouts(checkup, {name: int(settings.get(name, 0)) / 1000 for name in _TIMEOUTS}, timeout)
-    _check_pooler(checkup, database, pooled, (yield from database.pool.use(_settings))[1])
+    _check_pooler(checkup, database, pooled, recovery_pooled)
     ((sees, reads),) = yield from rows_from(database.pool, _PRIVILEGES)
     blind = "recovery's user lacks pg_read_all_stats, so the standbys' states and other users' statements are hidden"
     add_warnings(checkup, "privileges", [] if sees == "true" else [blind], "recovery's user has all that it needs")
@@ -66,6 +71,17 @@ def _settings(session: Any) -> Flow[tuple[dict[str, str], bool]]:
     settings = {str(name): str(value) for name, value in (yield from rows_on(session, _SETTINGS))}
     yield from rows_on(session, "rollback")
     return settings, int(settings["backend"]) != session.backend
+
+
+def _weaker(one: dict[str, str], other: Mapping[str, str]) -> dict[str, str]:
+    """Return the first session's settings, except where those of the other guarantee less."""
+    weaker = {name: other[name] for name in ("standby", "transaction_read_only") if other[name] in ("true", "on")}
+    levels = (one["synchronous_commit"], other["synchronous_commit"])
+    weaker["synchronous_commit"] = min(levels, key=_COMMIT_LEVELS.index)
+    for name in _TIMEOUTS:
+        limits = [each[name] for each in (one, other) if int(each.get(name, 0))]
+        weaker[name] = min(limits, key=int, default="0")
+    return one | weaker
 
 
 def _check_durability(checkup: Checkup, settings: Mapping[str, str]) -> bool:
