@@ -9,6 +9,7 @@ from typing import Any
 
 import psycopg
 import pytest
+from tests.faults.transactions.test_timeouts import stopped
 from tests.support.bank import TRANSACTION_TIMEOUT, Bank, until
 from tests.support.databases import PgBouncer, Postgres, why_no_pgbouncer
 
@@ -132,6 +133,28 @@ def test_second_phase_bypasses_a_full_pooler(bank: Bank, decisions: Path, tmp_pa
             getattr(tx, ending)()
             waiter.result(TRANSACTION_TIMEOUT)
     bank.check(moved=7 if ending == "commit" else 0)
+
+
+def test_second_phase_leaves_a_direct_address_that_hangs(bank: Bank, decisions: Path, tmp_path: Path) -> None:
+    """A second PgBouncer is the direct address here, because it can be stopped without the server."""
+    if reason := why_no_pgbouncer():
+        pytest.skip(reason)
+    steps: list[tuple[str, str]] = []
+    with PgBouncer(tmp_path / "pgbouncer", bank.postgres, "session") as direct:
+        assert direct.process is not None
+        participants = [
+            transactions.Postgres("orders", bank.postgres.conninfo, direct=direct.conninfo),
+            bank.participants()[1],
+        ]
+        with Coordinator(decisions, participants, sweep_every=None, watch=lambda *step: steps.append(step)) as both:
+            tx = both.transaction(TRANSACTION_TIMEOUT)
+            tx.enlist("orders").execute("update accounts set balance = balance - 7 where id = 1")
+            with tx.enlist("stock").cursor() as cursor:
+                cursor.execute("update accounts set balance = balance + 7 where id = 1")
+            with stopped(direct.process.pid):
+                tx.commit()
+    assert steps.count(("before", "orders: commit")) == 1
+    bank.check(moved=7)
 
 
 def test_direct_address_must_lead_to_the_same_database(bank: Bank, decisions: Path, tmp_path: Path) -> None:

@@ -48,7 +48,7 @@ from quorate.transactions.participants.database import OVERTAKEN, DatabasePartic
 from quorate.transactions.participants.pool import Pool
 from quorate.transactions.participants.postgres_history import POSITION, STATE, History, WalPosition
 from quorate.transactions.participants.postgres_setup import INCARNATION, PostgresSetup
-from quorate.transactions.protocol.flow import Flow, now, sleep
+from quorate.transactions.protocol.flow import Flow, now, sleep, with_timeout
 from quorate.transactions.protocol.participant import Blocking, Branch, Outcome, Prepared, Vote, Waiter
 
 _NO_SUCH_OBJECT = "42704"
@@ -123,6 +123,8 @@ _LOCK_TAG = (
     "locktype", "database", "relation", "page", "tuple", "virtualxid", "transactionid", "classid", "objid", "objsubid",
 )  # fmt: skip
 FENCE_SECONDS = 5.0
+DIRECT_SECONDS = 2.0
+"""The wait for the direct address. It is shorter than the first attempt of ``commit.finish``, to leave it time."""
 _POLL_SECONDS = 0.01
 
 
@@ -449,9 +451,10 @@ class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
         own = self.session_of(branch)
         if self.has_direct_address and own is not None and own.state() == sessions.IDLE:
             # Transactions that wait for this branch's locks may hold all of the pooler's connections. The pooler is
-            # still tried if the direct address is down, or no longer leads to the same server.
-            with suppress(ConnectionBrokenError, UnknownBranchError):
-                yield from self.pool.use(lambda session: self._run_finish(session, statement))
+            # still tried if the direct address is down, hangs, or no longer leads to the same server.
+            with suppress(ConnectionBrokenError, StepTimeoutError, UnknownBranchError):
+                direct = self.pool.use(lambda session: self._run_finish(session, statement))
+                yield from with_timeout(DIRECT_SECONDS, direct)
                 self._release(branch)
                 return
         if own is not None:
