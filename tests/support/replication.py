@@ -5,11 +5,12 @@ import shutil
 import signal
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
 
 import psycopg
+import pymysql
 from tests.support.bank import until
 from tests.support.databases import INSTALLED, MariaDB, MySQL, Postgres, Server, XaServer
 from tests.support.dropping_proxy import DroppingProxy
@@ -88,6 +89,10 @@ class Replicated(ABC):
         """Wait until the session waits for the synchronous replica, and interrupt it."""
 
     @abstractmethod
+    def cancel_waits(self) -> list[int]:
+        """Cancel the statements that wait for the synchronous replica, and return their sessions."""
+
+    @abstractmethod
     def _replace(self) -> None: ...
 
 
@@ -144,6 +149,10 @@ class ReplicatedPostgres(Replicated):
         """Cancel the session's wait for the standby. Return False if it is not waiting."""
         cancel = f"select pg_cancel_backend(pid) from pg_stat_activity where pid = {session} and wait_event = 'SyncRep'"
         return bool(self.query(cancel))
+
+    def cancel_waits(self) -> list[int]:
+        waiting = self.query("select pid from pg_stat_activity where wait_event = 'SyncRep'")
+        return [session for (session,) in waiting if self.cancel_wait(session)]
 
     def interrupt(self, session: int) -> None:
         until(lambda: self.cancel_wait(session), "the session waits for the standby")
@@ -214,6 +223,14 @@ class ReplicatedXa(Replicated):
         waits = f"select 1 from information_schema.processlist where id = {session} and state like '%semi-sync ACK%'"
         until(lambda: self.query(waits), "the session waits for the replica")
         self.query(f"kill {session}")
+
+    def cancel_waits(self) -> list[int]:
+        waiting = self.query("select id from information_schema.processlist where state like '%semi-sync ACK%'")
+        for (session,) in waiting:
+            # The session may have ended meanwhile.
+            with suppress(pymysql.OperationalError):
+                self.query(f"kill query {session}")
+        return [session for (session,) in waiting]
 
     def _replica_status(self) -> dict[str, Any]:
         with self._successor.connect() as connection, connection.cursor() as cursor:

@@ -8,6 +8,7 @@ import logging
 import threading
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
@@ -242,11 +243,46 @@ def test_commit_without_the_synchronous_replica_is_neither_confirmed_nor_forgott
         assert not errors(caplog)
 
 
+@pytest.mark.parametrize("ledgers", [("postgres", SYNCHRONOUS), ("mariadb", SYNCHRONOUS)], indirect=True)
+def test_cancelled_waits_do_not_count_as_replicated(ledgers: Ledgers, decisions: Path) -> None:
+    """MariaDB reports nothing after KILL QUERY, nor does PostgreSQL if its warnings are turned off."""
+    database = ledgers.database
+    postgres = isinstance(database, ReplicatedPostgres)
+    if postgres:
+        database.query("grant create on schema public to app; alter role app set client_min_messages = error")
+    log, stable = ledgers.participants()
+    with (
+        Coordinator(decisions, ledgers.participants(), sweep_every=None, timeout=TIMEOUT) as outside,
+        Coordinator(log, [stable], space="inside", sweep_every=None, timeout=TIMEOUT) as inside,
+        ThreadPoolExecutor(3) as threads,
+    ):
+        transactions = [book(outside.transaction()), prepared(inside)]
+        if not postgres:
+            # PostgreSQL could not determine this outcome after the failover.
+            transactions.append(alone := outside.transaction())
+            alone.enlist("failing").cursor().execute(f"insert into ledger values ('{alone.gtid}', 0)")
+        database.cut()
+        commits = [threads.submit(tx.commit) for tx in transactions]
+        cancelled: list[int] = []
+
+        def has_cancelled_enough() -> bool:
+            cancelled.extend(database.cancel_waits())
+            return len(cancelled) >= 4 * len(commits) or all(one.done() for one in commits)
+
+        try:
+            until(has_cancelled_enough, "the coordinators wait again and again", 120.0, 0.05)
+        finally:
+            database.fail_over()
+        assert [type(one.exception()) for one in commits] == [AbortedError] * len(commits)
+    assert ledgers.entries() == (set(), set())
+
+
 @pytest.mark.parametrize("ledgers", [("mariadb", SYNCHRONOUS)], indirect=True)
 def test_mariadb_votes_only_with_its_replica_at_the_default_wait_point(ledgers: Ledgers, decisions: Path) -> None:
-    ledgers.database.query("set global rpl_semi_sync_master_wait_point = default")
     with Coordinator(decisions, ledgers.participants(), sweep_every=None, timeout=TIMEOUT) as coordinator:
         committed = {transfer(coordinator)}
+        # The connections are open already.
+        ledgers.database.query("set global rpl_semi_sync_master_wait_point = default")
         tx = book(coordinator.transaction())
         part = tx._txn.parts[0]
         ledgers.database.cut()

@@ -519,8 +519,8 @@ class SimPostgres(SimDatabase):
 
 
 _XID = re.compile(r"X'([0-9a-f]*)',X'([0-9a-f]*)',(\d+)")
-_WRAPPING = re.compile(r"^BEGIN NOT ATOMIC (IF CONCAT\(@@read_only\).*?END IF; )?|; END$")
-"""The start and end of a compound statement, with its check for a read-only server."""
+_WRAPPING = re.compile(r"^BEGIN NOT ATOMIC |IF (CONCAT\(@@read_only|@@rpl_semi_sync).*?(END IF; )+(END$)?|; END$")
+"""The start and end of a compound statement, and its checks for a read-only server and for replication."""
 _ROW = re.compile(r"VALUES \((\d+), X'([0-9a-f]*)', X'([0-9a-f]*)', \D*(\d)\)")
 _LOCK = re.compile(r"'(quorate [0-9a-f]+)'")
 _TIDIED = re.compile(r"until < (-?\d+) AND kind <> 2 OR kind = 2 AND until < \(UNIX_TIMESTAMP\(\) - (\d+)\) \* 1000")
@@ -583,7 +583,7 @@ class SimMariaDB(SimDatabase):
             return StatementResult("")
         if statement.startswith("SELECT CURRENT_USER()"):
             self._checks[_LOCK.findall(statement)[0]] = session.id
-            return StatementResult("", [("app@%", session.id, 1, 0)])
+            return StatementResult("", [("app@%", session.id, 1)])
         if "XA END" in statement and _ROW.search(statement) is not None:
             return self._vote(txn, statement)
         if statement.startswith("XA") and "DO RELEASE_" in statement:

@@ -15,7 +15,7 @@ from quorate.errors import UsageError
 from quorate.transactions.drivers.session import Session, SqlError, StatementResult
 from quorate.transactions.errors import ConnectionBrokenError
 from quorate.transactions.participants.database import DatabaseParticipant
-from quorate.transactions.participants.postgres import VOTE_IN_FUNCTION, PostgresParticipant
+from quorate.transactions.participants.postgres import VOTE_IN_FUNCTION, WARNINGS_ON, PostgresParticipant
 from quorate.transactions.participants.xa import XaParticipant
 from quorate.transactions.protocol.flow import Flow
 from quorate.transactions.protocol.participant import Branch
@@ -130,7 +130,7 @@ class PostgresDialect(Dialect):
         # The statements of one message are one transaction.
         first = (
             f"set transaction isolation level read committed; set local lock_timeout = '{LOCK_SECONDS}s'; "
-            f"select where {_DURABLE} = ''"
+            f"select where concat({_DURABLE}, {WARNINGS_ON}) is null"
         )
         try:
             return (yield from self._database._execute(session, "; ".join([first, *statements]), what))

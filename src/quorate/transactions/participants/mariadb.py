@@ -13,10 +13,10 @@ Source: MariaDB 10.11, "BEGIN NOT ATOMIC". With ``sql_mode=ORACLE`` the syntax o
 only recovery's sessions, which set their own mode, may use them.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
-from quorate.transactions.drivers.session import SqlError
-from quorate.transactions.errors import ConfigurationError
+from quorate.transactions.drivers.session import UNCONFIRMED, Session, SqlError, StatementResult
+from quorate.transactions.errors import ConfigurationError, ConnectionBrokenError
 from quorate.transactions.participants.xa import LOCK_WAIT, NO_SUCH_TABLE, NO_WAIT, XaParticipant
 from quorate.transactions.participants.xa_setup import XaSetup
 from quorate.transactions.protocol.flow import Flow, sleep
@@ -26,6 +26,10 @@ OLDEST = (10, 5, 2)
 _NOT_ALLOWED = "1227"
 _INNODB_SECONDS = 0.15
 """InnoDB's transaction tables repeat their result within 0.1 s (``CACHE_MIN_IDLE_TIME`` in its source)."""
+_SEMI_SYNC = "@@rpl_semi_sync_master_enabled"
+_STATUS = (
+    "(SELECT VARIABLE_VALUE FROM information_schema.GLOBAL_STATUS WHERE VARIABLE_NAME = 'RPL_SEMI_SYNC_MASTER_{}')"
+)
 
 
 class MariaDBSetup(XaSetup):
@@ -53,6 +57,7 @@ class MariaDBParticipant(XaParticipant):
     # The checks would add a sixth to the server's CPU time for a small transaction. The server itself refuses these
     # steps to users without READ_ONLY ADMIN.
     _guards_own_steps = False
+    _after_prepare = (f"IF {_SEMI_SYNC} AND @@rpl_semi_sync_master_wait_point = 'AFTER_COMMIT' THEN SELECT 1; END IF",)
     _setup_class = MariaDBSetup
 
     def _script(self, *statements: str) -> str:
@@ -60,6 +65,27 @@ class MariaDBParticipant(XaParticipant):
 
     def _fail_if(self, condition: str, message: str) -> str:
         return f"IF {condition} THEN SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = '{message}'; END IF"
+
+    def _replicated(self, *statements: str) -> Sequence[str]:
+        # After KILL QUERY, the statement succeeds without a warning. Only the server's count of unacknowledged commits
+        # shows it. That count also grows while replication is asynchronous, by a timeout or for lack of a replica.
+        waits = f"{_SEMI_SYNC} AND @@rpl_semi_sync_master_wait_no_slave"
+        count = f"{_STATUS.format('NO_TX')} + 0"
+        check = self._fail_if(f"{count} > @quorate_unconfirmed AND {_STATUS.format('STATUS')} = 'ON'", UNCONFIRMED)
+        return (
+            f"IF {waits} THEN SET @quorate_unconfirmed = {count}; END IF",
+            *statements,
+            f"IF {waits} THEN {check}; END IF",
+        )
+
+    def _execute(self, session: Session, statement: str, what: str) -> Flow[StatementResult]:
+        try:
+            return (yield from super()._execute(session, statement, what))
+        except SqlError as error:
+            if UNCONFIRMED not in str(error):
+                raise
+            session.disconnect()
+            raise ConnectionBrokenError(UNCONFIRMED) from error
 
     def _xids(self) -> Flow[list[tuple[int, bytes, bytes]]]:
         result = yield from self._execute_pooled("XA RECOVER", "recover")

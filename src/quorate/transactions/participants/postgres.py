@@ -89,8 +89,14 @@ _BEGIN_QUERY = (
 
 An application's own connection keeps such locks.
 """
+WARNINGS_ON = (
+    "case current_setting('client_min_messages') when 'error' then set_config('client_min_messages', 'warning', true) "
+    "end"
+)
+"""Lets the warning of a cancelled wait for the standby reach the client. See ``session.REPLICATION_WAIT``."""
 _VOTE_QUERY = (
-    f"select concat(pg_advisory_xact_lock_shared({{key}}), case when current_setting('synchronous_commit') in "
+    f"select concat(pg_advisory_xact_lock_shared({{key}}), {WARNINGS_ON}, "
+    "case when current_setting('synchronous_commit') in "
     "('off', 'local') then set_config('synchronous_commit', null, true) end), "
     f"case when current_setting('{_MARK}', true) = {{name}} and "
     f"pg_advisory_unlock_shared({{key}}) then pg_current_xact_id_if_assigned()::text else "
@@ -103,8 +109,8 @@ It fails if this is not the transaction that was begun, or if the lock was relea
 If the session has turned ``synchronous_commit`` off, the configured value applies again.
 """
 _CONFIRM = (
-    "set local lock_timeout = '2s'; select pg_advisory_xact_lock(1364345172, 1), pg_logical_emit_message(true, "
-    "'quorate', '') where current_setting('synchronous_standby_names') <> ''"
+    f"set local lock_timeout = '2s'; select pg_advisory_xact_lock(1364345172, 1), {WARNINGS_ON}, "
+    "pg_logical_emit_message(true, 'quorate', '') where current_setting('synchronous_standby_names') <> ''"
 )
 """A transaction that writes only to the WAL, and so waits for the synchronous standbys.
 

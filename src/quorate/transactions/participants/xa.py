@@ -118,6 +118,8 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
     unknown_for_now = True
     _guards_own_steps: bool
     """True if the steps on a branch's own connection check that the server is writable."""
+    _after_prepare: tuple[str, ...] = ()
+    """The statements that return a row if commits wait for a replica, but XA PREPARE has not."""
     _setup_class: type[XaSetup]
     _setup: XaSetup
 
@@ -151,6 +153,10 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
     @abstractmethod
     def _xids(self) -> Flow[list[tuple[int, bytes, bytes]]]:
         """Return the format id, gtrid and branch qualifier of each prepared branch."""
+
+    def _replicated(self, *statements: str) -> Sequence[str]:
+        """Return statements for ``_script`` that break the connection if their wait for a replica is cancelled."""
+        return statements
 
     # ---- Begin and prepare
 
@@ -236,17 +242,16 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
         begun, name = self._begun[branch.gtid.text], xid(branch)
         # A read-only branch keeps its locks, and is rolled back after the others have ended. A deadlock may already
         # have rolled it back.
-        vote = (
-            f"XA END {name}"
-            if begun.read_only
-            else self._script(*self._guard, self._witness(branch, BRANCH_ROW), f"XA END {name}", f"XA PREPARE {name}")
-        )
+        vote = f"XA END {name}"
+        if not begun.read_only:
+            steps = self._replicated(self._witness(branch, BRANCH_ROW), vote, f"XA PREPARE {name}")
+            vote = self._script(*self._guard, *steps, *self._after_prepare)
         try:
-            yield from self._execute(begun.session, vote, "prepare")
+            result = yield from self._execute(begun.session, vote, "prepare")
         except SqlError as error:
             raise self._voted_no(error) from error
         begun.voted = True
-        if self._setup.prepare_is_local and not begun.read_only:
+        if result.rows:
             yield from self._on_source("replicate", *self._empty_commit(branch.gtid.text, branch.participant))
             # After a failover, that commit may have succeeded on a source that has never had the branch.
             if (FORMAT, branch.gtid.text.encode(), branch.participant.encode()) not in (yield from self._xids()):
@@ -266,7 +271,8 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
     def commit_one_phase(self, branch: Branch) -> Flow[None]:
         session, name = self._begun[branch.gtid.text].session, xid(branch)
         witness = () if self.reads(branch) else (*self._guard, self._witness(branch, ALONE_ROW))
-        statement = self._script(*witness, f"XA END {name}", f"XA COMMIT {name} ONE PHASE", self._after(branch))
+        steps = self._replicated(*witness, f"XA END {name}", f"XA COMMIT {name} ONE PHASE")
+        statement = self._script(*steps, self._after(branch))
         try:
             yield from self._execute(session, statement, "commit one phase")
         except SqlError as error:
@@ -279,9 +285,10 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
     def commit_with(self, branch: Branch, insert: str) -> Flow[None]:
         """Insert a decision and commit, in one request. Raises VotedNoError if that is refused."""
         session, name = self._begun[branch.gtid.text].session, xid(branch)
-        ending = (f"XA END {name}", f"XA COMMIT {name} ONE PHASE", self._after(branch))
+        steps = self._replicated(insert, f"XA END {name}", f"XA COMMIT {name} ONE PHASE")
+        statement = self._script(*self._guard, *steps, self._after(branch))
         try:
-            yield from self._execute(session, self._script(*self._guard, insert, *ending), "commit with the decision")
+            yield from self._execute(session, statement, "commit with the decision")
         except SqlError as error:
             if error.code in (_DUPLICATE, _NULL_VALUE):
                 raise VotedNoError(f"{OVERTAKEN}, or the connection was reset", error.code) from error
@@ -473,9 +480,9 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
             "DO RELEASE_LOCK('quorate confirm')",
         )
 
-    def _empty_commit(self, gtrid: str, qualifier: str) -> tuple[str, ...]:
+    def _empty_commit(self, gtrid: str, qualifier: str) -> Sequence[str]:
         """Return a transaction that inserts and deletes a row. Its commit waits for the replica, like any other."""
-        return (
+        return self._replicated(
             "START TRANSACTION",
             f"INSERT INTO {self._table} VALUES (0, {literal(gtrid)}, {literal(qualifier)}, {FENCE_ROW})",
             f"DELETE FROM {self._table} WHERE until = 0 AND gtrid = {literal(gtrid)} AND branch = {literal(qualifier)}",
@@ -524,10 +531,11 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
             *statements: The statements, which are sent as one request.
 
         Raises:
-            ConnectionBrokenError: The server is read only.
+            ConnectionBrokenError: The server is read only, or the wait for its replica was cancelled.
         """
+        script = self._script(self._writable, *self._replicated(*statements))
         try:
-            return (yield from self._execute(session, self._script(self._writable, *statements), what))
+            return (yield from self._execute(session, script, what))
         except SqlError as error:
             if _READ_ONLY in str(error):
                 raise ConnectionBrokenError(str(error), error.code) from error

@@ -63,8 +63,6 @@ class XaSetup(ABC):
         self._user = ""
         """Recovery's user, or "" until the server has been checked."""
         self._may_kill = False
-        self.prepare_is_local = False
-        """True if commits wait for a replica, but XA PREPARE does not: MariaDB with the wait point AFTER_COMMIT."""
         self._checking = Semaphore(1)
         """Lets concurrent first transactions share one check of the server."""
         self._seen: weakref.WeakSet[Any] = weakref.WeakSet()
@@ -207,14 +205,9 @@ class XaSetup(ABC):
 
     def _check_connection(self, session: Session, lock: str, on_source: Execute) -> Flow[None]:
         result = yield from self._execute(
-            session,
-            f"SELECT CURRENT_USER(), CONNECTION_ID(), GET_LOCK({lock}, 0), 0 /*M! OR "
-            "CONCAT(@@rpl_semi_sync_master_enabled) IN ('1', 'ON') AND "
-            "@@rpl_semi_sync_master_wait_point = 'AFTER_COMMIT' */",
-            "check connection",
+            session, f"SELECT CURRENT_USER(), CONNECTION_ID(), GET_LOCK({lock}, 0)", "check connection"
         )
-        ((user, connection, _, local),) = result.rows
-        self.prepare_is_local = bool(int(local))
+        ((user, connection, _),) = result.rows
         found = yield from on_source(f"SELECT IS_USED_LOCK({lock})", "check the server")
         yield from self._execute(session, f"DO RELEASE_LOCK({lock})", "check connection, done")
         holder = found.rows[0][0]
