@@ -19,8 +19,8 @@ class ReadBarrier:
 
     Attributes:
         passed: True once the copy has been current.
-        cut_off: Callbacks that are called when the member has had no leader for ``HOLD_TIMEOUT``. Whoever waits for a
-            change would otherwise not notice that no change can arrive.
+        cut_off: Callbacks that are called when the member has had no leader for ``HOLD_TIMEOUT``. A query that waits
+            for a change would otherwise not notice that no change can arrive.
     """
 
     def __init__(self, env: Environment, read: Callable[[_Callback, int], None]) -> None:
