@@ -1,4 +1,4 @@
-"""The TLA+ specifications in spec/: Zab, the list of Consul servers, Sentinel's strict mode, and a log in a database.
+"""The TLA+ specifications in spec/: Zab, Sentinel's strict mode, and a log in a database.
 
 TLC finds no violation in them and detects planted bugs. It accepts the traces of simulated members as behaviours of
 Zab, and rejects tampered traces.
@@ -233,34 +233,6 @@ def test_epoch_has_two_leaders_without_the_pending_quorum(tmp_path: Path) -> Non
 @pytest.mark.parametrize("model", [SHRINK, TWO_CHANGES])
 def test_reconfiguration_with_two_transactions_is_safe(tmp_path: Path, model: str) -> None:
     assert explore_reconfig(tmp_path, model).violated == ""
-
-
-# ---- The list of Consul servers
-
-
-@pytest.mark.soak
-def test_changes_of_the_server_list_are_safe() -> None:
-    outcome = tlc.run(SPEC / "ServerList.tla", SPEC / "ServerList.cfg")
-    assert (outcome.violated, outcome.distinct) == ("", 47_078)
-
-
-@pytest.mark.parametrize(
-    ("old", "new"),
-    [
-        pytest.param("/\\ Adopted(leader)", "/\\ serving[leader]", id="a quorum in Zab suffices"),
-        pytest.param(">= Len(lists)", ">= stored[leader]", id="the leader uses its stored index"),
-        pytest.param(
-            "IF serving'[s] THEN i ELSE @", "i", id="storing a list counts as serving with it", marks=pytest.mark.soak
-        ),
-        pytest.param("List(s) = List(t) /\\ ", "", id="members with different lists connect", marks=pytest.mark.soak),
-    ],
-)
-def test_planted_server_list_bug_loses_a_write(tmp_path: Path, old: str, new: str) -> None:
-    text, config = ((SPEC / f"ServerList.{extension}").read_text() for extension in ("tla", "cfg"))
-    assert text.count(old) == 1
-    (tmp_path / "ServerList.tla").write_text(text.replace(old, new))
-    (tmp_path / "ServerList.cfg").write_text(config[: config.index("INVARIANTS")] + "INVARIANT Durability\n")
-    assert tlc.run(tmp_path / "ServerList.tla", tmp_path / "ServerList.cfg").violated == "Durability"
 
 
 # ---- The decision log inside a database

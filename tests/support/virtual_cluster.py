@@ -1,4 +1,4 @@
-"""The servers of ``quorate consul agent -server`` in virtual time: ``ServerPart`` with all its members, unchanged."""
+"""The servers of ``quorate consul agent -server`` in virtual time: ``ServerPart`` with its store, unchanged."""
 
 import json
 from collections.abc import Callable, Sequence

@@ -103,10 +103,6 @@ def test_dev_mode_serves_from_memory(agents: Agents, tmp_path: Path) -> None:
     for number in range(12):  # more than a snapshot's worth
         succeed(server, "PUT", "/v1/kv/large", bytes([number]) * 500_000)
     assert succeed(server, "GET", "/v1/kv/large?raw").body == bytes([11]) * 500_000
-    for number in range(400):  # enough for the catalog to purge a log
-        check = {"Name": "c", "Notes": f"{number:100000}"}
-        succeed(server, "PUT", "/v1/catalog/register", {"Node": "n", "Address": "10.0.0.1", "Check": check})
-    wait_until(lambda: "purge: removing version-2/log." in server.output(), TIMEOUT_S, "a log is purged")
     assert list(temporary.iterdir()) == []
     server.signal(signal.SIGINT)
     wait_until(lambda: not server.alive, TIMEOUT_S, "the agent exits")
@@ -323,7 +319,7 @@ def test_a_server_that_has_lost_a_part_of_its_files_does_not_start(agents: Agent
     wait_until(lambda: json.loads((folder / "state.json").read_bytes())["served"], TIMEOUT_S, "the stored state")
     server.kill()
     (store,) = folder.glob("*/store")
-    for lost in (folder / "state.json", store, store.with_name("ensemble")):
+    for lost in (folder / "state.json", store):
         lost.rename(tmp_path / "aside")
         if lost.parent != folder:
             lost.mkdir()

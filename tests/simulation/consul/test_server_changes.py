@@ -3,17 +3,13 @@
 All sides of a partition get writes. So if two leaders commit, one of them loses what it has acknowledged.
 """
 
-import gc
 import time
-import weakref
-from contextlib import nullcontext
 from typing import Any
 
 import pytest
 from tests.support import soaking
 from tests.support.virtual_cluster import VirtualCluster
 
-from quorate.consul.server.autopilot import Autopilot
 from quorate.simulation.engine.scheduler import SECOND
 
 pytestmark = pytest.mark.slow
@@ -93,67 +89,6 @@ def test_no_write_is_lost_for_fresh_seeds(report: list[str]) -> None:
     report.append(f"changes of Consul servers: {seed - first} seeds from {first}")
 
 
-@pytest.mark.soak
-def test_random_faults_detect_changes_that_do_not_wait_for_zab(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The deliberate bug: Zab members with different lists connect, and a change does not wait for the previous one."""
-    monkeypatch.setattr("quorate.node.consul_agent.server.fingerprint", lambda voters: "any")
-    monkeypatch.setattr(Autopilot, "_is_adopted", lambda self: True)
-
-    def loses_writes(seed: int) -> bool:
-        try:
-            run(seed, steps=60)
-        except Exception as error:  # the bug also breaks the members' own invariants
-            return "lost acknowledged writes" in str(error)
-        return False
-
-    assert any(map(loses_writes, range(100)))
-
-
-@pytest.mark.parametrize(("bug", "leader_lags"), [(False, False), (False, True), (True, False)])
-def test_a_list_that_returns_does_not_count_servers_that_never_left_it(
-    bug: bool, leader_lags: bool, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Add a server, remove it and add another, while two of four servers are still storing the first change.
-
-    The list after the removal equals the one that these two still use, so they help its Zab members to a quorum.
-    With the deliberate ``bug``, that quorum suffices for the next change. With ``leader_lags``, one of the two
-    decides on that change, and the list that it has stored equals the store's.
-    """
-    if bug:
-        monkeypatch.setattr(Autopilot, "_is_adopted", lambda self: self._membership.status().zab_serving)
-    cluster = VirtualCluster(1, 4, 2)
-    *founders, first, second = cluster.servers
-    leader = cluster.leader()
-    other, *lagging = [one for one in founders if one is not leader]
-    for server in lagging:
-        server.state_disk.slowdown = 10**6
-    first.start()
-    cluster.await_voters([*founders, first], [leader, other, first])
-    cluster.split([first], [*founders, second])
-    leader.succeed("DELETE", f"operator/raft/peer?id={first.name}")
-    if leader_lags:
-        leader.hand_over(lagging[0])
-    second.start()
-    cluster.run(4, lambda: second.healthy)
-    cluster.network.heal()
-    cluster.split([leader, other, second], [*lagging, first])
-    for server in lagging:
-        server.state_disk.restore_speed()
-        cluster.run(1, lambda: len(server.state.voters) == 5)  # noqa: B023
-        server.state_disk.slowdown = 10**6
-    for _ in range(3):
-        cluster.run(3)
-        cluster.write(leader)
-        cluster.write(lagging[0])
-    cluster.network.heal()
-    for server in lagging:
-        server.state_disk.restore_speed()
-    first.crash()
-    cluster.await_voters([*founders, second])
-    with pytest.raises(AssertionError, match="lost acknowledged writes") if bug else nullcontext():
-        cluster.assert_nothing_is_lost([*founders, second])
-
-
 def test_a_voter_that_no_server_knows_is_removed() -> None:
     """Only the leader has seen a new server. It crashes during the admission, and the new server loses its disk."""
     cluster = VirtualCluster(1, 3, 1)
@@ -193,19 +128,3 @@ def test_a_server_expects_files_of_the_store_only_after_it_has_written_one() -> 
     assert not cluster.run(2, lambda: server.state.served)
     journal.restore_speed()
     assert cluster.run(20, lambda: server.state.served)
-
-
-def test_a_change_frees_the_previous_zab_member(monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster = VirtualCluster(1, 1, 1)
-    founder, joiner = cluster.servers
-    part: Any = founder.part
-    previous, freed = weakref.ref(part._zab.member), []
-
-    def collect_garbage() -> None:
-        gc.collect()
-        freed.append(previous() is None)
-
-    monkeypatch.setattr(part._env, "collect_garbage", collect_garbage)
-    joiner.start()
-    assert cluster.run(15, lambda: bool(freed))
-    assert freed == [True]

@@ -52,7 +52,7 @@ class Server:
         address = f"{self.machine.address}:{SERVER_PORT}"
 
         def describe(state: State) -> Status:
-            return Status(Contact(state.id, self.name, "", address, ""), self.datacenter, self.expect, True, state)
+            return Status(Contact(state.id, self.name, "", address, ""), self.datacenter, self.expect, state)
 
         env.listen("", SERVER_PORT, multiplexer.accept)
         env.listen("", AGENT_PORT, HttpServer(env, lambda request: Response(200, address.encode())).accept)
