@@ -4,6 +4,7 @@ import json
 import zlib
 from typing import Any, Final
 
+from quorate.consul.http.limits import EUREKA_BODY_MAX
 from quorate.eureka.applications import JSON, XML, Format
 from quorate.eureka.instance_info import DATA_CENTER_CLASS
 from quorate.eureka.registrations import MalformedBodyError
@@ -11,8 +12,6 @@ from quorate.eureka.xml_codec import element, parse
 from quorate.net.http import json_body
 from quorate.net.http.message import Request
 
-BODY_MAX: Final = 8 << 20
-"""The size limit of a request body. Peers send up to 250 instances at once."""
 _GZIP: Final = 16 + zlib.MAX_WBITS
 _ACCEPTED: Final = (JSON, XML, "application/*", "*/*")
 
@@ -64,10 +63,10 @@ def _name_classes(found: dict[str, Any]) -> None:
 
 
 def _gunzip(body: bytes) -> bytes:
-    """Decompress a body. Raises MalformedBodyError if it is invalid or would exceed ``BODY_MAX``."""
+    """Decompress a body. Raises MalformedBodyError if it is invalid or would exceed ``EUREKA_BODY_MAX``."""
     decompressor = zlib.decompressobj(_GZIP)
     try:
-        found = decompressor.decompress(body, BODY_MAX)
+        found = decompressor.decompress(body, EUREKA_BODY_MAX)
     except zlib.error:
         raise MalformedBodyError from None
     if decompressor.unconsumed_tail or not decompressor.eof:

@@ -13,11 +13,11 @@ from quorate.console.sources import Sources
 from quorate.consul.acl.resolver import AclResolver, Authorizer
 from quorate.consul.api import ConsulApi
 from quorate.consul.catalog.backend import CatalogBackend
+from quorate.consul.http.limits import EUREKA_BODY_MAX
 from quorate.consul.http.router import Endpoint
 from quorate.consul.kv.backend import KvBackend
 from quorate.consul.kv.settings import ConsulSettings
 from quorate.consul.link.protocol import PREFIX as AGENTS
-from quorate.eureka.bodies import BODY_MAX
 from quorate.eureka.endpoints import PREFIX as EUREKA
 from quorate.eureka.endpoints import EurekaEndpoints
 from quorate.net.backlog import Backlog
@@ -66,7 +66,9 @@ class RegistryPart:
         self.catalog = CatalogBackend(env, registry, config.address, backlog, store.datacenter, config.trusted_proxies)
         api = self.api = ConsulApi(store, settings, self.catalog, access)
         # This entry only sets the body limit. ``route`` handles Eureka's requests before Consul's router sees them.
-        api.endpoints[EUREKA] = Endpoint("GET,POST,PUT,DELETE", lambda request, rest: self._eureka(request), BODY_MAX)
+        api.endpoints[EUREKA] = Endpoint(
+            "GET,POST,PUT,DELETE", lambda request, _: self._eureka(request), EUREKA_BODY_MAX
+        )
         self._console = Console(Sources(env, config.page, LocalCatalog(registry), on_node=True))
         self._console_router = access.protect(self._show_console, _sees_all)
         self._dns = (

@@ -2,6 +2,12 @@
 
 from typing import Final
 
+EUREKA_PATH: Final = "/eureka/"
+EUREKA_BODY_MAX: Final = 8 << 20
+"""Eureka's peers send up to 250 instances at once."""
+CONSOLE_PATH: Final = "/ui/"
+FORWARDED_PATHS: Final = ("/v1/", EUREKA_PATH, CONSOLE_PATH)
+"""The prefixes of the requests that an agent passes to a server for its clients."""
 SNAPSHOT_PATH: Final = "/v1/snapshot"
 SNAPSHOT_MAX: Final = 1 << 30
 """The size limit of a snapshot's compressed file, in bytes."""

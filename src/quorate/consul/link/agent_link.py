@@ -12,6 +12,7 @@ from quorate.consul.acl.resolver import token_of
 from quorate.consul.agent.member import ALIVE, AgentMember
 from quorate.consul.config import AgentConfig
 from quorate.consul.errors import NO_LEADER, HttpError
+from quorate.consul.http.limits import FORWARDED_PATHS
 from quorate.consul.http.parameters import BOOLEANS, NODE_HEADER
 from quorate.consul.http.responses import json_response, mark_filtered
 from quorate.consul.http.router import Endpoint
@@ -131,7 +132,7 @@ class AgentLink:
 
     def forward(self, request: Request) -> Response | Pending:
         """Send a client's request to a server, with this node's name, and the default token if it has no token."""
-        if not request.path.startswith("/v1/"):
+        if not request.path.startswith(FORWARDED_PATHS):
             # The servers trust an agent more than its clients.
             return Response(404)
         self._had_blocking_query = self._had_blocking_query or bool(request.argument("index"))

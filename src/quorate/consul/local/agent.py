@@ -9,7 +9,7 @@ from quorate.consul.agent.routes import Handler, agent_endpoints
 from quorate.consul.agent.state import respond_when_done
 from quorate.consul.config.model import AgentConfig, Limits
 from quorate.consul.errors import OPTIONS_URL, NotFoundError
-from quorate.consul.http.limits import CLIENT_SNAPSHOT_MAX, SNAPSHOT_PATH
+from quorate.consul.http.limits import CLIENT_SNAPSHOT_MAX, CONSOLE_PATH, EUREKA_BODY_MAX, EUREKA_PATH, SNAPSHOT_PATH
 from quorate.consul.http.parameters import has
 from quorate.consul.http.responses import VERSION, json_response
 from quorate.consul.http.router import Endpoint, Router
@@ -96,6 +96,8 @@ class LocalAgent:
 
     def route(self, request: Request) -> Response | Pending:
         """Handle any request to the agent's HTTP API."""
+        if request.path in ("/", "/ui"):
+            return Response(301, headers=(("Location", CONSOLE_PATH),))
         if has(request, "cached") and request.path.startswith(CACHED_PATHS) and not has(request, "consistent"):
             return self._cached(request) if request.method == "GET" else self.link.forward(request)
         return self._authorized(request) if request.path.startswith(_LOCAL) else self.link.forward(request)
@@ -185,4 +187,4 @@ def _body_limits(limits: Limits, forward: Upstream) -> Router:
     routes = (("/v1/kv/", value_max, "kv_max_value_size"), ("/v1/txn", txn_max, "txn_max_req_len"))
     snapshot = Endpoint("PUT", lambda request, rest: forward(request), CLIENT_SNAPSHOT_MAX)
     others = {path: snapshot._replace(body_max=limit, setting=f"{OPTIONS_URL}#{name}") for path, limit, name in routes}
-    return Router({**others, SNAPSHOT_PATH: snapshot})
+    return Router({**others, SNAPSHOT_PATH: snapshot, EUREKA_PATH: snapshot._replace(body_max=EUREKA_BODY_MAX)})

@@ -17,6 +17,7 @@ from quorate.consul.acl.resolver import ACLS_DISABLED, MANAGEMENT, AclResolver, 
 from quorate.consul.acl.rules import Rules
 from quorate.consul.config import AgentConfig
 from quorate.consul.errors import NO_LEADER, HttpError
+from quorate.consul.http.limits import FORWARDED_PATHS
 from quorate.consul.http.router import Endpoint, Router
 from quorate.consul.kv.settings import ConsulSettings
 from quorate.consul.link.authentication import with_key
@@ -388,7 +389,7 @@ def _is_forwarded(path: str) -> bool:
 
     The registry's other endpoints would show metrics without a token, and make the server run a stranger's checks.
     """
-    return path.startswith(FORCE_LEAVE) or (path.startswith("/v1/") and not path.startswith("/v1/agent/"))
+    return path.startswith(FORCE_LEAVE) or (path.startswith(FORWARDED_PATHS) and not path.startswith("/v1/agent/"))
 
 
 def _no_leader(request: Request, rest: str) -> Response:
