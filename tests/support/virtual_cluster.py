@@ -7,10 +7,11 @@ from itertools import count
 from random import Random
 from types import SimpleNamespace
 from typing import Any
+from urllib.parse import parse_qsl
 
 from quorate.common.delegating_environment import DelegatingEnvironment
+from quorate.common.disk import Sync, Write
 from quorate.consul import config as configuration
-from quorate.consul.server.autopilot import GROUP
 from quorate.consul.server.state import State
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response
@@ -67,6 +68,7 @@ class Server:
     def __init__(self, cluster: "VirtualCluster", number: int, flags: Sequence[str]) -> None:
         self.name = f"s{number}"
         self.part: ServerPart | None = None
+        self.may_exit = False
         self.state_disk: VirtualDisk
         """The disk of ``state.json``."""
         self.folders: dict[str, VirtualFiles] = {}
@@ -105,7 +107,7 @@ class Server:
             return disk
 
         def exit_(status: int) -> None:
-            assert self.state.removed, f"{self.name} has failed"
+            assert self.may_exit, f"{self.name} has failed"
             self._exit_soon(env)
 
         process: Any = _Process(env, exit_)
@@ -129,21 +131,22 @@ class Server:
         self.crash()
         self.folders.clear()
 
+    def write_peers(self, servers: Sequence["Server"]) -> None:
+        """Write ``raft/peers.json``."""
+        peers = [{"id": one.name, "address": f"{one.machine.address}:8300", "non_voter": False} for one in servers]
+        files = self.folders.setdefault(f"{_DATA_DIR}/raft", VirtualFiles(self._stream))
+        for operation in (Write("peers.json", 0, [json.dumps(peers).encode()]), Sync("peers.json"), Sync("")):
+            files.execute(operation)
+
+    @property
+    def has_peers_file(self) -> bool:
+        return self.folders[f"{_DATA_DIR}/raft"].exists("peers.json")
+
     def leave(self) -> None:
         """Do what ``consul leave`` does."""
         env = self.machine.environment
         if self.part is not None and env is not None:
             self.machine.enter(env, self.part.leave, partial(self._exit_soon, env))
-
-    def hand_over(self, successor: "Server") -> None:
-        """Make ``successor`` the store's leader in place of this server, as an election could."""
-        part: Any = self.part
-        env = self.machine.environment
-        assert env is not None
-        errors: list[object] = []
-        self.machine.enter(env, part._store.host.hand_over, GROUP, successor.state.store_id, errors.append)
-        assert self._cluster.run(10, partial(bool, errors))
-        assert errors == [None]
 
     def send(
         self, method: str, target: str, body: object = None, done: Callable[[Response], None] = lambda _: None
@@ -153,7 +156,7 @@ class Server:
         if part is None or env is None:
             return
         path, _, query = target.partition("?")
-        arguments = [(name, value) for name, _, value in [query.partition("=")] if name]
+        arguments = parse_qsl(query, keep_blank_values=True)
         data = b"" if body is None else json.dumps(body).encode()
         request = Request(method, f"/v1/{path}", arguments, {"x-consul-token": TOKEN}, data, ("10.0.1.1", 1))
 
@@ -166,11 +169,22 @@ class Server:
 
         self.machine.enter(env, dispatch)
 
+    def begin(self, method: str, target: str, body: object = None) -> list[Response]:
+        """Send a request, and return the list to which its response is added."""
+        responses: list[Response] = []
+        self.send(method, target, body, responses.append)
+        return responses
+
+    def call(self, method: str, target: str, body: object = None) -> Response:
+        """Send a request once, and wait for the response."""
+        responses = self.begin(method, target, body)
+        assert self._cluster.run(30, partial(bool, responses))
+        return responses[0]
+
     def succeed(self, method: str, target: str, body: object = None) -> Any:
         """Repeat a request until it succeeds, and return its JSON."""
         for _ in range(60):
-            responses: list[Response] = []
-            self.send(method, target, body, responses.append)
+            responses = self.begin(method, target, body)
             if self._cluster.run(15, partial(bool, responses)) and responses[0].status == 200:
                 return json.loads(responses[0].body or "null")
             self._cluster.run(0.5)

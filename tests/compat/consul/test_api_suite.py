@@ -36,12 +36,9 @@ NOT_APPLICABLE = {
 }
 """Patterns of test names, by the reason why they say nothing about Quorate."""
 APPLICABLE = 131
-_NO_AUTOPILOT = "there is no autopilot to configure: a dead server is removed only by an operator"
 EXPECTED_FAILURES = {
     "TestAPI_AgentChecks_Docker": "Docker checks are refused",
     "TestAPI_AgentService": "it expects the literal ContentHash, which Consul computes from its own Go structures",
-    "TestAPI_OperatorAutopilotCASConfiguration": _NO_AUTOPILOT,
-    "TestAPI_OperatorAutopilotGetSetConfiguration": _NO_AUTOPILOT,
 }
 """The reason for each applicable test that fails."""
 NEWEST_NOT_APPLICABLE = {

@@ -11,6 +11,7 @@ import subprocess
 import threading
 import time
 import urllib.request
+from base64 import b64encode
 from collections.abc import Iterator, Sequence
 from http.client import HTTPConnection, HTTPException
 from itertools import count
@@ -20,6 +21,7 @@ from typing import Any
 
 import pytest
 import trustme
+from kazoo.client import KazooClient
 from tests.support import consul
 from tests.support.clusters import running_cluster
 from tests.support.consul_agents import QUORATE, TIMEOUT_S, Agent, Agents, Reply
@@ -160,6 +162,8 @@ def test_a_cluster_grows_and_shrinks(agents: Agents) -> None:
     assert succeed(third, "GET", "/v1/operator/autopilot/health").json["FailureTolerance"] == 1
     succeed(second, "GET", "/v1/operator/raft/configuration")
     rows = [line.split() for line in cli(second, "operator", "raft", "list-peers", "-stale").splitlines()[1:]]
+    assert "CleanupDeadServers = true" in cli(second, "operator", "autopilot", "get-config", "-stale")
+    assert b"\nconsul_raft_peers 3" in succeed(second, "GET", "/v1/agent/metrics?format=prometheus").body
     assert sorted((row[0], row[2], row[4]) for row in rows) == [(one.name, address(one), "true") for one in agents.all]
 
     first.kill()
@@ -186,12 +190,12 @@ def test_a_cluster_grows_and_shrinks(agents: Agents) -> None:
 
     wait_until(is_removed, TIMEOUT_S, "s1 is removed")
     wait_for_servers([second, third])
-    first.start()
-    wait_until(lambda: not first.alive, TIMEOUT_S, "the removed server exits")
-    assert "was removed from the cluster" in first.output()
+    wait_until(lambda: succeed(second, "GET", "/v1/catalog/node/s1").json is None, TIMEOUT_S, "its node is removed")
+    assert succeed(second, "GET", f"/v1/session/info/{written['alone']}").json == [], "the node's session has ended"
+    written["alone"] = write(second, "alone")
     first.start()
     wait_for_servers([first, second, third])
-    assert_has(first, written)
+    assert_has(first.wait_for_catalog(), written)
 
     third.put("/v1/agent/leave")
     wait_until(lambda: not third.alive, TIMEOUT_S, "the server exits")
@@ -264,6 +268,55 @@ def test_no_write_is_lost_while_servers_crash_leave_and_are_replaced(agents: Age
         assert "Traceback" not in server.output()
 
 
+@pytest.mark.soak
+@pytest.mark.timeout(1200)
+def test_ten_replacements_need_no_operator(agents: Agents) -> None:
+    """A client agent keeps writing while an autoscaling group replaces each server by one with another name."""
+    servers = [agents.create(f"s{number}", "-server", "-bootstrap-expect=3") for number in range(13)]
+    running = servers[:3]
+    for server in running:
+        server.configure("join", {"retry_join": [running[0].lan]})
+        server.start()
+    wait_for_servers(running)
+    client = agents.client("a", running[0])
+    session = succeed(client, "PUT", "/v1/session/create").json["ID"]
+    acknowledged: set[str] = set()
+    stopping = threading.Event()
+
+    def keep_writing() -> None:
+        for name in map("n{}".format, count()):
+            node = {"Node": name, "Address": "10.0.0.1", "Service": {"Service": "web"}}
+            writes = ((f"/v1/kv/data/{name}?acquire={session}", b""), ("/v1/catalog/register", node))
+            if all(client.request("PUT", *one)[:2] == (200, b"true") for one in writes):
+                acknowledged.add(name)
+            if stopping.wait(0.05):
+                return
+
+    writer = threading.Thread(target=keep_writing)
+    writer.start()
+    try:
+        for new in servers[3:]:
+            running.pop(0).kill()
+            new.configure("join", {"retry_join": [one.lan for one in running]})
+            new.start()
+            running.append(new)
+            wait_for_servers(running)
+            goal = len(acknowledged) + 10
+            wait_until(lambda: len(acknowledged) >= goal, TIMEOUT_S, "further writes")  # noqa: B023
+    finally:
+        stopping.set()
+        writer.join()
+    locks = succeed(client, "GET", "/v1/kv/data/?recurse").json
+    assert {one["Key"].removeprefix("data/") for one in locks if one.get("Session") == session} >= acknowledged
+    assert {one["Node"] for one in succeed(client, "GET", "/v1/catalog/service/web").json} >= acknowledged
+
+    def listed() -> set[str]:
+        return {one["Node"] for one in succeed(client, "GET", "/v1/catalog/service/consul").json}
+
+    wait_until(lambda: listed() == {one.name for one in running}, TIMEOUT_S, "the dead servers' nodes are removed")
+    assert not any("Traceback" in agent.output() for agent in agents.all)
+
+
 @pytest.mark.skipif(bool(consul.why_no_consul()), reason="Consul is not installed")
 def test_acl_bootstrap_works_once(agents: Agents) -> None:
     server = agents.start("s1", "-server", "-bootstrap", settings={"acl": {"enabled": True, "default_policy": "deny"}})
@@ -293,7 +346,7 @@ def test_initial_management_closes_the_bootstrap_for_good(agents: Agents) -> Non
     server.start()
     server.wait_for_catalog()
     wait_until(
-        lambda: b"bootstrap_index" in gzip.decompress(succeed(server, "GET", "/v1/snapshot").body),
+        lambda: b"bootstrap acl" in gzip.decompress(succeed(server, "GET", "/v1/snapshot").body),
         TIMEOUT_S,
         "the server has written the ACL record",
     )
@@ -372,18 +425,69 @@ def test_the_server_port_admits_only_the_certificates_of_servers(agents: Agents,
     assert not is_served("client")
 
 
-@pytest.mark.parametrize("kind", [OURS, THEIRS])
-def test_a_server_uses_an_external_ensemble(agents: Agents, tmp_path: Path, kind: str) -> None:
+@pytest.mark.parametrize("kind", [OURS, pytest.param(THEIRS, marks=pytest.mark.soak)])
+def test_an_ensemble_turns_the_curator_bridge_on(agents: Agents, tmp_path: Path, kind: str) -> None:
     with Ensemble([kind], tmp_path / "ensemble") as ensemble:
-        server = agents.start("s1", "-server", "-bootstrap", settings={"zookeeper": {"ensemble": ensemble.addresses}})
-        wait_for_servers([server])
+        server = agents.server("s1", settings={"zookeeper": {"ensemble": ensemble.addresses}})
         written = {"a": write(server, "a")}
-        assert list(server.data_dir.glob("server/*/ensemble/*")) == []
+        server.put("/v1/agent/service/register", {"Name": "api", "Port": 80})
+        curator = KazooClient(ensemble.addresses, timeout=30)
+        curator.start(TIMEOUT_S)
+        try:
+            instance = {"name": "db", "id": "db1", "address": "10.0.0.2", "port": 5432, "serviceType": "DYNAMIC"}
+            curator.create("/services/db/db1", json.dumps(instance).encode(), ephemeral=True, makepath=True)
+            wait_until(lambda: succeed(server, "GET", "/v1/catalog/service/db").json, TIMEOUT_S, "db is imported")
+            wait_until(
+                lambda: curator.exists("/services/api") and curator.get_children("/services/api"),
+                TIMEOUT_S,
+                "api is published",
+            )
+        finally:
+            curator.stop()
+            curator.close()
+        wait_until(lambda: not succeed(server, "GET", "/v1/catalog/service/db").json, TIMEOUT_S, "db is removed")
         ensemble.members[0].kill()
-        wait_until(lambda: server.get("/v1/status/leader") == "", TIMEOUT_S, "the server reports no leader")
-        ensemble.members[0].start()
-        wait_for_servers([server])
+        written["b"] = write(server, "b")
         assert_has(server, written)
+
+
+def test_agents_serve_eureka_and_the_console(agents: Agents) -> None:
+    acl = {"enabled": True, "default_policy": "deny", "tokens": {"agent": "root"}}
+    managed = acl | {"tokens": {"initial_management": "root", "agent": "root"}}
+    server = agents.server("s1", settings={"acl": managed}, token="root")
+    client = agents.client("a", server, settings={"acl": acl}, token="root")
+
+    def send(agent: Agent, method: str, path: str, body: object = None, password: str = "root") -> Reply:
+        headers = {"Accept": "application/json", "Content-Type": "application/json"}
+        headers |= {"Authorization": f"Basic {b64encode(f'user:{password}'.encode()).decode()}"} if password else {}
+        with contextlib.closing(HTTPConnection(agent.http, timeout=TIMEOUT_S)) as connection:
+            connection.request(method, path, None if body is None else json.dumps(body), headers)
+            response = connection.getresponse()
+            return Reply(response.status, response.read(), response.headers)
+
+    for agent in (server, client):
+        app = f"/eureka/apps/APP-{agent.name.upper()}"
+        center = {"@class": "com.netflix.appinfo.InstanceInfo$DefaultDataCenterInfo", "name": "MyOwn"}
+        instance = {"instanceId": "i", "hostName": "h", "ipAddr": "10.0.0.3", "status": "UP", "dataCenterInfo": center}
+        body = {"instance": instance | {"app": app.rpartition("/")[2]}}
+        assert send(agent, "POST", app, body, password="").status == 401
+        assert send(agent, "POST", app, body).status == 204
+        assert send(agent, "PUT", f"{app}/i").status == 200
+        assert send(agent, "GET", f"{app}/i").json["instance"]["ipAddr"] == "10.0.0.3"
+        assert len(agent.get(f"/v1/catalog/service/app-{agent.name}")) == 1
+        # Consul's endpoints do not accept a body of this size.
+        batch = {"replicationList": [], "padding": " " * (1 << 20)}
+        assert send(agent, "POST", "/eureka/peerreplication/batch", batch).status == 200
+        with socket.create_connection((agent.host, agent.ports["http"]), TIMEOUT_S) as sock:
+            sock.sendall(f"POST {app} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {9 << 20}\r\n\r\n".encode())
+            assert sock.recv(100).startswith(b"HTTP/1.1 413")
+
+        redirect = send(agent, "GET", "/", password="")
+        assert (redirect.status, redirect.headers["Location"]) == (301, "/ui/")
+        assert send(agent, "GET", "/ui/", password="").headers["WWW-Authenticate"].startswith("Basic")
+        assert send(agent, "GET", "/ui/").status == 200
+        assert f"app-{agent.name}".encode() in send(agent, "GET", "/ui/consul/services").body
+        assert send(agent, "GET", "/metrics").status == 404
 
 
 def test_a_member_of_quorate_serve_lists_its_peers() -> None:
@@ -401,6 +505,7 @@ def test_a_member_of_quorate_serve_lists_its_peers() -> None:
 def test_the_data_of_consuls_server_is_refused(agents: Agents) -> None:
     server = agents.create("s1", "-server", "-bootstrap")
     (server.data_dir / "raft").mkdir(parents=True)
+    (server.data_dir / "raft" / "raft.db").touch()
     server.start()
     wait_until(lambda: not server.alive, TIMEOUT_S, "the agent exits")
     assert "consul kv export" in server.output()

@@ -59,7 +59,7 @@ def run(seed: int, steps: int) -> VirtualCluster:
             cluster.write(cluster.random.choice(cluster.servers))
             cluster.run(cluster.random.choice([0.005, 0.05, 0.3, 1]))
     cluster.network.heal()
-    # A removed server exits at its first start, and a removal may still be under way.
+    # A server may still be leaving.
     for _ in range(20):
         for server in cluster.servers:
             server.start()
@@ -122,9 +122,8 @@ def test_a_server_expects_files_of_the_store_only_after_it_has_written_one() -> 
     assert cluster.run(20, lambda: server.part is not None and server.part._store is not None)
     part: Any = server.part
     journal = part._store._disks[0]
-    assert cluster.run(20, lambda: part._store.host.linked(1) or part._store.host.linked(2))
     journal.slowdown = 10**6
-    assert cluster.run(20, lambda: server.healthy)
+    assert cluster.run(20, lambda: cluster.servers[0].healthy)
     assert not cluster.run(2, lambda: server.state.served)
     journal.restore_speed()
     assert cluster.run(20, lambda: server.state.served)

@@ -80,6 +80,8 @@ def load(argv: Sequence[str], interfaces: sockaddr.Interfaces = sockaddr.host_in
         dev=settings.dev,
         server=server,
         bootstrap_expect=_bootstrap_expect(settings, server),
+        cleanup_dead_servers=get("autopilot.cleanup_dead_servers", default=True),
+        min_quorum=_in_range(settings, "autopilot.min_quorum", 0, 0),
         bind_addr=addresses.bind,
         advertise_addr=addresses.advertise,
         tagged_addresses=addresses.tagged(),

@@ -53,6 +53,7 @@ ENTERPRISE: Final = "it belongs to Consul Enterprise"
 ONLY_TLS: Final = (
     "only TLS encrypts the traffic between agents; set verify_incoming, verify_outgoing and verify_server_hostname"
 )
+_CONSOLE: Final = "the agent always serves Quorate's console at /ui/"
 _NO_VALUE: Final = object()
 """The ``in_effect`` of a key that causes a warning with any value."""
 
@@ -76,11 +77,11 @@ _CARRIED_OUT: Final = _keys({
         verify_incoming verify_incoming_https verify_incoming_rpc verify_outgoing verify_server_hostname
         {_each(_TLS, "verify_incoming verify_outgoing")}
         {_each("tls.defaults tls.internal_rpc", "verify_server_hostname")}
-        disable_keyring_file
+        disable_keyring_file autopilot.cleanup_dead_servers
         log_json enable_syslog {_each("dns_config", "only_passing enable_truncate enable_additional_node_meta_txt")}""",
     INT: f"""
         bootstrap_expect retry_max check_output_max_size {_each("ports", "dns http https serf_lan server")}
-        log_rotate_bytes log_rotate_max_files dns_config.udp_answer_limit dns_config.a_record_limit
+        log_rotate_bytes log_rotate_max_files dns_config.udp_answer_limit dns_config.a_record_limit autopilot.min_quorum
         {_each("dns_config.soa", "refresh retry expire min_ttl")}
         {_each("limits", "http_max_conns_per_client kv_max_value_size txn_max_req_len")}""",
     DURATION: """
@@ -104,15 +105,15 @@ _WARNED: Final = {
     **_keys({BOOL: "rejoin_after_leave"}, "an agent joins the servers that its configuration names"),
     **_keys({
         STRING: "autopilot.redundancy_zone_tag autopilot.upgrade_version_tag",
-        BOOL: "autopilot.cleanup_dead_servers autopilot.disable_upgrade_migration",
+        BOOL: "autopilot.disable_upgrade_migration",
         INT: """
             raft_protocol raft_snapshot_threshold raft_trailing_logs performance.raft_multiplier
-            autopilot.max_trailing_logs autopilot.min_quorum""",
+            autopilot.max_trailing_logs""",
         DURATION: """
             raft_snapshot_interval autopilot.last_contact_threshold autopilot.server_stabilization_time
             performance.leave_drain_time server_rejoin_age_max""",
         BLOCK: "raft_boltdb raft_logstore",
-    }, "servers do not run Consul's Raft and autopilot"),
+    }, "servers do not run Consul's Raft, and have their own criteria for health"),
     **_keys({
         STRING: "addresses.grpc addresses.grpc_tls connect.ca_provider connect.test_ca_leaf_root_change_spread",
         BOOL: "connect.enabled enable_central_service_config auto_encrypt.allow_tls peering.enabled",
@@ -141,11 +142,8 @@ _WARNED: Final = {
         DURATION: "telemetry.prometheus_retention_time",
         STRINGS: "telemetry.dogstatsd_tags telemetry.prefix_filter",
     }, "the agent serves its metrics only at /v1/agent/metrics, in both formats"),
-    **_keys({
-        STRING: "ui_dir ui_content_path",
-        BOOL: "ui",
-        BLOCK: "ui_config",
-    }, "the agent serves no web UI"),
+    **_keys({BOOL: "ui"}, _CONSOLE, in_effect=True),
+    **_keys({STRING: "ui_dir ui_content_path", BLOCK: "ui_config"}, _CONSOLE),
     **_keys({
         BOOL: "dns_config.use_cache http_config.use_cache use_streaming_backend rpc.enable_streaming",
         INT: "cache.entry_fetch_max_burst",

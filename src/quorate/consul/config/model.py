@@ -166,6 +166,9 @@ class AgentConfig(NamedTuple):
     server: bool = False
     bootstrap_expect: int = 0
     """The number of servers that form a new cluster. It is 1 with ``-bootstrap`` or ``-dev``, and 0 to only join."""
+    cleanup_dead_servers: bool = True
+    min_quorum: int = 0
+    """With ``cleanup_dead_servers``, the ``autopilot`` block. It applies until the API has changed the settings."""
 
     bind_addr: str = "127.0.0.1"
     """The IP address that ports for other agents listen on. It may be ``0.0.0.0`` or ``::``."""

@@ -63,8 +63,8 @@ class BlockingQuery:
         self._timer: Timer | None = None
         if self._index:
             self._timer = env.call_at(env.now() + wait + env.random.randrange(wait // 16 + 1), self._on_timeout)
-            for barrier in barriers if self._staleness != STALE else ():
-                barrier.cut_off[self._fail] = None
+            for barrier in barriers:
+                barrier.cut_off[self._fail] = self._staleness != STALE
 
     def start(self) -> Pending:
         """Start the query and return its pending response."""

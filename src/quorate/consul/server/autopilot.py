@@ -8,18 +8,27 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.environment import MILLISECOND
 from quorate.consensus.paxos.host import Host
+from quorate.consul.config import AgentConfig
 from quorate.consul.errors import NO_LEADER
+from quorate.consul.link.membership import Membership, is_alive
 from quorate.consul.server.membership import ServerMembership
 from quorate.consul.server.state import Contact, Status, Voter, Voters
 from quorate.errors import QuorateError
 from quorate.net.http.message import Pending, Request, Response
+from quorate.registry.catalog.rows import Document, Table
+from quorate.registry.registry import Registry
 
 log = logging.getLogger(__name__)
 
 GROUP: Final = 1
 """The store's only Paxos group."""
+SETTINGS: Final = Table("autopilot")
+"""It has the document "settings" once an operator has changed them."""
+_VOTERS_MIN: Final = 3
+_DEAD_AFTER: Final = (2000 * MILLISECOND, 10_000 * MILLISECOND)
+"""For an even and an odd number of voters. With an even number, the dead one only enlarges the quorum."""
 _CATCH_UP_TIMEOUT: Final = 60_000 * MILLISECOND
 _DEAD_JOINER_TIMEOUT: Final = 1000 * MILLISECOND
 _REMOVE_PATH: Final = "/remove"
@@ -32,13 +41,23 @@ class Autopilot:
     """Changes the member list while this server leads the store, and forwards removals otherwise.
 
     Args:
-        env: The clock.
+        config: The agent's settings.
         membership: This server's view of the others.
         host: The store's member.
+        registry: Its catalog.
+        agents: The agents in that catalog.
     """
 
-    def __init__(self, env: Environment, membership: ServerMembership, host: Host) -> None:
-        self._env = env
+    def __init__(
+        self, config: AgentConfig, membership: ServerMembership, host: Host, registry: Registry, agents: Membership
+    ) -> None:
+        self._env = registry.env
+        self._config = config
+        self._registry = registry
+        self._agents = agents
+        self._missing_since: dict[str, int] = {}
+        """The voters that this server has not reached since a time at which it was the leader."""
+        self._reaping = False
         self._membership = membership
         self._host = host
         self._group = host.groups[GROUP]
@@ -52,15 +71,37 @@ class Autopilot:
         state = self._membership.state
         return next((state.contact(one.id) for one in state.voters if one.store_id == self._group.leader), None)
 
+    def settings(self) -> Document:
+        """Return the settings as ``/v1/operator/autopilot/configuration`` shows them."""
+        return self._registry.catalog.documents(SETTINGS).get("settings") or {
+            "CleanupDeadServers": self._config.cleanup_dead_servers,
+            "LastContactThreshold": "200ms",
+            "MaxTrailingLogs": 250,
+            "MinQuorum": self._config.min_quorum,
+            "ServerStabilizationTime": "10s",
+            "RedundancyZoneTag": "",
+            "DisableUpgradeMigration": False,
+            "UpgradeVersionTag": "",
+            "CreateIndex": 1,
+            "ModifyIndex": 1,
+        }
+
     def step(self) -> None:
         """Report the store's member list to ``membership``, and start a change that is due. Call this regularly."""
         if voters := self._chosen():
             self._membership.chosen(voters, self._group.peer.acceptor.log.members_at)
         self._abandon_dead_joiner()
+        membership, now = self._membership, self._env.now()
+        statuses = membership.statuses()
+        self._missing_since = {
+            one.id: self._missing_since.get(one.id, now)
+            for one in membership.state.voters
+            if self._group.leading and one.id not in statuses and not self._host.linked(one.store_id)
+        }
         if not self._may_change():
             return
-        membership = self._membership
-        statuses = membership.statuses()
+        if self.settings()["CleanupDeadServers"] and self._clean_up():
+            return
         known = {*statuses, *[contact.id for status in statuses.values() for contact in status.state.contacts]}
         for voter in membership.state.voters:
             # Its admission has outlasted both the server and the leader that knew it. No operator can see or name it.
@@ -72,6 +113,27 @@ class Autopilot:
                 self._admit(status, statuses)
                 if self._changing:
                     return
+
+    def _clean_up(self) -> bool:
+        """Remove the node of a dead server that is no voter. Return whether the removal of a dead voter has started."""
+        names, nodes = [one.name for one in self._membership.contacts().values()], self._registry.catalog.nodes()
+        for server in self._agents.servers():
+            if not self._reaping and server.name not in names and not is_alive(nodes.get(server.name)):
+                self._reaping = True
+                self._agents.remove(server.name, lambda node: node.agent and not is_alive(node), "", self._reaped)
+        count = len(self._membership.state.voters)
+        for id_, since in self._missing_since.items() if count > max(_VOTERS_MIN, self.settings()["MinQuorum"]) else ():
+            if self._env.now() - since >= _DEAD_AFTER[count % 2] and not self._removal_error(id_):
+                self._start_removal(id_, lambda error: None)
+                return True
+        return False
+
+    def _reaped(self, error: str) -> None:
+        self._reaping = False
+
+    def hand_over(self, voter: Voter, done: Callable[[str], None]) -> None:
+        """Make a voter the leader. ``done`` receives an error text, which is empty on success."""
+        self._host.hand_over(GROUP, voter.store_id, lambda error: done(str(error or "")))
 
     def _chosen(self) -> Voters:
         """Return the store's member list, or nothing while a change is not chosen yet."""
@@ -139,13 +201,13 @@ class Autopilot:
         self._host.remove_member(GROUP, voter.store_id, 0, ended)
 
     def remove(self, id_: str, done: Callable[[str], None]) -> None:
-        """Remove a server. ``done`` receives an error text, which is empty on success."""
+        """Remove a server. ``done`` receives an error text, or an empty one once this server's list shows that."""
         deadline = self._env.now() + _REMOVE_TIMEOUT_MS * MILLISECOND
         self._attempt(id_, deadline, done)
 
     def _attempt(self, id_: str, deadline: int, done: Callable[[str], None]) -> None:
         def responded(status: int, body: bytes) -> None:
-            if status == 200 or self._membership.state.voter(id_) is None:
+            if self._membership.state.voter(id_) is None:
                 done("")
             elif status == _REFUSED or self._env.now() >= deadline:
                 done(body.decode(errors="replace"))

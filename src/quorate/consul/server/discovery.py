@@ -124,7 +124,7 @@ class Discovery:
                 done(f"{address[0]}:{address[1]}: {f'status {status}: ' if status else ''}{text[:200]}")
                 return
             self.joined = True
-            self._add(text)
+            self.add(text)
             done("")
 
         return Exchange(self._env, address, "GET", ADDRESS_PATH, (), b"", _TIMEOUT_MS, responded)
@@ -154,7 +154,7 @@ class Discovery:
             else:
                 self._poll(address)
         for address in voters:
-            self._add(address)
+            self.add(address)
         self._changed()
 
     def _joined(self, address: tuple[str, int], error: str) -> None:
@@ -164,7 +164,8 @@ class Discovery:
             self.warn(f"cannot join {error}")
         self._changed()
 
-    def _add(self, address: str) -> None:
+    def add(self, address: str) -> None:
+        """Start polling a server address, unless it is known or invalid."""
         known = address in self.peers or address == self._own().contact.address
         valid = is_host_port(address) and address.isascii() and address.isprintable() and " " not in address
         if not known and not self._stopped and valid and len(self.peers) < _PEERS_MAX:
@@ -208,7 +209,7 @@ class Discovery:
             if before is None or before.contact.id != status.contact.id:
                 peer.since = peer.heard_at
             for other in status.peers:
-                self._add(other)
+                self.add(other)
         if peer.again:
             self._poll(address)
         self._changed()
@@ -244,7 +245,7 @@ class Discovery:
         address, peer = words[0], self.peers.get(words[0])
         if peer is None:
             if words[1] == own.datacenter:
-                self._add(address)
+                self.add(address)
         elif peer.status is None:
             self._poll(address)
         elif _revision(peer.status) != " ".join(words[1:]):

@@ -44,7 +44,7 @@ class ServerMembership:
         stored: The state in that file, or None.
         describe: Returns this server's status for a state.
         changed: Called when a new ``state`` is durable, and after each poll.
-        failed: Called with the reason if the disk fails.
+        failed: Called with the reason if the server must stop.
     """
 
     def __init__(
@@ -70,12 +70,24 @@ class ServerMembership:
         self._saved_at = env.now()
 
     def start(self, joins: Iterable[tuple[str, int]]) -> None:
-        """Start looking for other servers at the agent ports ``joins``. A removed server joins again with a new ID."""
+        """Start looking for other servers at the agent ports ``joins``."""
+        if not self.status().recovering:
+            self.rejoin()
+        self.discovery.start(joins)
+
+    def rejoin(self) -> None:
+        """If this server was removed, join again with a new ID."""
         old = self.state
         if old.removed:
             new = old._replace(id=self._env.secret(8).hex(), served=False, removed=False, previous_id=old.id)
             self._save(new._replace(store_id=self._draw_store_id(old)))
-        self.discovery.start(joins)
+
+    def found_successor(self, founder: Voter) -> None:
+        """Become the only founder of a cluster that replaces this one, unless another server has done so first."""
+        if not self._saving and not self._stopped and self.status().recovering:
+            old, cluster = self.state, self._env.secret(8).hex()
+            new = State("", cluster=cluster, founders=(founder,), ancestors=(*old.ancestors, old.cluster))
+            self._save(self._enter(State(founder.id), new))
 
     def stop(self) -> None:
         self._stopped = True
@@ -103,7 +115,7 @@ class ServerMembership:
     def _step(self) -> None:
         if self._stopped:
             return
-        if not self._saving and not self.state.removed:
+        if not self._saving:
             others = self.discovery.statuses()
             after = self._follow(others) if self.state.cluster else self._bootstrap(others)
             if after != self.state:
@@ -130,17 +142,32 @@ class ServerMembership:
     # ---- in a cluster
 
     def _follow(self, others: list[Status]) -> State:
+        own = self.status()
         for other in others:
-            if other.state.cluster not in ("", self.state.cluster):
+            if self.state.cluster in other.state.ancestors and not other.recovering:
+                return self._succeed(own, other)
+        if own.recovering or self.state.removed:
+            return self.state
+        for other in others:
+            if other.state.cluster not in ("", self.state.cluster, *self.state.ancestors):
                 self.discovery.warn(
                     f"server {other.contact.name} at {other.contact.address} belongs to another cluster; to make it"
                     " join this one, empty its data_dir and start it without -bootstrap or -bootstrap-expect=1"
                 )
         newest = max([status.state for status in self.statuses().values()], key=lambda state: state.log_index)
         newest = newest if newest.log_index > self.state.log_index else self.state
-        own = self.status()
         served = self.state.served or (own.healthy and own.journaled)
         return self._with_voters(newest.voters, newest.log_index)._replace(served=served)
+
+    def _succeed(self, own: Status, successor: Status) -> State:
+        """Join the cluster that was recovered from this one, or stop if this server may have writes that it lacks."""
+        if own.recovering or not self.state.served:
+            return self._enter(State(self._env.secret(8).hex()), successor.state)
+        self._failed(
+            f"{successor.contact.name} has recovered the cluster without this server; to give up this server's data"
+            " and join, start it with the same raft/peers.json, or with an empty data_dir"
+        )
+        return self.state
 
     def _with_voters(self, voters: Voters, index: int) -> State:
         before = self.state
@@ -166,7 +193,7 @@ class ServerMembership:
         if proposal is not None and not coordinating:
             clusters = [state for state in clusters if state.cluster == proposal.cluster]
         if clusters:
-            return self._enter(max(clusters, key=lambda state: state.log_index))
+            return self._enter(own, max(clusters, key=lambda state: state.log_index))
         if proposal is None:
             return self._offered(others) or self._propose(others) or own
         states = {other.state.id: other.state for other in others}
@@ -175,24 +202,25 @@ class ServerMembership:
         supported = [states[voter.id].proposal if voter.id in states else None for voter in proposal.founders[1:]]
         if all(other == proposal for other in supported):
             founders = proposal.founders
-            return self._enter(own._replace(cluster=proposal.cluster, founders=founders, voters=founders))
+            return self._enter(own, own._replace(cluster=proposal.cluster, founders=founders, voters=founders))
         if set(supported) - {None, proposal} or self._env.now() - self._saved_at > _ABORT_AFTER:
             return own._replace(proposal=None, contacts=())
         return own
 
-    def _enter(self, cluster: State) -> State:
-        """Return this server's first state in a cluster."""
-        founder = next((voter for voter in cluster.founders if voter.id == self.state.id), None)
+    def _enter(self, own: State, cluster: State) -> State:
+        """Return the first state in a cluster of the server ``own``."""
+        founder = next((voter for voter in cluster.founders if voter.id == own.id), None)
         if founder is None:
             log.info("joining an existing cluster")
         else:
             log.info("forming a new cluster; number of servers: %d", len(cluster.founders))
-        known = {contact.id: contact for contact in (*self.state.contacts, *cluster.contacts)}
-        known[self.state.id] = self.status().contact
+        known = {contact.id: contact for contact in (*own.contacts, *cluster.contacts)}
+        known[own.id] = self._describe(own).contact
         voters = cluster.voters if founder is None else cluster.founders
-        return self.state._replace(
+        return own._replace(
             proposal=None,
             cluster=cluster.cluster,
+            ancestors=cluster.ancestors,
             store_id=self._draw_store_id(cluster) if founder is None else founder.store_id,
             founders=cluster.founders,
             voters=voters,

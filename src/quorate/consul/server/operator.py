@@ -1,24 +1,32 @@
-"""``/v1/status`` and the parts of ``/v1/operator`` that show and remove servers.
+"""``/v1/status`` and ``/v1/operator``.
 
-Source: the responses of Consul 1.8.7.
+Source: the responses of Consul 1.8.7, and for later endpoints the types of Consul's Go client.
 """
 
 from collections.abc import Callable
 from datetime import UTC, datetime
+from functools import partial
 from typing import Any, Final
 
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.common.go_duration import format_duration
 from quorate.consul.agent.status import RAFT_CONFIGURATION, raft_server
+from quorate.consul.catalog.backend import CONSUL_SERVICE, CatalogBackend
+from quorate.consul.catalog.json import service_json
 from quorate.consul.errors import NO_LEADER, HttpError
-from quorate.consul.http.parameters import has
-from quorate.consul.http.responses import VERSION, json_response, respond_later
+from quorate.consul.http.go_json import Fields, decode
+from quorate.consul.http.parameters import has, number
+from quorate.consul.http.responses import VERSION, json_response
 from quorate.consul.http.router import Endpoint
+from quorate.consul.server.autopilot import SETTINGS, Autopilot
 from quorate.consul.server.membership import ServerMembership
 from quorate.consul.server.state import Contact
 from quorate.net.http.message import Pending, Request, Response
+from quorate.registry.registry import Transaction
 
 FORCE_LEAVE: Final = "/v1/agent/force-leave/"
+_GATEWAYS: Final = ("api-gateway", "ingress-gateway", "mesh-gateway", "terminating-gateway")
+_BAD_SETTINGS: Final = "Error parsing autopilot config"
 
 
 class OperatorEndpoints:
@@ -52,6 +60,16 @@ class OperatorEndpoints:
             RAFT_CONFIGURATION: Endpoint("GET", self._configuration),
             "/v1/operator/raft/peer": Endpoint("DELETE", self._remove_peer),
             "/v1/operator/autopilot/health": Endpoint("GET", self._health),
+            "/v1/operator/autopilot/state": Endpoint("GET", self._state),
+        }
+
+    def store_endpoints(self, autopilot: Autopilot, backend: CatalogBackend) -> dict[str, Endpoint]:
+        """Return the further endpoints of a server that has a store."""
+        settings = partial(_settings, autopilot, backend)
+        return {
+            "/v1/operator/autopilot/configuration": Endpoint("GET,PUT", settings, barrier=True),
+            "/v1/operator/raft/transfer-leader": Endpoint("POST", partial(self._transfer, autopilot), barrier=True),
+            "/v1/operator/usage": Endpoint("GET", partial(_usage, backend), barrier=True),
         }
 
     def also_removing(self, force_leave: Endpoint) -> Endpoint:
@@ -65,16 +83,13 @@ class OperatorEndpoints:
             if dead is None:
                 return result
 
-            def start(callback: Callable[[bool | HttpError], None]) -> None:
-                def remove(_: object) -> None:
-                    self._remove(dead.id, lambda error: callback(HttpError(500, error) if error else True))
-
+            def start(done: Callable[[str], None]) -> None:
                 if isinstance(result, Pending):
-                    result.attach(remove)
+                    result.attach(lambda _: self._remove(dead.id, done))
                 else:
-                    remove(result)
+                    self._remove(dead.id, done)
 
-            return respond_later(start, lambda _: Response(200))
+            return _respond_when_done(start, Response(200))
 
         return force_leave._replace(handler=handle)
 
@@ -89,27 +104,59 @@ class OperatorEndpoints:
         state = self._membership.state
         return state.contacts if state.cluster else ()
 
-    def _servers(self, request: Request) -> list[tuple[Contact, bool, bool]]:
+    def _servers(self) -> list[tuple[Contact, bool, bool]]:
         """Return each voter and each joining server, with whether it leads and whether it votes."""
-        request.authorizer.require("operator")
-        leader, membership = self._leader(), self._membership
-        if leader is None and not has(request, "stale"):
-            raise HttpError(500, NO_LEADER)
-        contacts = membership.contacts().values() if membership.state.cluster else ()
+        leader, state = self._leader(), self._membership.state
+        # The last status of a server that was just removed has an older list.
+        current = [one for one in self._membership.statuses().values() if one.state.log_index >= state.log_index]
+        servers = {one.id: one for one in (*state.contacts, *[one.contact for one in current if not one.state.removed])}
         leader_id = "" if leader is None else leader.id
-        return [(one, one.id == leader_id, membership.state.voter(one.id) is not None) for one in contacts]
+        return [(one, id_ == leader_id, state.voter(id_) is not None) for id_, one in servers.items() if state.cluster]
+
+    def _check_read(self, request: Request) -> None:
+        request.authorizer.require("operator")
+        if self._leader() is None and not has(request, "stale"):
+            raise HttpError(500, NO_LEADER)
 
     def _configuration(self, request: Request, rest: str) -> Response:
-        servers = [raft_server(one.node_id, one.name, one.address, *roles) for one, *roles in self._servers(request)]
+        self._check_read(request)
+        servers = [raft_server(one.node_id, one.name, one.address, *roles) for one, *roles in self._servers()]
         return json_response({"Servers": servers, "Index": self._membership.state.log_index})
 
-    def _health(self, request: Request, rest: str) -> Response:
-        servers = [self._server_health(*server) for server in self._servers(request)]
+    def health(self) -> dict[str, Any]:
+        """Return the body of ``/v1/operator/autopilot/health``."""
+        servers = [self._server_health(*server) for server in self._servers()]
         voters = [server["Healthy"] for server in servers if server["Voter"]]
         healthy = bool(servers) and all(server["Healthy"] for server in servers)
         tolerance = max(sum(voters) - (len(voters) // 2 + 1), 0)
-        report = {"Healthy": healthy, "FailureTolerance": tolerance, "Servers": servers}
-        return json_response(report, status=200 if healthy else 429)
+        return {"Healthy": healthy, "FailureTolerance": tolerance, "Servers": servers}
+
+    def _health(self, request: Request, rest: str) -> Response:
+        self._check_read(request)
+        report = self.health()
+        return json_response(report, status=200 if report["Healthy"] else 429)
+
+    def _state(self, request: Request, rest: str) -> Response:
+        self._check_read(request)
+        report = self.health()
+        servers = report["Servers"] = {one["ID"]: one for one in report["Servers"]}
+        report["Leader"] = next((id_ for id_, one in servers.items() if one["Leader"]), "")
+        report["Voters"] = [id_ for id_, one in servers.items() if one["Voter"]]
+        report["OptimisticFailureTolerance"] = report["FailureTolerance"]
+        for one in servers.values():
+            leads, votes = one.pop("Leader"), one.pop("Voter")
+            status = "leader" if leads else "voter" if votes else "non-voter"
+            one.update(NodeStatus=one.pop("SerfStatus"), Status=status, NodeType="voter", ReadReplica=False, Meta={})
+        return json_response(report)
+
+    def _transfer(self, autopilot: Autopilot, request: Request, rest: str) -> Pending:
+        request.authorizer.require("operator", write=True)
+        id_, leader, state = request.argument("id"), autopilot.leader(), self._membership.state
+        for status in sorted(self._membership.statuses().values(), key=lambda one: -one.applied):
+            voter = state.voter(status.contact.id)
+            if voter is not None and status.contact != leader and id_ in (None, "", status.contact.node_id):
+                return _respond_when_done(partial(autopilot.hand_over, voter), json_response({"Success": True}))
+        raise HttpError(500, f'id "{id_}" is not a running follower' if id_ else "cannot find peer")
 
     def _server_health(self, contact: Contact, leader: bool, voter: bool) -> dict[str, Any]:
         now, status = self._env.now(), self._membership.statuses().get(contact.id)
@@ -144,8 +191,51 @@ class OperatorEndpoints:
         if found is None:
             what = f'address "{address}"' if id_ is None else f'id "{id_}"'
             raise HttpError(500, f"{what} was not found in the Raft configuration")
+        return _respond_when_done(partial(self._remove, found.id), Response(200))
 
-        def start(callback: Callable[[bool | HttpError], None]) -> None:
-            self._remove(found.id, lambda error: callback(HttpError(500, error) if error else True))
 
-        return respond_later(start, lambda _: Response(200))
+def _respond_when_done(start: Callable[[Callable[[str], None]], None], response: Response) -> Pending:
+    pending = Pending()
+    start(lambda error: pending.respond(HttpError(500, error).response() if error else response))
+    return pending
+
+
+def _settings(autopilot: Autopilot, backend: CatalogBackend, request: Request, rest: str) -> Response | Pending:
+    request.authorizer.require("operator", write=request.method == "PUT")
+    if request.method == "GET":
+        return json_response(autopilot.settings())
+    fields, cas = Fields(decode(request.body, _BAD_SETTINGS, dict), _BAD_SETTINGS), number(request, "cas")
+    new: dict[str, object] = {name: fields.flag(name) for name in ("CleanupDeadServers", "DisableUpgradeMigration")}
+    new |= {name: fields.unsigned(name) for name in ("MaxTrailingLogs", "MinQuorum")}
+    new |= {
+        name: format_duration(fields.duration(name)) for name in ("LastContactThreshold", "ServerStabilizationTime")
+    }
+    new |= {name: fields.text(name) for name in ("RedundancyZoneTag", "UpgradeVersionTag")}
+    matches = False
+
+    def plan(transaction: Transaction) -> None:
+        nonlocal matches
+        transaction.get(SETTINGS, "settings")
+        if matches := cas in (None, autopilot.settings()["ModifyIndex"]):
+            transaction.put(SETTINGS, "settings", new)
+
+    return backend.transact(plan, lambda: json_response(matches))
+
+
+def _usage(backend: CatalogBackend, request: Request, rest: str) -> Response:
+    request.authorizer.require("operator")
+    counts = {name: len(backend.instances(name)) for name in (*backend.catalog.services(), CONSUL_SERVICE)}
+    kinds, billable = dict.fromkeys(("connect-native", "connect-proxy", *_GATEWAYS), 0), 0
+    for entry in map(service_json, backend.catalog.all().values()):
+        billable += "Kind" not in entry
+        kind = "connect-native" if Fields(entry["Connect"], "").value("Native") else entry.get("Kind")
+        if kind in kinds:
+            kinds[kind] += 1
+    usage = {
+        "Nodes": len(backend.nodes()),
+        "Services": len(counts),
+        "ServiceInstances": sum(counts.values()),
+        "ConnectServiceInstances": kinds,
+        "BillableServiceInstances": billable,
+    }
+    return json_response({"Usage": {backend.datacenter: usage}}, backend.catalog.index)

@@ -82,6 +82,8 @@ class State(NamedTuple):
     """True if this server was a voter and is none now."""
     previous_id: str = ""
     """The ID that this server had before it was removed. Its data is obsolete once the server votes again."""
+    ancestors: tuple[str, ...] = ()
+    """The IDs of the clusters from which ``cluster`` was recovered, oldest first."""
 
     def voter(self, id_: str) -> Voter | None:
         return next((voter for voter in self.voters if voter.id == id_), None)
@@ -108,6 +110,8 @@ class Status(NamedTuple):
     """The last applied index of the store's log."""
     term: int = 0
     """The highest ballot that its store member has promised."""
+    recovering: tuple[int, ...] = ()
+    """While it waits for the servers in ``peers.json``: the rank of its log. The best log has the highest one."""
 
 
 def encode(record: State | Status) -> bytes:

@@ -19,13 +19,13 @@ class ReadBarrier:
 
     Attributes:
         passed: True once the copy has been current.
-        cut_off: Callbacks that are called when the member has had no leader for ``HOLD_TIMEOUT``. A query that waits
-            for a change would otherwise not notice that no change can arrive.
+        cut_off: The callbacks of requests that wait for a change, and must notice that none can arrive. ``close`` calls
+            them. Those with the value True are also called when the member has had no leader for ``HOLD_TIMEOUT``.
     """
 
     def __init__(self, env: Environment, read: Callable[[_Callback, int], None]) -> None:
         self.passed = False
-        self.cut_off: dict[Callable[[], None], None] = {}
+        self.cut_off: dict[Callable[[], None], bool] = {}
         self._env = env
         self._read = read
         self._held: list[tuple[int, _Callback]] = []
@@ -44,7 +44,13 @@ class ReadBarrier:
             self.wait(self._notify)
 
     def _notify(self, fresh: bool) -> None:
-        for callback in () if fresh else list(self.cut_off):
+        for callback, needs_leader in () if fresh else list(self.cut_off.items()):
+            if needs_leader:
+                callback()
+
+    def close(self) -> None:
+        """Report that the copy will never change again."""
+        for callback in list(self.cut_off):
             callback()
 
     def _finish(self, deadline: int, callback: _Callback, fresh: bool) -> None:

@@ -153,9 +153,8 @@ class AgentProcess:
 
     def _gauges(self) -> list[Gauge]:
         services, checks = self.agent.state.counts()
-        is_leader = int(self.agent.server_stats().get("leader") == "true")
         return [
-            *([("server.isLeader", "1 on the leader, and otherwise 0.", is_leader)] if self._server else []),
+            *(self._server.gauges() if self._server else []),
             ("agent.services", "Services that are registered with this agent.", services),
             ("agent.checks", "Checks that are registered with this agent.", checks),
             ("http.connections", "Open connections to the HTTP API.", self._http.connections),

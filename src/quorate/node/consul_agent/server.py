@@ -8,6 +8,7 @@ import logging
 import os
 import shutil
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Final
 
 from quorate.common.address import join_host_port, split_host_port
@@ -34,6 +35,8 @@ from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response, not_found
 from quorate.node import open_ports
 from quorate.node.config import CURATOR_PATH, OFF, KvConfig, RegistryConfig
+from quorate.node.consul_agent.recovery import RAFT, Recovery
+from quorate.node.consul_agent.telemetry import Gauge
 from quorate.node.consul_agent.tls import AgentTls
 from quorate.node.http_server import create_http_server
 from quorate.node.kv import StorePart
@@ -47,14 +50,16 @@ log = logging.getLogger(__name__)
 
 FOLDER: Final = "server"
 """The server's directory in ``data_dir``."""
-_LEAVE_TIMEOUT: Final = 2_000 * MILLISECOND
-"""The time for which a server that was removed at its own request waits for the new member list."""
+_RETIRE_AFTER: Final = 10_000 * MILLISECOND
+"""The time for which the store of a removed server keeps running, so that the requests that it holds time out."""
+_NO_QUORUM_AFTER_MS: Final = 15_000
+_CONSULS_DATA: Final = ("raft.db", "wal", "snapshots")
 
 
 def check_config(config: AgentConfig) -> None:
     """Raise UsageError if a server cannot start with these settings. This changes nothing on disk."""
-    raft = os.path.join(config.data_dir, "raft")
-    if not config.dev and os.path.isdir(raft):
+    raft = os.path.join(config.data_dir, RAFT)
+    if not config.dev and any(os.path.exists(os.path.join(raft, name)) for name in _CONSULS_DATA):
         raise UsageError(
             f"{raft} holds the data of a Consul server, which Quorate cannot read; expected another data_dir. To move"
             " the keys, run `consul kv export` against Consul and `consul kv import` against the new servers. Agents"
@@ -93,9 +98,10 @@ class ServerPart:
         self._registry: RegistryPart | None = None
         self._store: StorePart | None = None
         self._autopilot: Autopilot | None = None
-        self._left: Callable[[], None] | None = None
+        self._store_owner = ""
+        """The server ID with which the store was started."""
         self._join_timer: Timer | None = None
-        self._healthy = self._stopped = self._started = False
+        self._healthy = self._stopped = self._started = self._leaving = self._retiring = False
         self._folder = os.path.join(config.data_dir, FOLDER)
         self._open_disk = MemoryVolume(env.loop).open if config.dev else open_disk
         self._disk = FileDisk(self._folder, env.loop) if self._open_disk is None else self._open_disk(self._folder)
@@ -112,6 +118,8 @@ class ServerPart:
         if self._open_disk is None:
             os.chmod(self._folder, 0o700)
             _check_files(self._folder, stored)
+        open_disk = self._open_disk or partial(FileDisk, loop=env.loop)
+        self._recovery = Recovery(env, config, open_disk, self._disk, self._folder, stored, self._fail)
         self._membership = ServerMembership(
             agents, self._multiplexer, self._disk, stored, self._describe, self._update, self._fail
         )
@@ -133,7 +141,7 @@ class ServerPart:
         """Handle a request of the HTTP API. This is the local agent's ``Upstream``, and serves the agent port."""
         if request.path == ADDRESS_PATH:
             return Response(200, self._membership.status().contact.address.encode())
-        if self._store is None or self._registry is None:
+        if self._store is None or self._registry is None or self._retiring:
             return self._leaderless(request)
         if request.path.startswith(AGENTS):
             return self._store.api.agents.route(request, agent_port=True)
@@ -149,7 +157,7 @@ class ServerPart:
     def leader(self) -> Contact | None:
         """Return the store's leader if this server is a voter and is in the catalog, or else None."""
         state, part = self._membership.state, self._registry
-        if self._autopilot is None or part is None or state.voter(state.id) is None:
+        if self._autopilot is None or part is None or state.voter(state.id) is None or self._retiring:
             return None
         registry = part.registry
         listed = registry.loaded and registry.member in registry.members.alive
@@ -160,6 +168,20 @@ class ServerPart:
         leader = self.leader()
         is_leader = leader is not None and leader.id == self._membership.state.id
         return {"leader": str(is_leader).lower(), "leader_addr": "" if leader is None else leader.address}
+
+    def gauges(self) -> list[Gauge]:
+        """Return the server's metrics."""
+        status, health = self._membership.status(), self._operator.health()
+        host = None if self._store is None else self._store.host
+        last = 0 if host is None else host.groups[GROUP].peer.acceptor.log.last
+        return [
+            ("server.isLeader", "1 on the leader, and otherwise 0.", int(self.stats()["leader"] == "true")),
+            ("autopilot.healthy", "1 if all servers are healthy, and otherwise 0.", int(health["Healthy"])),
+            ("autopilot.failure_tolerance", "Voters that may fail without an outage.", health["FailureTolerance"]),
+            ("raft.peers", "Voters, including this server.", len(status.state.voters)),
+            ("raft.applied_index", "The index of the last applied log entry.", status.applied),
+            ("raft.last_index", "The index of the last log entry.", last),
+        ]
 
     def _published_leader(self) -> Contact | None:
         """Return ``leader`` once the agent has synced. Clients that wait for a leader then expect its node."""
@@ -181,23 +203,17 @@ class ServerPart:
 
     def leave(self, done: Callable[[], None]) -> None:
         """Remove this server from the cluster, unless it is the only one or the others would have no quorum."""
-        state = self._membership.state
-        if state.voter(state.id) is None or len(state.voters) == 1:
-            done()
-            return
-
-        def finish() -> None:
-            if self._left is finish:
-                self._left = lambda: None
-                done()
+        state, self._leaving = self._membership.state, True
 
         def removed(error: str) -> None:
             if error:
                 log.warning("this server stays in the list of servers: %s", error)
-            self._env.call_at(self._env.now() + (0 if error else _LEAVE_TIMEOUT), finish)
+            done()
 
-        self._left = finish
-        self.remove(state.id, removed)
+        if state.voter(state.id) is None or len(state.voters) == 1:
+            done()
+        else:
+            self.remove(state.id, removed)
 
     def stop(self, stopped: Callable[[], None]) -> None:
         self._stopped = True
@@ -205,6 +221,7 @@ class ServerPart:
             listener.close()
         if self._started:
             self._membership.stop()
+            self._recovery.stop()
         if self._join_timer is not None:
             self._join_timer.cancel()
 
@@ -245,8 +262,8 @@ class ServerPart:
         )
         contact = Contact(state.id, config.node_name, config.node_id, address, agent_address)
         status = Status(contact, config.datacenter, config.bootstrap_expect, state)
-        if self._store is None or self._store.host is None:
-            return status
+        if self._store is None or self._store.host is None or state.id != self._store_owner:
+            return status._replace(recovering=self._recovery.rank(state))
         group = self._store.host.groups[GROUP]
         return status._replace(
             healthy=self.leader() is not None,
@@ -260,19 +277,21 @@ class ServerPart:
         if self._stopped:
             return
         state = self._membership.state
-        if state.removed and self._store is not None:
-            if self._left is None:
-                self._fail("this server was removed from the cluster; at its next start, it joins as a new server")
-            else:
-                self._left()
-            return
+        if self._store is not None and not self._retiring and (state.removed or state.id != self._store_owner):
+            if not self._leaving:
+                log.warning("this server is no member of the cluster any more, and will join it as a new one")
+            self._retiring = True
+            self._env.call_at(self._env.now() + _RETIRE_AFTER, self._retire)
         try:
+            self._recovery.step(self._membership)
             self._start_parts()
         except QuorateError as error:
             self._fail(str(error))
             return
-        if self._autopilot is not None:
+        if self._autopilot is not None and self._registry is not None and not self._retiring:
             self._autopilot.step()
+            if self._registry.registry.service.leaderless_ms >= _NO_QUORUM_AFTER_MS:
+                self._warn_of_lost_quorum()
         healthy = self.leader() is not None
         if healthy and self._store is not None and self._store.api.tokens is not None:
             self._store.api.tokens.close_bootstrap()
@@ -283,6 +302,28 @@ class ServerPart:
                 self._sync_agent(self._mark_agent_synced)
             if healthy and state.previous_id and self._open_disk is None:
                 shutil.rmtree(os.path.join(self._folder, state.previous_id), ignore_errors=True)
+
+    def _warn_of_lost_quorum(self) -> None:
+        voters, statuses = self._membership.state.voters, self._membership.statuses()
+        if (running := sum(voter.id in statuses for voter in voters)) <= len(voters) // 2:
+            self._membership.discovery.warn(
+                f"no quorum: {running} of {len(voters)} servers respond with their data; start the others, or if they"
+                f" are lost, follow {os.path.join(self._config.data_dir, RAFT)}/peers.info"
+            )
+
+    def _retire(self) -> None:
+        """Stop the store of a former ID, and join again."""
+        if self._stopped or self._leaving or self._store is None or self._registry is None:
+            return
+        self._registry.registry.barrier.close()
+        self._listeners.pop().close()
+        self._store.stop(lambda: None)
+        self._env.call_at(self._env.now() + _RETIRE_AFTER, self._env.collect_garbage)
+        self._env.advanced.clear()
+        self._store = self._registry = self._autopilot = None
+        self._retiring = False
+        self._membership.rejoin()
+        self._update()
 
     def _update_soon(self, *_: object) -> None:
         self._env.call_soon(self._update)
@@ -297,7 +338,7 @@ class ServerPart:
 
     def _start_parts(self) -> None:
         state, env, config = self._membership.state, self._env, self._config
-        if not state.cluster or state.removed or self._store is not None:
+        if not state.cluster or state.removed or self._store is not None or self._recovery.pending:
             return
         store = StorePart(
             env,
@@ -313,14 +354,14 @@ class ServerPart:
         part, endpoints = store.registry, store.api.endpoints
         assert part is not None
         assert store.host is not None
-        endpoints.update(self._operator.endpoints())
+        self._autopilot = Autopilot(config, self._membership, store.host, part.registry, store.api.agents.membership)
+        endpoints.update(self._operator.endpoints() | self._operator.store_endpoints(self._autopilot, part.catalog))
         endpoints[FORCE_LEAVE] = self._operator.also_removing(endpoints[FORCE_LEAVE])
         store.api.agents.membership.reconnect_timeout = config.reconnect_timeout
         part.registry.catalog.member_listeners.append(self._update_soon)
         part.registry.barrier.wait(self._update_soon)
         part.catalog.server_port = self._server_port
-        self._registry, self._store = part, store
-        self._autopilot = Autopilot(env, self._membership, store.host)
+        self._registry, self._store, self._store_owner = part, store, state.id
         self._listeners.append(self._members_env.listen(state.id, Channel.FORWARDING, store.kv_server.accept))
 
     def _describe_member(self, member: PaxosMember) -> tuple[str, str] | None:

@@ -1,0 +1,138 @@
+"""Servers remove the dead ones, join again after a removal, and serve the operator's endpoints. Time is virtual."""
+
+import json
+from collections.abc import Sequence
+from functools import partial
+
+import pytest
+from tests.support.virtual_cluster import Server, VirtualCluster
+
+from quorate.net.http.message import Response
+
+pytestmark = pytest.mark.slow
+
+SETTINGS = "operator/autopilot/configuration"
+
+
+def voters(server: Server) -> list[str]:
+    return sorted(one.name for one in server.state.contacts)
+
+
+def followers(cluster: VirtualCluster) -> Sequence[Server]:
+    return [one for one in cluster.servers if one.part is not None and one is not cluster.leader()]
+
+
+def index_of(response: Response) -> str:
+    return dict(response.headers)["X-Consul-Index"]
+
+
+def test_ten_replacements_under_load_lose_nothing() -> None:
+    cluster = VirtualCluster(1, 3, 10)
+    running = cluster.servers[:3]
+    running[0].succeed("PUT", "catalog/register", {"Node": "holder", "Address": "10.0.1.1"})
+    session = running[0].succeed("PUT", "session/create", {"Node": "holder", "NodeChecks": []})["ID"]
+    locks: set[str] = set()
+
+    def acquired(key: str, response: Response) -> None:
+        if response.body == b"true":
+            locks.add(key)
+
+    for number, new in enumerate(cluster.servers[3:]):
+        dead = cluster.leader() if number % 2 else next(one for one in running if one is not cluster.leader())
+        running = [*[one for one in running if one is not dead], new]
+        before = len(locks)
+        for step in range(60):
+            for server in (dead, cluster.random.choice(running)):
+                cluster.write(server)
+                key = f"lock/{number}/{step}/{server.name}"
+                server.send("PUT", f"kv/{key}?acquire={session}", 1, partial(acquired, key))
+            cluster.run(cluster.random.uniform(0, 0.02))
+            if not step:
+                dead.wipe()
+                new.start()
+            if cluster.run(0.4) or all(one.healthy and dead.name not in voters(one) for one in running):
+                break
+        cluster.await_voters(running)
+        assert len(locks) > before
+    cluster.assert_nothing_is_lost(running)
+    held = running[-1].succeed("GET", "kv/lock/?recurse")
+    assert {one["Key"] for one in held if one.get("Session") == session} >= locks
+
+
+def test_dead_servers_are_removed_down_to_three_and_return() -> None:
+    cluster = VirtualCluster(1, 5, 0)
+    leader, (first, second, third, _) = cluster.leader(), followers(cluster)
+    first.crash()
+    cluster.run(8)
+    assert len(voters(leader)) == 5, "a restart takes this long"
+    cluster.split([second], [one for one in cluster.servers if one is not second])
+    assert cluster.run(20, lambda: len(voters(leader)) == 3)
+    third.crash()
+    cluster.write(leader)
+    cluster.run(15)
+    assert third.name in voters(leader)
+    first.start()
+    third.start()
+    cluster.network.heal()
+    cluster.await_voters(cluster.servers)
+    cluster.assert_nothing_is_lost([first, second])
+
+
+@pytest.mark.parametrize("settings", [{"CleanupDeadServers": False}, {"CleanupDeadServers": True, "MinQuorum": 4}])
+def test_the_settings_keep_a_dead_server(settings: dict[str, object]) -> None:
+    cluster = VirtualCluster(1, 4, 0)
+    leader, (dead, other, _) = cluster.leader(), followers(cluster)
+    first = other.succeed("GET", SETTINGS)["ModifyIndex"]
+    assert other.succeed("PUT", f"{SETTINGS}?cas={first}", settings) is True
+    dead.crash()
+    assert not cluster.run(12, lambda: len(voters(leader)) < 4)
+    assert other.succeed("PUT", f"{SETTINGS}?cas={first}", {"CleanupDeadServers": True}) is False
+    assert leader.succeed("GET", SETTINGS).items() >= settings.items()
+    other.succeed("PUT", SETTINGS, {"CleanupDeadServers": True})
+    assert cluster.run(3, lambda: len(voters(leader)) == 3)
+
+
+def test_a_running_server_that_is_removed_ends_its_queries_and_joins_again() -> None:
+    cluster = VirtualCluster(1, 3, 0)
+    removed, other = followers(cluster)
+    other.succeed("PUT", "kv/a", 1)
+    index = index_of(removed.call("GET", "kv/a"))
+    queries = [removed.begin("GET", f"kv/a?index={index}{mode}") for mode in ("", "&stale")]
+    assert other.call("DELETE", f"operator/raft/peer?id={removed.name}").status == 200
+    listed = json.loads(other.call("GET", "operator/raft/configuration?stale").body)["Servers"]
+    assert sorted(one["Node"] for one in listed) == sorted([cluster.leader().name, other.name])
+    cluster.await_voters(cluster.servers)
+    assert [response.status for (response,) in queries] == [500, 500]
+    assert removed.succeed("GET", "kv/a?raw") == 1
+
+
+def test_the_operator_endpoints() -> None:
+    cluster = VirtualCluster(1, 3, 0)
+    old, (successor, other) = cluster.leader(), followers(cluster)
+    assert other.call("POST", "operator/raft/transfer-leader?id=unknown").status == 500
+    assert other.succeed("POST", f"operator/raft/transfer-leader?id={successor.name}") == {"Success": True}
+    cluster.run(2)
+    state = old.succeed("GET", "operator/autopilot/state")
+    assert (state["Healthy"], state["FailureTolerance"], state["Leader"]) == (True, 1, successor.name)
+    assert [state["Servers"][one.name]["Status"] for one in (old, successor)] == ["voter", "leader"]
+    old.succeed("PUT", "catalog/register", {"Node": "n", "Address": "10.0.1.1", "Service": {"Service": "web"}})
+    usage = other.succeed("GET", "operator/usage")["Usage"]["dc1"]
+    counts = [usage[name] for name in ("Nodes", "Services", "ServiceInstances", "BillableServiceInstances")]
+    assert counts == [4, 2, 4, 1]
+
+
+@pytest.mark.parametrize("role", ["follower", "leader"])
+def test_a_server_that_is_cut_off_ends_the_blocking_queries_that_are_not_stale(role: str) -> None:
+    cluster = VirtualCluster(1, 3, 0)
+    server = cluster.leader() if role == "leader" else followers(cluster)[0]
+    server.succeed("PUT", "kv/lock", 1)
+    targets = [f"{path}?index={index_of(server.call('GET', path))}" for path in ("kv/lock", "catalog/services")]
+    failing = [server.begin("GET", target + mode) for target in targets for mode in ("", "&consistent")]
+    stale = [server.begin("GET", f"{target}&stale") for target in targets]
+    cluster.run(1)
+    assert not any(failing)
+    cluster.split([server], [one for one in cluster.servers if one is not server])
+    # A lock's delay is 15 s.
+    cluster.run(10)
+    assert [(response.status, response.body) for (response,) in failing] == [(500, b"No cluster leader")] * 4
+    assert not any(stale)
