@@ -8,9 +8,9 @@ import contextlib
 import re
 import subprocess
 import sys
-from abc import abstractmethod
 from collections.abc import Callable, Collection, Iterator
 from pathlib import Path
+from typing import Self
 
 import pytest
 from tests.faults.corruption.matrix import REPLICAS, TIMEOUT, Service
@@ -30,11 +30,20 @@ class OperatedService(Service):
     swapped: str
     """A pattern in the log of a replica that has the volume of another."""
 
+    conflict = CONFLICT
+    """A pattern in the log of a replica that stops because of another history."""
+
     _written = 0
 
-    @abstractmethod
     def rejoin_arguments(self, replica: int) -> list[str]:
         """Return the arguments of ``quorate rejoin``."""
+        raise NotImplementedError
+
+    def give_up(self, *replicas: int) -> None:
+        """Give up the history of stopped replicas, as the runbook describes."""
+        for replica in replicas:
+            command = [sys.executable, "-m", "quorate", "rejoin", *self.rejoin_arguments(replica)]
+            subprocess.run(command, check=True, timeout=TIMEOUT)
 
     def empty(self, *replicas: int) -> None:
         """Leave the replicas with a mount point that has no volume."""
@@ -97,23 +106,24 @@ class OperatedService(Service):
 
         wait_until(lambda: bool(stopped()) or all(map(self.serves, REPLICAS)), TIMEOUT, "all serve, or one refuses")
         for replica in (found := stopped()):
-            assert self.logged(replica, CONFLICT), self.process(replica).output()
+            assert self.logged(replica, self.conflict), self.process(replica).output()
         return found
 
     def recover(self, *mistaken: int) -> None:
         """Check that all writes are served, at the latest after the runbook was followed for the ``mistaken`` ones."""
         if self.refusing():
             self.stop(*mistaken)
-            for replica in mistaken:
-                command = [sys.executable, "-m", "quorate", "rejoin", *self.rejoin_arguments(replica)]
-                subprocess.run(command, check=True, timeout=TIMEOUT)
+            self.give_up(*mistaken)
             assert not self.refusing()
         self.check(*REPLICAS)
 
     def run_row(self, row: str) -> None:
+        self.run_steps(ROWS[row])
+
+    def run_steps(self, steps: Callable[[Self], None]) -> None:
         self.restore(*REPLICAS)
         try:
-            ROWS[row](self)
+            steps(self)
             for replica in REPLICAS:
                 assert not self.logged(replica, "Traceback"), self.process(replica).output()
         finally:
@@ -156,7 +166,7 @@ def empty_on_two_while_one_is_down(service: OperatedService) -> None:
         service.write(1, 20)
     service.launch(3)
     wait_until(lambda: not service.process(1).alive and not service.process(2).alive, TIMEOUT, "both refuse")
-    assert service.logged(1, CONFLICT)
+    assert service.logged(1, service.conflict)
     service.mount(CURRENT, 1, 2)
     service.recover()
 
