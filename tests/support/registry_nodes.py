@@ -1,41 +1,43 @@
-"""Registry nodes that run as processes, on an ensemble from ``tests.support.ensembles``."""
+"""Registry nodes that run as processes of ``quorate serve``. They are the members of one store."""
 
 import json
+import signal
 import sys
 import urllib.request
+from collections.abc import Sequence
 from pathlib import Path
 from types import TracebackType
 from typing import Any
 
-from tests.support.ensembles import OURS, Ensemble
+from tests.support.kv_status import agreed_leader
 from tests.support.processes import ServerProcess, free_ports, wait_until
 
-START_SECONDS = 30
+START_SECONDS = 60
 
 
 class RegistryNode:
-    """A registry node without a key-value store."""
+    """One member, with its own ports. ``host`` and ``prefix`` put it into a network namespace."""
 
-    def __init__(
-        self,
-        folder: Path,
-        sid: int,
-        ensemble: Ensemble,
-        extra: str = "",
-        host: str = "127.0.0.1",
-        prefix: list[str] | None = None,
-    ) -> None:
-        """``host`` and ``prefix`` put the node into a network namespace."""
-        (port,) = free_ports(1)
-        self.address = f"{host}:{port}"
-        file = folder / f"node{sid}.toml"
-        file.write_text(
-            f'[node]\nid = {sid}\nhosts = ["registry.example"]\n[registry]\nensemble = "{ensemble.addresses}"\nhttp '
-            f'= "{self.address}"\n{extra}'
-        )
+    def __init__(self, folder: Path, sid: int, host: str, prefix: list[str] | None) -> None:
+        self.sid = sid
+        self.addresses = {
+            name: f"{host}:{port}" for name, port in zip(("peer", "client", "http"), free_ports(3), strict=True)
+        }
+        self.address = self.addresses["http"]
+        self.file = folder / f"node{sid}.toml"
         self.process = ServerProcess(
-            [sys.executable, "-m", "quorate", "serve", str(file)], folder / f"node{sid}.log", prefix
+            [sys.executable, "-m", "quorate", "serve", str(self.file)], folder / f"node{sid}.log", prefix
         )
+
+    def configure(self, members: Sequence["RegistryNode"], extra: str) -> None:
+        """Write node.toml. ``extra`` has the lines that follow ``[registry]``."""
+        lines = ["[node]", f"id = {self.sid}", f'data_dir = "node{self.sid}"', 'hosts = ["registry.example"]']
+        # With the default timeout, a busy machine causes elections, which fail the writes that are in flight.
+        lines += ["[kv]", "election_timeout_ms = 1500"]
+        for member in members:
+            lines += ["[[kv.members]]", f"id = {member.sid}"]
+            lines += [f'{name} = "{address}"' for name, address in member.addresses.items()]
+        self.file.write_text("\n".join([*lines, "[registry]", extra]))
 
     def request(self, method: str, path: str, body: object = None, timeout: float = 30) -> Any:
         """Send a request and return its JSON body, or None if the body is empty. Raises OSError on failure."""
@@ -46,7 +48,11 @@ class RegistryNode:
         return json.loads(text) if text else None
 
     def start(self) -> None:
+        """Start the process, and wait until it knows a leader. That needs a majority of the members."""
         self.process.start()
+        self.wait_serving()
+
+    def wait_serving(self) -> None:
         wait_until(self._serves, START_SECONDS, f"{self.address} serves")
 
     def _serves(self) -> bool:
@@ -57,31 +63,38 @@ class RegistryNode:
             return False
 
 
-def rejected_request_lines(process: ServerProcess) -> list[str]:
-    """Return the log lines about requests that another member rejected. Timeouts on a busy machine do not count."""
-    lines = process.output().splitlines()
-    return [line for line in lines if "does not respond to /quorate" in line and "time" not in line.rpartition("/")[2]]
-
-
 class RegistryNodes:
-    """Several registry nodes on a one-server ensemble.
+    """The members of one store, each with ``[kv]`` and ``[registry]``. ``http`` lists their addresses.
 
-    ``http`` lists their addresses. ``extra`` has additional lines for each node.toml.
+    Args:
+        folder: The directory for the configuration, data and logs.
+        count: The number of members. A test that stops one needs three.
+        extra: Further lines for each node.toml, which follow ``[registry]``.
+        ensemble: The connect string of the ZooKeeper servers for the Curator bridge, which is off without it.
+        hosts: The address of each member, for use with network namespaces.
+        prefixes: The command prefix that puts each member into its network namespace.
     """
 
-    def __init__(self, folder: Path, count: int = 1, kind: str = OURS, extra: str = "") -> None:
-        self.ensemble = Ensemble([kind], folder / "ensemble")
-        self.nodes = [RegistryNode(folder, sid, self.ensemble, extra) for sid in range(1, count + 1)]
+    def __init__(
+        self,
+        folder: Path,
+        count: int = 1,
+        *,
+        extra: str = "",
+        ensemble: str = "",
+        hosts: Sequence[str] = (),
+        prefixes: Sequence[list[str]] = (),
+    ) -> None:
+        self.nodes = [
+            RegistryNode(folder, at + 1, hosts[at] if hosts else "127.0.0.1", prefixes[at] if prefixes else None)
+            for at in range(count)
+        ]
+        for node in self.nodes:
+            node.configure(self.nodes, f'ensemble = "{ensemble}"\n{extra}' if ensemble else extra)
         self.http = [node.address for node in self.nodes]
 
     def __enter__(self) -> "RegistryNodes":
-        try:
-            self.ensemble.start()
-            for node in self.nodes:
-                node.start()
-        except BaseException:
-            self.close()
-            raise
+        self.start()
         return self
 
     def __exit__(
@@ -89,7 +102,25 @@ class RegistryNodes:
     ) -> None:
         self.close()
 
+    def start(self) -> None:
+        """Start every stopped member, and wait until all of them serve."""
+        try:
+            for node in self.nodes:
+                if not node.process.alive:
+                    node.process.start()
+            for node in self.nodes:
+                node.wait_serving()
+        except BaseException:
+            self.close()
+            raise
+
+    def leader(self) -> RegistryNode:
+        """Wait until the running members agree on the leader, and return it."""
+        return self.nodes[agreed_leader({node.sid: node.address for node in self.nodes if node.process.alive}) - 1]
+
     def close(self) -> None:
         for node in self.nodes:
+            node.process.signal(signal.SIGCONT)
+            node.process.signal(signal.SIGTERM)
+        for node in self.nodes:
             node.process.stop()
-        self.ensemble.close()
