@@ -2,13 +2,16 @@
 
 import logging
 from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING
 
 from quorate.common.environment import Environment, Timer
 from quorate.consul.errors import NO_LEADER, HttpError
 from quorate.consul.http.parameters import STALE, blocking, staleness
-from quorate.kv.server.barrier import ReadBarrier
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response, error_response
+
+if TYPE_CHECKING:
+    from quorate.kv.server.barrier import ReadBarrier
 
 log = logging.getLogger(__name__)
 
@@ -42,7 +45,7 @@ class BlockingQuery:
         request: Request,
         reader: Callable[[], QueryResult],
         backlog: Backlog | None = None,
-        barriers: Sequence[ReadBarrier] = (),
+        barriers: Sequence["ReadBarrier"] = (),
     ) -> None:
         """Parse the request's parameters. Raises HttpError.
 

@@ -5,7 +5,7 @@ import logging
 from collections.abc import Callable, Mapping
 from functools import partial
 from html import escape
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 from urllib.parse import quote, urlencode
 
 from quorate.consul.acl.resolver import ACLS_DISABLED, AclResolver
@@ -13,8 +13,10 @@ from quorate.consul.errors import NO_LEADER, HttpError
 from quorate.consul.http.parameters import STALE, check_scope, has, staleness
 from quorate.consul.http.responses import DEFAULT_DATACENTER, JSON
 from quorate.consul.http.unsupported import no_endpoint
-from quorate.kv.server.barrier import ReadBarrier
 from quorate.net.http.message import Pending, Request, Response, error_response
+
+if TYPE_CHECKING:
+    from quorate.kv.server.barrier import ReadBarrier
 
 log = logging.getLogger(__name__)
 
@@ -104,7 +106,7 @@ class Router:
         endpoints: Mapping[str, Endpoint],
         access: AclResolver = ACLS_DISABLED,
         datacenter: str = DEFAULT_DATACENTER,
-        barrier: ReadBarrier | None = None,
+        barrier: "ReadBarrier | None" = None,
     ) -> None:
         self._barrier = barrier
         self.datacenter = datacenter
