@@ -5,7 +5,8 @@ pre-vote). The probe changes no state, and another member grants it if it has ha
 grants from a phase-1 quorum, the member prepares a ballot greater than any that it has seen.
 
 So a member that rejoins, or is partitioned from some members, cannot depose a working leader. Competing candidates back
-off for random times. A leader steps down when no phase-2 quorum has confirmed it for an election timeout.
+off for random times. A leader steps down when no phase-2 quorum has confirmed it for an election timeout, unless
+it is the only member.
 
 On a machine that is short of CPU, live members can be silent for longer than that, which would cause repeated
 elections. So the timeout adapts: it doubles when a suspected member sends a message on the same connection, and halves
@@ -319,7 +320,11 @@ class PaxosPeer:
                 self._deadline = now + settings.turn
             else:
                 self._start_probe()
-        elif now - leader.confirmed_at >= self._election_timeout and not self._paused:
+        elif (
+            now - leader.confirmed_at >= self._election_timeout
+            and not self._paused
+            and self.acceptor.log.sids != (settings.sid,)
+        ):
             self._suspected = {sid for sid in self.acceptor.log.sids if sid in self._reachable}
             self._step_down()
         else:

@@ -67,3 +67,16 @@ def test_paused_process_reads_input_before_suspecting_leader() -> None:
     assert peer.following == ballot
     peer.tick(peer.deadline())
     assert peer.following == 0, "no heartbeat arrived during the grace period"
+
+
+def test_starved_only_member_stays_the_leader() -> None:
+    """No other member could take over, and stepping down would fail the writes in flight."""
+    group = Starved(1, 1)
+    group.run(SECOND)
+    before = len(group.leaders)
+    for _ in range(10):
+        # A member forgives one late tick, but not two in a row.
+        group.members[1].paused_until = group.scheduler.now + 200 * MILLISECOND
+        group.run(201 * MILLISECOND)
+    group.run(SECOND)
+    assert len(group.leaders) == before == 1
