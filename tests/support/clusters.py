@@ -38,7 +38,7 @@ def running_cluster(**services: Any) -> Iterator[Cluster]:
 
 
 def _has_catalog(address: str, token: str) -> bool:
-    """Return whether the member has read the catalog from the ensemble. It counts as serving before that."""
+    """Return whether the member has a current catalog. It counts as serving before that."""
     try:
         urllib.request.urlopen(f"http://{address}/v1/catalog/services?token={token}", timeout=TIMEOUT_S).close()
     except OSError:

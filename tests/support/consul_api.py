@@ -4,13 +4,9 @@ import asyncio
 import json
 from typing import Any
 
-from quorate.consul.catalog.backend import CatalogBackend
-from quorate.consul.http.router import Router
-from quorate.consul.query.prepared_queries import QueryEndpoints
-from quorate.consul.registry_endpoints import endpoints
-from quorate.net.backlog import Backlog
+from tests.support.registry import Member
+
 from quorate.net.http.message import Pending, Request, Response
-from quorate.registry.registry import Registry
 
 WEB = {"Name": "web", "Port": 80, "Check": {"TTL": "600s"}}
 
@@ -18,9 +14,8 @@ WEB = {"Name": "web", "Port": 80, "Check": {"TTL": "600s"}}
 class ConsulApi:
     """Consul's HTTP endpoints on one registry member, called without a socket."""
 
-    def __init__(self, registry: Registry) -> None:
-        backend = CatalogBackend(registry.env, registry, "10.0.0.1:8500", Backlog(registry.env))
-        self._router = Router(endpoints(backend, QueryEndpoints(backend)))
+    def __init__(self, member: Member) -> None:
+        self._router = member.store.route
 
     def send(
         self, method: str, path: str, body: object = None, **query: str

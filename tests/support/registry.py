@@ -1,21 +1,28 @@
-"""Registry members that run in the test process, on an ensemble that the test starts."""
+"""Registry members that run in the test process. They form one store over real sockets, with their disks in memory."""
 
 import asyncio
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine
 from functools import partial
-from itertools import count
 from typing import Any
 
 from tests.support.clusters import servers_of
 from tests.support.processes import free_ports
 
-from quorate.net.http.server import HttpServer
+from quorate.consensus.paxos.members import Members, PaxosMember
+from quorate.consul.acl.resolver import ACLS_DISABLED
+from quorate.kv.protocol.wire import ADDRESS_NAMES
+from quorate.net.backlog import Backlog
+from quorate.node.config import KvConfig, RegistryConfig
+from quorate.node.kv import StorePart
 from quorate.registry.registry import Registry
+from quorate.runtime.disk.memory_disk import MemoryVolume
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
-from quorate.zookeeper.client.requests import Request
-from quorate.zookeeper.client.session import Done
 
-TIMEOUT = 60
+TIMEOUT = 120
+_ELECTION_TIMEOUT_MS = 10_000
+"""No test stops the leader, and a busy machine must not cause an election."""
+
+Main = Callable[..., Coroutine[Any, Any, None]]
 
 
 async def call(function: Callable[..., None], *arguments: Any) -> Any:
@@ -27,66 +34,80 @@ async def call(function: Callable[..., None], *arguments: Any) -> Any:
 
 async def fresh(registry: Registry) -> None:
     """Wait until the member's catalog contains all earlier writes."""
-    while not await call(registry.sync_read):  # noqa: ASYNC110
+    while not await call(registry.barrier.wait):
+        pass
+
+
+async def eventually(condition: Callable[[], object]) -> None:
+    """Wait until ``condition`` is true. ``run`` limits the time."""
+    while not condition():  # noqa: ASYNC110
         await asyncio.sleep(0.01)
 
 
-def hold_write(registry: Registry, after: int = 0) -> asyncio.Future[Callable[[], None]]:
-    """Hold back one ensemble request of the member, after letting ``after`` requests pass.
+class Member:
+    """One member, which keeps its data from ``stop`` to the next ``start``. It has no HTTP port."""
 
-    Returns:
-        A future for the function that sends the held request.
+    def __init__(self, sid: int, members: Members, ensemble: str, credentials: str) -> None:
+        self._kv = KvConfig("", sid, "data", members, heartbeat_ms=50, election_timeout_ms=_ELECTION_TIMEOUT_MS)
+        servers = servers_of(ensemble) if ensemble else ()
+        self._config = RegistryConfig(
+            f"node-{sid}", self._kv.myself.addresses["http"], servers, credentials=credentials
+        )
+        self._volume = MemoryVolume(asyncio.get_running_loop())
+        self.start()
+
+    def start(self) -> None:
+        env = AsyncioEnvironment(asyncio.get_running_loop())
+        self.store = StorePart(
+            env, env, self._kv, self._config, ACLS_DISABLED, Backlog(env), lambda role: None, self._volume.open
+        )
+        self._listener = env.listen(*self._kv.address("client"), self.store.kv_server.accept)
+        assert self.store.registry is not None
+        self.registry: Registry = self.store.registry.registry
+        self.backend = self.store.registry.catalog
+
+    async def stop(self) -> None:
+        if not self.registry.stopped:
+            self._listener.close()
+            await call(lambda done: self.store.stop(partial(done, None)))
+
+    def hold_write(self) -> asyncio.Future[Callable[[], None]]:
+        """Hold back the member's next command, and return a future for the function that sends it."""
+        held: asyncio.Future[Callable[[], None]] = asyncio.get_running_loop().create_future()
+        forwarder = self.store.forwarder
+
+        def holding(*arguments: Any) -> None:
+            del forwarder.submit
+            held.set_result(partial(forwarder.submit, *arguments))
+
+        forwarder.submit = holding  # type: ignore[assignment, method-assign]
+        return held
+
+
+def run_members(main: Main, count: int = 2, ensemble: str = "", credentials: str = "") -> None:
+    """Run ``main`` with ``count`` members that are up to date. The first is the leader.
+
+    With ``ensemble``, a connect string, they have the Curator bridge for the path ``/services``.
     """
-    held: asyncio.Future[Callable[[], None]] = asyncio.get_running_loop().create_future()
-    submit, numbers = registry._ensemble.submit, count()
-
-    def holding(request: Request, done: Done) -> None:
-        if next(numbers) == after:
-            held.set_result(partial(submit, request, done))
-        else:
-            submit(request, done)
-
-    registry._ensemble.submit = holding  # type: ignore[method-assign]
-    return held
-
-
-async def stop(registry: Registry) -> None:
-    await call(lambda done: registry.stop(partial(done, None)))
-
-
-def member(
-    environment: AsyncioEnvironment,
-    servers: Sequence[tuple[str, int]],
-    name: str,
-    curator: str = "",
-    credentials: str = "",
-) -> Registry:
-    """Start a member that listens for requests from the other members."""
-    (port,) = free_ports(1)
-    registry = Registry(environment, servers, name, f"127.0.0.1:{port}", curator=curator, credentials=credentials)
-    environment.listen("127.0.0.1", port, HttpServer(environment, registry.health.witnesses.route).accept)
-    registry.start()
-    return registry
-
-
-def run(ensemble: str, main: Callable[[Registry, Registry], Coroutine[Any, Any, None]], curator: str = "") -> None:
-    """Run ``main`` with two members that are up to date, and remove their instances afterwards."""
 
     async def scenario() -> None:
-        environment = AsyncioEnvironment(asyncio.get_running_loop())
-        servers = servers_of(ensemble)
-        registries = [member(environment, servers, name, curator) for name in ("m1", "m2")]
-        for registry in registries:
-            await fresh(registry)
-            while not {"m1", "m2"} <= set(registry.members.alive):
-                await fresh(registry)
+        addresses = [[f"127.0.0.1:{port}" for port in free_ports(3)] for _ in range(count)]
+        known = tuple(
+            PaxosMember(at + 1, dict(zip(ADDRESS_NAMES, one, strict=True))) for at, one in enumerate(addresses)
+        )
+        members = [Member(one.sid, known, ensemble, credentials) for one in known]
         try:
-            await main(*registries)
+            for member in members:
+                await fresh(member.registry)
+            await eventually(lambda: all(len(member.registry.members.alive) == count for member in members))
+            await main(*sorted(members, key=lambda member: not member.registry.service.leading))
         finally:
-            running = [registry for registry in registries if not registry.stopped]
-            for key in list(running[0].catalog.all()):
-                await call(running[0].deregister, key)
-            for registry in running:
-                await stop(registry)
+            for member in members:
+                await member.stop()
 
     asyncio.run(asyncio.wait_for(scenario(), TIMEOUT))
+
+
+def run(main: Main, ensemble: str = "", credentials: str = "") -> None:
+    """Like ``run_members``, but ``main`` receives the ``Registry`` of the leader and that of a follower."""
+    run_members(lambda one, two: main(one.registry, two.registry), 2, ensemble, credentials)

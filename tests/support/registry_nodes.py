@@ -29,11 +29,11 @@ class RegistryNode:
             [sys.executable, "-m", "quorate", "serve", str(self.file)], folder / f"node{sid}.log", prefix
         )
 
-    def configure(self, members: Sequence["RegistryNode"], extra: str) -> None:
-        """Write node.toml. ``extra`` has the lines that follow ``[registry]``."""
+    def configure(self, members: Sequence["RegistryNode"], settings: str, extra: str) -> None:
+        """Write node.toml. The lines of ``settings`` follow ``[kv]``, and those of ``extra`` follow ``[registry]``."""
         lines = ["[node]", f"id = {self.sid}", f'data_dir = "node{self.sid}"', 'hosts = ["registry.example"]']
         # With the default timeout, a busy machine causes elections, which fail the writes that are in flight.
-        lines += ["[kv]", "election_timeout_ms = 1500"]
+        lines += ["[kv]", "election_timeout_ms = 1500", settings]
         for member in members:
             lines += ["[[kv.members]]", f"id = {member.sid}"]
             lines += [f'{name} = "{address}"' for name, address in member.addresses.items()]
@@ -69,6 +69,7 @@ class RegistryNodes:
     Args:
         folder: The directory for the configuration, data and logs.
         count: The number of members. A test that stops one needs three.
+        settings: Further lines for the ``[kv]`` table.
         extra: Further lines for each node.toml, which follow ``[registry]``.
         ensemble: The connect string of the ZooKeeper servers for the Curator bridge, which is off without it.
         hosts: The address of each member, for use with network namespaces.
@@ -80,6 +81,7 @@ class RegistryNodes:
         folder: Path,
         count: int = 1,
         *,
+        settings: str = "",
         extra: str = "",
         ensemble: str = "",
         hosts: Sequence[str] = (),
@@ -90,7 +92,7 @@ class RegistryNodes:
             for at in range(count)
         ]
         for node in self.nodes:
-            node.configure(self.nodes, f'ensemble = "{ensemble}"\n{extra}' if ensemble else extra)
+            node.configure(self.nodes, settings, f'ensemble = "{ensemble}"\n{extra}' if ensemble else extra)
         self.http = [node.address for node in self.nodes]
 
     def __enter__(self) -> "RegistryNodes":

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 from tests.support.browser import CHROMIUM, Page
 from tests.support.console import PAGES, get, shown
+from tests.support.ensembles import OURS, Ensemble
 from tests.support.processes import wait_until
 from tests.support.registry_nodes import RegistryNode, RegistryNodes
 
@@ -19,11 +20,10 @@ NARROW = 360
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RegistryNode]:
     folder = tmp_path_factory.mktemp("page")
-    nodes = RegistryNodes(folder)
-    with (folder / "node1.toml").open("a") as file:
-        file.write(f'[page]\nzookeeper = "{nodes.ensemble.addresses}"\nkv = "127.0.0.1:1"\n')
-    with nodes:
-        yield nodes.nodes[0]
+    with Ensemble([OURS], folder / "ensemble") as ensemble:
+        shown_servers = f'[page]\nzookeeper = "{ensemble.addresses}"\nkv = "127.0.0.1:1"\n'
+        with RegistryNodes(folder, extra=shown_servers) as nodes:
+            yield nodes.nodes[0]
 
 
 @pytest.fixture(scope="module")
@@ -79,13 +79,13 @@ def test_a_node_shows_only_its_registry(node: RegistryNode, page: Page, path: st
     assert "Not found" in page.run("byId('view').innerText")
 
 
-def test_a_node_without_its_ensemble_does_not_show_an_old_catalog_as_current(tmp_path: Path) -> None:
-    with RegistryNodes(tmp_path) as nodes:
+def test_a_node_without_a_leader_does_not_show_an_old_catalog_as_current(tmp_path: Path) -> None:
+    with RegistryNodes(tmp_path, 2) as nodes:
         base = f"http://{nodes.http[0]}"
         register(nodes.nodes[0], 1)
         assert "1 of 1 passing" in shown(base + PAGES["services"])
-        nodes.ensemble.members[0].kill()
+        nodes.nodes[1].process.kill()
         wait_until(lambda: get(base + PAGES["services"]).status == 502, 60, "the node reports the outage")
         for name in ("services", "service", "checks"):
-            assert "cannot reach its ZooKeeper ensemble" in shown(base + PAGES[name], 502)
+            assert "this node has no leader" in shown(base + PAGES[name], 502)
         wait_until(lambda: ">unavailable<" in shown(base), 60, "the overview reports the outage")

@@ -16,7 +16,6 @@ from unittest.mock import ANY, MagicMock
 import pytest
 from tests.support.consul import why_no_consul
 from tests.support.consul_agents import Consul
-from tests.support.ensembles import OURS, Ensemble
 from tests.support.processes import ServerProcess, free_ports, wait_until
 
 from quorate.consul.kv.settings import ConsulSettings
@@ -62,7 +61,6 @@ peer = "127.0.0.1:{0}"
 client = "127.0.0.1:{1}"
 http = "127.0.0.1:{2}"
 [registry]
-ensemble = "{ensemble}"
 [acl.tokens]
 initial_management = "{root}"
 """
@@ -234,8 +232,7 @@ def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Server, 
     folder = tmp_path_factory.mktemp("acl")
     settings = {"acl": {"enabled": True, "default_policy": "deny", "tokens": {"master": ROOT, "agent": ROOT}}}
     with contextlib.ExitStack() as stack:
-        ensemble = stack.enter_context(Ensemble([OURS], folder / "ensemble"))
-        ours = start_node(folder, ensemble)
+        ours = start_node(folder)
         stack.callback(ours[0].stop)
         real = stack.enter_context(Consul(folder / "consul", settings=settings, token=ROOT))
         theirs = Server(real.http)
@@ -253,7 +250,7 @@ def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Server, 
         yield pair
 
 
-def start_node(folder: Path, ensemble: Ensemble) -> tuple[ServerProcess, str]:
+def start_node(folder: Path) -> tuple[ServerProcess, str]:
     """Start the node, and return its process and HTTP address."""
     ports = free_ports(3)
     tokens = "".join(
@@ -261,7 +258,7 @@ def start_node(folder: Path, ensemble: Ensemble) -> tuple[ServerProcess, str]:
         for name, rules in RULES.items()
     )
     file = folder / "node.toml"
-    file.write_text(NODE.format(*ports, ensemble=ensemble.addresses, root=ROOT) + tokens)
+    file.write_text(NODE.format(*ports, root=ROOT) + tokens)
     node = ServerProcess([sys.executable, "-m", "quorate", "serve", str(file)], folder / "log")
     node.start()
     address = f"127.0.0.1:{ports[2]}"
@@ -318,5 +315,16 @@ def test_anonymous_queries_leave_room_for_named_queries(servers: tuple[Server, S
     named = ours.send("POST", "query", json.dumps({"Name": "large", "Service": service}), ROOT)
     ours.prepare()
     assert named[0] == 200, named
-    assert [status for status, _ in responses] == [200] * 5 + [500] * 6
-    assert "expected at most 262144" in responses[-1][1]
+    assert [status for status, _ in responses] == [200] * 11
+
+
+def test_token_for_one_node_learns_that_its_session_has_ended(servers: tuple[Server, Server]) -> None:
+    """Patroni creates a new session only after the status 404."""
+    for server in servers:
+        policy = {"Name": "own-sessions", "Rules": 'session "node-1" { policy = "write" }'}
+        policy_id = json.loads(server.send(*put("acl/policy", policy), ROOT)[1])["ID"]
+        token = json.loads(server.send(*put("acl/token", {"Policies": [{"ID": policy_id}]}), ROOT)[1])["SecretID"]
+        session = json.loads(server.send(*put("session/create", {"Node": "node-1"}), token)[1])["ID"]
+        statuses = [server.send(*put(f"session/{verb}/{session}"), token)[0] for verb in ("renew", "destroy") * 2]
+        server.send("DELETE", f"acl/policy/{policy_id}", "", ROOT)
+        assert statuses == [200, 200, 404, 200], server.node

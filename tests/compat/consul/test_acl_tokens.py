@@ -13,12 +13,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from kazoo.client import KazooClient
-from kazoo.exceptions import NoAuthError
 from tests.support import consul
 from tests.support.clusters import running_cluster
 from tests.support.consul_agents import Consul
-from tests.support.ensembles import THEIRS_IN_SOAK
 from tests.support.processes import wait_until
 from tests.support.registry_nodes import RegistryNodes
 
@@ -27,8 +24,7 @@ from quorate.testing import Registry
 TIMEOUT = 60
 ROOT = "30a5b1f0-0000-4000-8000-000000000001"
 SETTINGS = {"acl": {"enabled": True, "default_policy": "deny", "tokens": {"master": ROOT, "agent": ROOT}}}
-NODE_SETTINGS = f'credentials = "registry:secret"\n[acl.tokens]\ninitial_management = "{ROOT}"\n'
-ACL_ZNODE = "/quorate/registry/nodes/_consul_acl"
+NODE_SETTINGS = f'[acl.tokens]\ninitial_management = "{ROOT}"\n'
 UNKNOWN_ID = "11111111-1111-1111-1111-111111111111"
 OTHER = "22222222-1111-1111-1111-111111111111"
 GLOBAL_MANAGEMENT = "00000000-0000-0000-0000-000000000001"
@@ -199,9 +195,9 @@ def comparable(text: str) -> object:
     return {name: ID.sub("id", json.dumps(value)) for name, value in found.items() if name not in left_out}
 
 
-@pytest.fixture(scope="module", params=THEIRS_IN_SOAK)
-def nodes(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[RegistryNodes]:
-    with RegistryNodes(tmp_path_factory.mktemp("tokens"), 2, extra=NODE_SETTINGS, kind=request.param) as running:
+@pytest.fixture(scope="module")
+def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RegistryNodes]:
+    with RegistryNodes(tmp_path_factory.mktemp("tokens"), 2, extra=NODE_SETTINGS) as running:
         yield running
 
 
@@ -289,16 +285,6 @@ def test_only_clients_that_may_change_tokens_read_secrets(nodes: RegistryNodes) 
     path = f"acl/token/{token['AccessorID']}"
     assert json.loads(two.send("GET", path)[1]) == token
     assert json.loads(two.send("GET", path, token=token["SecretID"])[1])["SecretID"] == "<hidden>"
-    client = KazooClient(nodes.ensemble.addresses)
-    client.start()
-    try:
-        with pytest.raises(NoAuthError):
-            client.get(ACL_ZNODE)
-        client.add_auth("digest", "registry:secret")
-        assert token["SecretID"].encode() in client.get(ACL_ZNODE)[0]
-    finally:
-        client.stop()
-        client.close()
     assert one.send("DELETE", f"acl/policy/{policy['ID']}")[0] == 200
 
 
@@ -331,16 +317,6 @@ def test_kv_api_enforces_managed_tokens() -> None:
             assert server.send("DELETE", f"acl/token/{token['AccessorID']}")[0] == 200
             assert server.send("PUT", "kv/a", 2) == (200, "true")
             assert waiting.result()[0] == 403
-
-
-def test_token_record_is_not_reachable_as_a_node(nodes: RegistryNodes) -> None:
-    server = Server(nodes.http[0])
-    token = server.create("acl/token", {"Description": "kept"})
-    for path in ("catalog/register", "catalog/deregister"):
-        status, text = server.send("PUT", path, {"Node": "_consul_acl", "Address": "10.0.0.1"})
-        assert (status, text[:27]) == (500, "Invalid node name '_consul_")
-    assert server.send("GET", f"acl/token/{token['AccessorID']}")[0] == 200
-    assert "_consul_acl" not in "".join(server.send("GET", path)[1] for path in ("health/state/any", "catalog/nodes"))
 
 
 @pytest.mark.skipif(bool(consul.why_no_consul()), reason=consul.why_no_consul())

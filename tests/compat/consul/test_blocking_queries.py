@@ -274,18 +274,19 @@ def test_consul_watch_hands_over_each_event_once(ours: str, tmp_path: Path) -> N
 
 def test_members_have_the_same_indexes(tmp_path: Path) -> None:
     queries = [query for query in QUERIES if query.startswith(("catalog", "health", "event")) or query == "query"]
-    with RegistryNodes(tmp_path, 2) as nodes, ExitStack() as stack:
+    with RegistryNodes(tmp_path, 3) as nodes, ExitStack() as stack:
         members = [stack.enter_context(closing(Connection(address, timeout=TIMEOUT))) for address in nodes.http]
-        wait_until(lambda: len(members[0].call("GET", "catalog/nodes").content) == 2, TIMEOUT, "both are nodes")
+        wait_until(lambda: len(members[0].call("GET", "catalog/nodes").content) == 3, TIMEOUT, "all are nodes")
         assert int(members[0].call("GET", "catalog/nodes").position.removeprefix("index=")) >= 2
         for number, (_, method, path, body) in enumerate(CHANGES):
             if path.startswith(("catalog/register", "event")) or path == "query":
                 assert members[number % 2].call(method, path, body).status == 200
-        first, second = ({query: member.call("GET", query).position for query in queries} for member in members)
-        assert first == second
+        first, second, third = ({query: member.call("GET", query).position for query in queries} for member in members)
+        assert first == second == third
 
         # A member is a node and an instance of the service "consul", so its departure is a change.
-        before = members[0].call("GET", "health/service/consul")
-        members[0].start("GET", f"health/service/consul?{before.position}&wait=10m")
-        nodes.nodes[1].process.stop()
-        assert len(members[0].result().content) == 1
+        leader = nodes.nodes.index(nodes.leader())
+        before = members[leader].call("GET", "health/service/consul")
+        members[leader].start("GET", f"health/service/consul?{before.position}&wait=10m")
+        nodes.nodes[leader - 1].process.stop()
+        assert len(members[leader].result().content) == 2

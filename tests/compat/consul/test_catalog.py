@@ -15,7 +15,6 @@ from urllib.parse import quote
 import pytest
 from tests.support.consul import why_no_consul
 from tests.support.consul_agents import Consul
-from tests.support.ensembles import THEIRS_IN_SOAK
 from tests.support.registry_nodes import RegistryNodes
 
 Request = tuple[str, str, str]
@@ -644,12 +643,12 @@ SCRIPTS: dict[str, list[Request]] = {
 """The request scripts, by topic."""
 
 
-@pytest.fixture(scope="module", params=THEIRS_IN_SOAK)
-def addresses(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, str]]:
+@pytest.fixture(scope="module")
+def addresses(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, str]]:
     if reason := why_no_consul():
         pytest.skip(reason)
     with (
-        RegistryNodes(tmp_path_factory.mktemp("ours"), kind=request.param) as nodes,
+        RegistryNodes(tmp_path_factory.mktemp("ours")) as nodes,
         Consul(tmp_path_factory.mktemp("theirs") / "consul") as consul,
     ):
         yield nodes.http[0], consul.http
@@ -661,3 +660,26 @@ def test_responses_match_consul(addresses: tuple[str, str], name: str) -> None:
     ours, theirs = (ScriptRun(address, script).responses for address in addresses)
     for request, mine, real in zip(script, ours, theirs, strict=True):
         assert mine == real, request
+
+
+def test_index_of_an_absent_service_ignores_other_services(addresses: tuple[str, str]) -> None:
+    """A client would otherwise wake at every change, because it compares its index with the current one."""
+
+    def send(address: str, method: str, path: str, **fields: object) -> str:
+        """Return the index of the response."""
+        with contextlib.closing(http.client.HTTPConnection(address, timeout=30)) as connection:
+            connection.request(method, f"/v1/{path}", json.dumps({"Node": "busy", "Address": "10.1.1.8", **fields}))
+            response = connection.getresponse()
+            assert (response.status, response.read()) in ((200, b"true"), (200, b"[]"))
+            return response.headers["X-Consul-Index"]
+
+    for address in addresses:
+        # Consul's index follows every change until some service has lost its last instance.
+        send(address, "PUT", "catalog/register", Service={"Service": "brief"})
+        send(address, "PUT", "catalog/deregister", ServiceID="brief")
+        indexes = set()
+        for port in range(1000, 1004):
+            send(address, "PUT", "catalog/register", Service={"Service": "busy", "Port": port})
+            indexes.add(tuple(send(address, "GET", f"{kind}/service/absent") for kind in ("health", "catalog")))
+        send(address, "PUT", "catalog/deregister")
+        assert len(indexes) == 1, address

@@ -15,7 +15,6 @@ import dns.rcode
 import pytest
 from tests.support.consul import why_no_consul
 from tests.support.consul_agents import Consul
-from tests.support.ensembles import THEIRS_IN_SOAK
 from tests.support.processes import free_ports
 from tests.support.registry_nodes import RegistryNodes
 
@@ -97,14 +96,14 @@ QUESTIONS = [
 Summary = tuple[str, str, list[str], list[str], list[str]]
 
 
-@pytest.fixture(scope="module", params=THEIRS_IN_SOAK)
-def ports(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[int, int]]:
+@pytest.fixture(scope="module")
+def ports(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[int, int]]:
     if reason := why_no_consul():
         pytest.skip(reason)
     (port,) = free_ports(1)
     folder = tmp_path_factory.mktemp("ours")
     with (
-        RegistryNodes(folder, extra=f'dns = "127.0.0.1:{port}"\n', kind=request.param) as nodes,
+        RegistryNodes(folder, extra=f'dns = "127.0.0.1:{port}"\n') as nodes,
         Consul(tmp_path_factory.mktemp("theirs") / "consul") as consul,
     ):
         for address in (nodes.http[0], consul.http):

@@ -234,6 +234,38 @@ def test_transactions_match_consul(clients: list[Agent]) -> None:
         assert ours == theirs, operations
 
 
+def key(verb: str, name: str, **fields: object) -> dict[str, object]:
+    return {"KV": {"Verb": verb, "Key": f"mixed/{name}", **fields}}
+
+
+MIXED = [
+    [key("set", "a", Value="MQ=="), node("set"), service("set"), key("set", "b"), check("set", ServiceID="t1")],
+    # A failure on either side undoes the other side.
+    [service("set", Port=1), key("cas", "a", Index=1), key("set", "c")],
+    [key("set", "a", Value="Mg=="), service("cas", Port=2, ModifyIndex=1), key("delete", "b")],
+    [key("get", "none"), check("delete"), node("delete")],
+    [key("get-tree", ""), service("get"), check("get")],
+    [key("check-not-exists", "c"), service("set", Port=3), key("get", "a"), key("delete", "b")],
+    [key("delete-tree", ""), node("delete")],
+    [key("get-tree", ""), node("get")],
+]
+
+
+def test_transactions_on_keys_and_the_catalog_match_consul(clients: list[Agent]) -> None:
+    for operations in MIXED:
+        ours, theirs = (outcome(client, "PUT", "txn", operations) for client in clients)
+        assert ours == theirs, operations
+
+
+def test_keys_and_the_catalog_share_one_index_sequence(clients: list[Agent]) -> None:
+    for client in clients:
+        results = client.put("/v1/txn", [key("set", "index"), node("set"), service("set")])["Results"]
+        (index,) = {next(iter(result.values()))["ModifyIndex"] for result in results}
+        for path in ("kv/mixed/index", "health/service/tx"):
+            assert int(client.request("GET", f"/v1/{path}").headers["X-Consul-Index"]) == index, (client.kind, path)
+        client.put("/v1/txn", [key("delete", "index"), node("delete")])
+
+
 def test_indexes_in_results_work_for_cas(clients: list[Agent]) -> None:
     for client in clients:
         created = client.put("/v1/txn", [node("set"), service("set"), check("set", ServiceID="t1")])["Results"]

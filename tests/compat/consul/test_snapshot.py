@@ -1,4 +1,4 @@
-"""``consul snapshot``, the real CLI, against three members with two shards and against a client agent."""
+"""``consul snapshot``, the real CLI, against three members and against a client agent."""
 
 import gzip
 import http.client
@@ -6,7 +6,6 @@ import json
 import os
 import random
 import subprocess
-from base64 import b64encode
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
@@ -16,9 +15,10 @@ import pytest
 from tests.support import consul
 from tests.support.clusters import http_addresses, running_cluster, zookeeper_spec
 from tests.support.consul_agents import QUORATE, Agents, Consul, Reply
+from tests.support.kv_status import group_status
 from tests.support.processes import wait_until
 
-from quorate.consul.http.limits import SNAPSHOT_MAX
+from quorate.consul.http.limits import CLIENT_SNAPSHOT_MAX
 from quorate.testing import Member, Registry
 
 TIMEOUT = 120
@@ -97,7 +97,7 @@ def fill(address: str) -> str:
 @pytest.fixture
 def members() -> Iterator[dict[str, Member]]:
     """Three members by their HTTP address."""
-    spec = Registry(3, token=ROOT, config={"shards": '["", "m"]'})
+    spec = Registry(3, token=ROOT)
     with running_cluster(registry=spec, zookeeper=zookeeper_spec()) as cluster:
         found = dict(zip(http_addresses(cluster.registry), cluster.registry, strict=True))
         for address in found:
@@ -126,7 +126,7 @@ def test_restore_replaces_the_state(members: dict[str, Member], single: str, tmp
     call(first, "PUT", "catalog/register", {"Node": "n2", "Address": "10.0.0.2", "Service": {"Service": "web"}})
     call(first, "PUT", "session/create", {"Node": "n2", "Checks": []})
     call(first, "PUT", "acl/token", {})
-    wait_until(lambda: not call(first, "GET", "query").json, TIMEOUT, "the session and its query end")
+    assert not call(first, "GET", "query").json, "the session and its query end with the node"
     indexes = {path: index(first, path) for path in ("kv/a/config", "kv/z/lock", "session/list", "health/service/web")}
     with ExitStack() as stack:
         parked = [stack.enter_context(closing(http.client.HTTPConnection(first, timeout=TIMEOUT))) for _ in indexes]
@@ -145,42 +145,38 @@ def test_restore_replaces_the_state(members: dict[str, Member], single: str, tmp
     assert send(single, "PUT", "kv/new", token=secret).status == 200
     # The restored session depends on the restored check.
     call(single, "PUT", "catalog/deregister", {"Node": "n1", "CheckID": "alive"})
-    wait_until(lambda: "Session" not in call(single, "GET", "kv/z/lock").json[0], TIMEOUT, "the lock is released")
+    assert "Session" not in call(single, "GET", "kv/z/lock").json[0]
 
     succeed(first, "save", "-stale", file)
     succeed(single, "restore", file)
     assert index(single, "kv/z/lock") > index(first, "kv/z/lock")
 
 
-@pytest.mark.soak  # It waits for the member's session to expire. tests/unit/consul/test_snapshot.py has a fast variant.
-def test_another_member_finishes_the_restore_of_a_dead_one(members: dict[str, Member], tmp_path: Path) -> None:
+@pytest.mark.soak
+def test_restore_whose_member_dies_is_complete_or_absent(members: dict[str, Member], tmp_path: Path) -> None:
     first, second, _ = members
-    for batch in range(10):
-        nodes = [{"Node": f"n{batch}-{number}", "Address": "10.0.0.1"} for number in range(10)]
-        for node in nodes:
-            call(first, "PUT", "catalog/register", node)
-        value = b64encode(random.Random(batch).randbytes(100_000)).decode()
-        call(first, "PUT", "txn", [{"KV": {"Verb": "set", "Key": f"z/{batch}", "Value": value}}])
+    call(first, "PUT", "catalog/register", {"Node": "n1", "Address": "10.0.0.1", "Service": {"Service": "web"}})
+    for number in range(20):
+        call(first, "PUT", f"kv/{number}", random.Random(number).randbytes(400_000))
     saved, file = state(first), tmp_path / "backup.snap"
     succeed(first, "save", file)
     call(first, "DELETE", "kv/?recurse")
-    call(first, "PUT", "catalog/deregister", {"Node": "n0-0"})
+    call(first, "PUT", "catalog/deregister", {"Node": "n1"})
+    emptied = state(second)
 
-    def is_committed() -> bool:
-        if call(second, "GET", "catalog/node/n0-0").json:
-            return True
-        # An election may have failed the request before it committed.
-        with suppress(OSError), closing(http.client.HTTPConnection(first, timeout=TIMEOUT)) as connection:
-            connection.request("PUT", f"/v1/snapshot?token={ROOT}", file.read_bytes())
-            return bool(call(second, "GET", f"catalog/node/n0-0?index={last}&wait=10s").json)
-        return False
+    def applied() -> int:
+        return int((group_status(second) or {}).get("applied", 0))
 
-    # The catalog is restored first, so the member dies before it has restored the keys.
-    last = index(second, "catalog/node/n0-0")
-    wait_until(is_committed, TIMEOUT, "the restore begins")
-    members[first].kill()
-    wait_until(lambda: state(second) == saved, TIMEOUT, "another member finishes")
-    succeed(second, "save", file)
+    before = applied()
+    with closing(http.client.HTTPConnection(first, timeout=TIMEOUT)) as connection:
+        connection.request("PUT", f"/v1/snapshot?token={ROOT}", file.read_bytes())
+        wait_until(lambda: applied() > before + 2, TIMEOUT, "the first pieces are in the log")
+        members[first].kill()
+    # This write follows the last entry that the dead member has sent.
+    call(second, "DELETE", "kv/none")
+    assert state(second) in (emptied, saved)
+    succeed(second, "restore", file)
+    assert state(second) == saved
 
 
 def test_refused_restores_change_nothing(single: str, tmp_path: Path) -> None:
@@ -210,12 +206,11 @@ def test_a_snapshot_needs_acl_write(single: str, tmp_path: Path) -> None:
             assert ("403" in ended.stderr, ended.returncode == 0) == (policy == "read", policy == "write"), ended.stderr
 
 
-def test_secrets_are_not_restored_to_open_znodes(single: str) -> None:
-    call(single, "PUT", "acl/token", {})
-    file = call(single, "GET", "snapshot").body
-    with running_cluster(registry=1) as unprotected:
-        reply = send(unprotected.registry.consul, "PUT", "snapshot", file)
-    assert (reply.status, b"set the registry's credentials" in reply.body) == (400, True)
+def test_a_store_with_several_shards_refers_to_quorate_backup() -> None:
+    with running_cluster(registry=Registry(token=ROOT, config={"shards": '["", "m"]'})) as cluster:
+        for method in ("GET", "PUT"):
+            reply = send(cluster.registry.consul, method, "snapshot")
+            assert (reply.status, b"use `quorate backup`" in reply.body) == (501, True)
 
 
 def test_save_and_restore_through_a_client_agent(single: str, tmp_path: Path) -> None:
@@ -238,5 +233,7 @@ def test_save_and_restore_through_a_client_agent(single: str, tmp_path: Path) ->
         server.wait_for_catalog()
 
         with closing(http.client.HTTPConnection(agent.http, timeout=TIMEOUT)) as connection:
-            connection.request("PUT", f"/v1/snapshot?token={ROOT}", headers={"Content-Length": str(SNAPSHOT_MAX + 1)})
-            assert f"max size: {SNAPSHOT_MAX} bytes".encode() in connection.getresponse().read()
+            connection.request(
+                "PUT", f"/v1/snapshot?token={ROOT}", headers={"Content-Length": str(CLIENT_SNAPSHOT_MAX + 1)}
+            )
+            assert f"max size: {CLIENT_SNAPSHOT_MAX} bytes".encode() in connection.getresponse().read()

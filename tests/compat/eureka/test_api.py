@@ -12,7 +12,6 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 import pytest
-from tests.support.ensembles import THEIRS_IN_SOAK
 from tests.support.eureka import Eureka, why_no_eureka
 from tests.support.registry_nodes import RegistryNodes
 
@@ -49,13 +48,13 @@ class Response(NamedTuple):
     body: Any
 
 
-@pytest.fixture(scope="module", params=THEIRS_IN_SOAK)
-def addresses(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, str]]:
+@pytest.fixture(scope="module")
+def addresses(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, str]]:
     if reason := why_no_eureka():
         pytest.skip(reason)
     with (
         Eureka(tmp_path_factory.mktemp("theirs")) as eureka,
-        RegistryNodes(tmp_path_factory.mktemp("ours"), kind=request.param) as nodes,
+        RegistryNodes(tmp_path_factory.mktemp("ours")) as nodes,
     ):
         yield nodes.http[0], eureka.address
 

@@ -11,7 +11,6 @@ from types import TracebackType
 
 import consul
 import pytest
-from tests.support.ensembles import THEIRS, THEIRS_IN_SOAK
 from tests.support.eureka import FOLDER, why_no_eureka
 from tests.support.processes import QUICK_JAVA, wait_until
 from tests.support.registry_nodes import RegistryNodes
@@ -21,9 +20,9 @@ WORKER = Path(__file__).with_name("python_client.py")
 PROGRAM = Path(__file__).parent / "eurekajava" / "Discovery.java"
 
 
-@pytest.fixture(scope="module", params=THEIRS_IN_SOAK)
-def nodes(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[RegistryNodes]:
-    with RegistryNodes(tmp_path_factory.mktemp("registry"), 2, kind=request.param) as running:
+@pytest.fixture(scope="module")
+def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RegistryNodes]:
+    with RegistryNodes(tmp_path_factory.mktemp("registry"), 2) as running:
         yield running
 
 
@@ -200,12 +199,6 @@ def register(address: str, id: str, seconds: int, status: str = "UP") -> None:
     url, headers = f"http://{address}/eureka/apps/DYING", {"Content-Type": "application/json"}
     with urllib.request.urlopen(urllib.request.Request(url, json.dumps(body).encode(), headers)) as response:
         assert response.status == 204
-
-
-def test_both_apis_on_apache_zookeeper(tmp_path: Path) -> None:
-    """`make soak` also runs the other tests on Apache ZooKeeper."""
-    with RegistryNodes(tmp_path, 2, kind=THEIRS) as nodes:
-        test_eureka_client_sees_a_consul_service(nodes)
 
 
 def test_lease_expires_when_an_instance_dies(nodes: RegistryNodes) -> None:

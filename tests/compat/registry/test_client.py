@@ -30,7 +30,7 @@ TIMEOUT = 30.0
 
 @pytest.fixture(scope="module")
 def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RegistryNodes]:
-    with RegistryNodes(tmp_path_factory.mktemp("registry"), 2) as running:
+    with RegistryNodes(tmp_path_factory.mktemp("registry"), 3) as running:
         yield running
 
 
@@ -42,7 +42,7 @@ def addresses(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathF
     """Yield the addresses of two members, or Consul's address twice."""
     if request.param == "ours":
         running: RegistryNodes = request.getfixturevalue("nodes")
-        yield running.http
+        yield running.http[:2]
     else:
         with Consul(tmp_path_factory.mktemp("real") / "consul") as agent:
             yield [agent.http, agent.http]
@@ -101,10 +101,10 @@ def test_heartbeat_restores_a_deleted_registration(addresses: list[str]) -> None
 
 def test_watch_fails_over_to_another_member(nodes: RegistryNodes) -> None:
     """The watch also sees changes that happen while no member responds."""
-    first, second = nodes.nodes
+    first, second, _ = nodes.nodes
 
     async def work() -> None:
-        async with AsyncClient(nodes.http) as client, AsyncClient(second.address) as other:
+        async with AsyncClient(nodes.http[:2]) as client, AsyncClient(second.address) as other:
             states = client.watch("moving")
 
             async def wait_for_ids(wanted: Sequence[str]) -> None:
@@ -132,9 +132,7 @@ def test_watch_fails_over_to_another_member(nodes: RegistryNodes) -> None:
     try:
         asyncio.run(work())
     finally:
-        for node in nodes.nodes:
-            if not node.process.alive:
-                node.start()
+        nodes.start()
 
 
 def test_client_works_after_fork(nodes: RegistryNodes) -> None:
@@ -155,11 +153,6 @@ def test_client_errors(nodes: RegistryNodes) -> None:
         client.services()
     with pytest.raises(UsageError, match="'nowhere' is not the address of a member, expected host:port"):
         Client("nowhere")
-    with (
-        Client(nodes.http) as client,
-        pytest.raises(RequestRejectedError, match=r"no key-value store: .* a table \[kv\]"),
-    ):
-        client.lock("x")
     with Client(nodes.http) as client, pytest.raises(UsageError, match=r"'a/\.\.' is not a valid lock name"):
         client.lock("a/..")
     with (

@@ -2,6 +2,7 @@
 
 import subprocess
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -45,18 +46,23 @@ class Curator:
         self.process.communicate()
 
 
+@contextmanager
+def bridged(kind: str, folder: Path, extra: str = "") -> Iterator[tuple[Ensemble, RegistryNode]]:
+    """Run a ZooKeeper server of this kind, and a registry node with the bridge to it."""
+    with (
+        Ensemble([kind], folder / "ensemble") as ensemble,
+        RegistryNodes(folder, ensemble=ensemble.addresses, extra=extra) as nodes,
+    ):
+        yield ensemble, nodes.nodes[0]
+
+
 @pytest.fixture(scope="module", params=[OURS, THEIRS])
 def servers(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[tuple[Ensemble, RegistryNode]]:
     folder = tmp_path_factory.mktemp(request.param)
-    with Ensemble([request.param], folder / "ensemble") as ensemble:
-        node = RegistryNode(folder, 1, ensemble)
-        try:
-            node.start()
-            yield ensemble, node
-        finally:
-            node.process.stop()
+    with bridged(request.param, folder) as running:
+        yield running
 
 
 @pytest.mark.parametrize("payload", ["plain", "spring"])
@@ -76,7 +82,7 @@ def test_curator_and_consul_clients_see_each_other(servers: tuple[Ensemble, Regi
             return sorted((entry["Service"]["ID"], entry["Service"]["Port"]) for entry in entries)
 
         assert curator.execute("register web c1 10.0.0.7 81") == "done"
-        assert seen() == [("c1", 81), ("w1", 80)]
+        wait_until(lambda: seen() == [("c1", 81), ("w1", 80)], TIMEOUT, "the registry has Curator's instance")
         wait_until(
             lambda: curator.execute("cached web") == f"{shown} c1=http://10.0.0.7:81", TIMEOUT, "the cache has both"
         )
@@ -90,11 +96,11 @@ def test_curator_and_consul_clients_see_each_other(servers: tuple[Ensemble, Regi
 
 
 def test_spring_clients_see_metadata(tmp_path: Path) -> None:
-    with RegistryNodes(tmp_path, extra="spring = true\n") as nodes:
-        curator = Curator(nodes.ensemble, "spring")
+    with bridged(OURS, tmp_path, "spring = true\n") as (ensemble, node):
+        curator = Curator(ensemble, "spring")
         try:
             instance = {"ID": "m1", "Name": "meta", "Port": 80, "Meta": {"zone": "a"}}
-            nodes.nodes[0].request("PUT", "/v1/agent/service/register", instance)
+            node.request("PUT", "/v1/agent/service/register", instance)
             wait_until(
                 lambda: curator.execute("find meta").startswith("addr-127-0-0-1:m1="),
                 TIMEOUT,
@@ -107,9 +113,8 @@ def test_spring_clients_see_metadata(tmp_path: Path) -> None:
 
 @pytest.mark.skipif(not DUBBO.exists(), reason="no Dubbo: scripts/dubbo fetches it")
 def test_dubbo_finds_its_instances_beside_a_service_of_the_same_name(tmp_path: Path) -> None:
-    with RegistryNodes(tmp_path) as nodes:
-        (node,) = nodes.nodes
-        dubbo = Curator(nodes.ensemble, "dubbo")
+    with bridged(OURS, tmp_path) as (ensemble, node):
+        dubbo = Curator(ensemble, "dubbo")
 
         def register(name: str) -> None:
             node.request("PUT", "/v1/agent/service/register", {"Name": name, "Address": "10.0.0.5", "Port": 80})

@@ -11,7 +11,7 @@ from tests.support.dns import name_server
 from tests.support.ensembles import OURS, Ensemble
 from tests.support.processes import wait_until
 from tests.support.redis import MASTER_NAME, DataServer, SentinelNode
-from tests.support.registry_nodes import RegistryNode
+from tests.support.registry_nodes import RegistryNodes
 
 TIMEOUT = 25
 """In seconds. It is below the resolver's timeout, so no test can pass because a lookup timed out."""
@@ -84,11 +84,8 @@ def test_sentinel_resolves_new_address_after_dns_outage(tmp_path: Path) -> None:
 def test_hanging_lookups_do_not_fail_other_health_checks(tmp_path: Path) -> None:
     with ExitStack() as stack:
         names = stack.enter_context(name_server(tmp_path))
-        ensemble = stack.enter_context(Ensemble([OURS], tmp_path / "ensemble"))
         listener = stack.enter_context(socket.create_server(("127.0.0.1", 0), backlog=socket.SOMAXCONN))
-        node = RegistryNode(tmp_path, 1, ensemble, prefix=names.prefix)
-        stack.callback(node.process.stop)
-        node.start()
+        (node,) = stack.enter_context(RegistryNodes(tmp_path, prefixes=[names.prefix])).nodes
 
         def register(name: str, host: str) -> None:
             check = {"TCP": f"{host}:{listener.getsockname()[1]}", "Interval": "1s", "Timeout": "20s"}

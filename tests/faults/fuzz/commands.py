@@ -3,7 +3,7 @@
 import json
 from random import Random
 
-from quorate.kv.protocol import commands
+from quorate.kv.protocol import commands, rows
 from quorate.kv.protocol.commands import (
     ACQUIRE,
     COMMIT,
@@ -21,6 +21,7 @@ from quorate.kv.protocol.commands import (
     Read,
     Write,
 )
+from quorate.kv.protocol.items import StoredItem, pack_item
 
 KEYS = (
     b"a",
@@ -50,6 +51,11 @@ METAS = (
     json.dumps({"ID": "00000000-0000-4000-8000-000000000005", "Name": "n", "Node": "m", "Checks": ["c"]}).encode(),
 )
 IDS = (b"t/1", b"t/2", b"\xff/\xff", b"u" * 128)
+ROWS = (
+    *(b"", b"nodes a", b"service/a b", b"service/a c", b"service x", b"on a", b"\xff", b"leases x", b"leases -1"),
+    *(b"leases " + b"9" * 5000, *map(rows.lease_row, (0, 1, 2, 3, 1 << 63, 1 << 70))),
+)
+"""The names of rows and of their parents. They form cycles, and name leases that exist or cannot exist."""
 
 
 def command(random: Random) -> bytes:
@@ -83,9 +89,60 @@ def _kind_and_body(random: Random) -> tuple[int, bytes]:
         ),
         (FINISH, commands.finish_body(id_, random.random() < 0.5, number)),
         (commands.TIDY, commands.tidy_body(id_[:2], number)),
+        (commands.CHANGE_ROWS, _change_rows(random)),
+        (commands.CHANGE_ROWS, _change_rows(random)),
+        (commands.STAGE, commands.stage_body(random.choice((1, 2, number)), number, _staged(random))),
+        (commands.RESTORE, commands.restore_body(random.choice((1, 2, number)), random.randrange(3), _names(random))),
         (random.randrange(256), random.randbytes(random.randrange(40))),
     ]
     return random.choice(bodies)
+
+
+def restore(random: Random, revision: int) -> list[bytes]:
+    """Return the commands of a whole restore at ``revision``. Single random commands rarely complete one."""
+    session, stages = commands.SESSION_CHOSEN + revision, random.randint(1, 3)
+    steps = [
+        (commands.OPEN_SESSION, commands.open_session_body(600_000, session)),
+        *[(commands.STAGE, commands.stage_body(session, revision, _staged(random))) for _ in range(stages)],
+        (commands.RESTORE, commands.restore_body(session, stages, _names(random))),
+    ]
+    return [commands.pack_command(kind, body) for kind, body in steps]
+
+
+def _names(random: Random) -> tuple[bytes, ...]:
+    return tuple(random.choices(ROWS, k=random.choice((0, 0, 1, 2))))
+
+
+def _change_rows(random: Random) -> bytes:
+    kinds = (rows.EXPECT, rows.EXPECT_RENEWALS, rows.DELETE, rows.DELETE, rows.RENEW, *[rows.PUT] * 5)
+    operations = [
+        rows.RowOperation(kind, random.choice(ROWS), random.choice((0, *NUMBERS[:3])), random.choice(METAS), parents)
+        for kind, parents in [(random.choice(kinds), _names(random)) for _ in range(random.randrange(5))]
+    ]
+    sequence = commands.sequence_body([commit(random) for _ in range(random.randrange(3))])
+    inner = random.choice(((0, b""), (0, b""), (SEQUENCE, sequence), (GRANT_LEASE, _grant(random)), (COMMIT, b"")))
+    return rows.change_rows_body(random.choice(NUMBERS), operations, *inner)
+
+
+def _staged(random: Random) -> list[bytes]:
+    def numbers(count: int) -> list[int]:
+        return random.choices(NUMBERS, k=count)
+
+    def record() -> bytes:
+        version, created, modified, lease, flags, holder = numbers(6)
+        lock_index = random.choice(NUMBERS[:8])
+        item = StoredItem(random.choice(KEYS), b"v", version, created, modified, lease, flags, lock_index, holder)
+        created, modified, created_ms, modified_ms, renewals = numbers(5)
+        row = rows.Row(b"{}", _names(random), created, modified, created_ms, modified_ms, {b"": renewals})
+        return random.choice(
+            (
+                commands.STAGED_ITEM + pack_item(item),
+                commands.STAGED_LEASE + _grant(random),
+                commands.STAGED_ROW + rows.pack_row(random.choice(ROWS), row),
+            )
+        )
+
+    return [record() for _ in range(random.randrange(6))]
 
 
 def _grant(random: Random) -> bytes:

@@ -35,7 +35,6 @@ from quorate.kafka.protocol import Api, encode_request
 from quorate.kafka.protocol.apis import VERSIONS
 from quorate.kafka.protocol.schema import schema
 from quorate.kv.protocol import wire
-from quorate.registry.health.witnesses import PATHS as AMONG_MEMBERS
 from quorate.sentinel.protocol.resp import command as resp
 
 GUEST = 9
@@ -178,11 +177,6 @@ def http_requests(random: Random) -> list[bytes]:
                 [f"/v1/{read}" for read in READS] + ["/", "/eureka/apps", "/metrics", "/v1/kv/?recurse"]
             )
             found.append(f"GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n".encode())
-            continue
-        if random.random() < 0.05:
-            path, body = random.choice(AMONG_MEMBERS), _json(random, [["web", "web", "", "service:web", "passing"]])
-            # A member reads only the request that is addressed to it.
-            found += [_http("POST", f"{path}?to=node-{sid}", body) for sid in (1, 2, 3)]
             continue
         name = random.choice([*BODIES, "eureka"])
         method, path, whole = (

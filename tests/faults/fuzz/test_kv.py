@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from tests.faults.fuzz.commands import command
+from tests.faults.fuzz.commands import command, restore
 from tests.faults.fuzz.health import MEBIBYTE
 from tests.support import soaking
 from tests.support.kv_cluster import KEY, TIMEOUT_S, KvCluster, prove
@@ -202,22 +202,31 @@ def test_transaction_with_an_oversized_result_is_rejected(cluster: KvCluster) ->
 # ---- Random commands
 
 
+def with_restores(generator: random.Random, count: int, first: int = 0) -> Iterator[bytes]:
+    """Yield ``count`` random commands, and whole restores among them. ``first`` counts the earlier commands."""
+    for number in range(first, first + count):
+        yield command(generator)
+        if number % 30 == 10:
+            yield from restore(generator, number << 33)
+
+
 def test_valid_commands_apply_deterministically_and_render() -> None:
     sys.stdout.write(f"QUORATE_FUZZ_SEED={SEED} repeats this\n")
+    accepted = set()
     for seed in range(SEED, SEED + 20):
         generator = random.Random(seed)
         one, other = KvStateMachine(), KvStateMachine()
-        for number in range(300):
-            data = command(generator)
+        for number, data in enumerate(with_restores(generator, 300)):
             try:
-                validation.check(data)
+                kind, _, _ = validation.check(data)
             except RemoteProtocolError:
                 continue
             results = one.apply(data)
             assert other.apply(data) == results, seed
             for result in results:
-                unpack_result(result)
-            if number % 50 == 0:
+                if unpack_result(result).status == commands.OK:
+                    accepted.add(kind)
+            if number % 25 == 0:
                 restorer = Restorer()
                 for piece in snapshot(other):
                     restorer.feed(piece)
@@ -228,6 +237,7 @@ def test_valid_commands_apply_deterministically_and_render() -> None:
             items_response(shown, 1, leaderless_ms=0)
             for lease in sessions_of(one.leases.values()):
                 session_json(lease)
+    assert accepted >= {commands.CHANGE_ROWS, commands.STAGE, commands.RESTORE}
 
 
 def _write(sock: socket.socket, data: bytes) -> Result:
@@ -262,15 +272,15 @@ def test_members_survive_random_writes(cluster: KvCluster) -> None:
     """After random writes over the native protocol, Consul's API still responds on every member."""
     sys.stdout.write(f"QUORATE_FUZZ_SEED={SEED} repeats this\n")
     generator = random.Random(SEED)
-    for _ in range(20):
+    for turn in range(20):
         with connect(cluster.client_address(cluster.leader())) as sock:
             prove(sock, KEY.encode())
             frames = wire.Frames(64 << 20)
-            for id_ in range(1, 101):
-                sock.sendall(wire.request(id_, wire.WRITE, struct.pack(">II", 1, 0) + command(generator)))
+            for id_, data in enumerate(with_restores(generator, 100, 100 * turn), 1):
+                sock.sendall(wire.request(id_, wire.WRITE, struct.pack(">II", 1, 0) + data))
                 responses: list[tuple[int, int, bytes]] = []
-                while not responses and (data := sock.recv(1 << 20)):
-                    responses = frames.feed(data)
+                while not responses and (received := sock.recv(1 << 20)):
+                    responses = frames.feed(received)
                 if not responses:
                     break  # The command was malformed, which closes only this connection.
         for sid in cluster.processes:

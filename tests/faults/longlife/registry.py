@@ -1,4 +1,4 @@
-"""The long-life workload of the registry: three nodes on one ZooKeeper server, py-consul and py-eureka-client."""
+"""The long-life workload of the registry: three members, the Curator bridge, py-consul and py-eureka-client."""
 
 import asyncio
 import threading
@@ -12,13 +12,14 @@ from py_eureka_client import eureka_basic as eureka
 from tests.faults.longlife import zookeeper
 from tests.faults.longlife.harness import TIMEOUT, Server, Workload
 from tests.support.ensembles import OURS, Ensemble
-from tests.support.registry_nodes import RegistryNode
+from tests.support.registry_nodes import RegistryNodes
 
 _TTL_SECONDS = 2
 _STEADY_SECONDS = 120
 _DEREGISTER_SECONDS = 60
 """Consul's minimum."""
 _SERVICES = 10
+_SETTINGS = "snapshot_mib = 1\njournal_segment_mib = 1"
 
 
 class _Target(ThreadingHTTPServer):
@@ -42,14 +43,12 @@ class _Health(BaseHTTPRequestHandler):
 class Registry(Workload):
     JOBS = ("TTL check expiry", "Eureka lease expiry", "HTTP check", "TCP check", "service znode removal")
     SLOW_JOBS = ("critical service removal", "event trimming")
-    EXPECTED_AT_START = (zookeeper.OPEN_PORT, "does not respond to .*: connection refused")
+    EXPECTED_AT_START = (zookeeper.OPEN_PORT,)
 
     def start(self) -> None:
         self.ensemble = self.stack.enter_context(Ensemble([OURS], self.folder / "ensemble", zookeeper.SETTINGS))
-        self.nodes = [RegistryNode(self.folder, sid, self.ensemble) for sid in (1, 2, 3)]
-        for node in self.nodes:
-            self.stack.callback(node.process.kill)
-            node.start()
+        self.cluster = RegistryNodes(self.folder, 3, settings=_SETTINGS, ensemble=self.ensemble.addresses)
+        self.nodes = self.stack.enter_context(self.cluster).nodes
         self.agents = [consul.Consul("127.0.0.1", int(node.address.rpartition(":")[2])) for node in self.nodes]
         self.urls = [f"http://{node.address}/eureka" for node in self.nodes]
         self.loop = self.stack.enter_context(asyncio.Runner())
@@ -57,6 +56,7 @@ class Registry(Workload):
         self.znodes.start(TIMEOUT)
         self.stack.callback(self.znodes.close)
         self.stack.callback(self.znodes.stop)
+        self.znodes.ensure_path("/services")
         self.target = self.stack.enter_context(_Target(("127.0.0.1", 0), _Health))
         threading.Thread(target=self.target.serve_forever, daemon=True).start()
         self.stack.callback(self.target.shutdown)
@@ -146,7 +146,7 @@ class Registry(Workload):
             gone.append(name)
         for name in gone:
             self.expect_expiry("service znode removal", name, time.monotonic())
-        self.observe_expiry("service znode removal", self.znodes.get_children("/quorate/registry/services"))
+        self.observe_expiry("service znode removal", self.znodes.get_children("/services"))
 
     def verify(self) -> None:
         def lasting(ports: dict[str, int]) -> dict[str, int]:
@@ -167,5 +167,4 @@ class Registry(Workload):
         for node in self.nodes:
             node.process.kill()
         zookeeper.restart_all(self.ensemble)
-        for node in self.nodes:
-            node.start()
+        self.cluster.start()

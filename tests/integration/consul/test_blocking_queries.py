@@ -1,22 +1,17 @@
 """Blocking queries on one service share one response, and each query waits for its own index."""
 
 import asyncio
-from pathlib import Path
 
-from tests.support.clusters import running_ensemble
 from tests.support.consul_api import ConsulApi, index_of, ports
-from tests.support.ensembles import OURS
-from tests.support.registry import run
-
-from quorate.registry.registry import Registry
+from tests.support.registry import Member, run_members
 
 MANY = 100
 """More queries than the server completes in one batch."""
 
 
-def test_change_wakes_all_blocking_queries(tmp_path: Path) -> None:
-    async def main(registry: Registry, _: Registry) -> None:
-        member = ConsulApi(registry)
+def test_change_wakes_all_blocking_queries() -> None:
+    async def main(only: Member) -> None:
+        member = ConsulApi(only)
         seen = await member.send("GET", "health/service/web")[1]
         assert ports(seen) == []
         for port in (80, 81):
@@ -38,5 +33,4 @@ def test_change_wakes_all_blocking_queries(tmp_path: Path) -> None:
             later[0].cancel()
             seen = responses[0]
 
-    with running_ensemble(OURS, tmp_path) as ensemble:
-        run(ensemble, main)
+    run_members(main, 1)

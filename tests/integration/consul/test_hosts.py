@@ -1,29 +1,16 @@
 """Consul clients on several hosts, each of which assumes that it has its own agent."""
 
 import asyncio
-from collections.abc import Iterator
 
-import pytest
-from tests.support.clusters import running_ensemble
 from tests.support.consul_api import WEB, ConsulApi
-from tests.support.ensembles import OURS
-from tests.support.registry import fresh, run
-
-from quorate.registry.registry import Registry
+from tests.support.registry import Member, run_members
 
 
-@pytest.fixture(scope="module")
-def ensemble(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    with running_ensemble(OURS, tmp_path_factory.mktemp("ensemble")) as address:
-        yield address
-
-
-def test_two_hosts_can_use_the_same_service_id(ensemble: str) -> None:
-    async def main(one: Registry, two: Registry) -> None:
+def test_two_hosts_can_use_the_same_service_id() -> None:
+    async def main(one: Member, two: Member) -> None:
         first, second = ConsulApi(one), ConsulApi(two)
 
         async def seen() -> list[tuple[str, str, str]]:
-            await fresh(one)
             found = await first.request("10.0.0.9", "GET", "health/service/web")
             return sorted(
                 (entry["Service"]["ID"], entry["Node"]["Address"], entry["Checks"][-1]["Status"]) for entry in found
@@ -53,4 +40,4 @@ def test_two_hosts_can_use_the_same_service_id(ensemble: str) -> None:
         await first.request("10.0.0.6", "PUT", "agent/service/deregister/web")
         assert await seen() == []
 
-    run(ensemble, main)
+    run_members(main)

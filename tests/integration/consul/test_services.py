@@ -13,7 +13,6 @@ from pathlib import Path
 import consul
 import pytest
 from tests.support.clusters import running_cluster
-from tests.support.ensembles import THEIRS_IN_SOAK
 from tests.support.go import CONSUL_TEMPLATE, build_go_program
 from tests.support.processes import ROOT, wait_until
 from tests.support.registry_nodes import RegistryNodes
@@ -21,9 +20,9 @@ from tests.support.registry_nodes import RegistryNodes
 PYTHON_CONSUL = ROOT / ".deps" / "python-consul"
 
 
-@pytest.fixture(scope="module", params=THEIRS_IN_SOAK)
-def nodes(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[RegistryNodes]:
-    with RegistryNodes(tmp_path_factory.mktemp("registry"), 2, kind=request.param) as running:
+@pytest.fixture(scope="module")
+def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RegistryNodes]:
+    with RegistryNodes(tmp_path_factory.mktemp("registry"), 2) as running:
         yield running
 
 
@@ -170,12 +169,12 @@ def test_prometheus_discovers_targets(
         process.wait(30)
 
 
-def test_stale_reads_work_without_the_ensemble(tmp_path: Path) -> None:
+def test_stale_reads_work_without_a_leader(tmp_path: Path) -> None:
     """Stale reads still succeed and report that there is no leader. All other reads fail."""
-    with RegistryNodes(tmp_path) as nodes:
+    with RegistryNodes(tmp_path, 2) as nodes:
         client = consul.Consul(port=int(nodes.http[0].rpartition(":")[2]))
         client.agent.service.register("left", port=80)
-        nodes.ensemble.members[0].kill()
+        nodes.nodes[1].process.kill()
 
         def known_leader() -> str:
             with urllib.request.urlopen(f"http://{nodes.http[0]}/v1/health/service/left?stale", timeout=30) as response:
@@ -185,5 +184,5 @@ def test_stale_reads_work_without_the_ensemble(tmp_path: Path) -> None:
         wait_until(lambda: known_leader() == "false", 30, "the member reports that it has no leader")
         with pytest.raises(consul.ConsulException, match="No cluster leader"):
             client.health.service("left")
-        nodes.ensemble.start()
+        nodes.start()
         assert len(client.health.service("left")[1]) == 1

@@ -61,9 +61,14 @@ http = "0.0.0.0:{c}"
 REGISTRY = """\
 [node]
 id = 1
-[registry]
-ensemble = "127.0.0.1:{d}"
+data_dir = "data"
+[kv]
+[[kv.members]]
+id = 1
+peer = "127.0.0.1:{c}"
+client = "127.0.0.1:{d}"
 http = "0.0.0.0:{a}"
+[registry]
 dns = "0.0.0.0:{b}"
 """
 KAFKA = """\

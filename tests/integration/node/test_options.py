@@ -12,7 +12,7 @@ from kazoo.client import KazooClient
 from tests.support.clusters import http_addresses, running_cluster, steady_leader
 from tests.support.ensembles import OURS, Ensemble
 from tests.support.processes import wait_until
-from tests.support.registry_nodes import RegistryNode
+from tests.support.registry_nodes import RegistryNodes
 from tests.support.sockets import TIMEOUT_S, listeners
 
 from quorate.testing import Kv, KvService
@@ -73,12 +73,12 @@ def test_leader_with_lease_reads_without_quorum(store: KvService) -> None:
 
 def test_registry_listen_address_and_spring_payload(tmp_path: Path) -> None:
     with Ensemble([OURS], tmp_path) as ensemble, ExitStack() as stack:
-        node = RegistryNode(tmp_path, 1, ensemble, 'curator = "/discovery"\nspring = true\n')
+        nodes = RegistryNodes(tmp_path, ensemble=ensemble.addresses, extra='curator = "/discovery"\nspring = true\n')
+        (node,) = nodes.nodes
         port = int(node.address.rpartition(":")[2])
-        with (tmp_path / "node1.toml").open("a") as file:
-            file.write(f'listen = "0.0.0.0:{port}"\n')
-        stack.callback(node.process.stop)
-        node.start()
+        with node.file.open("a") as file:
+            file.write(f'[kv.listen]\nhttp = "0.0.0.0:{port}"\n')
+        stack.enter_context(nodes)
         assert list(listeners(port)) == ["*"]
         node.request("PUT", "/v1/agent/service/register", {"Name": "web", "Port": 80, "Meta": {"zone": "a"}})
         client = stack.enter_context(closing(KazooClient(ensemble.addresses)))

@@ -8,20 +8,16 @@ import asyncio
 import contextlib
 import gc
 from collections.abc import Iterator
-from pathlib import Path
 from types import FunctionType, MethodType
 
 import dns.message
-from tests.support.clusters import running_ensemble
 from tests.support.consul_api import WEB, ConsulApi
-from tests.support.ensembles import OURS
-from tests.support.registry import run
+from tests.support.registry import Member, run_members
 from tests.support.virtual_consul import MEMBERS, VirtualConsul
 
 from quorate.consul.dns.frontend import DnsFrontend
 from quorate.consul.dns.settings import DnsSettings
 from quorate.net.backlog import Backlog
-from quorate.registry.registry import Registry
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 
 
@@ -48,18 +44,18 @@ def test_writes_through_consuls_api() -> None:
             assert consul.request(sid, "PUT", f"/v1/session/renew/{consul.session(sid, TTL='10s')}").status == 200
 
 
-def test_registrations(tmp_path: Path) -> None:
-    async def main(one: Registry, two: Registry) -> None:
-        member = ConsulApi(one)
+def test_registrations() -> None:
+    async def main(*members: Member) -> None:
         entry = {"Node": "outside", "Address": "10.0.0.9", "Service": {"Service": "db"}}
         with no_cycles():
-            await member.request("10.0.0.5", "PUT", "agent/service/register", WEB)
-            await member.request("10.0.0.5", "GET", "agent/service/web")
-            await member.request("10.0.0.5", "PUT", "catalog/register", entry)
-            await member.request("10.0.0.5", "PUT", "catalog/deregister", {"Node": "outside"})
+            for member in map(ConsulApi, members):
+                await member.request("10.0.0.5", "PUT", "agent/service/register", WEB)
+                await member.request("10.0.0.5", "PUT", "agent/check/pass/service:web")
+                await member.request("10.0.0.5", "GET", "agent/service/web")
+                await member.request("10.0.0.5", "PUT", "catalog/register", entry)
+                await member.request("10.0.0.5", "PUT", "catalog/deregister", {"Node": "outside"})
 
-    with running_ensemble(OURS, tmp_path) as ensemble:
-        run(ensemble, main)
+    run_members(main)
 
 
 def test_incremental_response() -> None:

@@ -3,8 +3,7 @@
 import http.client
 import json
 
-ACL = """credentials = "registry:password"
-[acl.tokens]
+ACL = """[acl.tokens]
 initial_management = "secret"
 [acl.tokens.reader]
 secret = "look"

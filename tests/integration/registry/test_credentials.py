@@ -1,61 +1,62 @@
-"""With ensemble credentials, the registry's records are private, but Curator clients can read their own znodes."""
+"""The bridge logs in to its ensemble with ``registry.credentials``. Curator clients can read what it publishes."""
 
 import asyncio
+import json
+from collections.abc import Iterator
 
 import pytest
 from kazoo.client import KazooClient
-from kazoo.exceptions import NoAuthError
-from tests.support.clusters import servers_of
-from tests.support.processes import wait_until
-from tests.support.registry import TIMEOUT, call, fresh, member, stop
+from kazoo.security import make_acl, make_digest_acl
+from tests.support.registry import TIMEOUT, call, eventually, run
 
 from quorate.registry.catalog.records import Instance
-from quorate.registry.registry import ROOT
-from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+from quorate.registry.registry import Registry
 
 WEB = Instance("web", "w1", "n1", address="10.0.0.5", port=80)
+OWNER = make_digest_acl("registry", "secret", all=True)
 SECRET = "registry:secret"
 
 
-def test_registry_znodes_are_closed_to_other_clients(ensemble: str, caplog: pytest.LogCaptureFixture) -> None:
-    path = f"{ROOT}/services/web/w1@n1"
+@pytest.fixture
+def owner(ensemble: str) -> Iterator[KazooClient]:
+    """Yield a client with the bridge's credentials."""
+    client = KazooClient(ensemble, timeout=TIMEOUT, auth_data=[("digest", SECRET)])
+    client.start(TIMEOUT)
+    try:
+        yield client
+        client.delete("/services", recursive=True)
+    finally:
+        client.stop()
+        client.close()
 
-    async def main() -> None:
-        environment = AsyncioEnvironment(asyncio.get_running_loop())
-        servers = servers_of(ensemble)
-        one, two = [member(environment, servers, name, "/services", SECRET) for name in ("m1", "m2")]
-        await fresh(one)
-        assert await call(one.register, WEB) == ""
-        await fresh(two)
-        assert two.catalog.instance(WEB.key) is not None
-        unauthorized = member(environment, servers, "m3")
-        while "is denied: expected the credentials" not in caplog.text:  # noqa: ASYNC110
+
+def test_bridge_writes_below_a_protected_path(ensemble: str, owner: KazooClient) -> None:
+    owner.create("/services", acl=[OWNER, make_acl("world", "anyone", read=True)])
+
+    async def main(one: Registry, two: Registry) -> None:
+        assert await call(two.register, WEB) == ""
+        while not await asyncio.to_thread(owner.exists, "/services/web/n1:w1"):  # noqa: ASYNC110
             await asyncio.sleep(0.01)
-        assert not await call(unauthorized.sync_read)
-        assert not unauthorized.loaded, "a denied read must not be treated as an empty catalog"
-        await asyncio.to_thread(check_with_kazoo)
-        for registry in (one, two, unauthorized):
-            await stop(registry)
 
-    def check_with_kazoo() -> None:
-        client = KazooClient(ensemble)
-        client.start()
-        try:
-            for operation in (client.get, client.delete, lambda path: client.set(path, b""), client.get_children):
-                with pytest.raises(NoAuthError):
-                    operation(path if operation != client.get_children else ROOT)
-            with pytest.raises(NoAuthError):
-                client.create(f"{ROOT}/services/web/w2", b"")
-            # Curator clients have no credentials.
-            wait_until(
-                lambda: client.exists("/services/web/n1:w1") is not None, TIMEOUT, "the instance is shown to Curator"
-            )
-            assert b"10.0.0.5" in client.get("/services/web/n1:w1")[0]
-            client.create("/quorate/other", b"")
-            client.add_auth("digest", SECRET)
-            assert b"10.0.0.5" in client.get(path)[0]
-        finally:
-            client.stop()
-            client.close()
+    run(main, ensemble, SECRET)
+    # Curator clients have no credentials.
+    anonymous = KazooClient(ensemble, timeout=TIMEOUT)
+    anonymous.start(TIMEOUT)
+    try:
+        assert json.loads(anonymous.get("/services/web/n1:w1")[0])["address"] == "10.0.0.5"
+    finally:
+        anonymous.stop()
+        anonymous.close()
 
-    asyncio.run(asyncio.wait_for(main(), TIMEOUT))
+
+def test_denied_bridge_says_so_and_the_catalog_works(
+    ensemble: str, owner: KazooClient, caplog: pytest.LogCaptureFixture
+) -> None:
+    owner.create("/services", acl=[OWNER])
+
+    async def main(one: Registry, two: Registry) -> None:
+        await eventually(lambda: "is denied" in caplog.text)
+        assert await call(two.register, WEB) == ""
+        assert two.catalog.instance(WEB.key) is not None
+
+    run(main, ensemble)

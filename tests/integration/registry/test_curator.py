@@ -10,12 +10,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from kazoo.client import KazooClient
 from tests.support.clusters import running_ensemble, servers_of
 from tests.support.ensembles import OURS
-from tests.support.registry import call, fresh, run
+from tests.support.registry import TIMEOUT, call, eventually, run
 
-from quorate.registry import curator
 from quorate.registry.catalog.records import CRITICAL, PASSING, Check, Instance, Key
+from quorate.registry.curator import bridge
 from quorate.registry.registry import Registry
 from quorate.zookeeper.client import Client, requests
 from quorate.zookeeper.protocol.constants import Code
@@ -23,6 +24,18 @@ from quorate.zookeeper.protocol.constants import Code
 WEB = Instance("web", "w1", "n1", address="10.0.0.5", port=80, checks=(Check("c", status=PASSING),), source="consul")
 CURATOR_KEY = Key("db", "d1", "addr-10-0-0-7")
 CURATOR_NODE = {"name": "db", "id": "d1", "address": "10.0.0.7", "port": 5432, "serviceType": "DYNAMIC"}
+
+
+@pytest.fixture(autouse=True)
+def no_znodes(ensemble: str) -> None:
+    """Delete what earlier tests have left. Each test has a new catalog."""
+    client = KazooClient(ensemble, timeout=TIMEOUT)
+    client.start(TIMEOUT)
+    try:
+        client.delete("/services", recursive=True)
+    finally:
+        client.stop()
+        client.close()
 
 
 async def connect(registry: Registry, ensemble: str) -> Client:
@@ -44,10 +57,13 @@ async def until(client: Client, path: str, predicate: Callable[[Any], bool]) -> 
         await asyncio.sleep(0.01)
 
 
-async def wait_for_change(registry: Registry, service: str) -> None:
-    changed = asyncio.Event()
-    registry.catalog.watch(service, registry.catalog.index_of(service), changed.set)
-    await changed.wait()
+async def settle(client: Client, registry: Registry) -> None:
+    """Wait until the bridge has handled all earlier changes of the znodes and of the catalog."""
+    name = f"marker-{registry.catalog.index}"
+    assert await call(registry.register, WEB._replace(service=name)) == ""
+    await published(client, f"/services/{name}/n1:w1")
+    await write(client, f"/services/{name}/d1", json.dumps(CURATOR_NODE).encode())
+    await eventually(lambda: len(registry.catalog.instances(name)) == 2)
 
 
 def test_healthy_instances_are_exported(ensemble: str) -> None:
@@ -70,11 +86,11 @@ def test_healthy_instances_are_exported(ensemble: str) -> None:
         assert await call(one.deregister, WEB.key) == ""
         await until(client, "/services/web/n1:w1", lambda found: found is None)
         # No exported instance was imported again as a Curator instance.
-        await fresh(two)
+        await settle(client, two)
         assert two.catalog.instances("web") == ()
         client.stop()
 
-    run(ensemble, main, "/services")
+    run(main, ensemble)
 
 
 def test_curator_instances_are_imported(ensemble: str) -> None:
@@ -84,7 +100,7 @@ def test_curator_instances_are_imported(ensemble: str) -> None:
         for path in ("/services", "/services/db"):
             assert (await call(client.send, requests.create(path, container=True))).code in (0, Code.NODE_EXISTS)
         assert (await call(client.send, requests.create("/services/db/d1", data, ephemeral=True))).code == 0
-        await fresh(two)
+        await eventually(lambda: two.catalog.instances("db"))
         (found,) = two.catalog.instances("db")
         assert (found.key, found.address, found.port, found.health) == (CURATOR_KEY, "10.0.0.7", 5432, PASSING)
         index = two.catalog.index_of("db")
@@ -92,16 +108,17 @@ def test_curator_instances_are_imported(ensemble: str) -> None:
         # A client that reconnects recreates its znode. Watchers see no change.
         again = requests.create("/services/db/d1", data, ephemeral=True)
         await asyncio.gather(call(client.send, requests.delete("/services/db/d1")), call(client.send, again))
-        await fresh(two)
+        await settle(client, two)
         assert two.catalog.index_of("db") == index
 
-        assert "only that client can change it" in await call(two.override, CURATOR_KEY, "DOWN", "")
+        assert "only it can change it" in await call(two.override, CURATOR_KEY, "DOWN", "")
         client.stop()
-        await wait_for_change(two, "db")
-        assert two.catalog.instances("db") == ()
+        await eventually(lambda: not two.catalog.instances("db"))
+        (marker,) = two.catalog.on_node(CURATOR_KEY.node)
+        assert await call(two.deregister, marker.key) == ""
         assert CURATOR_KEY.node not in two.catalog.nodes()
 
-    run(ensemble, main, "/services")
+    run(main, ensemble)
 
 
 def test_curator_instance_can_be_deregistered(ensemble: str) -> None:
@@ -111,13 +128,13 @@ def test_curator_instance_can_be_deregistered(ensemble: str) -> None:
         await call(client.send, requests.create("/services/db", container=True))
         data = json.dumps(CURATOR_NODE).encode()
         assert (await call(client.send, requests.create("/services/db/d1", data, ephemeral=True))).code == 0
-        await fresh(two)
+        await eventually(lambda: two.catalog.instances("db"))
         assert await call(two.deregister, CURATOR_KEY) == ""
         assert two.catalog.instances("db") == ()
         assert (await call(client.send, requests.exists("/services/db/d1"))).value is None
         client.stop()
 
-    run(ensemble, main, "/services")
+    run(main, ensemble)
 
 
 def test_lagging_member_cannot_overwrite_a_curator_znode(ensemble: str) -> None:
@@ -133,7 +150,7 @@ def test_lagging_member_cannot_overwrite_a_curator_znode(ensemble: str) -> None:
         assert (await call(client.send, requests.exists("/services/web/n1:w1"))).value.version > 0
         client.stop()
 
-    run(ensemble, main, "/services")
+    run(main, ensemble)
 
 
 def test_id_registered_by_both_is_one_instance(ensemble: str) -> None:
@@ -145,15 +162,13 @@ def test_id_registered_by_both_is_one_instance(ensemble: str) -> None:
         await call(client.send, requests.delete("/services/web/w1"))
         while (await call(client.send, requests.create("/services/web/w1", theirs, ephemeral=True))).code:
             await call(client.send, requests.delete("/services/web/w1"))
-        await fresh(two)
+        await settle(client, two)
         assert [instance.source for instance in two.catalog.instances("web")] == ["eureka"]
         assert await call(one.deregister, WEB.key) == ""
-        if [instance.source for instance in two.catalog.instances("web")] != ["curator"]:
-            await wait_for_change(two, "web")
-        assert [instance.source for instance in two.catalog.instances("web")] == ["curator"]
+        await eventually(lambda: [instance.source for instance in two.catalog.instances("web")] == ["curator"])
         client.stop()
 
-    run(ensemble, main, "/services")
+    run(main, ensemble)
 
 
 def with_payload(name: str) -> bytes:
@@ -199,13 +214,10 @@ def test_subtrees_of_other_programs_are_left_alone(
                 await write(client, f"/services/{name}{path}", data)
             await published(client, f"/services/{name}/n1:w1", False)
             # The other program's znodes come first, and ours is never created.
-            await fresh(one)
-            await fresh(two)
+            await settle(client, two)
             changes = (await call(client.send, requests.exists(f"/services/{name}"))).value.cversion
             assert await call(one.register, WEB._replace(service=name, id="w2")) == ""
-            for registry in (one, two, one, two):
-                await fresh(registry)
-            await call(client.send, requests.sync("/"))
+            await settle(client, two)
             assert (await call(client.send, requests.exists(f"/services/{name}"))).value.cversion == changes
             assert f"/services/{name} is not updated" in caplog.text
             assert all([await exists(client, f"/services/{name}{path}") for path in znodes])
@@ -215,16 +227,15 @@ def test_subtrees_of_other_programs_are_left_alone(
 
         # Consumers keep reading while their providers restart, so publishing resumes only after a while.
         await call(client.send, requests.delete("/services/dubbo/d1"))
-        for registry in (one, two, one, two):
-            await fresh(registry)
+        await settle(client, two)
         assert not await exists(client, "/services/dubbo/n1:w1")
-        monkeypatch.setattr(curator, "_FOREIGN_HOLD", 1)
+        monkeypatch.setattr(bridge, "_FOREIGN_HOLD", 1)
         await call(client.send, requests.delete("/services/text/member_0"))
         await published(client, "/services/text/n1:w1")
         client.stop()
 
     with running_ensemble(OURS, tmp_path) as own:
-        run(own, main, "/services")
+        run(main, own)
 
 
 def test_instances_are_published_in_the_format_of_spring_clients(ensemble: str) -> None:
@@ -241,7 +252,7 @@ def test_instances_are_published_in_the_format_of_spring_clients(ensemble: str) 
         await until(client, "/services/shop/n1:w1", lambda found: found["payload"] is None)
         client.stop()
 
-    run(ensemble, main, "/services")
+    run(main, ensemble)
 
 
 def test_ssl_port_maps_to_a_secure_instance(ensemble: str) -> None:
@@ -252,11 +263,11 @@ def test_ssl_port_maps_to_a_secure_instance(ensemble: str) -> None:
         assert (exported["port"], exported["sslPort"]) == (443, 443)
         data = json.dumps({**CURATOR_NODE, "sslPort": 8443}).encode()
         await call(client.send, requests.create("/services/tls/d1", data, ephemeral=True))
-        await fresh(two)
+        await eventually(lambda: len(two.catalog.instances("tls")) == 2)
         imported = two.catalog.instance(Key("tls", "d1", "addr-10-0-0-7"))
         assert imported is not None
         assert (imported.port, imported.secure) == (8443, True)
         await call(client.send, requests.delete("/services/tls/d1"))
         client.stop()
 
-    run(ensemble, main, "/services")
+    run(main, ensemble)

@@ -1,4 +1,4 @@
-"""The registry recovers after its ensemble is wiped or restored from a backup.
+"""The bridge recovers after its ensemble is emptied or restored from a backup, and the catalog loses nothing.
 
 Such an ensemble refuses a client that has seen a later zxid than its own.
 """
@@ -6,104 +6,82 @@ Such an ensemble refuses a client that has seen a later zxid than its own.
 import asyncio
 import json
 import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import pytest
 from kazoo.client import KazooClient
+from kazoo.exceptions import NoNodeError
 from tests.support.consul_api import ConsulApi, index_of, ports
 from tests.support.ensembles import OURS, Ensemble
-from tests.support.registry import TIMEOUT, call, fresh, member, stop
+from tests.support.processes import wait_until
+from tests.support.registry import TIMEOUT, Member, eventually, run_members
 
 from quorate.common.environment import MILLISECOND
-from quorate.registry.catalog.records import Node
-from quorate.registry.registry import Registry
-from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 
 
-def test_member_rejoins_a_wiped_ensemble(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.registry.catalog.ensemble._RECONNECT_TIMEOUT", 500 * MILLISECOND)
-
-    async def main(ensemble: Ensemble) -> None:
-        server = ensemble.members[0]
-        registry = Registry(
-            AsyncioEnvironment(asyncio.get_running_loop()), [(server.host, server.client_port)], "m1", "127.0.0.1:1"
-        )
-        registry.start()
-        await fresh(registry)
-        server.kill()
-        server.wipe()
-        await asyncio.to_thread(server.start)
-        await fresh(registry)
-        while not registry.members.alive:  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
-        await stop(registry)
-
-    with Ensemble([OURS], tmp_path) as ensemble:
-        asyncio.run(asyncio.wait_for(main(ensemble), TIMEOUT))
-
-
-def register_as_curator(ensemble: Ensemble, port: int) -> None:
+@contextmanager
+def connected(ensemble: Ensemble) -> Iterator[KazooClient]:
     client = KazooClient(ensemble.addresses, timeout=TIMEOUT)
     client.start(TIMEOUT)
     try:
-        client.ensure_path("/services/db/one")
-        client.set("/services/db/one", json.dumps({"id": "one", "address": "10.0.0.9", "port": port}).encode())
+        yield client
     finally:
         client.stop()
         client.close()
 
 
-def test_members_and_watchers_follow_a_restored_backup(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.registry.catalog.ensemble._RECONNECT_TIMEOUT", 500 * MILLISECOND)
-    paths = ("health/service/web", "health/service/db", "event/list", "query")
+def register_as_curator(ensemble: Ensemble, port: int) -> None:
+    with connected(ensemble) as client:
+        client.ensure_path("/services/db/one")
+        client.set("/services/db/one", json.dumps({"id": "one", "address": "10.0.0.9", "port": port}).encode())
 
-    async def main(ensemble: Ensemble) -> None:
-        server = ensemble.members[0]
-        env, servers = AsyncioEnvironment(asyncio.get_running_loop()), [(server.host, server.client_port)]
-        old = member(env, servers, "m1", "/services")
-        first = ConsulApi(old)
 
-        async def write(number: int) -> None:
-            await asyncio.to_thread(register_as_curator, ensemble, number)
-            await first.register(number)
-            assert await call(old.change_node, "host", lambda _: Node("host", address=f"10.0.0.{number}")) == ""
-            assert (await first.send("PUT", "event/fire/deploy")[1]).status == 200
-            assert (
-                await first.send("POST", "query", {"Name": f"q{number}", "Service": {"Service": "web"}})[1]
-            ).status == 200
+def wait_until_published(ensemble: Ensemble, port: int) -> None:
+    with connected(ensemble) as client:
 
-        await fresh(old)
+        def is_published() -> bool:
+            with suppress(NoNodeError):
+                return bool(json.loads(client.get("/services/web/addr-10-0-0-5:web")[0])["port"] == port)
+            return False
+
+        wait_until(is_published, TIMEOUT, f"port {port} is published")
+
+
+@pytest.mark.parametrize("restored", [False, True], ids=["emptied", "restored"])
+def test_bridge_follows_a_replaced_ensemble(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, restored: bool) -> None:
+    monkeypatch.setattr("quorate.registry.curator.ensemble._RECONNECT_TIMEOUT", 500 * MILLISECOND)
+
+    async def main(_: Member, follower: Member) -> None:
+        server, api, catalog = ensemble.members[0], ConsulApi(follower), follower.registry.catalog
+
+        async def write(port: int) -> None:
+            await asyncio.to_thread(register_as_curator, ensemble, port)
+            await eventually(lambda: [instance.port for instance in catalog.instances("db")] == [port])
+            await api.register(port)
+            await asyncio.to_thread(wait_until_published, ensemble, port)
+
         await write(1)
         shutil.copytree(server.folder / "version-2", tmp_path / "copy")
-        for port in range(100, 150):
-            await first.register(port)
-        await write(2)
-        shown = {path: str(index_of(await first.send("GET", path)[1])) for path in paths}
-        waiting = [first.send("GET", path, index=index, stale="")[1] for path, index in shown.items()]
+        for port in range(100, 105):
+            await write(port)
+        web, db = [await api.send("GET", f"health/service/{name}")[1] for name in ("web", "db")]
+        _, watch = api.send("GET", "health/service/db", index=str(index_of(db)))
         server.kill()
         server.wipe()
-        shutil.copytree(tmp_path / "copy", server.folder / "version-2")
-        await asyncio.to_thread(server.start)
-        await fresh(old)
-        assert old.catalog.nodes()["host"].address == "10.0.0.1"
-        web, db, events, queries = responses = await asyncio.gather(*waiting)
-        assert ports(web) == ports(db) == [1]
-        assert len(json.loads(events.body)) == len(json.loads(queries.body)) == 1
+        # Consul's clients do not depend on the ensemble.
+        await api.register(2)
+        if restored:
+            shutil.copytree(tmp_path / "copy", server.folder / "version-2")
+        await asyncio.to_thread(ensemble.start)
 
-        # The watchers move to a member that never saw the lost changes.
-        new = member(env, servers, "m2", "/services")
-        second = ConsulApi(new)
-        await fresh(new)
+        # The instances of Curator's clients are those of the ensemble, and the others are those of the catalog.
+        assert ports(await watch) == ([1] if restored else [])
+        await asyncio.to_thread(wait_until_published, ensemble, 2)
+        later = await api.send("GET", "health/service/web", index=str(index_of(web)))[1]
+        assert ports(later) == [2]
         await write(3)
-        web, db, events, queries = [
-            await second.send("GET", path, index=str(index_of(response)))[1]
-            for path, response in zip(paths, responses, strict=True)
-        ]
-        assert ports(web) == ports(db) == [3]
-        assert len(json.loads(events.body)) == len(json.loads(queries.body)) == 2
-        assert old.catalog.all() == new.catalog.all()
-        await stop(old)
-        await stop(new)
 
     with Ensemble([OURS], tmp_path) as ensemble:
-        asyncio.run(asyncio.wait_for(main(ensemble), 2 * TIMEOUT))
+        run_members(main, ensemble=ensemble.addresses)

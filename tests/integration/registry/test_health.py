@@ -1,84 +1,107 @@
-"""Heartbeats, TTL expiry, and failover when the member that received the heartbeats stops."""
+"""Heartbeats, TTL expiry, and failover when the member that accepted the registration stops."""
 
 import asyncio
-from collections.abc import Callable, Sequence
 
-from tests.support.registry import call, fresh, run, stop
+import pytest
+from tests.support.registry import Member, call, eventually, fresh, run, run_members
 
-from quorate.registry.catalog.records import CRITICAL, PASSING, TTL, Check, Instance
+from quorate.common.environment import MILLISECOND
+from quorate.registry.catalog.records import CRITICAL, NEVER, PASSING, TTL, Check, Instance
 from quorate.registry.registry import Registry
 
-LEASE = Check("lease", status=PASSING, kind=TTL, ttl_ms=4000)
+LEASE = Check("lease", status=PASSING, kind=TTL, ttl_ms=3_600_000)
 WEB = Instance("web", "w1", "n1", checks=(LEASE,))
+WHOLE_TTL = LEASE.ttl_ms * MILLISECOND
 
 
-async def until(registry: Registry, condition: Callable[[Sequence[Instance]], bool]) -> None:
-    """Watch the instances of ``web`` until they meet the condition. Return at once if they already do."""
-    await fresh(registry)
-    while not condition(registry.catalog.instances("web")):
-        changed = asyncio.Event()
-        registry.catalog.watch("web", registry.catalog.index_of("web"), changed.set)
-        await changed.wait()
-
-
-def test_expired_check_turns_critical_and_the_instance_is_removed(ensemble: str) -> None:
+def test_expired_check_turns_critical_and_the_instance_is_removed() -> None:
     async def main(one: Registry, two: Registry) -> None:
-        check = LEASE._replace(ttl_ms=100, remove_after_ms=3000, output="all well")
-        assert await call(one.register, WEB._replace(checks=(check,))) == ""
-        await until(two, lambda found: not found or found[0].health != PASSING)
+        check = LEASE._replace(ttl_ms=100, remove_after_ms=LEASE.ttl_ms, output="all well")
+        assert await call(two.register, WEB._replace(checks=(check,))) == ""
+        await eventually(lambda: two.catalog.instances("web")[0].health != PASSING)
         (found,) = two.catalog.instances("web")
         assert (found.health, found.checks[0].output) == (
             CRITICAL,
             "TTL expired (last output before timeout follows): all well",
         )
-        await until(two, lambda found: not found)
+        await fresh(one)
+        one.health.age(WHOLE_TTL)
+        await eventually(lambda: not two.catalog.instances("web"))
 
-    run(ensemble, main)
+    run(main)
 
 
-def test_expired_lease_removes_the_instance_in_any_status(ensemble: str) -> None:
+def test_expired_lease_removes_the_instance_in_any_status() -> None:
     async def main(one: Registry, two: Registry) -> None:
         check = LEASE._replace(ttl_ms=100, remove_after_ms=0, status=CRITICAL)
-        assert await call(one.register, WEB._replace(checks=(check,))) == ""
-        await until(two, lambda found: not found)
+        assert await call(two.register, WEB._replace(checks=(check,))) == ""
+        await eventually(lambda: not two.catalog.instances("web"))
 
-    run(ensemble, main)
+    run(main)
 
 
-def test_heartbeats_at_any_member_keep_an_instance_without_writes(ensemble: str) -> None:
+def test_all_checks_of_a_record_expire() -> None:
+    async def main(one: Registry, two: Registry) -> None:
+        checks = tuple(LEASE._replace(id=f"c{number}", ttl_ms=100) for number in range(8))
+        assert await call(two.register, WEB._replace(checks=checks)) == ""
+        await eventually(lambda: {check.status for check in two.catalog.instances("web")[0].checks} == {CRITICAL})
+
+    run(main)
+
+
+def test_heartbeats_at_any_member_keep_an_instance_and_its_index() -> None:
     async def main(one: Registry, two: Registry) -> None:
         assert await call(one.register, WEB) == ""
-        await fresh(two)
-        index = two.catalog.index
-        for _ in range(80):  # This lasts twice the TTL.
-            await asyncio.sleep(0.1)
-            assert await call(two.heartbeat, WEB.key, "lease", PASSING, "") == ""
-        await fresh(two)
+        index = one.catalog.index
+        for receiver in (two, two, two, one, one, one):
+            for registry in (one, two):
+                registry.health.age(WHOLE_TTL // 2)
+            assert await call(receiver.heartbeat, WEB.key, "lease", PASSING, "") == ""
+            await fresh(one)
+            await fresh(two)
         assert (two.catalog.index, two.catalog.instances("web")[0].health) == (index, PASSING)
+        one.health.age(WHOLE_TTL)
+        await eventually(lambda: two.catalog.instances("web")[0].health == CRITICAL)
 
-    run(ensemble, main)
+    run(main)
 
 
-def test_another_member_takes_over_from_a_stopped_one(ensemble: str) -> None:
-    async def main(one: Registry, two: Registry) -> None:
+def test_another_member_takes_over_from_a_stopped_one() -> None:
+    async def main(leader: Member, first: Member, second: Member) -> None:
+        one, two = first.registry, second.registry
         assert await call(one.register, WEB) == ""
         await fresh(two)
-        assert two.members.owner(two.catalog.instances("web")[0]) == "m1"
-        await stop(one)
-        await until(two, lambda found: found[0].health != PASSING)
-        assert two.members.owner(two.catalog.instances("web")[0]) == "m2"
-        assert two.catalog.instances("web")[0].health == CRITICAL
+        assert two.members.owner(two.catalog.instances("web")[0]) == one.member
+        await first.stop()
+        await eventually(lambda: one.member not in two.members.alive)
+        assert two.members.owner(two.catalog.instances("web")[0]) in two.members.alive
+        leader.registry.health.age(WHOLE_TTL)
+        await eventually(lambda: two.catalog.instances("web")[0].health == CRITICAL)
 
-    run(ensemble, main)
+    run_members(main, 3)
 
 
-def test_heartbeat_is_written_if_no_other_member_is_reachable(ensemble: str) -> None:
-    async def main(one: Registry, two: Registry) -> None:
-        assert await call(one.register, WEB._replace(checks=(LEASE._replace(ttl_ms=600_000),))) == ""
-        await fresh(two)
-        two.members.found("m1", "127.0.0.1:1")
-        assert await call(two.heartbeat, WEB.key, "lease", PASSING, "") == ""
-        await fresh(one)
-        assert one.catalog.instances("web")[0].checks[0].stamp == 1
+@pytest.mark.parametrize("remove_after_ms", [NEVER, 0], ids=["check", "lease"])
+@pytest.mark.parametrize("recreated", [False, True], ids=["heartbeat", "new record"])
+def test_in_flight_expiry_does_not_undo_a_later_write(remove_after_ms: int, recreated: bool) -> None:
+    instance = WEB._replace(checks=(LEASE._replace(remove_after_ms=remove_after_ms),))
 
-    run(ensemble, main)
+    async def main(leader: Member, follower: Member) -> None:
+        one, two = leader.registry, follower.registry
+        assert await call(one.register, instance) == ""
+        held = leader.hold_write()
+        one.health.age(WHOLE_TTL)
+        release = await held
+        if recreated:
+            assert await call(two.deregister, WEB.key) == ""
+            assert await call(two.register, instance) == ""
+        else:
+            assert await call(two.heartbeat, WEB.key, "lease", PASSING, "") == ""
+        (alive,) = two.catalog.instances("web")
+        release()
+        # This write follows the expiry in the log.
+        assert await call(one.register, Instance("other", "o1", "n2")) == ""
+        await asyncio.gather(fresh(one), fresh(two))
+        assert one.catalog.instances("web") == two.catalog.instances("web") == (alive,)
+
+    run_members(main)

@@ -1,35 +1,30 @@
-"""All registry members see each other's writes, on Quorate's ensemble and on Apache's."""
+"""All registry members see each other's writes, and a write applies only to the record that it has read."""
 
 import asyncio
 from collections.abc import Callable
 
 import pytest
-from tests.support.clusters import servers_of
-from tests.support.registry import call, fresh, hold_write, run, stop
+from tests.support.registry import Member, call, eventually, fresh, run, run_members
 
 from quorate.registry.catalog.records import CRITICAL, PASSING, Check, Instance, Key, Node
-from quorate.registry.registry import ROOT, UNKNOWN, Registry
-from quorate.zookeeper.client import requests
+from quorate.registry.registry import UNKNOWN, Registry
 
 WEB = Instance("web", "w1", "n1", address="10.0.0.5", port=80, tags=("a",), checks=(Check("c"),), source="consul")
 JOB = Instance("job", "j1", "n1", port=80)
 
 
-def test_all_members_see_registration_update_and_deregistration(ensemble: str) -> None:
+def test_all_members_see_registration_update_and_deregistration() -> None:
     async def main(one: Registry, two: Registry) -> None:
         assert await call(one.register, WEB) == ""
         instance = one.catalog.instance(WEB.key)
         assert instance is not None
-        assert (instance.address, instance.health, instance.owner) == ("10.0.0.5", CRITICAL, "m1")
+        assert (instance.address, instance.health, instance.owner) == ("10.0.0.5", CRITICAL, one.member)
         await fresh(two)
         assert two.catalog.instances("web") == (instance,)
         assert one.catalog.index == two.catalog.index == instance.modified
 
-        woken = asyncio.Event()
-        two.catalog.watch("web", instance.modified, woken.set)
         assert await call(one.heartbeat, WEB.key, "c", PASSING, "fine") == ""
-        await woken.wait()
-        assert two.catalog.instances("web")[0].health == PASSING
+        await eventually(lambda: two.catalog.instances("web")[0].health == PASSING)
         index = two.catalog.index_of("web")
         assert index > instance.modified
 
@@ -39,19 +34,16 @@ def test_all_members_see_registration_update_and_deregistration(ensemble: str) -
         assert two.catalog.index_of("web") == index
         assert two.catalog.instances("web")[0].health == PASSING
 
-        woken.clear()
-        two.catalog.watch("web", index, woken.set)
         assert await call(one.deregister, WEB.key) == ""
-        await woken.wait()
-        assert two.catalog.instances("web") == ()
+        await eventually(lambda: not two.catalog.instances("web"))
         assert two.catalog.services() == {}
         assert two.catalog.index == one.catalog.index > index
         assert await call(one.deregister, WEB.key) == UNKNOWN
 
-    run(ensemble, main)
+    run(main)
 
 
-def test_concurrent_updates_of_one_record_are_all_kept(ensemble: str) -> None:
+def test_concurrent_updates_of_one_record_are_all_kept() -> None:
     async def main(one: Registry, two: Registry) -> None:
         assert await call(one.register, WEB) == ""
         await fresh(two)
@@ -68,10 +60,10 @@ def test_concurrent_updates_of_one_record_are_all_kept(ensemble: str) -> None:
         await fresh(one)
         assert sorted(one.catalog.instances("web")[0].tags) == sorted(["a", *(f"t{n}" for n in range(20))])
 
-    run(ensemble, main)
+    run(main)
 
 
-def test_deregistering_a_node_removes_its_instances(ensemble: str) -> None:
+def test_deregistering_a_node_removes_its_instances() -> None:
     async def main(one: Registry, two: Registry) -> None:
         node = Node("db 1", address="10.0.0.9")
         assert await call(one.change_node, node.name, lambda _: node) == ""
@@ -88,85 +80,70 @@ def test_deregistering_a_node_removes_its_instances(ensemble: str) -> None:
         assert not one.catalog.nodes()
         assert one.catalog.on_node("db 1") == ()
 
-    run(ensemble, main)
+    run(main)
 
 
-def test_removal_of_orphans_spares_a_node_that_is_registered_again(ensemble: str) -> None:
-    async def main(one: Registry, two: Registry) -> None:
-        orphan = JOB._replace(node="gone")
-        assert await call(one.register, orphan) == ""
-        held = hold_write(one)
-        removal = asyncio.ensure_future(call(one.remove_orphans, ["gone"]))
-        send = await held
-        assert await call(two.change_node, "gone", lambda _: Node("gone")) == ""
-        assert await call(two.register, orphan) == ""
-        send()
-        assert await removal == ""
-        assert one.catalog.instance(orphan.key) is not None
-        assert await call(one.change_node, "gone", lambda _: None) == ""
-        assert await call(one.remove_orphans, ["gone"]) == ""
-        assert "gone" not in one.catalog.nodes()
-
-    run(ensemble, main)
-
-
-def test_late_member_has_the_same_index(ensemble: str) -> None:
-    async def main(one: Registry, two: Registry) -> None:
+def test_restarted_member_has_the_same_indexes() -> None:
+    async def main(leader: Member, follower: Member, late: Member) -> None:
+        one, two = leader.registry, follower.registry
+        assert await call(one.register, WEB) == ""
+        await late.stop()
         for number in range(30):
             assert await call(one.register, WEB._replace(id=f"w{number}")) == ""
         assert await call(one.deregister, WEB.key) == ""
-        later = Registry(one.env, servers_of(ensemble), "m3")
-        later.start()
+        late.start()
+        later = late.registry
         await fresh(later)
         await fresh(two)
-        assert later.catalog.index == one.catalog.index == two.catalog.index
+        await eventually(lambda: later.catalog.index == one.catalog.index == two.catalog.index)
         assert later.catalog.index_of("web") == one.catalog.index_of("web")
         assert later.catalog.instances("web") == one.catalog.instances("web") == two.catalog.instances("web")
-        await stop(later)
 
-    run(ensemble, main)
-
-
-def test_invalid_record_is_ignored_and_can_be_replaced(ensemble: str) -> None:
-    async def main(one: Registry, two: Registry) -> None:
-        assert await call(one.register, WEB) == ""
-        path = f"{ROOT}/services/web/w1@n1"
-        reply = await call(one._ensemble.submit, requests.set_data(path, b"nonsense"))
-        assert reply.code == 0
-        await fresh(two)
-        assert two.catalog.instances("web") == ()
-        assert await call(two.register, WEB) == ""
-        assert two.catalog.instances("web")[0].address == WEB.address
-
-    run(ensemble, main)
+    run_members(main, 3)
 
 
-@pytest.mark.parametrize("step", ["_soon", "_submit"], ids=["before the read", "during the read"])
 @pytest.mark.parametrize("written", [None, JOB._replace(port=1)], ids=["removal", "change"])
-def test_stale_write_does_not_change_a_new_record_after_its_notification(
-    ensemble: str, step: str, written: Instance | None
-) -> None:
-    async def main(one: Registry, two: Registry) -> None:
+def test_in_flight_write_does_not_change_a_recreated_record(written: Instance | None) -> None:
+    async def main(leader: Member, follower: Member) -> None:
+        one, two = follower.registry, leader.registry
         assert await call(one.register, JOB) == ""
         (old,) = one.catalog.instances("job")
-        cache = one._ensemble._caches[0]
-        original, held = getattr(cache, step), []
-        setattr(cache, step, lambda *arguments: held.append(arguments))
+        held = follower.hold_write()
+        change = asyncio.create_task(call(one.change, JOB.key, lambda before: written if before == old else before))
+        release = await held
         assert await call(two.deregister, JOB.key) == ""
         assert await call(two.register, JOB) == ""
         (new,) = two.catalog.instances("job")
-        # The watch fires before the sync completes.
-        await call(one._ensemble.submit, requests.sync("/"))
+        release()
+        assert await change == ""
+        assert one.catalog.instances("job") == (new,)
 
-        def change(done: Callable[[str], None]) -> None:
-            one.change(JOB.key, lambda before: written if before == old else before, done)
-            setattr(cache, step, original)
-            for arguments in held:
-                original(*arguments)
+    run_members(main)
 
-        assert await call(change) == ""
-        assert new.version == old.version
-        await fresh(two)
-        assert two.catalog.instances("job") == (new,)
 
-    run(ensemble, main)
+def test_in_flight_write_does_not_change_a_recreated_node() -> None:
+    async def main(leader: Member, follower: Member) -> None:
+        one, two = follower.registry, leader.registry
+        assert await call(one.change_node, "host", lambda _: Node("host")) == ""
+        old, held = one.catalog.nodes()["host"], follower.hold_write()
+        change = asyncio.create_task(call(one.change_node, "host", lambda before: None if before == old else before))
+        release = await held
+        assert await call(two.change_node, "host", lambda _: None) == ""
+        assert await call(two.change_node, "host", lambda _: Node("host")) == ""
+        release()
+        assert await change == ""
+        assert one.catalog.nodes().get("host") == two.catalog.nodes()["host"]
+
+    run_members(main)
+
+
+def test_concurrent_removals_at_two_members_all_succeed() -> None:
+    async def main(one: Registry, two: Registry) -> None:
+        jobs = [JOB._replace(id=f"j{number}") for number in range(500)]
+        assert set(await asyncio.gather(*(call(one.register, job) for job in jobs))) == {""}
+        removals = [call((one, two)[number % 2].deregister, job.key) for number, job in enumerate(jobs)]
+        assert set(await asyncio.gather(*removals)) == {""}
+        await fresh(one)
+        assert one.catalog.instances("job") == ()
+
+    run(main)

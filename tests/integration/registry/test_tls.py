@@ -3,25 +3,23 @@
 import http.client
 import json
 import ssl
-import time
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 import trustme
 from tests.support.certificates import issue
-from tests.support.ensembles import OURS, Ensemble
 from tests.support.processes import wait_until
-from tests.support.registry_nodes import RegistryNode, rejected_request_lines
+from tests.support.registry_nodes import RegistryNode, RegistryNodes
 
 from quorate.registry.client.errors import UnreachableError
 from quorate.registry.client.sync import Client
 
 pytestmark = pytest.mark.slow
 
-TIMEOUT = 30
-TTL = 4
+TIMEOUT = 60
 TABLE = """[tls]
 certificate = "tls/node.pem"
 key = "tls/node.key"
@@ -33,7 +31,7 @@ client_certificates = "required"
 class TlsNodes:
     """Two nodes with TLS, and a client that has a certificate."""
 
-    def __init__(self, folder: Path, ensemble: Ensemble) -> None:
+    def __init__(self, folder: Path) -> None:
         tls = folder / "tls"
         tls.mkdir()
         authority = trustme.CA()
@@ -42,14 +40,14 @@ class TlsNodes:
         self.anonymous_context = ssl.create_default_context(cafile=tls / "ca.pem")
         self.context = ssl.create_default_context(cafile=tls / "ca.pem")
         self.context.load_cert_chain(*issue(authority, tls, "client"))
-        self.nodes = [RegistryNode(folder, sid, ensemble, TABLE) for sid in (1, 2)]
-        self.addresses = [node.address for node in self.nodes]
-        for node in self.nodes:
-            self._start(node)
+        self.members = RegistryNodes(folder, 2, extra=TABLE)
+        self.nodes, self.addresses = self.members.nodes, self.members.http
 
-    def _start(self, node: RegistryNode) -> None:
-        node.process.start()
-        wait_until(lambda: self._serves(node), TIMEOUT, f"{node.address} serves")
+    def start(self) -> None:
+        for node in self.nodes:
+            node.process.start()
+        for node in self.nodes:
+            wait_until(partial(self._serves, node), TIMEOUT, f"{node.address} serves")
 
     def _serves(self, node: RegistryNode) -> bool:
         assert node.process.alive, node.process.output()[-2000:]
@@ -75,14 +73,12 @@ class TlsNodes:
 
 @pytest.fixture(scope="module")
 def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TlsNodes]:
-    folder = tmp_path_factory.mktemp("tls")
-    with Ensemble([OURS], folder / "ensemble") as ensemble:
-        found = TlsNodes(folder, ensemble)
-        try:
-            yield found
-        finally:
-            for node in found.nodes:
-                node.process.stop()
+    found = TlsNodes(tmp_path_factory.mktemp("tls"))
+    try:
+        found.start()
+        yield found
+    finally:
+        found.members.close()
 
 
 def test_registration_is_visible_through_every_api(secured: TlsNodes) -> None:
@@ -98,13 +94,11 @@ def test_registration_is_visible_through_every_api(secured: TlsNodes) -> None:
 
 def test_members_forward_heartbeats_over_tls(secured: TlsNodes) -> None:
     first, second = secured.nodes
-    check = {"TTL": f"{TTL}s", "Status": "passing"}
-    secured.request(first, "PUT", "/v1/agent/service/register", {"Name": "beats", "Port": 80, "Check": check})
-    until = time.monotonic() + 2.5 * TTL
-    while time.monotonic() < until:
-        secured.request(second, "PUT", "/v1/agent/check/pass/service:beats")
-        assert len(secured.request(second, "GET", "/v1/health/service/beats?passing")) == 1
-    assert not rejected_request_lines(second.process)
+    secured.request(first, "PUT", "/v1/agent/service/register", {"Name": "beats", "Port": 80, "Check": {"TTL": "1h"}})
+    # One of the two is a follower.
+    for receiver, reader, verb, passing in ((first, second, "pass", 1), (second, first, "fail", 0)):
+        secured.request(receiver, "PUT", f"/v1/agent/check/{verb}/service:beats")
+        assert len(secured.request(reader, "GET", "/v1/health/service/beats?passing")) == passing
     secured.request(first, "PUT", "/v1/agent/service/deregister/beats")
 
 

@@ -1,33 +1,32 @@
-"""Registry members with ACLs. Each API's clients send a token in their own way, and members send one to each other."""
+"""Registry members with ACLs. Each API's clients send a token in their own way."""
 
 import http.client
+import json
 import subprocess
-import time
 import urllib.error
 import urllib.request
 from base64 import b64encode
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from typing import Any
 
 import consul
 import pytest
 from tests.integration.registry.acl import ACL, send_request
-from tests.support.ensembles import THEIRS_IN_SOAK
 from tests.support.go import build_go_program
 from tests.support.processes import wait_until
-from tests.support.registry_nodes import RegistryNodes, rejected_request_lines
+from tests.support.registry_nodes import RegistryNodes
 
 from quorate.registry.client.errors import RequestRejectedError
 from quorate.registry.client.sync import Client
 
 pytestmark = pytest.mark.slow
 
-TTL = 4
 
-
-@pytest.fixture(scope="module", params=THEIRS_IN_SOAK)
-def nodes(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[RegistryNodes]:
-    with RegistryNodes(tmp_path_factory.mktemp("tokens"), 2, extra=ACL, kind=request.param) as running:
+@pytest.fixture(scope="module")
+def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RegistryNodes]:
+    with RegistryNodes(tmp_path_factory.mktemp("tokens"), 2, extra=ACL) as running:
         yield running
 
 
@@ -57,18 +56,18 @@ def test_client_without_a_valid_token_is_denied(nodes: RegistryNodes) -> None:
 
 
 def test_basic_auth_password_acts_as_a_token(nodes: RegistryNodes) -> None:
-    paths = ("/", "/eureka/apps", "/quorate/registry/v2/votes")
+    paths = ("/", "/eureka/apps")
     statuses = {
         password: [status_of(nodes, path, password) for path in paths]
         for password in ("", "wrong", "other", "look", "secret")
     }
-    refused = [401, 401, 401]
+    refused = [401, 401]
     assert statuses == {
         "": refused,
         "wrong": refused,
         "other": refused,
-        "look": [200, 200, 401],
-        "secret": [200, 200, 405],
+        "look": [200, 200],
+        "secret": [200, 200],
     }
     leases = {app: status_of(nodes, f"/eureka/apps/{app}/none", "other", "DELETE") for app in ("WEB-1", "DB")}
     assert leases == {"WEB-1": 404, "DB": 401}
@@ -86,15 +85,32 @@ def test_each_client_can_send_its_token(nodes: RegistryNodes) -> None:
             assert b"10.0.0.5" in found.read()
 
 
-def test_members_authenticate_to_each_other(nodes: RegistryNodes) -> None:
+def test_each_member_accepts_heartbeats(nodes: RegistryNodes) -> None:
     one, two = [consul.Consul(port=int(address.rpartition(":")[2]), token="secret") for address in nodes.http]
-    one.agent.service.register("beats", port=80, check=consul.Check.ttl(f"{TTL}s"))
-    two.agent.check.ttl_pass("service:beats")
-    until = time.monotonic() + 2.5 * TTL
-    while time.monotonic() < until:
-        two.agent.check.ttl_pass("service:beats")
-        assert len(two.health.service("beats", passing=True)[1]) == 1
-    assert not rejected_request_lines(nodes.nodes[1].process)
+    one.agent.service.register("beats", port=80, check=consul.Check.ttl("1h"))
+    assert two.agent.check.ttl_pass("service:beats")
+    assert len(one.health.service("beats", passing=True)[1]) == 1
+    assert one.agent.check.ttl_fail("service:beats")
+    assert two.health.service("beats", passing=True)[1] == []
+
+
+def test_cluster_holds_many_tokens(tmp_path: Path) -> None:
+    """Vault creates one token per lease. These need more than the 512 KiB that one record may have."""
+    with RegistryNodes(tmp_path, extra=ACL) as nodes, ThreadPoolExecutor(16) as pool:
+
+        def send(method: str, path: str, body: object = None, token: str = "secret") -> Any:
+            status, text = send_request(nodes.http[0], method, f"/v1/acl/{path}", body, token)
+            assert status == 200, text
+            return json.loads(text)
+
+        before = len(send("GET", "tokens"))
+        tokens = list(pool.map(lambda at: send("PUT", "token", {"Description": f"{at:500}"}), range(1100)))
+        assert send("PUT", "policy", {"Name": "later"})["Name"] == "later"
+        nodes.nodes[0].process.kill()
+        nodes.start()
+        assert len(send("GET", "tokens")) == before + len(tokens)
+        for token in (tokens[0], tokens[-1]):
+            assert send("GET", "token/self", token=token["SecretID"]) == token
 
 
 def test_cross_site_requests_are_rejected(nodes: RegistryNodes) -> None:

@@ -336,7 +336,6 @@ def test_advance_is_unsupported_for_redis_and_sentinel() -> None:
 
 
 def test_a_store_without_zookeeper_names_its_leader() -> None:
-    """Its members must not run a registry, which would wait for the ensemble and report that there is no leader."""
     with Cluster(kv=Kv(token="secret")) as cluster:
         url, peer = f"http://{cluster.kv.consul}/v1", cluster.kv[1].ports["peer"]
         assert httpx.get(f"{url}/status/leader").json() == f"127.0.0.1:{peer}"

@@ -18,7 +18,7 @@ _COMMANDS = {
     "kafka": "run one Kafka node from its server.properties",
     "sentinel": "run one Redis sentinel from its sentinel.conf",
     "consul": "run one Consul agent from its flags and configuration files",
-    "serve": "run one key-value store or registry node from its node.toml",
+    "serve": "run one node of the key-value store and the registry from its node.toml",
     "topic": "list, create, describe and delete Kafka topics, and produce and consume records",
     "group": "show Kafka's consumer groups and their lag",
     "znode": "list, read and write the znodes of ZooKeeper",

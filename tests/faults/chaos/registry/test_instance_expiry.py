@@ -14,10 +14,9 @@ from pathlib import Path
 
 import pytest
 from tests.faults.chaos.registry.helpers import TTL, passing
-from tests.support.ensembles import OURS, THEIRS, Ensemble
 from tests.support.namespaces import network_or_skip
 from tests.support.processes import wait_until
-from tests.support.registry_nodes import RegistryNode
+from tests.support.registry_nodes import RegistryNode, RegistryNodes
 
 pytestmark = pytest.mark.soak
 
@@ -70,30 +69,21 @@ def measure(name: str, nodes: list[RegistryNode], fault: Callable[[], object]) -
     assert min(gone.values()) >= TTL
 
 
-@pytest.mark.parametrize("kind", [OURS, THEIRS])
-def test_instance_expires_after_ttl_when_its_member_fails(kind: str, tmp_path: Path) -> None:
-    with network_or_skip(4) as network, contextlib.ExitStack() as stack:
-        ensemble = Ensemble([kind] * 3, tmp_path / "zk", hosts=[network.host(3)] * 3, prefixes=[network.prefix(3)] * 3)
-        stack.enter_context(ensemble)
-        nodes = [
-            RegistryNode(tmp_path, at + 1, ensemble, host=network.host(at), prefix=network.prefix(at))
-            for at in range(3)
-        ]
-        for node in nodes:
-            stack.callback(node.process.kill)
-            node.start()
-        first = nodes[0].process
-        measure(f"{kind}, no fault", nodes, lambda: None)
-        measure(f"{kind}, member killed", nodes, first.kill)
-        nodes[0].start()
-        measure(f"{kind}, member paused", nodes, lambda: first.signal(signal.SIGSTOP))
-        first.signal(signal.SIGCONT)
-        measure(f"{kind}, member cut off", nodes, lambda: network.cut(0, [1, 2, 3]))
-        network.heal()
-        leader = ensemble.leader()
+@pytest.mark.parametrize("role", ["follower", "leader"])
+def test_instance_expires_after_ttl_when_its_member_fails(role: str, tmp_path: Path) -> None:
+    with network_or_skip(3) as network:
+        hosts, prefixes = [network.host(at) for at in range(3)], [network.prefix(at) for at in range(3)]
+        with RegistryNodes(tmp_path, 3, hosts=hosts, prefixes=prefixes) as cluster:
 
-        def kill_both() -> None:
-            first.kill()
-            leader.kill()
+            def run(name: str, fault: Callable[[RegistryNode], object]) -> None:
+                leader = cluster.leader()
+                nodes = sorted(cluster.nodes, key=lambda node: (node is leader) != (role == "leader"))
+                measure(f"{role}, {name}", nodes, lambda: fault(nodes[0]))
+                nodes[0].process.signal(signal.SIGCONT)
+                network.heal()
+                cluster.start()
 
-        measure(f"{kind}, member and leader killed", nodes, kill_both)
+            run("no fault", lambda node: None)
+            run("killed", lambda node: node.process.kill())
+            run("paused", lambda node: node.process.signal(signal.SIGSTOP))
+            run("cut off", lambda node: network.cut(node.sid - 1, [at for at in range(3) if at != node.sid - 1]))

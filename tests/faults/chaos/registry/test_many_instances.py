@@ -1,7 +1,6 @@
-"""A thousand instances and their watchers, while a machine is partitioned and the ensemble's leader is killed.
+"""A thousand instances and their watchers, while a machine is partitioned and the leader is killed.
 
-Each of three network namespaces has an ensemble server and a registry member. Clients reach all of them, also during
-the partition.
+Each of three network namespaces has a member. Clients reach all of them, also during the partition.
 """
 
 import contextlib
@@ -15,10 +14,9 @@ from pathlib import Path
 
 import pytest
 from tests.faults.chaos.registry.helpers import passing
-from tests.support.ensembles import OURS, THEIRS, Ensemble
 from tests.support.namespaces import Network, network_or_skip
 from tests.support.processes import wait_until
-from tests.support.registry_nodes import RegistryNode
+from tests.support.registry_nodes import RegistryNode, RegistryNodes
 
 pytestmark = pytest.mark.soak
 
@@ -27,20 +25,15 @@ CLIENTS = 50
 TTL = 20
 TIMEOUT = 180
 FAILURES = (OSError, http.client.HTTPException)
-Machines = tuple[Network, Ensemble, list[RegistryNode]]
+Machines = tuple[Network, RegistryNodes]
 
 
 @pytest.fixture
 def machines(tmp_path: Path) -> Iterator[Machines]:
-    with network_or_skip(3) as network, contextlib.ExitStack() as stack:
+    with network_or_skip(3) as network:
         hosts, prefixes = [network.host(at) for at in range(3)], [network.prefix(at) for at in range(3)]
-        ensemble = Ensemble([OURS, THEIRS, OURS], tmp_path / "ensemble", hosts=hosts, prefixes=prefixes)
-        stack.enter_context(ensemble)
-        nodes = [RegistryNode(tmp_path, at + 1, ensemble, host=hosts[at], prefix=prefixes[at]) for at in range(3)]
-        for node in nodes:
-            stack.callback(node.process.kill)
-            node.start()
-        yield network, ensemble, nodes
+        with RegistryNodes(tmp_path, 3, hosts=hosts, prefixes=prefixes) as cluster:
+            yield network, cluster
 
 
 class Clients:
@@ -114,7 +107,8 @@ class Clients:
 
 
 def test_no_healthy_instance_is_missed_and_watchers_see_the_final_state(machines: Machines) -> None:
-    network, ensemble, nodes = machines
+    network, cluster = machines
+    nodes = cluster.nodes
     clients = Clients(nodes)
     with ThreadPoolExecutor(CLIENTS + 2 * len(nodes)) as pool:
         readers = [pool.submit(clients.read, node) for node in nodes]
@@ -123,7 +117,7 @@ def test_no_healthy_instance_is_missed_and_watchers_see_the_final_state(machines
         try:
             wait_until(clients.known_at(nodes), TIMEOUT, "the watchers know all instances")
 
-            cut = ensemble.members.index(ensemble.leader())
+            cut = nodes.index(cluster.leader())
             rest = [at for at in range(3) if at != cut]
             network.cut(cut, rest)
             clients.kill_some()
@@ -134,10 +128,13 @@ def test_no_healthy_instance_is_missed_and_watchers_see_the_final_state(machines
             network.heal()
             wait_until(clients.known_at(nodes), TIMEOUT, "the partitioned watcher catches up")
 
-            ensemble.members[cut].wait_serving()
             clients.kill_some()
-            ensemble.leader().kill()
-            wait_until(clients.known_at(nodes), TIMEOUT, "the watchers see the final state")
+            leader = cluster.leader()
+            leader.process.kill()
+            survivors = [node for node in nodes if node is not leader]
+            wait_until(clients.known_at(survivors), TIMEOUT, "the watchers see the final state")
+            leader.start()
+            wait_until(clients.known_at(nodes), TIMEOUT, "the restarted member's watcher catches up")
             assert all(passing(node) == clients.alive for node in nodes)
         finally:
             clients.end.set()

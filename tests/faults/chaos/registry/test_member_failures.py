@@ -10,30 +10,21 @@ from types import TracebackType
 
 import pytest
 from tests.faults.chaos.registry.helpers import TTL, passing
-from tests.support.ensembles import OURS, THEIRS, Ensemble
 from tests.support.processes import wait_until
-from tests.support.registry_nodes import RegistryNode
+from tests.support.registry_nodes import RegistryNode, RegistryNodes
 
 INSTANCES = 12
 
 
 @pytest.fixture
-def ensemble(tmp_path: Path) -> Iterator[Ensemble]:
-    """A mixed ensemble, because the registry must work with either kind of leader."""
-    with Ensemble([OURS, THEIRS, OURS], tmp_path / "ensemble") as ensemble:
-        yield ensemble
+def cluster(tmp_path: Path) -> Iterator[RegistryNodes]:
+    with RegistryNodes(tmp_path, 3) as running:
+        yield running
 
 
-@pytest.fixture
-def nodes(ensemble: Ensemble, tmp_path: Path) -> Iterator[list[RegistryNode]]:
-    nodes = [RegistryNode(tmp_path, sid, ensemble) for sid in (1, 2, 3)]
-    try:
-        for node in nodes:
-            node.start()
-        yield nodes
-    finally:
-        for node in nodes:
-            node.process.kill()
+def leader_last(cluster: RegistryNodes) -> list[RegistryNode]:
+    leader = cluster.leader()
+    return sorted(cluster.nodes, key=lambda node: node is leader)
 
 
 class Instances:
@@ -51,8 +42,8 @@ class Instances:
         for id in [*self.ids, "dead"]:
             check = {"TTL": f"{TTL}s", "Status": "passing"}
             body = {"ID": id, "Name": "web", "Port": 80, "Check": check}
-            self._nodes[0].request("PUT", "/v1/agent/service/register", body)
             self._heartbeats[id] = time.monotonic()
+            self._nodes[0].request("PUT", "/v1/agent/service/register", body)
         for client in self._clients:
             client.start()
         return self
@@ -99,34 +90,44 @@ class Instances:
         return responses
 
 
-def test_member_crash_hides_no_healthy_instance(nodes: list[RegistryNode]) -> None:
-    first, second, _ = nodes
+def wait_for_exactly(node: RegistryNode, ids: set[str], what: str) -> None:
+    def matches() -> bool:
+        with contextlib.suppress(OSError):
+            return passing(node) == ids
+        return False
+
+    wait_until(matches, 60, what)
+
+
+def test_follower_crash_hides_no_healthy_instance(cluster: RegistryNodes) -> None:
+    first, second, _ = nodes = leader_last(cluster)
     with Instances(nodes) as instances:
         first.process.kill()
-        assert instances.watch(second, 6 * TTL)
-        assert "dead" not in passing(second)
+        assert instances.watch(second, 2 * TTL)
+        wait_for_exactly(second, instances.ids, "the dead instance is gone")
         first.start()
-        wait_until(lambda: passing(first) == instances.ids, 60, "the member that returned knows all instances")
+        wait_for_exactly(first, instances.ids, "the member that returned knows all instances")
         instances.watch(first, 2 * TTL)
 
 
-def test_paused_member_expires_no_healthy_instance(nodes: list[RegistryNode]) -> None:
-    first, second, _ = nodes
-    with Instances(nodes) as instances:
-        for seconds in (TTL + 1, 4 * TTL):
-            first.process.signal(signal.SIGSTOP)
-            instances.watch(second, seconds)
-            first.process.signal(signal.SIGCONT)
-            instances.watch(second, TTL)
-        assert "dead" not in passing(second)
+def test_paused_leader_expires_no_healthy_instance(cluster: RegistryNodes) -> None:
+    with Instances(cluster.nodes) as instances:
+        for seconds in (TTL + 1, 3 * TTL):
+            _, follower, leader = leader_last(cluster)
+            leader.process.signal(signal.SIGSTOP)
+            instances.watch(follower, seconds)
+            leader.process.signal(signal.SIGCONT)
+            instances.watch(follower, TTL)
+        wait_for_exactly(follower, instances.ids, "the dead instance is gone")
 
 
-def test_ensemble_failover_hides_no_healthy_instance(ensemble: Ensemble, nodes: list[RegistryNode]) -> None:
-    with Instances(nodes) as instances:
+def test_leader_crash_hides_no_healthy_instance(cluster: RegistryNodes) -> None:
+    with Instances(cluster.nodes) as instances:
         for _ in range(2):
-            leader = ensemble.leader()
-            leader.kill()
-            assert instances.watch(nodes[1], 3 * TTL)
+            follower, leader = leader_last(cluster)[1:]
+            leader.process.kill()
+            instances.watch(follower, TTL)
+            cluster.leader()
+            assert instances.watch(follower, 2 * TTL)
             leader.start()
-            leader.wait_serving()
-        wait_until(lambda: passing(nodes[2]) == instances.ids, 60, "the dead instance is gone")
+        wait_for_exactly(leader, instances.ids, "the dead instance is gone")
