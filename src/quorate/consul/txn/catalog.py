@@ -169,7 +169,7 @@ class CatalogTxn:
                 entry = {"Check": check_json(check, node, instance, max(record.created, 1), max(record.modified, 1))}
                 entry["Check"]["ServiceTags"] = entry["Check"]["ServiceTags"] or None
             elif isinstance(record, Instance):
-                entry = {"Service": service_json(record)}
+                entry = {"Service": {**service_json(record), "Tags": list(record.tags) or None}}
             else:
                 entry = {"Node": node_json(record, backend.datacenter)}
             found.append((position, entry))
