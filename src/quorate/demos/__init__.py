@@ -27,6 +27,6 @@ MECHANISMS: Final = {
     "zab": Mechanism("Zab", "zab", "consensus.zab.leader"),
     "kafka": Mechanism("Kafka's replication", "kafka_replication", "kafka.replication.isr"),
     "sentinel": Mechanism("Redis Sentinel", "redis_sentinel", "sentinel.monitor.state_machine"),
-    "registry": Mechanism("Service registry", "service_registry", "registry.curator"),
+    "registry": Mechanism("Service registry", "service_registry", "registry.curator.bridge"),
 }
 """The mechanisms by the name that ``quorate demo`` takes."""
