@@ -33,7 +33,7 @@ def paused(nodes: Sequence[RegistryNode]) -> Iterator[None]:
 def send_all(node: RegistryNode, calls: Sequence[Call]) -> list[tuple[int, bytes]]:
     """Send the requests at once, because each waits some seconds for a leader."""
     with ThreadPoolExecutor(len(calls)) as pool:
-        return list(pool.map(lambda call: send_request(node.address, *call, token=""), calls))
+        return list(pool.map(lambda call: send_request(node.address, call[0], call[1], call[2], ""), calls))
 
 
 def succeed(node: RegistryNode, method: str, path: str, body: object = None) -> None:

@@ -42,6 +42,7 @@ def test_request_permissions_follow_every_change_of_the_token() -> None:
         await allow("second", "db")
         assert await call(transact, lambda transaction: transaction.delete(TOKENS, "t")) == ""
         assert (seen(first), seen(second)) == ([], [])
+        assert access.find_managed is not None
         assert access.find_managed(HIDDEN) is None
 
     run_members(main, 1)

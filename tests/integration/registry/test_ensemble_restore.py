@@ -67,7 +67,7 @@ def test_bridge_follows_a_replaced_ensemble(tmp_path: Path, monkeypatch: pytest.
         for port in range(100, 105):
             await write(port)
         web, db = [await api.send("GET", f"health/service/{name}")[1] for name in ("web", "db")]
-        _, watch = api.send("GET", "health/service/db", index=str(index_of(db)))
+        watch = api.send("GET", "health/service/db", index=str(index_of(db)))[1]
         server.kill()
         server.wipe()
         # Consul's clients do not depend on the ensemble.
