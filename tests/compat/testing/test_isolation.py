@@ -155,7 +155,7 @@ def zookeeper_root_data(cluster: Cluster, stack: ExitStack) -> None:
 @leftover(ZooKeeper())
 def zookeeper_znode_that_reset_keeps(cluster: Cluster, stack: ExitStack) -> None:
     with ExitStack() as own:
-        kazoo_of(cluster, own).ensure_path("/quorate/lock")
+        kazoo_of(cluster, own).ensure_path("/zookeeper/quota/app")
 
 
 @leftover(ZooKeeper())

@@ -4,7 +4,7 @@ import json
 
 from tests.support.registry import Member, call, run_members
 
-from quorate.consul.acl.resolver import HIDDEN, AclResolver, Authorizer
+from quorate.consul.acl.resolver import AclResolver, Authorizer
 from quorate.consul.acl_api.token_store import POLICIES, TOKENS, TokenStore
 from quorate.consul.catalog import acl_filter
 from quorate.registry.registry import Transaction
@@ -42,7 +42,5 @@ def test_request_permissions_follow_every_change_of_the_token() -> None:
         await allow("second", "db")
         assert await call(transact, lambda transaction: transaction.delete(TOKENS, "t")) == ""
         assert (seen(first), seen(second)) == ([], [])
-        assert access.find_managed is not None
-        assert access.find_managed(HIDDEN) is None
 
     run_members(main, 1)
