@@ -19,7 +19,7 @@ from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 
 _TTL: Final = SERF_TTL_MS * MILLISECOND
 _SETTLING: Final = 12 * SECOND
-"""The servers have elected their leaders and reconnected within this time."""
+"""The servers have elected a leader and reconnected within this time."""
 
 
 class Liveness:
@@ -27,12 +27,12 @@ class Liveness:
 
     Attributes:
         failed_at: By host, the last time that any server first saw its node fail or disappear.
-        settled_at: The time at which the servers have settled, or will if nothing else happens.
     """
 
     def __init__(self, world: World) -> None:
         self.failed_at = dict.fromkeys(world.member_ids, -1)
-        self.settled_at = 0
+        self._settled_at = 0
+        """The time at which the servers have settled, or will if nothing else happens."""
         self._world = world
         self._promised = dict.fromkeys(world.member_ids, 0)
         """By host, the end of the TTL of its last acknowledged heartbeat."""
@@ -55,7 +55,7 @@ class Liveness:
             production(response, sent_at)
 
         pool.accepted = accepted
-        if process.registry is not None:
+        if process.is_server:
             process.registry.catalog.node_listeners.append(self._node_changed)
 
     def _node_changed(self, name: str, before: Node | None, after: Node | None) -> None:
@@ -63,8 +63,8 @@ class Liveness:
         sid = world.sid_of.get(name)
         if sid is None:
             return
-        # A catalog derives a record without a version for a node that it knows only from its services.
-        before, after = (one if one is not None and one.version >= 0 else None for one in (before, after))
+        # A catalog derives a record without an index for a node that it knows only from its services.
+        before, after = (one if one is not None and one.created else None for one in (before, after))
         if before and before.created not in self._removed and (after is None or after.created != before.created):
             self._removed.add(before.created)
             self.failed_at[sid] = now
@@ -90,9 +90,9 @@ class Liveness:
         running = [world.process(sid) for sid in world.servers]
         up = {process.sid for process in running if process is not None}
         if running != self._running or len(up) < 2 or self._disturbed(up):
-            self._running, self.settled_at = running, now + _SETTLING
+            self._running, self._settled_at = running, now + _SETTLING
         for name in world.sid_of:
-            late = now - max(world.heard_at.get(name, 0), self.settled_at) - _TTL
+            late = now - max(world.heard_at.get(name, 0), self._settled_at) - _TTL
             if late > SECOND:
                 world.probe("silent agent judged")
                 if any(is_alive(registry.catalog.nodes().get(name)) for registry in world.registries().values()):

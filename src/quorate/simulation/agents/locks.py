@@ -12,11 +12,10 @@ from typing import Final
 from quorate.consul.kv.json import lease_of
 from quorate.net.http.message import Response
 from quorate.simulation.agents.liveness import Liveness
-from quorate.simulation.agents.world import Responded, World
+from quorate.simulation.agents.world import World
 from quorate.simulation.engine.scheduler import SECOND, RandomStream
+from quorate.simulation.registry.world import Responded
 
-_INVALIDATION: Final = 3 * SECOND
-"""Settled servers end the sessions of a failed node within this time."""
 _WRITE: Final = re.compile(rb"write-(\d+)")
 
 
@@ -33,8 +32,8 @@ class _Session:
         """True from the acknowledgement of the lock until the client starts to release it."""
         self.destroyed = False
         """True once the client has started to destroy the session."""
-        self.failed_at = 0
-        """The time of its node's first failure after its creation, or 0."""
+        self.failed_index = 0
+        """A log index at which its node had failed since its creation, or 0."""
         self.index = 0
         """A log index of the store at which the session existed."""
 
@@ -127,20 +126,20 @@ class Locks:
         return session.destroyed or self._liveness.failed_at[session.sid] >= session.sent_at
 
     def poll(self) -> None:
-        """Check that sessions end when their node fails, and only then."""
-        world, now = self._world, self._world.scheduler.now
+        """Check that sessions end in the entry that fails their node, and only then."""
+        world = self._world
         stores = [service for sid in world.servers if (service := world.service(sid, 1)) is not None]
         for session in list(self._sessions):
             name, failed_at = world.machines[session.sid].name, self._liveness.failed_at[session.sid]
-            if not session.failed_at and failed_at > session.created_at:
-                session.failed_at = failed_at
+            if not session.failed_index and failed_at > session.created_at:
+                session.failed_index = world.newest[1]
             if any(one.replica.applied >= session.index and session.lease not in one.machine.leases for one in stores):
                 self._sessions.remove(session)
                 if not self._may_end(session):
                     world.report_violation(f"sessions: a session of {name} has ended, although its node has not failed")
-                elif session.failed_at:
+                elif session.failed_index:
                     world.probe("session ended with its node")
-            elif session.failed_at and now > max(session.failed_at, self._liveness.settled_at) + _INVALIDATION:
+            elif any(0 < session.failed_index <= one.replica.applied for one in stores):
                 world.report_violation(f"invalidation: a session of {name} outlives the failure of its node")
 
     # ---- plain writes

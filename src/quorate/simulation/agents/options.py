@@ -35,12 +35,7 @@ def draw(seed: int) -> dict[str, Any]:
         "drift_ppm": 0,
         "snapshot_entries": stream.choice((50, 100_000)),
         "segment": 100_000,
-        "tick": 500 * MILLISECOND,
-        "init_limit": 10,
-        "sync_limit": 8,
-        "snap_count": stream.choice((100, 100_000)),
-        "commit_log": stream.choice((5, 500)),
-        "embedded": stream.chance(0.7),
+        "chunk": stream.choice((1_000, 1 << 20)),
         "agents": stream.between(1, 3),
         "think": stream.choice((1, 2, 5)) * SECOND,
         "duration": 60 * SECOND,
@@ -66,5 +61,5 @@ def smaller(options: Mapping[str, Any]) -> list[tuple[str, dict[str, Any]]]:
         reductions.add("half the requests", think=options["think"] * 2)
     reductions.add("no split data", split=0.0)
     reductions.add("no batching", batching=0.0)
-    reductions.add("no snapshots", snapshot_entries=100_000, snap_count=100_000)
+    reductions.add("no snapshots", snapshot_entries=100_000)
     return reductions.found

@@ -115,7 +115,7 @@ class Registrations:
                         f"durability: {self._node} restores {_describe(item, number)}, expected one of {allowed}"
                     )
                 history.append(number)
-        if process.registry is not None:
+        if process.is_server:
             positions = dict.fromkeys(_ITEMS, 0)
             process.registry.catalog.listeners.append(partial(self._instance_changed, positions))
             process.registry.catalog.node_listeners.append(partial(self._node_changed, positions))
