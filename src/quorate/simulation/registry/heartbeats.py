@@ -5,7 +5,7 @@ Only a restore may undo a heartbeat.
 
 Never too late: the leader proposes the expiry one TTL after it has applied the last heartbeat, even if it was a
 follower then, but not in its first 0.4 s as the leader. A member starts all TTLs again when it first becomes current,
-when it installs a snapshot, and after 2 s without a leader.
+when it installs a snapshot, and after 2 s without a leader. A pause of its process may add up to one TTL.
 """
 
 from functools import partial
@@ -164,9 +164,9 @@ class Heartbeats:
 
     def _due(self, member: _Member, name: bytes) -> int:
         """Return the time by which a member that still leads has proposed the expiry."""
-        expiry = max(member.renewed.get(name, 0), member.restarted) + self._ttl
         paused_until = self._world.machines[member.process.sid].paused_until
-        return max(expiry, member.leading_since + _ELECTION_GRACE, paused_until) + _TOLERANCE
+        expiry = max(member.renewed.get(name, 0), member.restarted, paused_until) + self._ttl
+        return max(expiry, member.leading_since + _ELECTION_GRACE) + _TOLERANCE
 
     def _poll(self) -> None:
         """Propose an entry once an expiry is due. The expiry must precede it, however slow disks and network are."""
