@@ -65,3 +65,47 @@ def test_a_service_without_instances_keeps_its_index_while_others_change(servers
     servers.restart(3)
     assert index < present < servers.request(3, "GET", "/v1/health/service/db").index
     assert len({servers.request(sid, "GET", "/v1/health/service/db").index for sid in servers.registries}) == 1
+
+
+def take_snapshots(servers: VirtualServers) -> None:
+    """Write until the members' snapshots, if they take any, have all earlier changes."""
+    for _ in range(3):
+        servers.put("kv/filler", "x")
+        servers.advance(0.1)
+
+
+def test_member_that_restarts_after_a_restore(servers: VirtualServers) -> None:
+    saved = servers.request(1, "GET", "/v1/snapshot").response
+    assert saved is not None
+    servers.put("snapshot", saved.body)
+    servers.put("agent/service/register", {"Name": "db"})
+    servers.put("agent/service/deregister/db")
+    take_snapshots(servers)
+    servers.restart(max(servers.followers))
+    assert len({servers.request(sid, "GET", "/v1/health/service/web").index for sid in servers.registries}) == 1
+
+
+def test_member_that_restarts_after_another_has_failed(servers: VirtualServers) -> None:
+    failed, other = max(servers.followers), min(servers.followers)
+    servers.put("catalog/register", {"Node": f"node-{failed}", "Address": "10.0.0.9", "Service": {"Service": "web"}})
+    servers.world.kill(failed, powered=True, reason="the test")
+    servers.until(lambda: len(servers.registries[other].members.alive) == 2, "it leaves", 10)
+    index = servers.request(other, "GET", "/v1/health/service/web").index
+    take_snapshots(servers)
+    servers.restart(other)
+    assert servers.request(other, "GET", "/v1/health/service/web").index == index
+
+
+def test_member_that_misses_the_changes_of_a_former_node_of_the_service(servers: VirtualServers) -> None:
+    node, slow = {"Node": "former", "Address": "10.0.0.9"}, max(servers.followers)
+    servers.put("catalog/register", {**node, "Service": {"Service": "web"}}, sid=slow)
+    servers.cut_off(slow)
+    servers.advance(5)
+    for link in list(servers.world.network.ends):
+        if link.open and link.machine is servers.world.machines[slow]:
+            servers.world.network.reset(link)
+    servers.put("catalog/deregister", {"Node": "former", "ServiceID": "web"})
+    servers.put("catalog/register", {**node, "Address": "10.0.0.8"})
+    take_snapshots(servers)
+    servers.world.network.heal()
+    assert len({servers.request(sid, "GET", "/v1/health/service/web").index for sid in servers.registries}) == 1

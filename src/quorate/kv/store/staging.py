@@ -10,7 +10,7 @@ from quorate.kv.protocol import commands
 from quorate.kv.protocol.items import StoredItem, StoredLease, unpack_item
 from quorate.kv.protocol.rows import unpack_row
 from quorate.kv.store.mvcc import MvccStore
-from quorate.kv.store.tables import Tables
+from quorate.kv.store.tables import Tables, table_of
 
 
 class Staging:
@@ -41,6 +41,7 @@ class Staging:
             else:
                 name, row = unpack_row(record[1:])
                 self.tables.restore(name, row._replace(created=min(row.created, revision), modified=revision))
+                self.tables.modified[table_of(name)] = revision
 
     def keep(self, store: MvccStore, leases: Sequence[StoredLease]) -> None:
         """Add these leases of ``store`` with their keys and locks, and its decisions of transactions."""

@@ -159,8 +159,8 @@ class Catalog:
         else:
             documents[key] = document
         if table == MEMBERS.name:
-            if document is None:
-                del self.members[key]
+            if document is None or not document["Address"]:
+                self.members.pop(key, None)
             else:
                 self.members[key] = document["Address"]
             self._node_changed(key, index)

@@ -75,7 +75,7 @@ class Members:
                 transaction.put(MEMBERS, name, {"Address": address})
             for name in failed:
                 log.info("member %s left the registry", name)
-                transaction.delete(MEMBERS, name)
+                transaction.put(MEMBERS, name, {"Address": ""})
 
         if (arrived or failed) and not self._writing:
             self._writing = True

@@ -103,10 +103,11 @@ class Replica:
     def _load(self, before: dict[bytes, Row]) -> None:
         """Bring the catalog from the rows ``before`` to the current ones, with the indexes that other members have."""
         catalog, rows = self.catalog, self._shown.rows
+        # Removals come first. Otherwise a node's change would count for a service that has left it.
+        for name in [name for name in before if name not in rows]:
+            self._apply(name, None, 0)
         for name, row in sorted(rows.items(), key=lambda item: item[1].modified):
             self._apply(name, row, row.modified)
-        for name in [name for name in before if name not in rows]:
-            self._apply(name, None, catalog.table_index(split_row(name)[0]))
         for service in catalog.services():
             catalog.reached(catalog.table_index(service_table(service)), service)
         catalog.reached(max(map(catalog.table_index, (SERVICES, NODES, MEMBERS.name))))

@@ -40,7 +40,7 @@ class Table(NamedTuple):
 
 
 MEMBERS: Final = Table("members")
-"""The ``Address`` of each member that the leader reaches."""
+"""The ``Address`` of each member. It is empty for a failed one, whose row keeps the index of that change."""
 
 
 def service_table(service: str) -> str:
