@@ -76,6 +76,7 @@ class Registry:
         replica = Replica(env, service, forwarder)
         self.catalog = replica.catalog
         self.transact = replica.commit
+        self.reload_listeners = replica.reload_listeners
         self.remove_imported: Callable[[Key, Done], None] | None = None
         self.members = Members(replica, member, reachable)
         probes = CheckRunner(env, secured or (lambda definition, alpn: env), self._probed, script)

@@ -109,3 +109,12 @@ def test_member_that_misses_the_changes_of_a_former_node_of_the_service(servers:
     take_snapshots(servers)
     servers.world.network.heal()
     assert len({servers.request(sid, "GET", "/v1/health/service/web").index for sid in servers.registries}) == 1
+
+
+def test_a_restore_ends_the_blocking_queries_of_an_unchanged_service(servers: VirtualServers) -> None:
+    saved, index = servers.request(1, "GET", "/v1/snapshot").response, servers.request(2, "GET", WEB).index
+    assert saved is not None
+    read = servers.send(2, "GET", f"{WEB}&index={index}")
+    servers.put("snapshot", saved.body)
+    servers.until(lambda: read.response is not None, "the member responds", 5)
+    assert read.json == servers.request(2, "GET", WEB).json

@@ -96,6 +96,7 @@ class CatalogBackend:
         """The inputs of the latest response, and that response."""
         self.acl_filter_cache = AclFilterCache()
         self.watches = TopicWatches(self.catalog, CONSUL_SERVICE, self._is_server)
+        registry.reload_listeners.append(self.watches.notify_all)
         for service in self.catalog.services().values():
             for instance in service.instances:
                 self._changed(instance.key, None, instance)

@@ -96,6 +96,10 @@ class TopicWatches:
             if not callbacks:
                 self._callbacks.pop(topic, None)
 
+    def notify_all(self) -> None:
+        """Wake every query, because a restore changes the indexes in all results."""
+        self._notify(list(self._callbacks))
+
     def _instance_changed(self, key: Key, before: Instance | None, after: Instance | None) -> None:
         if self._callbacks:
             self._notify(_instance_topics(key, before, after))
