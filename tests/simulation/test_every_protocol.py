@@ -20,14 +20,15 @@ MESSAGES = {
     "shards": ("Accept", "PREPARE", "FINISH", "OK"),
     "txn": ("XA PREPARE", "vote yes", "write decision COMMIT", "XA COMMIT"),
     "sentinel": ("PING", "PONG", "PUBLISH __sentinel__:hello", "SENTINEL is-master-down-by-addr", "SLAVEOF NO ONE"),
-    "registry": ("PROPOSAL", "addWatch", "event"),
-    "agents": ("PROPOSAL", "Accept", "POST", "HTTP/1.1 200"),
+    "registry": ("Accept", "HELLO", "addWatch", "event"),
+    "agents": ("Accept", "POST", "HTTP/1.1 200"),
     "kafka": ("Accept", "Produce acks=all", "Fetch", "Fetch response"),
 }
 OPTIONS: dict[str, dict[str, object]] = {
     "zab": {"voters": 3},
     "paxos": {"members": 3, "accept_quorum": 0},
     "sentinel": {"strict": False, "again": True},
+    "registry": {"members": 3, "curator": True, "restores": False},
 }
 
 

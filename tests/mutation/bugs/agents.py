@@ -5,45 +5,43 @@ from functools import partial
 from typing import Any, Final
 
 from tests.mutation.bugs import Bug, Catalog, Patch
+from tests.mutation.bugs.registry import bind_to_no_check
 
 from quorate.consul.kv.keys import KvEndpoint
-from quorate.consul.link import failover, membership, server_pool
-from quorate.consul.link.server_endpoints import AgentEndpoints
+from quorate.consul.link import failover, membership, server_endpoints, server_pool
+from quorate.consul.link.membership import Membership
 from quorate.consul.link.server_pool import ServerPool
 from quorate.consul.link.syncer import Syncer
 from quorate.consul.local.state import LocalState
-from quorate.consul.session.bindings import Binding
-from quorate.consul.session.invalidation import SessionInvalidator
 from quorate.kv.protocol import commands
 from quorate.kv.protocol.commands import Write
 from quorate.net.http.message import Pending, Request, Response
-from quorate.registry.catalog.catalog import Catalog as ServiceCatalog
-from quorate.registry.catalog.records import Key
-from quorate.registry.registry import Changes, Done, Registry
+from quorate.registry.catalog import rows, transaction
+from quorate.registry.registry import Done, Transaction
 from quorate.simulation.agents.run import SIMULATION
 from quorate.simulation.engine.scheduler import SECOND
 
 _write = KvEndpoint._write
-_plan = AgentEndpoints._plan
+_plan = server_endpoints._plan
 _call = failover._Call.__init__
-_failure = Binding.failure
 _compare = Syncer._compare
-_heartbeat_node = Registry.heartbeat_node
+_heartbeat = Membership.heartbeat
 
 
 def _acknowledge_from_memory(self: LocalState, done: Done) -> None:
     self.sync(partial(done, ""))
 
 
-def _plan_in_any_epoch(self: AgentEndpoints, name: str, epoch: str, writes: Any) -> Changes:
-    return _plan(self, name, membership.epoch_of(self._backend.catalog.nodes().get(name)), writes)
+def _plan_in_any_epoch(name: str, epoch: str, writes: Any, change: Transaction) -> None:
+    _plan(name, membership.epoch_of(change.node(name)), writes, change)
 
 
-def _remove_from_all_nodes(self: AgentEndpoints, name: str, epoch: str, writes: Any) -> Changes:
-    nodes, instances = _plan(self, name, epoch, writes)
-    removed = {key[:2] for key, instance in instances.items() if instance is None}
-    others: dict[Key, None] = {key: None for key in self._backend.catalog.all() if key[:2] in removed}
-    return Changes(nodes, {**instances, **others})
+def _remove_from_all_nodes(name: str, epoch: str, writes: Any, change: Transaction) -> None:
+    _plan(name, epoch, writes, change)
+    removed = {item for item, record, _ in writes if record is None}
+    for key in change._catalog.all():
+        if key[:2] in removed:
+            change.set(key, None)
 
 
 def _compare_only_local_items(self: Syncer, inventory: Any) -> None:
@@ -51,9 +49,11 @@ def _compare_only_local_items(self: Syncer, inventory: Any) -> None:
     _compare(self, {**inventory, "items": known})
 
 
-def _acknowledge_at_once(self: Registry, node: str, check: str, status: str, output: str, done: Done) -> None:
-    _heartbeat_node(self, node, check, status, output, lambda error: None)
-    done("")
+def _acknowledge_at_once(self: Membership, member: Any, process: str, secret: str, done: Done) -> None:
+    is_known = membership.has_secret(self._nodes().get(member.name), secret)
+    _heartbeat(self, member, process, secret, (lambda error: None) if is_known else done)
+    if is_known:
+        done("")
 
 
 def _keep_the_server(self: ServerPool) -> None:
@@ -64,11 +64,6 @@ def _keep_the_server(self: ServerPool) -> None:
 
 def _always_repeatable(self: Any, request: Request, respond: Callable[[Response], None], _: bool, grace: int) -> None:
     _call(self, request, respond, bool(grace), grace)
-
-
-def _fail_with_any_check(self: Binding, catalog: ServiceCatalog) -> str:
-    node = catalog.nodes().get(self.node)
-    return _failure(self, catalog) or ("a check is critical" if node is not None and node.health == "critical" else "")
 
 
 def _write_without_lock(self: KvEndpoint, key: bytes, conditions: Any, write: Write, session: str = "") -> Pending:
@@ -89,14 +84,14 @@ BUGS: Final = Catalog(
     _bug(
         "epoch-ignored",
         "A server applies a delayed batch of an earlier epoch.",
-        Patch(AgentEndpoints, "_plan", _plan_in_any_epoch),
+        Patch(server_endpoints, "_plan", _plan_in_any_epoch),
         faults=("host_delayed",),
         options=_SHORT,
     ),
     _bug(
         "removed-from-all-nodes",
         "A deregistration also removes the services with that ID from other nodes.",
-        Patch(AgentEndpoints, "_plan", _remove_from_all_nodes),
+        Patch(server_endpoints, "_plan", _remove_from_all_nodes),
         options=_SHORT,
     ),
     _bug(
@@ -107,9 +102,9 @@ BUGS: Final = Catalog(
         options={**_SHORT, "think": 5 * SECOND},
     ),
     _bug(
-        "heartbeat-without-witness",
-        "A server acknowledges a heartbeat that no other server knows of.",
-        Patch(Registry, "heartbeat_node", _acknowledge_at_once),
+        "heartbeat-not-committed",
+        "A server acknowledges a heartbeat before it is in the log.",
+        Patch(Membership, "heartbeat", _acknowledge_at_once),
         faults=("server_cut",),
         options=_SHORT,
     ),
@@ -131,14 +126,14 @@ BUGS: Final = Catalog(
     _bug(
         "sessions-outlive-nodes",
         "A server never ends the sessions of a failed node.",
-        Patch(SessionInvalidator, "_check", lambda self, nodes: False),
+        Patch(Transaction, "bind_session", bind_to_no_check),
         faults=("host_dies",),
         options={"faults": 4},
     ),
     _bug(
         "any-check-ends-sessions",
         "A session also ends with a check that it does not name.",
-        Patch(Binding, "failure", _fail_with_any_check),
+        Patch(transaction, "while_healthy", lambda node, check: rows.while_healthy(node, "any")),
         options=_SHORT,
     ),
     _bug(

@@ -1,7 +1,7 @@
 """Checks both bounds of each agent's ``serfHealth``.
 
 Never too early: a node does not fail within the TTL of an acknowledged heartbeat, whatever else fails. It also does not
-fail while its agent reaches two healthy servers.
+fail while its agent reaches two healthy servers. A server's agent uses only its own, which must reach the leader.
 
 Never too late: one second after the TTL, the node of a silent agent has failed on all servers. This holds once the
 servers have *settled*: at most one is down, and nothing else has happened to them for a while.
@@ -85,7 +85,7 @@ class Liveness:
         """Record the current faults, and check that no failure is late."""
         world, now = self._world, self._world.scheduler.now
         for sid, spare in self._disturbed_at:
-            if self._disturbed({sid, *world.servers} - {spare}):
+            if self._disturbed({sid, *world.servers} - {spare}) or self._cut_from_leader(sid):
                 self._disturbed_at[sid, spare] = now
         running = [world.process(sid) for sid in world.servers]
         up = {process.sid for process in running if process is not None}
@@ -97,6 +97,14 @@ class Liveness:
                 world.probe("silent agent judged")
                 if any(is_alive(registry.catalog.nodes().get(name)) for registry in world.registries().values()):
                     world.report_violation(f"lateness: {name} is alive {late / SECOND:.1f} s after its TTL")
+
+    def _cut_from_leader(self, sid: int) -> bool:
+        world = self._world
+        if sid not in world.servers or not (leader := world.leader()):
+            return False
+        return any(
+            world.network.is_blocked(*pair) for pair in permutations([world.machines[sid], world.machines[leader]])
+        )
 
     def _disturbed(self, sids: set[int]) -> bool:
         """Return whether there is a fault on or between these hosts, or one has just started."""

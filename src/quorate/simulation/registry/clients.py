@@ -21,12 +21,12 @@ from quorate.verification.checkers.models import Model
 from quorate.verification.history import History
 
 _IN_FLIGHT_MAX: Final = 3
-"""The limit of open requests at one member. It bounds the checker's search, and so does the next one."""
+"""The limit of open requests in one ``_queue`` of a member. It bounds the checker's search, as does the next one."""
 _UNKNOWN_MAX: Final = 3
 """After this many writes with unknown outcome, the clients move on to a new node and key."""
 _CONFIGURATIONS_MAX: Final = 200_000
 _REFUSALS: Final = (b"invalid session", b"Missing node registration", b"Missing check", b"is in critical state")
-_MIX: Final = (*READS, *READS, *WRITES, "register", "set_check", "set_check", "create_session", "acquire")
+_MIX: Final = (*[*READS] * 3, *WRITES, *("register", "deregister", "set_check", "create_session", "acquire") * 2)
 
 
 def check_history(world: World, history: History, model: Model) -> None:
@@ -42,7 +42,7 @@ class Clients:
 
     def __init__(self, world: World) -> None:
         self.active = True
-        self.in_flight: Counter[int] = Counter()
+        self.in_flight: Counter[tuple[int, str]] = Counter()
         self._world = world
         self._stream = RandomStream(world.seed, "clients")
         self._history = History(lambda: world.scheduler.now)
@@ -58,9 +58,9 @@ class Clients:
         world, stream = self._world, self._stream
         if self._unknown[self._node] >= _UNKNOWN_MAX:
             self._node, self._sessions = f"n{len(self._unknown)}", []
-        sid = stream.choice(world.servers)
-        if world.process(sid) is not None and self.in_flight[sid] < _IN_FLIGHT_MAX:
-            self._send(sid, stream.choice(_MIX))
+        sid, name = stream.choice(world.servers), stream.choice(_MIX)
+        if world.process(sid) is not None and self.in_flight[sid, _queue(name)] < _IN_FLIGHT_MAX:
+            self._send(sid, name)
         mean = 2 * world.options["duration"] // world.options["requests"]
         world.scheduler.after(stream.around(MILLISECOND if stream.chance(0.5) else mean), self.start)
 
@@ -69,18 +69,18 @@ class Clients:
         check_history(self._world, self._history, NodeModel())
 
     def _send(self, sid: int, name: str) -> None:
-        node, sessions, stream = self._node, self._sessions, self._stream
+        node, sessions, stream, queue = self._node, self._sessions, self._stream, (sid, _queue(name))
         session = stream.choice(sessions[-2:]) if sessions else ""
         status = stream.choice((PASSING, PASSING, PASSING, CRITICAL))
         requests = _requests(node, next(self._numbers), session, status)
-        if session in requests[name][0] and not session:
+        if not session and session in requests[name][0]:
             name = "create_session"
         arguments, line, body, parse = requests[name]
         operation = self._history.invoke(f"m{sid}", name, node, arguments)
-        self.in_flight[sid] += 1
+        self.in_flight[queue] += 1
 
         def responded(response: Response | None) -> None:
-            self.in_flight[sid] -= 1
+            self.in_flight[queue] -= 1
             if response is not None and response.status in (200, 404, 409):
                 result = parse(json.loads(response.body or b"null"))
                 if name == "create_session":
@@ -99,6 +99,11 @@ class Clients:
                 self._world.report_violation(f"clients: {line} returns {response.status} {response.body!r}")
 
         self._world.request(sid, line, body, responded)
+
+
+def _queue(name: str) -> str:
+    """Return the queue of an operation. A member that holds writes for lack of a leader still gets other requests."""
+    return "read" if name in READS else name if name == "deregister" else "write"
 
 
 _Request = tuple[tuple[object, ...], str, object, Callable[[Any], Any]]

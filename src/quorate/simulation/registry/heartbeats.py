@@ -100,13 +100,13 @@ class Heartbeats:
 
     def _send(self, sender: _Sender, process: Process, sent: int) -> None:
         world, registry, instance = self._world, process.registry, sender.instance
-        must_exist = sender.registered and instance.checks[0].remove_after_ms == NEVER
+        promised = sender.promised
 
         def done(error: str) -> None:
             sender.registered = error != UNKNOWN and (sender.registered or not error)
             if world.options["restores"]:
                 return
-            if error == UNKNOWN and must_exist:
+            if error == UNKNOWN and world.scheduler.now < promised:
                 world.report_violation(f"consistency: member {process.sid} does not know {instance.id}")
             elif not error:
                 world.probe("heartbeat acknowledged")

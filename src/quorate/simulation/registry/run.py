@@ -58,8 +58,8 @@ class Run(run.Run[World]):
         self._restores = Restores(world) if options["restores"] else None
         self._curator = Curator(world) if options["curator"] else None
         self._readers = [BlockingReader(world, target) for target in _WATCHED]
-        self._fresh: dict[BlockingReader, bytes] = {}
-        """For each reader, the result of its query without an index."""
+        self._fresh: dict[BlockingReader, tuple[int, bytes]] = {}
+        """For each reader, an index of the catalog, and the result of a query that was sent then and did not block."""
         self._nemesis = Nemesis(world, self._curator)
         world.observers += filter(None, (self._heartbeats, self._restores, self._curator))
 
@@ -109,15 +109,14 @@ class Run(run.Run[World]):
             return difference
         if self._curator is not None and (difference := self._curator.difference(catalog)):
             return difference
-        fresh, self._fresh = self._fresh, {}
         for reader in self._readers:
-            world.request(leader.sid, reader.target, None, partial(self._read, reader))
-        late = [reader.target for reader in self._readers if reader.body != fresh.get(reader)]
+            world.request(leader.sid, reader.target, None, partial(self._read, reader, catalog.index))
+        late = [one.target for one in self._readers if (catalog.index, one.body) != self._fresh.get(one)]
         return f"a blocking query has not returned the last change: {late[0]}" if late else ""
 
-    def _read(self, reader: BlockingReader, response: Response | None) -> None:
+    def _read(self, reader: BlockingReader, index: int, response: Response | None) -> None:
         if response is not None and response.status == 200:
-            self._fresh[reader] = response.body
+            self._fresh[reader] = index, response.body
 
 
 SIMULATION = run.ProtocolSimulation(Run, swarm)
