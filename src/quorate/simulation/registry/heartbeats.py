@@ -94,13 +94,17 @@ class Heartbeats:
                 return
             race = self._ttl + stream.choice((-1, 1)) * stream.log_uniform(MILLISECOND // 10, 30 * MILLISECOND)
             pause = stream.choice((stream.between(0, self._ttl // 2), race, race, self._ttl + SECOND))
-        if process := world.process(stream.choice(world.servers)):
-            world.enter(process.sid, self._send, sender, process, world.scheduler.now)
+        self._send_to_any(sender)
         world.scheduler.after(pause, self._next, sender)
+
+    def _send_to_any(self, sender: _Sender) -> None:
+        world = self._world
+        if process := world.process(self._stream.choice(world.servers)):
+            world.enter(process.sid, self._send, sender, process, world.scheduler.now)
 
     def _send(self, sender: _Sender, process: Process, sent: int) -> None:
         world, registry, instance = self._world, process.registry, sender.instance
-        promised = sender.promised
+        promised, is_new = sender.promised, not sender.registered
 
         def done(error: str) -> None:
             sender.registered = error != UNKNOWN and (sender.registered or not error)
@@ -113,6 +117,9 @@ class Heartbeats:
                 sender.promised = max(sender.promised, sent + self._ttl)
                 # The expiry may have been applied between the heartbeat and its response.
                 self._check_not_early(registry.catalog.instance(instance.key), instance, sent + self._ttl)
+                if is_new:
+                    # The next member may not have applied the registration yet.
+                    world.scheduler.after(0, self._send_to_any, sender)
 
         if sender.registered and self._stream.chance(0.9):
             registry.heartbeat(instance.key, _CHECK, PASSING, "", done)
