@@ -28,7 +28,7 @@ _KEEPALIVE: Final = 90 * SECOND
 """TCP keepalive closes a silent connection to a machine that has lost power after this time."""
 
 
-class Process(servers.Process):
+class Process(servers.MemberProcess):
     """One process of an agent. Only a server has ``host``, ``registry`` and ``api``."""
 
     world: "World"

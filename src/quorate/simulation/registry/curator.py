@@ -16,7 +16,7 @@ from quorate.simulation.engine.disk.files import VirtualFiles
 from quorate.simulation.engine.disk.volumes import Volumes
 from quorate.simulation.engine.machine import SimulatedEnvironment
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
-from quorate.simulation.registry.world import Process, World
+from quorate.simulation.registry.world import MemberProcess, World
 from quorate.simulation.zookeeper.member import CLIENT_PORT, member_config
 from quorate.simulation.zookeeper.trace_format import FORMATTERS
 from quorate.zookeeper.client import Client, UnsentError, requests
@@ -57,7 +57,7 @@ class Curator:
         self.client_machine.enter(env, client.start)
         self._change(env, client)
 
-    def started(self, process: Process) -> None:
+    def started(self, process: MemberProcess) -> None:
         """Add the bridge to a member."""
         CuratorBridge(process.registry, self._ensemble, _BASE)
 

@@ -19,7 +19,7 @@ from quorate.registry.catalog.replica import decode_record
 from quorate.registry.catalog.rows import record_row
 from quorate.registry.registry import UNKNOWN
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
-from quorate.simulation.registry.world import Process, World
+from quorate.simulation.registry.world import MemberProcess, World
 
 _CHECK: Final = "c"
 _ELECTION_GRACE: Final = 400 * MILLISECOND
@@ -45,7 +45,7 @@ class _Sender:
 class _Member:
     """The times from which one process counts the TTLs."""
 
-    def __init__(self, process: Process) -> None:
+    def __init__(self, process: MemberProcess) -> None:
         self.process = process
         self.renewed: dict[bytes, int] = {}
         """By row, the time at which it applied the last heartbeat or registration."""
@@ -77,7 +77,7 @@ class Heartbeats:
             self._world.scheduler.after(self._stream.between(0, SECOND), self._next, sender)
         self._poll()
 
-    def difference(self, process: Process) -> str:
+    def difference(self, process: MemberProcess) -> str:
         """Describe how a member's catalog differs from the final state, or return ""."""
         for name, sender in self._senders.items():
             if _visible(process.registry.catalog.instance(sender.instance.key)) == (name in self._mortal):
@@ -102,7 +102,7 @@ class Heartbeats:
         if process := world.process(self._stream.choice(world.servers)):
             world.enter(process.sid, self._send, sender, process, world.scheduler.now)
 
-    def _send(self, sender: _Sender, process: Process, sent: int) -> None:
+    def _send(self, sender: _Sender, process: MemberProcess, sent: int) -> None:
         world, registry, instance = self._world, process.registry, sender.instance
         promised, is_new = sender.promised, not sender.registered
 
@@ -128,7 +128,7 @@ class Heartbeats:
 
     # ---- the checker
 
-    def started(self, process: Process) -> None:
+    def started(self, process: MemberProcess) -> None:
         """Follow a member's rows and roles."""
         member = self._members[process.sid] = _Member(process)
         service, scheduler = process.registry.service, self._world.scheduler

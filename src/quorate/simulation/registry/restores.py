@@ -21,7 +21,7 @@ from quorate.net.http.message import Response
 from quorate.registry.catalog.records import Key
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
 from quorate.simulation.registry.clients import check_history
-from quorate.simulation.registry.world import Process, World
+from quorate.simulation.registry.world import MemberProcess, World
 from quorate.verification.checkers.models import Register
 from quorate.verification.history import History
 
@@ -103,12 +103,12 @@ class Restores:
         self._files.append((number, file))
         return number
 
-    def started(self, process: Process) -> None:
+    def started(self, process: MemberProcess) -> None:
         """Follow a member's state."""
         process.row_listeners.append(partial(self._check_state, process))
         self._check_state(process, None)
 
-    def _check_state(self, process: Process, changes: list[RowChange] | None) -> None:
+    def _check_state(self, process: MemberProcess, changes: list[RowChange] | None) -> None:
         machine = process.registry.service.machine
         if changes is None and machine.staged:
             self._world.probe("snapshot has a staged restore")

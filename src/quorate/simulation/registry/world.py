@@ -39,7 +39,7 @@ class Observer(Protocol):
         """Called inside a process that has recovered, before it handles any event."""
 
 
-class Process(store.HostIncarnation):
+class MemberProcess(store.HostIncarnation):
     """One process of a server.
 
     Attributes:
@@ -131,13 +131,13 @@ class World(store.World):
         self.on_chosen: Callable[[bytes], None] = lambda entry: None
         self.requests = 0
 
-    def new_incarnation(self, sid: int, env: SimulatedEnvironment) -> Process:
-        return Process(self, sid, env)
+    def new_incarnation(self, sid: int, env: SimulatedEnvironment) -> MemberProcess:
+        return MemberProcess(self, sid, env)
 
-    def process(self, sid: int) -> Process | None:
+    def process(self, sid: int) -> MemberProcess | None:
         """Return the member's process if it accepts requests."""
         found = self.incarnations.get(sid)
-        return found if isinstance(found, Process) and found.serving else None
+        return found if isinstance(found, MemberProcess) and found.serving else None
 
     def registries(self) -> dict[int, Registry]:
         """Return the registry members of the running servers."""
@@ -146,7 +146,7 @@ class World(store.World):
     def kill(self, sid: int, powered: bool, reason: str = "killed") -> None:
         process = self.incarnations.get(sid)
         super().kill(sid, powered, reason)
-        if isinstance(process, Process):
+        if isinstance(process, MemberProcess):
             for responded in process.requests.values():
                 self.scheduler.after(0, responded, None)
 
