@@ -28,7 +28,7 @@ def measure(measurement: Measurement, folder: Path) -> None:
     size = measurement.size
     nodes = RegistryNodes(folder)
     (node,) = nodes.nodes
-    measurement.attach(node.process, nodes.ensemble.members[0].process)
+    measurement.attach(node.process)
 
     def services() -> int:
         time.sleep(_POLL_S)

@@ -81,7 +81,9 @@ def measure_snapshot(mib: int) -> None:
 
 def _while_writing(servers: list[Agent], name: str, work: Callable[[], bytes]) -> bytes:
     """Run ``work`` while a client writes at each server in turn, and print both sides' times."""
-    finished, delays, failures = threading.Event(), [], []
+    finished = threading.Event()
+    delays: list[float] = []
+    failures: list[Exception] = []
 
     def write() -> None:
         while not finished.wait(0.02):

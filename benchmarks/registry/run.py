@@ -1,7 +1,7 @@
 """Compare the service registry with Consul and a Eureka server on this machine.
 
-The same clients (load.py) call each registry through its own API. Quorate runs as one node on a one-server ensemble,
-and is measured through both APIs.
+The same clients (load.py) call each registry through its own API. Quorate runs as one node, and is measured through
+both APIs.
 
 ``--write`` updates docs/benchmarks/registry.md. All child processes are stopped on exit or interrupt.
 """
@@ -20,7 +20,6 @@ from typing import Any, Final, NamedTuple
 
 from tests.support.consul import why_no_consul
 from tests.support.eureka import why_no_eureka
-from tests.support.processes import wait_until
 
 from benchmarks import report
 from benchmarks.registry.servers import CONSUL, EUREKA, OURS, Server, start
@@ -28,8 +27,6 @@ from benchmarks.registry.servers import CONSUL, EUREKA, OURS, Server, start
 ROOT: Final = Path(__file__).resolve().parents[2]
 RESULTS: Final = ROOT / "build" / "registry-benchmarks.json"
 SETTLE_SECONDS: Final = 2.0
-MIRROR_SECONDS: Final = 0.2
-"""The time for the registry to handle the replies to the mirror's last writes."""
 WARM_UP_SECONDS: Final = 20.0
 """The JIT warm-up time for each type of request to Eureka."""
 WEB_INSTANCES: Final = 10
@@ -115,15 +112,11 @@ def load(
     return figures
 
 
-def calls(server: Server, name: str, request: tuple[str, ...], *options: object, added: int = 0) -> Figures:
-    """Measure the requests. If they add ``added`` instances, CPU time counts until the Curator mirror has them all."""
+def calls(server: Server, name: str, request: tuple[str, ...], *options: object) -> Figures:
+    """Measure the requests."""
     marks: list[float] = []
-    expected = server.mirrored() + added if added and server.ensemble else 0
 
     def on_mark(word: str) -> None:
-        if word == "counted" and expected:
-            wait_until(lambda: server.mirrored() >= expected, 60, "the Curator mirror has caught up")
-            time.sleep(MIRROR_SECONDS)
         marks.append(server.cpu())
 
     method, target, body = (*request, "")[:3]
@@ -181,7 +174,7 @@ def measure_requests(server: Server, api: Api, arguments: argparse.Namespace) ->
         figures |= calls(server, f"heartbeats of {AGENT_INSTANCES}", api.heartbeat, "--keys", AGENT_INSTANCES, *seconds)
     before = server.memory()
     count = arguments.instances
-    figures |= calls(server, f"register {count:,}", api.register, "--count", count, added=count)
+    figures |= calls(server, f"register {count:,}", api.register, "--count", count)
     time.sleep(SETTLE_SECONDS)
     figures[f"memory of {count:,} instances: MiB"] = (server.memory() - before) / 2**20
     if api is EUREKA_API:

@@ -1,4 +1,4 @@
-"""Starts the registries under test: Quorate on a one-server ensemble, Consul, and a Eureka server."""
+"""Starts the registries under test: one node of Quorate, Consul, and a Eureka server."""
 
 import resource
 from collections.abc import Callable
@@ -6,7 +6,6 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 import psutil
-from kazoo.client import KazooClient
 from tests.support.consul_agents import Consul
 from tests.support.eureka import Eureka
 from tests.support.registry_nodes import RegistryNodes
@@ -23,27 +22,14 @@ class Server(NamedTuple):
     pids: dict[str, int]
     """The process ids, by role."""
     close: Callable[[], None]
-    ensemble: str = ""
-    """The address of the ensemble, if the registry mirrors its instances there for Curator's clients."""
-
-    def mirrored(self) -> int:
-        """Return the number of instances that Curator's clients see."""
-        client = KazooClient(self.ensemble)
-        client.start()
-        try:
-            stats = [client.exists_async(f"/services/{name}") for name in client.get_children("/services")]
-            return sum(stat.get().numChildren for stat in stats)
-        finally:
-            client.stop()
-            client.close()
 
     def cpu(self) -> float:
         """Return the total user and system CPU seconds of all processes."""
         return sum(sum(psutil.Process(pid).cpu_times()[:2]) for pid in self.pids.values())
 
-    def memory(self, role: str = "") -> int:
+    def memory(self) -> int:
         """Return the resident memory in bytes."""
-        total: int = sum(psutil.Process(pid).memory_info().rss for name, pid in self.pids.items() if role in (name, ""))
+        total: int = sum(psutil.Process(pid).memory_info().rss for pid in self.pids.values())
         return total
 
 
@@ -52,8 +38,7 @@ def start(kind: str, folder: Path) -> Server:
     if kind == OURS:
         nodes = RegistryNodes(folder)
         nodes.__enter__()
-        pids = {"registry": nodes.nodes[0].process.pid, "ensemble": nodes.ensemble.members[0].process.pid}
-        return Server(nodes.http[0], pids, nodes.close, nodes.ensemble.addresses)
+        return Server(nodes.http[0], {OURS: nodes.nodes[0].process.pid}, nodes.close)
     if kind == CONSUL:
         clients = resource.getrlimit(resource.RLIMIT_NOFILE)[0] - _RESERVED_FDS
         consul = Consul(folder / "consul", settings={"limits": {"http_max_conns_per_client": clients}})
