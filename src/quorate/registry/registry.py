@@ -13,7 +13,7 @@ from quorate.kv.server.forwarder import OUTCOME_UNKNOWN, Forwarder
 from quorate.kv.server.service import KvService
 from quorate.registry.catalog.members import Members, Reachable
 from quorate.registry.catalog.records import CRITICAL, Check, Instance, Key, Node, is_imported, node_key
-from quorate.registry.catalog.replica import UNAVAILABLE, Done, Replica
+from quorate.registry.catalog.replica import UNAVAILABLE, CatalogReplica, Done
 from quorate.registry.catalog.transaction import EditRejectedError, Transaction
 from quorate.registry.health.checks import CheckRunner, RunScript, Secured
 from quorate.registry.health.deadlines import Deadlines
@@ -51,7 +51,7 @@ class Registry:
         script: Runs script checks; None if they are disabled.
 
     Attributes:
-        transact: Commits any transaction; see ``Replica.commit``.
+        transact: Commits any transaction; see ``CatalogReplica.commit``.
         remove_imported: Removes the instance of a Curator client. The bridge sets it, and deletes the znodes too.
     """
 
@@ -73,7 +73,7 @@ class Registry:
         self.barrier = service.barrier
         self.stopped = False
         self.runs_scripts = script is not None
-        replica = Replica(env, service, forwarder)
+        replica = CatalogReplica(env, service, forwarder)
         self.catalog = replica.catalog
         self.transact = replica.commit
         self.reload_listeners = replica.reload_listeners

@@ -13,6 +13,7 @@ from kazoo.exceptions import AuthFailedError, NoAuthError
 from kazoo.handlers.threading import KazooTimeoutError
 from kazoo.security import ACL, Id, make_acl
 from puresasl.client import SASLClient
+from quorate.registry.catalog.ensemble import Ensemble as Registry
 from tests.integration.zookeeper.java_cli import command_line
 from tests.integration.zookeeper.sasl_ensemble import MODULE, USERS, java_login, logins, quoted
 from tests.support.ensembles import OURS, THEIRS, Ensemble
@@ -20,7 +21,6 @@ from tests.support.zookeeper_wire import RawClient, ServerClosedError, create_bo
 
 from quorate.cli.main import main
 from quorate.common.jute import Reader, pack_buffer, pack_string
-from quorate.registry.catalog.ensemble import Ensemble as Registry
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.transactions.drivers.ensemble import create
 from quorate.transactions.drivers.zookeeper import OwnConnection

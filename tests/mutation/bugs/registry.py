@@ -14,7 +14,7 @@ from quorate.kv.store.snapshot import snapshot
 from quorate.kv.store.state_machine import KvStateMachine
 from quorate.kv.store.tables import Tables
 from quorate.net.http.message import Pending, Request, Response
-from quorate.registry.catalog.replica import Done, Plan, Replica, _Commit
+from quorate.registry.catalog.replica import CatalogReplica, Done, Plan, _Commit
 from quorate.registry.catalog.transaction import Transaction
 from quorate.registry.curator.bridge import CuratorBridge
 from quorate.registry.health import monitor
@@ -32,7 +32,7 @@ def _hold_without_revisions(self: Tables, operations: Iterable[RowOperation]) ->
     return _hold(self, [operation for operation in operations if operation.kind != EXPECT])
 
 
-def _commit_as_current(self: Replica, plan: Plan, done: Done, *, repeatable: bool = False) -> None:
+def _commit_as_current(self: CatalogReplica, plan: Plan, done: Done, *, repeatable: bool = False) -> None:
     commit = _Commit(self, plan, done, repeatable)
     commit._current = True
     commit.attempt()
@@ -89,7 +89,7 @@ BUGS: Final = Catalog(
     _bug(
         "no-barrier-before-no-op",
         "A transaction that writes nothing gets its result from a copy that may be outdated.",
-        Patch(Replica, "commit", _commit_as_current),
+        Patch(CatalogReplica, "commit", _commit_as_current),
         faults=("crash", "server_cut"),
         options=_PLAIN,
     ),

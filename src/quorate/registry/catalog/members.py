@@ -13,7 +13,7 @@ from quorate.common.address import is_loopback
 from quorate.common.environment import MILLISECOND, Timer
 from quorate.registry.catalog.hosts import LOCALHOST, canonical_host
 from quorate.registry.catalog.records import Instance, Record
-from quorate.registry.catalog.replica import Replica
+from quorate.registry.catalog.replica import CatalogReplica
 from quorate.registry.catalog.rows import MEMBERS
 from quorate.registry.catalog.transaction import Transaction
 
@@ -30,7 +30,7 @@ Reachable = Callable[[], Mapping[str, str]]
 class Members:
     """The member list, as seen by the member ``name``. ``alive`` has the addresses of the live members, by name."""
 
-    def __init__(self, replica: Replica, name: str, reachable: Reachable) -> None:
+    def __init__(self, replica: CatalogReplica, name: str, reachable: Reachable) -> None:
         self.name = name
         self.alive = replica.catalog.members
         self._replica = replica

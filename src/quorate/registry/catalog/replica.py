@@ -34,7 +34,7 @@ Plan = Callable[[Transaction], object]
 """Reads and writes through the transaction. It may be called more than once, and may raise EditRejectedError."""
 
 
-class Replica:
+class CatalogReplica:
     """Keeps ``catalog`` equal to the rows of ``service``.
 
     Attributes:
@@ -145,7 +145,7 @@ class _Commit:
     __slots__ = ("_current", "_deadline", "_done", "_plan", "_repeatable", "_replica", "_transaction")
     _transaction: Transaction
 
-    def __init__(self, replica: Replica, plan: Plan, done: Done, repeatable: bool) -> None:
+    def __init__(self, replica: CatalogReplica, plan: Plan, done: Done, repeatable: bool) -> None:
         self._replica = replica
         self._plan = plan
         self._done = done

@@ -18,7 +18,7 @@ from quorate.net.time_slicing import in_steps
 from quorate.registry.catalog.hosts import host_of_node
 from quorate.registry.catalog.members import Members
 from quorate.registry.catalog.records import CRITICAL, SERF_HEALTH, TTL, Check, Instance, Key, Node, Record, node_key
-from quorate.registry.catalog.replica import Replica
+from quorate.registry.catalog.replica import CatalogReplica
 from quorate.registry.catalog.transaction import Transaction
 from quorate.registry.health.checks import KINDS, CheckRunner
 from quorate.registry.health.deadlines import Deadlines
@@ -54,7 +54,7 @@ class _Timeout(NamedTuple):
 class HealthMonitor:
     """Tracks the TTLs and removal deadlines of all checks, from ``start`` to ``stop``."""
 
-    def __init__(self, replica: Replica, members: Members, probes: CheckRunner, self_preservation: bool) -> None:
+    def __init__(self, replica: CatalogReplica, members: Members, probes: CheckRunner, self_preservation: bool) -> None:
         env = self._env = replica.env
         self._replica = replica
         self._catalog = catalog = replica.catalog
