@@ -164,12 +164,7 @@ def measure_requests(server: Server, api: Api, arguments: argparse.Namespace) ->
             server, f"read a service of {WEB_INSTANCES} instances, stale", ("GET", f"{api.read}&stale"), *seconds
         )
         figures |= calls(
-            server,
-            f"register {AGENT_INSTANCES} on one host",
-            AGENT_REGISTRATION,
-            "--count",
-            AGENT_INSTANCES,
-            added=AGENT_INSTANCES,
+            server, f"register {AGENT_INSTANCES} on one host", AGENT_REGISTRATION, "--count", AGENT_INSTANCES
         )
         figures |= calls(server, f"heartbeats of {AGENT_INSTANCES}", api.heartbeat, "--keys", AGENT_INSTANCES, *seconds)
     before = server.memory()

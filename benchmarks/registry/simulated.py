@@ -8,9 +8,9 @@ from functools import partial
 from typing import Self
 from uuid import uuid4
 
+from quorate.consul.agent.agent import LocalAgent
+from quorate.consul.agent.journal import Journal
 from quorate.consul.config import AgentConfig
-from quorate.consul.local.agent import LocalAgent
-from quorate.consul.local.journal import Journal
 from quorate.net.http.message import Request
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 

@@ -17,15 +17,15 @@ from quorate.consensus.paxos.host import HostSettings
 from quorate.consensus.paxos.members import PEER, PaxosMember
 from quorate.consensus.state_machine import LogReplica
 from quorate.consul.acl.resolver import ACLS_DISABLED, AclResolver
+from quorate.consul.agent.agent import LocalAgent
+from quorate.consul.agent.journal import FOLDER, Journal
 from quorate.consul.api import ConsulApi
 from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.config import AgentConfig
 from quorate.consul.kv.backend import KvBackend
 from quorate.consul.kv.settings import ConsulSettings
-from quorate.consul.link.authentication import with_key
-from quorate.consul.link.protocol import PREFIX
-from quorate.consul.local.agent import LocalAgent
-from quorate.consul.local.journal import FOLDER, Journal
+from quorate.consul.rpc.authentication import with_key
+from quorate.consul.rpc.protocol import PREFIX
 from quorate.kv.server.forwarder import Forwarder
 from quorate.kv.server.server import KvServer
 from quorate.kv.server.service import KvService

@@ -6,8 +6,8 @@ from quorate.consul.acl import rules
 from quorate.errors import RemoteProtocolError
 from quorate.kv.protocol import decisions
 from quorate.kv.protocol.items import StoredItem
-from quorate.registry.catalog import records
 from quorate.registry.curator import bridge
+from quorate.registry.state import records
 
 NESTED = b'{"a":' * 100_000
 

@@ -7,9 +7,9 @@ from typing import Final
 from quorate.common.environment import MILLISECOND
 from quorate.inspection.errors import UnreachableError
 from quorate.inspection.service_model import CheckInfo, InstanceInfo
-from quorate.registry.catalog.catalog import Catalog
-from quorate.registry.catalog.records import Instance, Node
 from quorate.registry.registry import Registry
+from quorate.registry.state.catalog import Catalog
+from quorate.registry.state.records import Instance, Node
 
 _STALENESS: Final = 1000 * MILLISECOND
 

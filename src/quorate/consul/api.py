@@ -3,21 +3,21 @@
 import json
 from functools import cached_property
 
-from quorate.consul import registry_endpoints, store_endpoints
 from quorate.consul.acl.resolver import ACLS_DISABLED, AclResolver
-from quorate.consul.acl_api import managed_endpoints, static_endpoints
-from quorate.consul.acl_api.token_store import TokenStore
-from quorate.consul.agent.registry_status import RegistryStatus
-from quorate.consul.agent.status import AGENT_SELF
 from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.dns.endpoint import DnsEndpoint
+from quorate.consul.endpoints import registry_routes, store_routes
+from quorate.consul.endpoints.acl import managed, static
+from quorate.consul.endpoints.acl.token_store import TokenStore
+from quorate.consul.endpoints.agent.registry_status import RegistryStatus
+from quorate.consul.endpoints.members import AgentEndpoints
+from quorate.consul.endpoints.query.prepared_queries import QueryEndpoints
+from quorate.consul.endpoints.snapshot.endpoint import SnapshotEndpoint
+from quorate.consul.endpoints.status import AGENT_SELF
 from quorate.consul.http.responses import json_response
 from quorate.consul.http.router import Endpoint, Router
 from quorate.consul.kv.backend import KvBackend
 from quorate.consul.kv.settings import ConsulSettings
-from quorate.consul.link.server_endpoints import AgentEndpoints
-from quorate.consul.query.prepared_queries import QueryEndpoints
-from quorate.consul.snapshot.endpoint import SnapshotEndpoint
 from quorate.net.http.message import Request, Response
 
 
@@ -40,20 +40,18 @@ class ConsulApi:
         self._store = store
         self._access = access
         self.tokens: TokenStore | None = None
-        self.endpoints = static_endpoints.endpoints(store.env, access) | store_endpoints.endpoints(
-            store, settings, catalog
-        )
+        self.endpoints = static.endpoints(store.env, access) | store_routes.endpoints(store, settings, catalog)
         if catalog is None:
             return
         queries = QueryEndpoints(catalog, access)
         self.agents = AgentEndpoints(catalog, access)
         self.dns = DnsEndpoint(catalog, queries, access)
-        self.endpoints |= registry_endpoints.endpoints(catalog, queries) | SnapshotEndpoint(store, catalog).endpoints
+        self.endpoints |= registry_routes.endpoints(catalog, queries) | SnapshotEndpoint(store, catalog).endpoints
         self.endpoints |= self.agents.endpoints() | self.dns.endpoints()
         self.endpoints[AGENT_SELF] = self._agent_self(self.endpoints[AGENT_SELF], RegistryStatus(catalog))
         if access.enabled:
             self.tokens = TokenStore(catalog, access)
-            self.endpoints |= managed_endpoints.endpoints(catalog, self.tokens)
+            self.endpoints |= managed.endpoints(catalog, self.tokens)
 
     @cached_property
     def router(self) -> Router:

@@ -23,8 +23,8 @@ from quorate.eureka.instance_info import (
 from quorate.eureka.statuses import DOWN, SOURCE, status
 from quorate.eureka.xml_codec import element
 from quorate.net.backlog import Backlog
-from quorate.registry.catalog.catalog import Catalog
-from quorate.registry.catalog.records import CRITICAL, UP, Instance, Key, Node
+from quorate.registry.state.catalog import Catalog
+from quorate.registry.state.records import CRITICAL, UP, Instance, Key, Node
 
 DELTA_RETENTION: Final = 180_000 * MILLISECOND
 """The time for which a change stays in the delta."""

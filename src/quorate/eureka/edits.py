@@ -13,8 +13,8 @@ from quorate.eureka.statuses import (
     status,
     status_on_registration,
 )
-from quorate.registry.catalog.records import OUT_OF_SERVICE, UP, Check, Instance
 from quorate.registry.registry import UNKNOWN, Edit, EditRejectedError
+from quorate.registry.state.records import OUT_OF_SERVICE, UP, Check, Instance
 
 _RECEIVED = ("registrationTimestamp", "serviceUpTimestamp")
 _OF_REGISTRY = ("owner", *Instance._fields[Instance._fields.index("created") :])

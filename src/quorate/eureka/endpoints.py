@@ -25,8 +25,8 @@ from quorate.eureka.settings import EurekaSettings
 from quorate.eureka.statuses import DOWN, STATUSES, UNKNOWN
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response, error_response
-from quorate.registry.catalog.records import OUT_OF_SERVICE, Instance
 from quorate.registry.registry import Registry
+from quorate.registry.state.records import OUT_OF_SERVICE, Instance
 
 log = logging.getLogger(__name__)
 

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from quorate.eureka.statuses import SOURCE, UNKNOWN, status
-from quorate.registry.catalog.records import Instance
+from quorate.registry.state.records import Instance
 
 RENEWAL_S: Final = 30
 DURATION_S: Final = 90

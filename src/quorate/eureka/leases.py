@@ -12,10 +12,10 @@ from quorate.eureka.edits import delete_status_override, heard_from, metadata_up
 from quorate.eureka.instance_info import dirty_timestamp
 from quorate.eureka.registrations import parse_instance
 from quorate.eureka.statuses import PEER, SOURCE, UNKNOWN, lease_id, status
-from quorate.registry.catalog.records import PASSING, Instance, is_imported
 from quorate.registry.registry import OUTCOME_UNKNOWN, Edit, Registry, Transaction
 from quorate.registry.registry import UNAVAILABLE as UNREACHABLE
 from quorate.registry.registry import UNKNOWN as ABSENT
+from quorate.registry.state.records import PASSING, Instance, is_imported
 
 log = logging.getLogger(__name__)
 

@@ -21,8 +21,8 @@ from quorate.eureka.registrations import InvalidInstanceError, MalformedBodyErro
 from quorate.eureka.settings import Peer
 from quorate.eureka.statuses import PEER, SOURCE
 from quorate.net.http.client import Exchange, ResponseCallback
-from quorate.registry.catalog.records import Instance, Key
 from quorate.registry.registry import Registry
+from quorate.registry.state.records import Instance, Key
 
 log = logging.getLogger(__name__)
 

@@ -5,8 +5,8 @@ from typing import Any, Final
 
 from quorate.eureka.instance_info import ADDRESSES, DATA_CENTER_CLASS, DURATION_S, RENEWAL_S
 from quorate.eureka.statuses import SOURCE, STATUSES, UNKNOWN, lease_id
-from quorate.registry.catalog.hosts import node_name
-from quorate.registry.catalog.records import PASSING, SECURE_TAG, TTL, UP, Check, Instance
+from quorate.registry.state.hosts import node_name
+from quorate.registry.state.records import PASSING, SECURE_TAG, TTL, UP, Check, Instance
 
 PORT: Final = 7001
 SECURE_PORT: Final = 7002

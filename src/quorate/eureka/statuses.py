@@ -7,7 +7,7 @@ Source: the rules in com.netflix.eureka.registry.rule.
 
 from typing import Final
 
-from quorate.registry.catalog.records import CRITICAL, OUT_OF_SERVICE, PASSING, UP, Instance, worst
+from quorate.registry.state.records import CRITICAL, OUT_OF_SERVICE, PASSING, UP, Instance, worst
 
 DOWN: Final = "DOWN"
 STARTING: Final = "STARTING"

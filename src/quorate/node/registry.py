@@ -17,7 +17,7 @@ from quorate.consul.http.limits import EUREKA_BODY_MAX
 from quorate.consul.http.router import Endpoint
 from quorate.consul.kv.backend import KvBackend
 from quorate.consul.kv.settings import ConsulSettings
-from quorate.consul.link.protocol import PREFIX as AGENTS
+from quorate.consul.rpc.protocol import PREFIX as AGENTS
 from quorate.eureka.endpoints import PREFIX as EUREKA
 from quorate.eureka.endpoints import EurekaEndpoints
 from quorate.net.backlog import Backlog
@@ -26,8 +26,8 @@ from quorate.net.http.server import HttpServer
 from quorate.node.config import RegistryConfig, TlsConfig
 from quorate.node.dns_listener import DnsListener
 from quorate.node.open_ports import OpenPort
-from quorate.registry.catalog.members import Reachable
 from quorate.registry.registry import Registry
+from quorate.registry.state.members import Reachable
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process.scripts import Script
 from quorate.runtime.tls.health_checks import health_check_context

@@ -1,6 +1,6 @@
 """A service registry in the key-value store's Paxos log, shared by Consul, Eureka and Curator clients.
 
-``catalog``
+``state``
     the records of instances, checks and nodes, and the transactions that change them;
 ``health``
     health checks, heartbeats and expiry;

@@ -11,13 +11,13 @@ from typing import Final
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.kv.server.forwarder import OUTCOME_UNKNOWN, Forwarder
 from quorate.kv.server.service import KvService
-from quorate.registry.catalog.members import Members, Reachable
-from quorate.registry.catalog.records import CRITICAL, Check, Instance, Key, Node, is_imported, node_key
-from quorate.registry.catalog.replica import UNAVAILABLE, CatalogReplica, Done
-from quorate.registry.catalog.transaction import EditRejectedError, Transaction
 from quorate.registry.health.checks import CheckRunner, RunScript, Secured
 from quorate.registry.health.deadlines import Deadlines
 from quorate.registry.health.monitor import HealthMonitor, expires
+from quorate.registry.state.members import Members, Reachable
+from quorate.registry.state.records import CRITICAL, Check, Instance, Key, Node, is_imported, node_key
+from quorate.registry.state.replica import UNAVAILABLE, CatalogReplica, Done
+from quorate.registry.state.transaction import EditRejectedError, Transaction
 
 __all__ = ["OUTCOME_UNKNOWN", "UNAVAILABLE", "UNKNOWN", "Done", "Edit", "EditRejectedError", "Registry", "Transaction"]
 

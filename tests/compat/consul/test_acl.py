@@ -18,10 +18,10 @@ from tests.support.consul import why_no_consul
 from tests.support.consul_agents import Consul
 from tests.support.processes import ServerProcess, free_ports, wait_until
 
+from quorate.consul.endpoints.query.prepared_queries import QueryEndpoints
+from quorate.consul.endpoints.registry_routes import endpoints as registry_endpoints
+from quorate.consul.endpoints.store_routes import endpoints as store_endpoints
 from quorate.consul.kv.settings import ConsulSettings
-from quorate.consul.query.prepared_queries import QueryEndpoints
-from quorate.consul.registry_endpoints import endpoints as registry_endpoints
-from quorate.consul.store_endpoints import endpoints as store_endpoints
 
 ROOT = "30a5b1f0-0000-4000-8000-000000000001"
 RULES = {

@@ -22,8 +22,8 @@ from tests.support.consul_agents import Consul
 from tests.support.processes import ROOT, wait_until
 
 from quorate.consul.catalog import definitions, register_request
+from quorate.consul.endpoints.query import prepared_queries
 from quorate.consul.kv.json import SESSION_FIELDS
-from quorate.consul.query import prepared_queries
 from quorate.testing import Member, Registry
 
 pytestmark = pytest.mark.skipif(bool(why_no_consul()), reason=why_no_consul())

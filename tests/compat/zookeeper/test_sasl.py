@@ -13,7 +13,6 @@ from kazoo.exceptions import AuthFailedError, NoAuthError
 from kazoo.handlers.threading import KazooTimeoutError
 from kazoo.security import ACL, Id, make_acl
 from puresasl.client import SASLClient
-from quorate.registry.catalog.ensemble import Ensemble as Registry
 from tests.integration.zookeeper.java_cli import command_line
 from tests.integration.zookeeper.sasl_ensemble import MODULE, USERS, java_login, logins, quoted
 from tests.support.ensembles import OURS, THEIRS, Ensemble
@@ -21,6 +20,7 @@ from tests.support.zookeeper_wire import RawClient, ServerClosedError, create_bo
 
 from quorate.cli.main import main
 from quorate.common.jute import Reader, pack_buffer, pack_string
+from quorate.registry.curator.ensemble import Ensemble as Registry
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.transactions.drivers.ensemble import create
 from quorate.transactions.drivers.zookeeper import OwnConnection
@@ -142,7 +142,8 @@ def test_quorate_commands_and_libraries_log_in(tmp_path: Path) -> None:
             opened = asyncio.Event()
             environment = AsyncioEnvironment(asyncio.get_running_loop())
             servers = [(member.host, member.client_port)]
-            ensemble = Registry(environment, servers, opened.set, lambda: None, "/registry", f"sasl:bob:{USERS['bob']}")
+            credentials = f"sasl:bob:{USERS['bob']}"
+            ensemble = Registry(environment, servers, credentials, "/services", lambda *_: None, opened.set)
             ensemble.client.start()
             await opened.wait()
             ensemble.client.stop()

@@ -18,9 +18,9 @@ from tests.support.processes import wait_until
 
 from quorate.consul.catalog.definitions import SOURCE
 from quorate.consul.dns import protocol as dns_protocol
-from quorate.consul.link import protocol
+from quorate.consul.rpc import protocol
 from quorate.consul.server.multiplexer import Channel
-from quorate.registry.catalog.records import Check, Instance, Node, pack
+from quorate.registry.state.records import Check, Instance, Node, pack
 
 ROUNDS = 200
 CHECK = Check("c", "n", "passing", definition={"type": "ttl"})

@@ -5,8 +5,8 @@ import json
 from tests.support.registry import Member, call, run_members
 
 from quorate.consul.acl.resolver import AclResolver, Authorizer
-from quorate.consul.acl_api.token_store import POLICIES, TOKENS, TokenStore
 from quorate.consul.catalog import acl_filter
+from quorate.consul.endpoints.acl.token_store import POLICIES, TOKENS, TokenStore
 from quorate.registry.registry import Transaction
 
 SERVICES = b'{"db":[],"web":[]}'

@@ -13,8 +13,8 @@ from tests.support.processes import free_ports, wait_until
 
 from quorate.net.http.message import Request, Response
 from quorate.net.http.server import HttpServer
-from quorate.registry.catalog.records import CRITICAL, GRPC, HTTP, PASSING, SCRIPT, TCP, WARNING, Check, Key
 from quorate.registry.health.checks import CheckRunner
+from quorate.registry.state.records import CRITICAL, GRPC, HTTP, PASSING, SCRIPT, TCP, WARNING, Check, Key
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process.scripts import Script
 from quorate.runtime.tls.health_checks import health_check_context

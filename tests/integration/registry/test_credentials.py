@@ -9,8 +9,8 @@ from kazoo.client import KazooClient
 from kazoo.security import make_acl, make_digest_acl
 from tests.support.registry import TIMEOUT, call, eventually, run
 
-from quorate.registry.catalog.records import Instance
 from quorate.registry.registry import Registry
+from quorate.registry.state.records import Instance
 
 WEB = Instance("web", "w1", "n1", address="10.0.0.5", port=80)
 OWNER = make_digest_acl("registry", "secret", all=True)

@@ -15,9 +15,9 @@ from tests.support.clusters import running_ensemble, servers_of
 from tests.support.ensembles import OURS
 from tests.support.registry import TIMEOUT, call, eventually, run
 
-from quorate.registry.catalog.records import CRITICAL, PASSING, Check, Instance, Key
 from quorate.registry.curator import bridge
 from quorate.registry.registry import Registry
+from quorate.registry.state.records import CRITICAL, PASSING, Check, Instance, Key
 from quorate.zookeeper.client import Client, requests
 from quorate.zookeeper.protocol.constants import Code
 

@@ -6,8 +6,8 @@ import pytest
 from tests.support.registry import Member, call, eventually, fresh, run, run_members
 
 from quorate.common.environment import MILLISECOND
-from quorate.registry.catalog.records import CRITICAL, NEVER, PASSING, TTL, Check, Instance
 from quorate.registry.registry import Registry
+from quorate.registry.state.records import CRITICAL, NEVER, PASSING, TTL, Check, Instance
 
 LEASE = Check("lease", status=PASSING, kind=TTL, ttl_ms=3_600_000)
 WEB = Instance("web", "w1", "n1", checks=(LEASE,))

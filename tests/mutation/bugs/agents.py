@@ -7,22 +7,24 @@ from typing import Any, Final
 from tests.mutation.bugs import Bug, Catalog, Patch
 from tests.mutation.bugs.registry import bind_to_no_check
 
-from quorate.consul.kv.keys import KvEndpoint
-from quorate.consul.link import failover, membership, server_endpoints, server_pool
-from quorate.consul.link.membership import Membership
-from quorate.consul.link.server_pool import ServerPool
-from quorate.consul.link.syncer import Syncer
-from quorate.consul.local.state import LocalState
+from quorate.consul.agent import failover, server_pool
+from quorate.consul.agent.server_pool import ServerPool
+from quorate.consul.agent.state import LocalState
+from quorate.consul.agent.syncer import Syncer
+from quorate.consul.endpoints import members
+from quorate.consul.endpoints.kv import KvEndpoint
+from quorate.consul.rpc import membership
+from quorate.consul.rpc.membership import Membership
 from quorate.kv.protocol import commands
 from quorate.kv.protocol.commands import Write
 from quorate.net.http.message import Pending, Request, Response
-from quorate.registry.catalog import rows, transaction
 from quorate.registry.registry import Done, Transaction
+from quorate.registry.state import rows, transaction
 from quorate.simulation.agents.run import SIMULATION
 from quorate.simulation.engine.scheduler import SECOND
 
 _write = KvEndpoint._write
-_plan = server_endpoints._plan
+_plan = members._plan
 _call = failover._Call.__init__
 _compare = Syncer._compare
 _heartbeat = Membership.heartbeat
@@ -84,14 +86,14 @@ BUGS: Final = Catalog(
     _bug(
         "epoch-ignored",
         "A server applies a delayed batch of an earlier epoch.",
-        Patch(server_endpoints, "_plan", _plan_in_any_epoch),
+        Patch(members, "_plan", _plan_in_any_epoch),
         faults=("host_delayed",),
         options=_SHORT,
     ),
     _bug(
         "removed-from-all-nodes",
         "A deregistration also removes the services with that ID from other nodes.",
-        Patch(server_endpoints, "_plan", _remove_from_all_nodes),
+        Patch(members, "_plan", _remove_from_all_nodes),
         options=_SHORT,
     ),
     _bug(

@@ -14,10 +14,10 @@ from quorate.kv.store.snapshot import snapshot
 from quorate.kv.store.state_machine import KvStateMachine
 from quorate.kv.store.tables import Tables
 from quorate.net.http.message import Pending, Request, Response
-from quorate.registry.catalog.replica import CatalogReplica, Done, Plan, _Commit
-from quorate.registry.catalog.transaction import Transaction
 from quorate.registry.curator.bridge import CuratorBridge
 from quorate.registry.health import monitor
+from quorate.registry.state.replica import CatalogReplica, Done, Plan, _Commit
+from quorate.registry.state.transaction import Transaction
 from quorate.simulation.registry.run import SIMULATION
 
 _hold = Tables.hold

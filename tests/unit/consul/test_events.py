@@ -2,7 +2,7 @@
 
 from tests.support.virtual_agents import Agent, Cluster
 
-from quorate.consul.agent.events import KEPT_MAX
+from quorate.consul.endpoints.event import KEPT_MAX
 
 
 def received(agent: Agent) -> list[str]:

@@ -4,8 +4,8 @@ import pytest
 from tests.support.virtual_consul import VirtualConsul
 
 from quorate.consul.catalog import topics
-from quorate.registry.catalog.catalog import Catalog
-from quorate.registry.catalog.records import CRITICAL, PASSING, Check, Instance, Node, Record
+from quorate.registry.state.catalog import Catalog
+from quorate.registry.state.records import CRITICAL, PASSING, Check, Instance, Node, Record
 
 
 def put(catalog: Catalog, record: Record) -> None:

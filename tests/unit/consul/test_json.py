@@ -9,8 +9,8 @@ from quorate.consul.catalog.definitions import decode_definition, parse_agent_ch
 from quorate.consul.catalog.json import health_json
 from quorate.consul.dns.names import Question, question
 from quorate.consul.errors import HttpError
-from quorate.registry.catalog.hosts import implied_node, node_name
-from quorate.registry.catalog.records import Instance, Node, pack, unpack_instance
+from quorate.registry.state.hosts import implied_node, node_name
+from quorate.registry.state.records import Instance, Node, pack, unpack_instance
 
 
 def registered(host: str, body: bytes) -> Instance:

@@ -10,14 +10,14 @@ from tests.support.virtual_agents import PORT, Agent, Cluster, Server
 
 from quorate.consul.acl.resolver import AclResolver, Authorizer
 from quorate.consul.acl.rules import Rules, parse
+from quorate.consul.agent.journal import FOLDER
 from quorate.consul.config.model import AclConfig
 from quorate.consul.dns import protocol as dns
 from quorate.consul.dns.frontend import UPSTREAM_TIMEOUT
 from quorate.consul.http.parameters import NODE_HEADER
-from quorate.consul.link import protocol
-from quorate.consul.local.journal import FOLDER
+from quorate.consul.rpc import protocol
 from quorate.net.backlog import UNREAD_MAX
-from quorate.registry.catalog.records import CRITICAL, PASSING, SERF_HEALTH, Instance, Key, Node, pack
+from quorate.registry.state.records import CRITICAL, PASSING, SERF_HEALTH, Instance, Key, Node, pack
 
 REGISTER = "/v1/agent/service/register"
 WEB = {"Name": "web", "Port": 80, "Check": {"TTL": "1h", "Status": PASSING}}

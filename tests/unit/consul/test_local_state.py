@@ -11,21 +11,21 @@ from tests.support.clock import Clock
 from quorate.common.disk import Write
 from quorate.consul.acl.resolver import AclResolver, Authorizer
 from quorate.consul.acl.rules import Rules, parse
-from quorate.consul.agent.routes import agent_endpoints
+from quorate.consul.agent.aliases import AliasChecks
+from quorate.consul.agent.definitions import parse_definitions
+from quorate.consul.agent.health import LocalHealth
+from quorate.consul.agent.journal import FOLDER, PATH, Journal
+from quorate.consul.agent.reload import merge_reloaded
+from quorate.consul.agent.state import LocalState
+from quorate.consul.agent.takeover import read_consul_data
+from quorate.consul.agent.tokens import AgentTokens
 from quorate.consul.config.model import AclConfig, AgentConfig, Definition, TlsConfig
+from quorate.consul.endpoints.agent.routes import agent_endpoints
 from quorate.consul.errors import HttpError
 from quorate.consul.http.router import Router
-from quorate.consul.local.aliases import AliasChecks
-from quorate.consul.local.definitions import parse_definitions
-from quorate.consul.local.health import LocalHealth
-from quorate.consul.local.journal import FOLDER, PATH, Journal
-from quorate.consul.local.reload import merge_reloaded
-from quorate.consul.local.state import LocalState
-from quorate.consul.local.takeover import read_consul_data
-from quorate.consul.local.tokens import AgentTokens
 from quorate.errors import ConfigError, CorruptionError
 from quorate.net.http.message import Pending, Request, Response
-from quorate.registry.catalog.records import ALIAS, CRITICAL, PASSING, SCRIPT, TCP, TTL, WARNING, Check, Instance
+from quorate.registry.state.records import ALIAS, CRITICAL, PASSING, SCRIPT, TCP, TTL, WARNING, Check, Instance
 from quorate.simulation.engine.disk.device import VirtualDisk
 from quorate.simulation.engine.disk.files import VirtualFiles
 from quorate.simulation.engine.scheduler import MILLISECOND, RandomStream, Scheduler

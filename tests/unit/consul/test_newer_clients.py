@@ -8,12 +8,12 @@ from tests.support.virtual_agents import Agent, Cluster, Host
 
 from quorate.consul.acl.resolver import AclResolver, Authorizer, token_of
 from quorate.consul.acl.rules import Rules, parse
-from quorate.consul.acl_api.token_store import TOKENS
+from quorate.consul.agent.state import ServiceDefinition
 from quorate.consul.catalog.definitions import decode_definition, parse_service
 from quorate.consul.config.model import AclConfig
+from quorate.consul.endpoints.acl.token_store import TOKENS
 from quorate.consul.errors import HttpError
 from quorate.consul.kv.json import NO_LEASE, known_lease_of
-from quorate.consul.local.state import ServiceDefinition
 from quorate.net.http.message import Request
 
 REGISTER = "/v1/agent/service/register"

@@ -15,19 +15,19 @@ from tests.support import virtual_agents
 
 from quorate.consul.acl.resolver import ACLS_DISABLED
 from quorate.consul.catalog.backend import CatalogBackend
+from quorate.consul.endpoints.query.prepared_queries import QueryEndpoints
+from quorate.consul.endpoints.registry_routes import endpoints
 from quorate.consul.http.router import Router
-from quorate.consul.query.prepared_queries import QueryEndpoints
-from quorate.consul.registry_endpoints import endpoints
 from quorate.eureka.endpoints import EurekaEndpoints
 from quorate.eureka.instance_info import DATA_CENTER_CLASS
 from quorate.eureka.settings import EurekaSettings
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response
 from quorate.net.http.server import HttpServer
-from quorate.registry.catalog.hosts import host_of_node, node_name
-from quorate.registry.catalog.records import OUT_OF_SERVICE, PASSING, SERF_HEALTH, TCP, TTL, Check, Instance, Node
 from quorate.registry.curator import bridge
 from quorate.registry.health.checks import needs_host
+from quorate.registry.state.hosts import host_of_node, node_name
+from quorate.registry.state.records import OUT_OF_SERVICE, PASSING, SERF_HEALTH, TCP, TTL, Check, Instance, Node
 from quorate.simulation.engine.scheduler import SECOND
 from quorate.zookeeper.client import requests
 from quorate.zookeeper.protocol.acl import AclEntry, intern_acl

@@ -7,13 +7,13 @@ from random import Random
 import pytest
 from tests.support.virtual_servers import HTTP, VirtualServers
 
-from quorate.consul.agent.member import AgentMember
-from quorate.consul.link.membership import Membership
-from quorate.consul.snapshot import archive
+from quorate.consul.endpoints.snapshot import archive
+from quorate.consul.rpc.member import AgentMember
+from quorate.consul.rpc.membership import Membership
 from quorate.kv.protocol.commands import STAGED_ROW
 from quorate.kv.protocol.rows import Row, pack_row
 from quorate.kv.store.backup import SKIPPED
-from quorate.registry.catalog.records import Instance, pack
+from quorate.registry.state.records import Instance, pack
 
 NODE = {"Node": "n", "Address": "10.9.9.9", "Check": {"CheckID": "serfHealth", "Status": "passing"}}
 

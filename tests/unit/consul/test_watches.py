@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 from tests.support.virtual_agents import Cluster
 
+from quorate.consul.agent.watches import Watches
 from quorate.consul.config import load
 from quorate.consul.config.model import WatchConfig
-from quorate.consul.local.watches import Watches
 from quorate.errors import ConfigError
 
 

@@ -4,8 +4,8 @@ from tests.support.kafka_logs import VirtualTime
 
 from quorate.eureka.applications import DELTA_RETENTION, Applications
 from quorate.net.backlog import Backlog
-from quorate.registry.catalog.catalog import Catalog
-from quorate.registry.catalog.records import Instance
+from quorate.registry.state.catalog import Catalog
+from quorate.registry.state.records import Instance
 from quorate.simulation.engine.scheduler import Scheduler
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from quorate.registry.catalog.records import (
+from quorate.registry.state.records import (
     CRITICAL,
     PASSING,
     TTL,

@@ -7,7 +7,7 @@ import pytest
 from quorate.consul.catalog.json import service_json
 from quorate.eureka.instance_info import DATA_CENTER_CLASS, instance_info
 from quorate.eureka.registrations import parse_instance
-from quorate.registry.catalog.records import Instance
+from quorate.registry.state.records import Instance
 
 
 def port(number: int, enabled: bool) -> dict[str, Any]:

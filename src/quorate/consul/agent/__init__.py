@@ -1,1 +1,19 @@
-"""Consul's ``/v1/agent``, ``/v1/event`` and ``/v1/status`` endpoints."""
+"""The agent on every host: its services and checks, which it stores, runs and serves, and its link to the servers.
+
+``agent``
+    connects the parts below to the HTTP API, which ``http_filter`` restricts;
+``state``, ``journal``, ``takeover``
+    the registrations in memory, in ``data_dir``, and in Consul's own files;
+``health``, ``aliases``, ``watches``
+    run the checks and watches;
+``definitions``, ``reload``, ``tokens``, ``debug_config``
+    the parts of the configuration that the agent applies, changes and shows;
+``agent_link``, ``interfaces``
+    connect the agent with the next two groups;
+``server_pool``, ``failover``
+    heartbeats, the choice of a server, and requests with failover;
+``syncer``, ``token_cache``, ``cached_reads``
+    anti-entropy, and the agent's copies of tokens and results.
+
+``quorate.node.consul_agent`` makes a process of them.
+"""

@@ -1,12 +1,10 @@
-"""Consul's view of the registry: ``/v1/catalog``, ``/v1/health``, and the code that they share with ``/v1/agent``.
+"""Consul's view of the registry, which ``/v1/catalog``, ``/v1/health``, ``/v1/agent`` and DNS share.
 
-``catalog_endpoints``, ``health_endpoints``
-    the endpoints;
 ``definitions``, ``register_request``, ``json``
     conversion between Consul's JSON and the registry's records;
 ``filters``, ``selectors``, ``query_params``, ``acl_filter``
     filtering of responses by ``?filter=``, other parameters and ACLs;
-``backend``, ``blocking_queries``, ``read_barrier``, ``response_cache``
+``backend``, ``blocking_queries``, ``topics``, ``response_cache``
     ID lookup, reads and writes, and caching.
 
 A client without an agent may send ``/v1/agent`` requests to any member. They apply to the node of its address.

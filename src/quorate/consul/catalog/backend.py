@@ -17,10 +17,10 @@ from quorate.consul.http.parameters import NODE_HEADER
 from quorate.consul.http.responses import DEFAULT_DATACENTER, JSON, VERSION, headers, respond_later
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response
-from quorate.registry.catalog.hosts import canonical_host, derived_node, host_of_node, node_name
-from quorate.registry.catalog.records import CRITICAL, PASSING, SERF_HEALTH, UP, Check, Instance, Key, Node
-from quorate.registry.catalog.replica import Plan
 from quorate.registry.registry import UNAVAILABLE, Done, EditRejectedError, Registry, Transaction
+from quorate.registry.state.hosts import canonical_host, derived_node, host_of_node, node_name
+from quorate.registry.state.records import CRITICAL, PASSING, SERF_HEALTH, UP, Check, Instance, Key, Node
+from quorate.registry.state.replica import Plan
 
 CACHE_BYTES_MAX = 32 << 20
 """The size limit of the response cache. Clients that wait for the same service share one body."""
@@ -81,7 +81,7 @@ class CatalogBackend:
         self.server_port: Callable[[str], int] = lambda member: 0
         """Returns a member's ``ports.server`` for the service "consul", or 0 if it is not an agent."""
         self.server_agents: dict[str, int] = {}
-        """The agent port of each node whose agent is a server, alive or failed. ``link.membership`` keeps it."""
+        """The agent port of each node whose agent is a server, alive or failed. ``rpc.membership`` keeps it."""
         self._trusted_proxies = trusted_proxies
         self._checks: dict[tuple[str, str], dict[Key, None]] = {}
         """The instances that have a check, by node and check ID."""

@@ -11,7 +11,7 @@ from quorate.consul.http.blocking_query import BlockingQuery, ComparingQuery, Qu
 from quorate.consul.http.parameters import has
 from quorate.consul.http.responses import mark_filtered
 from quorate.net.http.message import Pending, Request, Response, error_response
-from quorate.registry.catalog.rows import Table
+from quorate.registry.state.rows import Table
 
 log = logging.getLogger(__name__)
 

@@ -12,7 +12,9 @@ from quorate.common.address import is_address
 from quorate.consul.errors import DECODE_FAILED, HttpError
 from quorate.consul.http.go_json import Fields, decode
 from quorate.consul.http.unsupported import check_scope_fields, warn_ignored
-from quorate.registry.catalog.records import (
+from quorate.registry.health.checks import OUTPUT_MAX
+from quorate.registry.health.http import split_credentials
+from quorate.registry.state.records import (
     ALIAS,
     CRITICAL,
     GRPC,
@@ -27,8 +29,6 @@ from quorate.registry.catalog.records import (
     Check,
     Instance,
 )
-from quorate.registry.health.checks import OUTPUT_MAX
-from quorate.registry.health.http import split_credentials
 
 SOURCE: Final = "consul"
 STATUSES: Final = (PASSING, WARNING, CRITICAL)

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from typing import Any, Final
 
 from quorate.consul.catalog.definitions import PASSTHROUGH_FIELDS, SOURCE
-from quorate.registry.catalog.records import CRITICAL, PASSING, UP, Check, Instance, Node
+from quorate.registry.state.records import CRITICAL, PASSING, UP, Check, Instance, Node
 
 JsonObject = dict[str, Any]
 NODE_MAINTENANCE: Final = "_node_maintenance"

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Sequence
 from quorate.consul.catalog.filters import Kind, Predicate, compile_filter
 from quorate.consul.errors import HttpError
 from quorate.net.http.message import Request
-from quorate.registry.catalog.records import Instance, Node
+from quorate.registry.state.records import Instance, Node
 
 
 def tags(request: Request) -> list[str]:

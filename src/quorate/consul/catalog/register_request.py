@@ -12,7 +12,7 @@ from quorate.consul.catalog.definitions import PASSTHROUGH_FIELDS, SOURCE, passt
 from quorate.consul.errors import DECODE_FAILED, HttpError
 from quorate.consul.http.go_json import Fields, decode
 from quorate.consul.http.unsupported import check_scope_fields, warn_ignored
-from quorate.registry.catalog.records import CRITICAL, SERF_HEALTH, Check, Instance, Key, Node
+from quorate.registry.state.records import CRITICAL, SERF_HEALTH, Check, Instance, Key, Node
 
 _BODY = frozenset(
     [

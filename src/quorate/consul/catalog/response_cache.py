@@ -8,8 +8,8 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from quorate.consul.catalog.json import JsonObject, is_passing
-from quorate.registry.catalog.catalog import Catalog
-from quorate.registry.catalog.records import Instance, Key, Node
+from quorate.registry.state.catalog import Catalog
+from quorate.registry.state.records import Instance, Key, Node
 
 _BATCH_SIZE: Final = 50
 """The number of entries that are encoded in one time slice."""

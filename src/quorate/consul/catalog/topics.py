@@ -8,8 +8,8 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Final, NamedTuple, TypeVar
 
 from quorate.consul.catalog.json import checks_of
-from quorate.registry.catalog.catalog import Catalog
-from quorate.registry.catalog.records import PASSING, SERF_HEALTH, Check, Instance, Key, Node
+from quorate.registry.state.catalog import Catalog
+from quorate.registry.state.records import PASSING, SERF_HEALTH, Check, Instance, Key, Node
 
 _Record = TypeVar("_Record", Instance, Node)
 

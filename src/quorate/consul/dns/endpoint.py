@@ -10,10 +10,10 @@ from quorate.consul.acl.resolver import AclResolver
 from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.dns.protocol import BODY_MAX, PATH, Lookup, LookupResult, pack_frames, unpack_frames
 from quorate.consul.dns.settings import DnsSettings, load
+from quorate.consul.endpoints.query.prepared_queries import QueryEndpoints
 from quorate.consul.errors import NO_LEADER, HttpError
 from quorate.consul.http.parameters import NODE_HEADER, has
 from quorate.consul.http.router import Endpoint
-from quorate.consul.query.prepared_queries import QueryEndpoints
 from quorate.errors import ConfigError
 from quorate.net.http.message import Request, Response
 

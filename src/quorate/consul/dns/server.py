@@ -28,9 +28,9 @@ from quorate.consul.catalog.backend import CONSUL_SERVICE, CatalogBackend
 from quorate.consul.dns.names import NODE, QUERY, SERVICE, address_name, named_address, question
 from quorate.consul.dns.protocol import MESSAGE_SIZE_MAX, TARGETS_MAX, Lookup, LookupResult
 from quorate.consul.dns.settings import TTL_MAX, DnsSettings
+from quorate.consul.endpoints.query.prepared_queries import QueryEndpoints
 from quorate.consul.errors import HttpError
-from quorate.consul.query.prepared_queries import QueryEndpoints
-from quorate.registry.catalog.records import CRITICAL, PASSING, WARNING, Instance, Node
+from quorate.registry.state.records import CRITICAL, PASSING, WARNING, Instance, Node
 
 UDP_SIZE_MAX: Final = 512
 """The size limit of a response, in bytes, unless the client announces a larger one."""

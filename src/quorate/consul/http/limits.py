@@ -13,3 +13,5 @@ SNAPSHOT_MAX: Final = 1 << 30
 """The size limit of a snapshot's compressed file, in bytes."""
 CLIENT_SNAPSHOT_MAX: Final = 32 << 20
 """The limit for a restore through a client agent, which must accept the file before it knows the token."""
+RECONNECT_TIMEOUT_S: Final = 72 * 3600.0
+"""The default time for which a failed agent's node stays in the catalog."""

@@ -1,9 +1,7 @@
-"""Consul's KV API on top of the key-value store.
+"""Consul's view of the key-value store, which ``/v1/kv``, ``/v1/txn`` and ``/v1/session`` share.
 
-``keys``, ``txn``
-    the endpoints ``/v1/kv`` and ``/v1/txn``;
 ``backend``, ``intent_resolver``
-    reads and writes across shards, which the session endpoints use too;
+    reads and writes across shards;
 ``json``
     keys and sessions in Consul's JSON;
 ``settings``

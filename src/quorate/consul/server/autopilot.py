@@ -12,13 +12,13 @@ from quorate.common.environment import MILLISECOND
 from quorate.consensus.paxos.host import Host
 from quorate.consul.config import AgentConfig
 from quorate.consul.errors import NO_LEADER
-from quorate.consul.link.membership import Membership, is_alive
+from quorate.consul.rpc.membership import Membership, is_alive
 from quorate.consul.server.membership import ServerMembership
 from quorate.consul.server.state import Contact, Status, Voter, Voters
 from quorate.errors import QuorateError
 from quorate.net.http.message import Pending, Request, Response
-from quorate.registry.catalog.rows import Document, Table
 from quorate.registry.registry import Registry
+from quorate.registry.state.rows import Document, Table
 
 log = logging.getLogger(__name__)
 

@@ -10,9 +10,9 @@ from typing import Any, Final
 
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.common.go_duration import format_duration
-from quorate.consul.agent.status import RAFT_CONFIGURATION, raft_server
 from quorate.consul.catalog.backend import CONSUL_SERVICE, CatalogBackend
 from quorate.consul.catalog.json import service_json
+from quorate.consul.endpoints.status import RAFT_CONFIGURATION, raft_server
 from quorate.consul.errors import NO_LEADER, HttpError
 from quorate.consul.http.go_json import Fields, decode
 from quorate.consul.http.parameters import has, number

@@ -3,9 +3,9 @@
 import os
 from uuid import UUID
 
+from quorate.consul.agent.journal import FOLDER, Journal
+from quorate.consul.agent.takeover import read_consul_data
 from quorate.consul.config.model import AgentConfig
-from quorate.consul.local.journal import FOLDER, Journal
-from quorate.consul.local.takeover import read_consul_data
 from quorate.errors import CorruptionError, StorageError, UsageError
 from quorate.node.consul_agent import keyring
 from quorate.runtime.disk import atomic_write

@@ -9,16 +9,16 @@ from typing import TYPE_CHECKING, Final
 
 from quorate.common.environment import Handler
 from quorate.consul import config as configuration
+from quorate.consul.agent.agent import LocalAgent
+from quorate.consul.agent.definitions import parse_definitions
+from quorate.consul.agent.http_filter import apply_http_config
+from quorate.consul.agent.reload import merge_reloaded
 from quorate.consul.config.model import AgentConfig
 from quorate.consul.dns.frontend import RemoteCatalog
 from quorate.consul.errors import HttpError
 from quorate.consul.http.responses import VERSION
 from quorate.consul.http.router import Endpoint
-from quorate.consul.link.authentication import with_key
-from quorate.consul.local.agent import LocalAgent
-from quorate.consul.local.definitions import parse_definitions
-from quorate.consul.local.http_filter import apply_http_config
-from quorate.consul.local.reload import merge_reloaded
+from quorate.consul.rpc.authentication import with_key
 from quorate.errors import UsageError
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Request, Response

@@ -21,8 +21,8 @@ from quorate.consul.errors import NO_LEADER, HttpError
 from quorate.consul.http.limits import FORWARDED_PATHS
 from quorate.consul.http.router import Endpoint, Router
 from quorate.consul.kv.settings import ConsulSettings
-from quorate.consul.link.authentication import with_key
-from quorate.consul.link.protocol import PREFIX as AGENTS
+from quorate.consul.rpc.authentication import with_key
+from quorate.consul.rpc.protocol import PREFIX as AGENTS
 from quorate.consul.server import state as records
 from quorate.consul.server.autopilot import GROUP, Autopilot
 from quorate.consul.server.discovery import ADDRESS_PATH

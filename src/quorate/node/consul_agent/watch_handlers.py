@@ -5,11 +5,11 @@ import os
 from collections.abc import Callable, Iterable
 from typing import Final
 
+from quorate.consul.agent.interfaces import Upstream
+from quorate.consul.agent.watches import Watches
 from quorate.consul.config.model import HttpHandler, WatchConfig
-from quorate.consul.link.interfaces import Upstream
-from quorate.consul.local.watches import Watches
-from quorate.registry.catalog.records import PASSING
 from quorate.registry.health.http import HttpCheck
+from quorate.registry.state.records import PASSING
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process.scripts import Script
 from quorate.runtime.tls.health_checks import health_check_context

@@ -31,8 +31,11 @@ from typing import Any, Final, NamedTuple
 
 from quorate.common.environment import MILLISECOND
 from quorate.net.time_slicing import in_steps
-from quorate.registry.catalog.hosts import node_name
-from quorate.registry.catalog.records import (
+from quorate.registry.curator.ensemble import Ensemble
+from quorate.registry.curator.tree_cache import ChildData
+from quorate.registry.registry import OUTCOME_UNKNOWN, UNAVAILABLE, Done, Registry, Transaction
+from quorate.registry.state.hosts import node_name
+from quorate.registry.state.records import (
     CRITICAL,
     CURATOR,
     SECURE_TAG,
@@ -44,9 +47,6 @@ from quorate.registry.catalog.records import (
     is_imported,
     to_fields,
 )
-from quorate.registry.curator.ensemble import Ensemble
-from quorate.registry.curator.tree_cache import ChildData
-from quorate.registry.registry import OUTCOME_UNKNOWN, UNAVAILABLE, Done, Registry, Transaction
 from quorate.zookeeper.client import Reply, UnsentError, requests
 from quorate.zookeeper.client.requests import Request, Stat
 from quorate.zookeeper.protocol.constants import Code

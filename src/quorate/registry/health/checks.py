@@ -8,10 +8,10 @@ from urllib.parse import urlsplit
 from quorate.common.address import names_this_machine
 from quorate.common.environment import MILLISECOND, BaseHandler, Connection, Environment, Timer
 from quorate.common.go_duration import format_duration
-from quorate.registry.catalog.hosts import LOCALHOST
-from quorate.registry.catalog.records import CRITICAL, GRPC, H2PING, HTTP, PASSING, SCRIPT, TCP, WARNING, Check, Key
 from quorate.registry.health.grpc import ALPN, GrpcCheck, PingCheck
 from quorate.registry.health.http import HttpCheck
+from quorate.registry.state.hosts import LOCALHOST
+from quorate.registry.state.records import CRITICAL, GRPC, H2PING, HTTP, PASSING, SCRIPT, TCP, WARNING, Check, Key
 
 KINDS: Final = (HTTP, TCP, GRPC, H2PING, SCRIPT)
 _START_JITTER: Final = 1000 * MILLISECOND

@@ -9,7 +9,7 @@ from urllib.parse import quote, unquote_to_bytes, urljoin, urlsplit
 
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.net.http.client import Exchange
-from quorate.registry.catalog.records import CRITICAL, PASSING, WARNING
+from quorate.registry.state.records import CRITICAL, PASSING, WARNING
 
 _REQUESTS_MAX: Final = 10
 _REDIRECTS: Final = (301, 302, 303, 307, 308)

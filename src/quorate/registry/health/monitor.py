@@ -4,7 +4,7 @@ A heartbeat is an entry in the log, so every member knows every deadline, and a 
 The leader writes an expiry on the condition that no heartbeat precedes it in the log. An acknowledged heartbeat is
 therefore valid for a whole TTL (decision 48).
 
-A record's owner (``catalog.members``) runs its other checks, unless a member is on the record's own host. On a node
+A record's owner (``state.members``) runs its other checks, unless a member is on the record's own host. On a node
 with an agent, the agent does all this, and only ``serfHealth`` expires here.
 """
 
@@ -15,14 +15,14 @@ from typing import Final, NamedTuple
 
 from quorate.common.environment import MILLISECOND
 from quorate.net.time_slicing import in_steps
-from quorate.registry.catalog.hosts import host_of_node
-from quorate.registry.catalog.members import Members
-from quorate.registry.catalog.records import CRITICAL, SERF_HEALTH, TTL, Check, Instance, Key, Node, Record, node_key
-from quorate.registry.catalog.replica import CatalogReplica
-from quorate.registry.catalog.transaction import Transaction
 from quorate.registry.health.checks import KINDS, CheckRunner
 from quorate.registry.health.deadlines import Deadlines
 from quorate.registry.health.self_preservation import SelfPreservation
+from quorate.registry.state.hosts import host_of_node
+from quorate.registry.state.members import Members
+from quorate.registry.state.records import CRITICAL, SERF_HEALTH, TTL, Check, Instance, Key, Node, Record, node_key
+from quorate.registry.state.replica import CatalogReplica
+from quorate.registry.state.transaction import Transaction
 
 log = logging.getLogger(__name__)
 

@@ -11,9 +11,9 @@ from collections.abc import Mapping
 from itertools import permutations
 from typing import Any, Final
 
-from quorate.consul.link.membership import is_alive
-from quorate.consul.link.protocol import SERF_TTL_MS
-from quorate.registry.catalog.records import Node
+from quorate.consul.rpc.membership import is_alive
+from quorate.consul.rpc.protocol import SERF_TTL_MS
+from quorate.registry.state.records import Node
 from quorate.simulation.agents.world import Process, World
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 

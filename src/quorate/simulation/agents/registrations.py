@@ -10,10 +10,10 @@ from collections.abc import Iterable, Iterator
 from functools import partial
 from typing import Final
 
-from quorate.consul.link.protocol import Item
+from quorate.consul.rpc.protocol import Item
 from quorate.net.http.message import Response
-from quorate.registry.catalog.catalog import Catalog
-from quorate.registry.catalog.records import CRITICAL, PASSING, SERF_HEALTH, Instance, Key, Node
+from quorate.registry.state.catalog import Catalog
+from quorate.registry.state.records import CRITICAL, PASSING, SERF_HEALTH, Instance, Key, Node
 from quorate.simulation.agents.world import Process, World
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
 

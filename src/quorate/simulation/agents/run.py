@@ -6,7 +6,7 @@ The invariants are in ``registrations``, ``liveness`` and ``locks``. Those of th
 from itertools import count
 from typing import Any, Final
 
-from quorate.consul.link.membership import is_alive
+from quorate.consul.rpc.membership import is_alive
 from quorate.simulation.agents import options as swarm
 from quorate.simulation.agents.faults import Nemesis
 from quorate.simulation.agents.liveness import Liveness

@@ -8,10 +8,10 @@ import json
 from typing import Any, Final
 from uuid import UUID
 
+from quorate.consul.agent.agent import LocalAgent
+from quorate.consul.agent.journal import FOLDER, Journal
 from quorate.consul.config import AgentConfig
-from quorate.consul.link.protocol import HEARTBEAT, PREFIX
-from quorate.consul.local.agent import LocalAgent
-from quorate.consul.local.journal import FOLDER, Journal
+from quorate.consul.rpc.protocol import HEARTBEAT, PREFIX
 from quorate.net.http.message import Pending, Request, Response
 from quorate.net.http.server import HttpServer
 from quorate.simulation.engine.disk.device import VirtualDisk

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from quorate.consul.errors import NO_LEADER
 from quorate.net.http.message import Response
-from quorate.registry.catalog.records import CRITICAL, PASSING
+from quorate.registry.state.records import CRITICAL, PASSING
 from quorate.simulation.engine.scheduler import MILLISECOND, RandomStream
 from quorate.simulation.registry.model import READS, WRITES, NodeModel
 from quorate.simulation.registry.world import World

@@ -8,9 +8,9 @@ from contextlib import suppress
 from random import Random
 from typing import Final
 
-from quorate.registry.catalog.catalog import Catalog
-from quorate.registry.catalog.records import CRITICAL, is_imported
 from quorate.registry.curator.bridge import CuratorBridge
+from quorate.registry.state.catalog import Catalog
+from quorate.registry.state.records import CRITICAL, is_imported
 from quorate.simulation.engine.disk.device import VirtualDisk
 from quorate.simulation.engine.disk.files import VirtualFiles
 from quorate.simulation.engine.disk.volumes import Volumes

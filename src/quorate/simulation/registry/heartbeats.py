@@ -13,11 +13,11 @@ from typing import Final
 
 from quorate.kv.protocol import commands
 from quorate.kv.store.tables import RowChange
-from quorate.registry.catalog.hosts import node_name
-from quorate.registry.catalog.records import CRITICAL, NEVER, PASSING, TTL, Check, Instance, Record
-from quorate.registry.catalog.replica import decode_record
-from quorate.registry.catalog.rows import record_row
 from quorate.registry.registry import UNKNOWN
+from quorate.registry.state.hosts import node_name
+from quorate.registry.state.records import CRITICAL, NEVER, PASSING, TTL, Check, Instance, Record
+from quorate.registry.state.replica import decode_record
+from quorate.registry.state.rows import record_row
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
 from quorate.simulation.registry.world import MemberProcess, World
 

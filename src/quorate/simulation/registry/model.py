@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterator
 from typing import Any, Final, NamedTuple
 
-from quorate.registry.catalog.records import PASSING
+from quorate.registry.state.records import PASSING
 from quorate.verification.checkers.models import INCONSISTENT, Call, Model
 from quorate.verification.history import Operation
 

@@ -12,13 +12,13 @@ from functools import partial
 from itertools import count
 from typing import Final
 
+from quorate.consul.endpoints.snapshot.archive import Reader
 from quorate.consul.errors import NO_LEADER
-from quorate.consul.snapshot.archive import Reader
 from quorate.kv.protocol.commands import STAGED_ITEM
 from quorate.kv.protocol.items import unpack_item
 from quorate.kv.store.tables import RowChange
 from quorate.net.http.message import Response
-from quorate.registry.catalog.records import Key
+from quorate.registry.state.records import Key
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
 from quorate.simulation.registry.clients import check_history
 from quorate.simulation.registry.world import MemberProcess, World

@@ -1,0 +1,302 @@
+"""Connects the parts of an agent's side, and serves the endpoints for membership."""
+
+import json
+import logging
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Any, Final
+
+from quorate.common.address import is_address, is_host_port, join_host_port
+from quorate.common.environment import MILLISECOND, Environment
+from quorate.consul.acl.resolver import token_of
+from quorate.consul.agent.failover import Failover
+from quorate.consul.agent.interfaces import SyncSource, Upstream
+from quorate.consul.agent.server_pool import LOCAL, ServerPool
+from quorate.consul.agent.syncer import Syncer
+from quorate.consul.agent.token_cache import TokenCache
+from quorate.consul.config import AgentConfig
+from quorate.consul.errors import NO_LEADER, HttpError
+from quorate.consul.http.limits import FORWARDED_PATHS
+from quorate.consul.http.parameters import BOOLEANS, NODE_HEADER
+from quorate.consul.http.responses import json_response, mark_filtered
+from quorate.consul.http.router import Endpoint
+from quorate.consul.rpc import protocol
+from quorate.consul.rpc.authentication import with_key
+from quorate.consul.rpc.member import ALIVE, AgentMember
+from quorate.consul.rpc.protocol import TOKEN_HEADER
+from quorate.consul.rpc.transport import LocalTransport
+from quorate.net.http.message import Pending, Request, Response
+
+log = logging.getLogger(__name__)
+
+_AGENT_PORT: Final = 8301
+_CREATE_SESSION: Final = "/v1/session/create"
+_START_POLL: Final = 50 * MILLISECOND
+_LEAVE_TIMEOUT: Final = 10_000 * MILLISECOND
+_DRAIN_TIME: Final = 1000 * MILLISECOND
+"""The time for which an agent that has left still serves blocking queries, which then show that its sessions ended."""
+
+
+class AgentLink:
+    """An agent's connection to its cluster.
+
+    Args:
+        env: The clock, and the connections to the servers, with TLS if it is configured. This class adds ``encrypt``.
+        config: The agent's settings. The node's ID is taken from ``state``.
+        state: The local services and checks.
+        secret: Proves to the servers that this agent is the one that joined. It must outlast a restart.
+        save: Receives a JSON object to keep for ``start`` after a restart, whenever that changes.
+        end: Ends the process with an exit status: 0 after ``/v1/agent/leave``, and 1 if joining has failed for good.
+
+    Attributes:
+        access: The resolver for the agent's router.
+        syncer: Anti-entropy.
+        join_as_server: Handles ``/v1/agent/join`` on a server, given "host:port" and a callback for an error text.
+        leave_as_server: Runs in ``leave`` after the node is removed, and calls its argument when it has finished.
+    """
+
+    def __init__(
+        self,
+        env: Environment,
+        config: AgentConfig,
+        state: SyncSource,
+        secret: str,
+        save: Callable[[dict[str, Any]], None],
+        end: Callable[[int], None],
+    ) -> None:
+        config = self._config = config._replace(node_id=state.node().id)
+        self.member = AgentMember(
+            config.node_name, config.node_id, config.advertise_addr, config.serf_lan_port, config.server
+        )
+        self._env = env
+        self._save = save
+        self._secret = secret
+        self._end = end
+        self.pool = ServerPool(with_key(env, config.encrypt), self._heartbeat, save)
+        self._hold = int(config.rpc_hold_timeout * 1000) * MILLISECOND
+        self._failover = Failover(env, self.pool, self._hold)
+        self._upstream: Upstream = self._failover
+        self.syncer = Syncer(env, config, state, self.pool, self._failover, secret)
+        self.access = TokenCache(env, config, self.pool, self._failover)
+        self.join_as_server: Callable[[str, Callable[[str], None]], None] | None = None
+        self.leave_as_server: Callable[[Callable[[], None]], None] = lambda finished: finished()
+        self._process = env.secret(8).hex()
+        self._members: list[dict[str, Any]] = []
+        """The last member list, which is served while no server responds."""
+        self._leaving: list[Callable[[], None]] = []
+        self._had_blocking_query = False
+        self._stopped = False
+
+    def start(self, saved: Mapping[str, Any] | None = None) -> None:
+        """Start a client agent, with the object that ``save`` received last."""
+        config = self._config
+        start_join = [join_host_port(*address) for address in config.start_join]
+        self.pool.start([*start_join, *[join_host_port(*address) for address in config.retry_join]], saved or {})
+        errors: list[str] = []
+
+        def joined(address: str, error: str) -> None:
+            errors.extend([f"{address}: {error}"] if error else [])
+            if len(errors) == len(start_join):
+                self._give_up(f"cannot join any address of start_join: {'; '.join(errors)}")
+
+        for address in start_join:
+            self.pool.join(address, partial(joined, address))
+        if config.retry_join and config.retry_max:
+            timeout = int(config.retry_max * config.retry_interval * 1000) * MILLISECOND
+
+            def expired() -> None:
+                if not self.pool.confirmed_at:
+                    self._give_up(
+                        f"cannot join any address of retry_join within retry_max ({config.retry_max}) retries"
+                    )
+
+            self._env.call_at(self._env.now() + timeout, expired)
+
+    def start_local(self, router: Upstream) -> None:
+        """Start a server's own agent. ``router`` is that of the server's agent port."""
+        self._upstream = router
+        self.pool.start_local(LocalTransport(self._env, router))
+
+    def reload(self, config: AgentConfig) -> None:
+        """Use the tokens and intervals of ``config`` from now on, and start a full sync."""
+        self._config = self.syncer.config = self.access.config = config._replace(node_id=self.member.id)
+        self.syncer.sync_fully()
+
+    def flush(self, callback: Callable[[], None]) -> None:
+        """Call ``callback`` once the local changes so far are in the catalog, or if no server can take them."""
+        if self.pool.starting:
+            # The client may already have seen that this server has a leader.
+            self.pool.join(LOCAL, lambda error: self.syncer.flush(callback))
+        else:
+            self.syncer.flush(callback)
+
+    def forward(self, request: Request) -> Response | Pending:
+        """Send a client's request to a server, with this node's name, and the default token if it has no token."""
+        if not request.path.startswith(FORWARDED_PATHS):
+            # The servers trust an agent more than its clients.
+            return Response(404)
+        self._had_blocking_query = self._had_blocking_query or bool(request.argument("index"))
+        headers = {**request.headers, NODE_HEADER: self.member.name}
+        if self._config.acl.default_token and not token_of(request):
+            headers[TOKEN_HEADER] = self._config.acl.default_token
+        forwarded = Request(request.method, request.path, request.query, headers, request.body, request.peer)
+        if not self.pool.starting:
+            return self._upstream(forwarded)
+        pending = Pending()
+        self._send_when_started(forwarded, pending, self._env.now() + self._hold)
+        return pending
+
+    def _send_when_started(self, request: Request, pending: Pending, deadline: int) -> None:
+        """Hold a request until the deadline while the server in this process cannot serve it yet, as Consul does."""
+        may_wait = self.pool.starting and self._env.now() < deadline
+        # A session needs its node's ``serfHealth``.
+        if not (may_wait and request.path == _CREATE_SESSION):
+            found = self._upstream(request)
+            if isinstance(found, Pending):
+                pending.cancelled = found.cancel
+                found.attach(pending.respond)
+                return
+            if not may_wait or (found.status, found.body) != (500, NO_LEADER.encode()):
+                pending.respond(found)
+                return
+        again = partial(self._send_when_started, request, pending, deadline)
+        pending.cancelled = self._env.call_at(self._env.now() + _START_POLL, again).cancel
+
+    def refer(self, request: Request) -> Response:
+        """Serve a client's agent port, whose only purpose is to tell a joining client where the servers are."""
+        if request.path != protocol.HEARTBEAT:
+            return Response(404, b"this agent is a client, expected a server")
+        try:
+            datacenter = json.loads(request.body)["datacenter"]
+        except (ValueError, TypeError, KeyError, RecursionError):
+            return Response(400)
+        if datacenter != self._config.datacenter:
+            return Response(protocol.CONFLICT, f"it is part of the datacenter {self._config.datacenter!r}".encode())
+        if not self.pool.known:
+            return Response(500, b"it is a client that knows no server")
+        return json_response(self.pool.referral())
+
+    def leave(self, done: Callable[[], None]) -> None:
+        """Remove the node from the catalog if a server can be reached, then ``stop`` and call ``done``."""
+        if self._leaving:
+            self._leaving.append(done)
+            return
+        if self._stopped:
+            done()
+            return
+        self._leaving.append(done)
+
+        def finished() -> None:
+            while self._leaving:
+                self._leaving.pop(0)()
+
+        def left(error: str) -> None:
+            if not self._stopped:
+                if error and self.pool.confirmed_at:
+                    log.warning("cannot leave the cluster, so this node will be shown as failed: %s", error)
+                self.stop()
+                if self._config.start_join or self._config.retry_join:
+                    # As in Consul, the next start joins the configured addresses, which may be another cluster's.
+                    self._save({"acls": self.pool.acls})
+                self.leave_as_server(finished)
+
+        def removed(error: str) -> None:
+            if error or not self._had_blocking_query:
+                left(error)
+            else:
+                # A semaphore has no lock delay, and its holder would go on for seconds after a connection error.
+                self.pool.stop_heartbeats()
+                self.syncer.stop()
+                self._env.call_at(self._env.now() + _DRAIN_TIME, partial(left, ""))
+
+        self._env.call_at(self._env.now() + _LEAVE_TIMEOUT, partial(left, "no server responded in time"))
+        self.syncer.leave(self._process, removed)
+
+    def stop(self) -> None:
+        """Stop without leaving. The node turns critical unless an agent resumes its heartbeats within 8 s."""
+        if not self._stopped:
+            self._stopped = True
+            self.syncer.stop()
+            self.pool.stop()
+
+    def _give_up(self, why: str) -> None:
+        if not self._stopped:
+            log.error("%s", why)
+            self._end(1)
+
+    def _heartbeat(self, cluster: str) -> Request:
+        body = {"member": self.member, "datacenter": self._config.datacenter, "cluster": cluster}
+        body |= {"process": self._process, "secret": self._secret}
+        return protocol.request(protocol.HEARTBEAT, body, self.syncer.agent_token)
+
+    # ---- endpoints
+
+    def endpoints(self) -> dict[str, Endpoint]:
+        """Return the endpoints by path. ``force-leave`` is checked and carried out by a server."""
+        return {
+            "/v1/agent/members": Endpoint("GET", self._list_members),
+            "/v1/agent/join/": Endpoint("PUT", self._join),
+            "/v1/agent/leave": Endpoint("PUT", self._leave),
+            "/v1/agent/force-leave/": Endpoint("PUT", self._force_leave, public=True),
+        }
+
+    def describe_member(self) -> dict[str, Any]:
+        """Return this agent's entry of ``/v1/agent/members``, which is also ``Member`` in ``/v1/agent/self``."""
+        return self.member.json(self._config.datacenter, ALIVE, self.access.enabled)
+
+    def _list_members(self, request: Request, rest: str) -> Pending:
+        pending = Pending()
+
+        def listed(response: Response) -> None:
+            if response.status == 200:
+                self._members = json.loads(response.body)
+            others = [one for one in self._members if one["Name"] != self.member.name]
+            shown = [one for one in (self.describe_member(), *others) if request.authorizer.allows("node", one["Name"])]
+            hidden = len(shown) <= len(others)
+            if BOOLEANS.get(request.argument("wan") or ""):
+                servers = [one for one in shown if self.member.server and one["Tags"]["role"] == "consul"]
+                shown = [one | {"Name": f"{one['Name']}.{self._config.datacenter}"} for one in servers]
+            pending.respond(mark_filtered(request, json_response(shown), hidden))
+
+        if self.pool.current is None:
+            listed(Response(500))
+        else:
+            self._failover.call(
+                protocol.request(protocol.MEMBERS, {}, self.syncer.agent_token), listed, repeatable=True
+            )
+        return pending
+
+    def _join(self, request: Request, rest: str) -> Pending:
+        request.authorizer.require("agent", self.member.name, write=True)
+        if BOOLEANS.get(request.argument("wan") or ""):
+            raise HttpError(500, "cannot join the WAN: several datacenters are not supported")
+        has_port = is_host_port(rest) and not is_address(rest)
+        address, pending = rest if has_port else join_host_port(rest.strip("[]"), _AGENT_PORT), Pending()
+
+        def joined(error: str) -> None:
+            text = f"1 error occurred:\n\t* Failed to join {address}: {error}\n\n"
+            pending.respond(HttpError(500, text).response() if error else Response(200))
+
+        if self.join_as_server is not None:
+            self.join_as_server(address, joined)
+        else:
+            self.pool.join(address, lambda error: joined(error) if error else self.syncer.flush(partial(joined, "")))
+        return pending
+
+    def _force_leave(self, request: Request, rest: str) -> Response | Pending:
+        if rest != self.member.name:
+            return self.forward(request)
+        # A live agent stays. The servers may not know this one yet.
+        self.access.resolve_request(request).require("operator", write=True)
+        return Response(200)
+
+    def _leave(self, request: Request, rest: str) -> Pending:
+        request.authorizer.require("agent", self.member.name, write=True)
+        pending = Pending()
+
+        def left() -> None:
+            pending.respond(Response(200))
+            self._env.call_soon(partial(self._end, 0))
+
+        self.leave(left)
+        return pending

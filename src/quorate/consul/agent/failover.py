@@ -1,0 +1,143 @@
+"""Sends requests to the current server, and moves them to another one when it fails.
+
+A read is repeated as often as necessary. A write is repeated only if it certainly was not sent; otherwise its client
+gets status 500, and the write may or may not have been applied.
+"""
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from quorate.common.environment import MILLISECOND, Environment
+from quorate.consul.agent.server_pool import Server, ServerPool
+from quorate.consul.dns import protocol as dns
+from quorate.consul.errors import NO_LEADER, HttpError
+from quorate.consul.http.parameters import blocking
+from quorate.consul.rpc.protocol import PREFIX
+from quorate.consul.rpc.transport import Cancel, Failure
+from quorate.net.http.message import Pending, Request, Response
+
+NO_SERVERS: Final = "No known Consul servers"
+_WRITE_GRACE: Final = 8000 * MILLISECOND
+"""The time that a write still waits for a former server. A server without a leader responds within 7 s."""
+_RESPONSE_TIMEOUT: Final = 60_000 * MILLISECOND
+"""The limit for one connection that hangs while its server is healthy, on top of a blocking query's wait time."""
+_OWN_TIMEOUT: Final = 20_000 * MILLISECOND
+"""The same limit for the agent's own requests. While a sync hangs, all later changes wait for it."""
+_ATTEMPTS_MAX: Final = 8
+_REPEATABLE: Final = ("/v1/session/renew/", dns.PATH)
+"""The paths that may be repeated although their method is not GET."""
+_LEADER: Final = "/v1/status/leader"
+
+
+class _Call:
+    __slots__ = ("attempts", "cancel", "deadline", "grace", "repeatable", "request", "respond", "server", "wait_until")
+
+    def __init__(self, request: Request, respond: Callable[[Response], None], repeatable: bool, grace: int) -> None:
+        self.request = request
+        self.respond = respond
+        self.repeatable = repeatable
+        self.grace = grace
+        self.server: Server | None = None
+        self.cancel: Cancel | None = None
+        """None while the call waits for a server."""
+        self.attempts = 0
+        self.deadline = 0
+        """The time limit for the response; while the call waits, the time at which its last attempt failed."""
+        self.wait_until = 0
+        """The end of a blocking query's wait time, or 0."""
+
+
+class Failover:
+    """The ``Upstream`` of a client agent. A request waits until the servers have been missing for ``hold`` ns."""
+
+    def __init__(self, env: Environment, pool: ServerPool, hold: int) -> None:
+        self._env = env
+        self._pool = pool
+        self._hold = hold
+        self._calls: dict[_Call, None] = {}
+        pool.listeners.append(self._review)
+
+    def __call__(self, request: Request) -> Response | Pending:
+        pending = Pending()
+        repeatable = request.method == "GET" or request.path.startswith(_REPEATABLE)
+        call = _Call(request, pending.respond, repeatable, _WRITE_GRACE)
+        if request.method == "GET" and request.argument("index"):
+            try:
+                call.wait_until = self._env.now() + blocking(request)[1]
+            except HttpError:
+                call.wait_until = 0  # The server reports the error.
+        pending.cancelled = partial(self._end, call)
+        self._start(call)
+        return pending
+
+    def call(self, request: Request, respond: Callable[[Response], None], *, repeatable: bool) -> None:
+        """Send a request of the agent itself. Unless it is ``repeatable``, it fails as soon as its server does."""
+        self._start(_Call(request, respond, repeatable, 0))
+
+    def _start(self, call: _Call) -> None:
+        self._calls[call] = None
+        self._dispatch(call)
+
+    def _dispatch(self, call: _Call) -> None:
+        pool, now = self._pool, self._env.now()
+        if pool.current is None:
+            if not pool.expected or now - pool.changed_at >= self._hold:
+                self._fail(call, NO_SERVERS)
+            return
+        request, wait = call.request, max(call.wait_until - now, MILLISECOND)
+        if call.wait_until and call.attempts:
+            others = [pair for pair in request.query if pair[0] != "wait"]
+            query = [*others, ("wait", f"{wait // MILLISECOND}ms")]
+            request = Request(request.method, request.path, query, request.headers, request.body, request.peer)
+        call.attempts += 1
+        timeout = _OWN_TIMEOUT if request.path.startswith(PREFIX) else _RESPONSE_TIMEOUT
+        call.server, call.deadline = pool.current, now + wait + wait // 16 + timeout
+        call.cancel = pool.current.send(request, partial(self._finished, call))
+
+    def _finished(self, call: _Call, outcome: Response | Failure) -> None:
+        call.cancel = None
+        if isinstance(outcome, Failure):
+            if (outcome.sent and not call.repeatable) or call.attempts >= _ATTEMPTS_MAX:
+                self._fail(call, f"rpc error making call: {outcome.reason}")
+        elif call.request.path != _LEADER or outcome.body != b'""' or call.attempts > 1 or not self._pool.healthy:
+            self._end(call)
+            if outcome.status == 500 and outcome.body == NO_LEADER.encode() and call.server is self._pool.current:
+                # The next heartbeat would show that this server has lost its leader.
+                self._pool.move()
+            call.respond(outcome)
+            return
+        # A call to the current server waits for the next heartbeat, which shows whether another server is better.
+        call.deadline = self._env.now()
+        if call.server is self._pool.current:
+            self._pool.check()
+        elif call in self._calls:
+            self._dispatch(call)
+
+    def _review(self) -> None:
+        """Send the waiting calls, and withdraw the calls in flight from a server that is no longer current."""
+        pool, now = self._pool, self._env.now()
+        for call in list(self._calls):
+            if call not in self._calls:
+                continue
+            if call.cancel is None:
+                if call.server is not pool.current or call.server is None or pool.confirmed_at >= call.deadline:
+                    self._dispatch(call)
+            elif call.server is not pool.current and call.repeatable:
+                call.cancel()
+                # The same server may be the next to become current.
+                call.cancel = call.server = None
+                self._dispatch(call)
+            elif now >= call.deadline or (call.server is not pool.current and now - pool.changed_at >= call.grace):
+                call.cancel()
+                self._finished(call, Failure("the server does not respond", sent=True))
+
+    def _fail(self, call: _Call, text: str) -> None:
+        self._end(call)
+        call.respond(Response(500, text.encode()))
+
+    def _end(self, call: _Call) -> None:
+        self._calls.pop(call, None)
+        if call.cancel is not None:
+            call.cancel()
+            call.cancel = None

@@ -1,0 +1,270 @@
+"""``/v1/catalog``: nodes and services without their checks, and registration for hosts that run no agent."""
+
+from collections.abc import Callable, Iterator
+from functools import partial
+
+from quorate.consul.acl.resolver import Authorizer, denied
+from quorate.consul.catalog import acl_filter, selectors, topics
+from quorate.consul.catalog.backend import CONSUL_SERVICE, CatalogBackend, encode_json
+from quorate.consul.catalog.blocking_queries import SharedQuery, read_list
+from quorate.consul.catalog.definitions import SOURCE
+from quorate.consul.catalog.json import JsonObject, catalog_service_json, node_json, service_json
+from quorate.consul.catalog.query_params import filter_of, has_meta, has_tags, node_meta, require_name, tags
+from quorate.consul.catalog.register_request import RegisterRequest, name_conflict, parse_deregister, parse_register
+from quorate.consul.catalog.response_cache import EntryCache
+from quorate.consul.errors import HttpError
+from quorate.consul.http.responses import json_response
+from quorate.net.http.message import Pending, Request, Response
+from quorate.registry.registry import UNKNOWN, Done, Transaction
+from quorate.registry.state.hosts import unless_implied
+from quorate.registry.state.records import Instance, Key, node_key, without_check
+
+
+class CatalogEndpoints:
+    """The catalog endpoints. Each may raise HttpError."""
+
+    def __init__(self, backend: CatalogBackend) -> None:
+        self._backend = backend
+        self._entries = EntryCache(
+            backend.catalog, partial(catalog_service_json, datacenter=backend.datacenter), encode_json
+        )
+
+    # ---- reads
+
+    def datacenters(self, request: Request, rest: str) -> Response:
+        """Handle ``GET /v1/catalog/datacenters``."""
+        return json_response([self._backend.datacenter])
+
+    def nodes(self, request: Request, rest: str) -> Pending:
+        """Handle ``GET /v1/catalog/nodes``."""
+        backend, meta = self._backend, node_meta(request)
+        predicate = filter_of(request, selectors.NODE)
+
+        def body() -> bytes:
+            nodes = backend.nodes()
+            found = [
+                node_json(nodes[name], backend.datacenter) for name in sorted(nodes) if has_meta(nodes[name], meta)
+            ]
+            return encode_json(found if predicate is None else [entry for entry in found if predicate(entry)])
+
+        return read_list(backend, request, [topics.NODES], lambda: (backend.catalog.index, body), acl_filter.nodes)
+
+    def services(self, request: Request, rest: str) -> Pending:
+        """Handle ``GET /v1/catalog/services``."""
+        backend, meta = self._backend, node_meta(request)
+        predicate = filter_of(request, selectors.CATALOG_SERVICE)
+        plain = not meta and predicate is None
+
+        def is_selected(instance: Instance) -> bool:
+            node = backend.node_of(instance)
+            return has_meta(node, meta) and (
+                predicate is None or predicate(catalog_service_json(instance, node, backend.datacenter))
+            )
+
+        def entry() -> dict[str, list[str]]:
+            found: dict[str, dict[str, None]] = {CONSUL_SERVICE: {}} if plain else {}
+            for name in {CONSUL_SERVICE, *backend.catalog.services()}:
+                for instance in backend.instances(name):
+                    if plain or is_selected(instance):
+                        found.setdefault(name, {}).update(dict.fromkeys(instance.tags))
+            return {name: list(known) for name, known in sorted(found.items())}
+
+        def reader() -> tuple[int, Callable[[], bytes]]:
+            index = backend.catalog.index
+            if plain:
+                return index, lambda: backend.cached(("services",), index, lambda: encode_json(entry()))
+            return index, lambda: encode_json(entry())
+
+        # As in Consul, any change of an instance wakes this query. Clients use it to notice new instances.
+        wake = [topics.SERVICES, *topics.node_meta(meta), *([] if predicate is None else [topics.NODES])]
+        return read_list(backend, request, wake, reader, acl_filter.services)
+
+    def service(self, request: Request, rest: str) -> Pending:
+        """Handle ``GET /v1/catalog/service/<name>``."""
+        backend = self._backend
+        service = backend.service_name(require_name(rest, "service name"))
+        required_tags, meta = tags(request), node_meta(request)
+        predicate = filter_of(request, selectors.CATALOG_SERVICE)
+        plain = not required_tags and not meta and predicate is None and service != CONSUL_SERVICE
+        key = ("catalog", service)
+
+        def entries() -> list[JsonObject]:
+            found = [
+                catalog_service_json(instance, node, backend.datacenter)
+                for instance in backend.instances(service)
+                if has_tags(instance, required_tags) and has_meta(node := backend.node_of(instance), meta)
+            ]
+            return found if predicate is None else [entry for entry in found if predicate(entry)]
+
+        def reader() -> tuple[int, Callable[[], bytes]]:
+            nonlocal service, key
+            # The service may appear, with another spelling, while the query waits.
+            service = backend.service_name(rest)
+            index, key = backend.index_of(service), ("catalog", service)
+            if plain:
+                instances = backend.catalog.instances(service)
+                return index, lambda: backend.cached(key, index, lambda: self._entries.body(instances))
+            return index, lambda: encode_json(entries())
+
+        def parts() -> Iterator[None] | None:
+            ready = not plain or backend.is_cached(key, backend.index_of(service))
+            return None if ready else self._entries.parts(backend.catalog.instances(service))
+
+        return SharedQuery(backend, [topics.service(service)], reader, parts).read(request, acl_filter.catalog_services)
+
+    def node(self, request: Request, rest: str) -> Pending:
+        """Handle ``GET /v1/catalog/node/<name>``."""
+        return self._node(request, rest, lambda node, found: {"Node": node, "Services": found}, None)
+
+    def node_services(self, request: Request, rest: str) -> Pending:
+        """Handle ``GET /v1/catalog/node-services/<name>``."""
+        none = {"Node": None, "Services": None}
+        return self._node(request, rest, lambda node, found: {"Node": node, "Services": [*found.values()]}, none)
+
+    def _node(
+        self,
+        request: Request,
+        rest: str,
+        entry: Callable[[JsonObject, dict[str, JsonObject]], JsonObject],
+        none: JsonObject | None,
+    ) -> Pending:
+        backend, name = self._backend, require_name(rest, "node name")
+        predicate = filter_of(request, selectors.SERVICE)
+
+        def body() -> bytes:
+            node = backend.node(name)
+            if node is None:
+                return encode_json(none)
+            found: dict[str, JsonObject] = {}
+            for instance in sorted(backend.on_node(node.name), key=lambda instance: instance.id):
+                service = service_json(instance)
+                if predicate is None or predicate(service):
+                    # The ID of a Eureka instance is unique only within its service.
+                    id_ = service["ID"]
+                    found[id_ if id_ not in found else f"{instance.service}:{instance.id}"] = service
+            return encode_json(entry(node_json(node, backend.datacenter), found))
+
+        return read_list(
+            backend, request, [topics.node(name)], lambda: (backend.catalog.index, body), acl_filter.services_of_node
+        )
+
+    # ---- writes
+
+    def register(self, request: Request, rest: str) -> Pending:
+        """Handle ``PUT /v1/catalog/register``."""
+        registration = parse_register(request.body, self._backend.datacenter)
+        plan = partial(self._register, request.authorizer, registration)
+        return self._backend.transact(plan, lambda: json_response(True))
+
+    def _register(self, authorizer: Authorizer, registration: RegisterRequest, transaction: Transaction) -> None:
+        backend, new = self._backend, registration.node
+        holder = backend.node(new.name)
+        renamed = None
+        if new.id and (
+            holder is None or (not registration.skip_node and (holder.name, holder.id) != (new.name, new.id))
+        ):
+            renamed = backend.node_with_id(new.id)
+        if holder is not None and holder.name != new.name and renamed != holder:
+            registration = registration.on_node(holder.name)
+        self._check_acls(authorizer, registration)
+        if renamed is not None:
+            authorizer.require("node", renamed.name, write=True)
+        if not registration.skip_node and (error := name_conflict(new, holder, renamed is not None)):
+            raise HttpError(500, error)
+        if renamed is not None:
+            # As in Consul, a renamed node loses its services and checks.
+            transaction.node(renamed.name)
+            transaction.deregister_node(renamed.name)
+        name = registration.node.name
+        before = transaction.node(name)
+        if before is None and holder is not None and not holder.created and registration.skip_node:
+            # The node exists without a record, and needs one only for checks.
+            if registration.node_checks:
+                transaction.set(node_key(name), registration.node_edit(holder._replace(checks=())))
+        else:
+            transaction.set(node_key(name), registration.node_edit(before))
+        self._write_instances(authorizer, registration, transaction)
+
+    def _check_acls(self, authorizer: Authorizer, registration: RegisterRequest) -> None:
+        """Check the ACLs. Write access to a service allows registering it on an existing, unchanged node."""
+        if not authorizer.restricted:
+            return
+        name, instance = registration.node.name, registration.instance
+        node = self._backend.node(name)
+        if (node is None or registration.node_edit(node) is not node) and not authorizer.allows(
+            "node", name, write=True
+        ):
+            raise denied()
+        if instance is not None:
+            authorizer.require("service", instance.service, write=True)
+        for id_ in (*registration.service_checks, *([] if instance is None else [instance.id])):
+            known = self._instance_on_node(name, id_)
+            if known is not None:
+                authorizer.require("service", known.service, write=True)
+        for checks in registration.service_checks.values():
+            for check in checks:
+                if node is not None and node.check(check.id) is not None:
+                    authorizer.require("node", name, write=True)
+                for holder in self._backend.with_check(name, check.id):
+                    authorizer.require("service", holder.service, write=True)
+
+    def _instance_on_node(self, node: str, id_: str) -> Instance | None:
+        return next((found for found in self._backend.catalog.with_id(id_) if found.node == node), None)
+
+    def _write_instances(self, authorizer: Authorizer, registration: RegisterRequest, transaction: Transaction) -> None:
+        """Write the service and the checks of other services, and remove a service that had the ID."""
+        new, node = registration.instance, registration.node.name
+        keys: list[Key] = [] if new is None else [new.key]
+        for id_ in registration.service_checks:
+            if new is None or new.id != id_:
+                found = self._instance_on_node(node, id_)
+                if found is None:
+                    raise HttpError(500, f'failed inserting check: Missing service registration on node "{node}"')
+                keys.append(found.key)
+        for key in keys:
+            self._backend.registry.edit(transaction, key, partial(registration.instance_edit, key))
+        for old in () if new is None else self._backend.catalog.with_id(new.id):
+            replaced = (old.node, old.source) == (node, SOURCE) and old.key not in keys
+            if replaced and authorizer.allows("service", old.service, write=True):
+                transaction.set(old.key, None)
+
+    def deregister(self, request: Request, rest: str) -> Pending:
+        """Handle ``PUT /v1/catalog/deregister``. Deregistration is idempotent."""
+        node, service, check = parse_deregister(request.body, self._backend.datacenter)
+        node = known.name if (known := self._backend.node(node)) is not None else node
+        registry = self._backend.registry
+        if not request.authorizer.allows("node", node, write=True):
+            holder = self._instance_on_node(node, service) if service else self._holder(node, check) if check else None
+            if service and holder is None:
+                raise HttpError(500, f"Unknown service '{service}'")
+            if holder is None:
+                raise denied()
+            request.authorizer.require("service", holder.service, write=True)
+
+        def start(done: Done) -> None:
+            def gone(error: str) -> None:
+                done("" if error == UNKNOWN else error)
+
+            if service:
+                found = self._instance_on_node(node, service)
+                if found is None:
+                    gone("")
+                else:
+                    registry.deregister(found.key, gone)
+            elif check:
+                self._remove_check(node, check, gone)
+            else:
+                registry.deregister_node(node, done)
+
+        return self._backend.write(start, lambda: json_response(True))
+
+    def _holder(self, node: str, check: str) -> Instance | None:
+        """Return the instance that has the check, or None if no instance on the node has it."""
+        return next(iter(self._backend.with_check(node, check)), None)
+
+    def _remove_check(self, node: str, check: str, done: Done) -> None:
+        holder = self._holder(node, check)
+        if holder is not None:
+            self._backend.registry.change(holder.key, lambda before: without_check(before, check), done)
+        else:
+            self._backend.registry.change_node(node, lambda before: unless_implied(without_check(before, check)), done)

@@ -1,0 +1,343 @@
+"""``/v1/query``: prepared queries. One that is bound to a session ends with it."""
+
+import re
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+from uuid import UUID
+
+from quorate.common.go_duration import parse_duration
+from quorate.consul.acl.resolver import ACLS_DISABLED, HIDDEN, AclResolver, Authorizer, denied
+from quorate.consul.catalog import acl_filter, topics
+from quorate.consul.catalog.backend import CatalogBackend, encode_json
+from quorate.consul.catalog.blocking_queries import read_list, read_tables
+from quorate.consul.catalog.json import JsonObject, checks_of, health_json, service_meta
+from quorate.consul.catalog.mesh import require_no_mesh
+from quorate.consul.catalog.near import nearest_first
+from quorate.consul.catalog.query_params import has_meta
+from quorate.consul.endpoints.query.templates import KIND, TemplateError, render
+from quorate.consul.errors import DECODE_FAILED, HttpError
+from quorate.consul.http.go_json import Fields, decode
+from quorate.consul.http.parameters import has
+from quorate.consul.http.responses import json_response, mark_filtered
+from quorate.consul.http.unsupported import check_scope_fields, warn_ignored
+from quorate.consul.kv.json import known_lease_of
+from quorate.net.http.message import Pending, Request, Response
+from quorate.registry.registry import Transaction
+from quorate.registry.state.records import CRITICAL, PASSING, Instance
+from quorate.registry.state.rows import Table
+
+QUERIES: Final = Table("queries", lambda query: query["Name"].lower())
+_EXECUTE, _EXPLAIN = "/execute", "/explain"
+_NOT_FOUND: Final = (404, "Query not found")
+_CANNOT_MODIFY: Final = "Cannot modify non-existent prepared query: '{}'"
+_NO_ID: Final = "failed prepared query lookup: index error: UUID must be 36 characters"
+_ID_SIZE: Final = 36
+_NAME_MAX: Final = 1 << 10
+_TEMPLATE_MAX: Final = 16 << 10
+"""The size limit of a template, in bytes. Every few bytes of a template can expand to a whole name."""
+_FIELDS: Final = ("id", "name", "session", "token", "template", "service", "dns", "createindex", "modifyindex")
+_SERVICE_FIELDS: Final = (
+    "service", "failover", "onlypassing", "ignorecheckids", "near", "tags", "nodemeta", "servicemeta", "connect",
+    "namespace", "partition", "peer", "samenessgroup",
+)  # fmt: skip
+_FAILOVER_FIELDS: Final = ("nearestn", "datacenters", "targets")
+_TEMPLATE_FIELDS: Final = ("type", "regexp", "removeemptytags")
+
+
+class QueryEndpoints:
+    """The prepared query endpoints. ``access`` resolves the tokens that are stored with queries."""
+
+    def __init__(self, backend: CatalogBackend, access: AclResolver = ACLS_DISABLED) -> None:
+        self._backend = backend
+        self._access = access
+        self._known = backend.catalog.documents(QUERIES)
+
+    def collection(self, request: Request, rest: str) -> Response | Pending:
+        """Handle GET and POST of ``/v1/query``. Raises HttpError."""
+        if request.method == "POST":
+            return self._create(request)
+
+        def reader() -> tuple[int, Callable[[], bytes]]:
+            index = self._backend.catalog.table_index(QUERIES.name)
+            return index, lambda: encode_json([query for _, query in sorted(self._known.items())])
+
+        return read_list(self._backend, request, [topics.table(QUERIES.name)], reader, _readable)
+
+    def by_id(self, request: Request, rest: str) -> Response | Pending:
+        """Handle ``/v1/query/<id>``, and ``/execute`` and ``/explain`` with an ID or a name. Raises HttpError."""
+        for end, call in ((_EXECUTE, self._execute), (_EXPLAIN, self._explain)):
+            if rest.endswith(end):
+                if request.method != "GET":
+                    raise HttpError(405, f"method {request.method} not allowed")
+                return call(request, rest.removesuffix(end))
+        changes = request.method != "GET"
+        if len(rest) != _ID_SIZE:
+            raise HttpError(500, f"Prepared Query lookup failed: {_NO_ID}" if changes else _NO_ID)
+        if not changes:
+            return read_tables(self._backend, request, [QUERIES], partial(self._show, request, rest))
+
+        def plan(transaction: Transaction) -> None:
+            found = transaction.get(QUERIES, rest)
+            if found is None:
+                raise HttpError(500, _CANNOT_MODIFY.format(rest))
+            _require(request.authorizer, found, write=True)
+            if request.method == "DELETE":
+                transaction.delete(QUERIES, rest)
+            else:
+                _store(transaction, request.authorizer, {**_parse(request.body), "ID": rest})
+
+        return self._backend.transact(plan)
+
+    def _show(self, request: Request, id_: str, index: int) -> Response:
+        found = self._known.get(id_)
+        if found is None:
+            raise HttpError(*_NOT_FOUND)
+        _require(request.authorizer, found)
+        return self._respond(request, [_redacted(request.authorizer, found)], index)
+
+    def _create(self, request: Request) -> Pending:
+        query = _parse(request.body)
+        if query["ID"]:
+            raise HttpError(500, "ID must be empty when creating a new prepared query")
+        id_ = str(UUID(bytes=self._backend.env.secret(16), version=4))
+        return self._backend.transact(
+            lambda transaction: _store(transaction, request.authorizer, {**query, "ID": id_}),
+            lambda: json_response({"ID": id_}),
+        )
+
+    # ---- execution
+
+    def _resolved(self, name: str) -> tuple[JsonObject, JsonObject]:
+        """Return the query for a name or ID, as stored and as rendered. Names ignore case. Raises HttpError."""
+        if len(name) > _NAME_MAX:
+            raise HttpError(*_NOT_FOUND)
+        known, folded = self._known, name.lower()
+        matching = [
+            one
+            for one in known.values()
+            if (folded.startswith(one["Name"].lower()) if _is_template(one) else one["Name"].lower() == folded)
+        ]
+        found = known.get(name) or max(matching, key=lambda one: len(one["Name"]), default=None)
+        if found is None:
+            raise HttpError(*_NOT_FOUND)
+        if not _is_template(found):
+            return found, found
+        try:
+            return found, render(found, name)
+        except TemplateError as error:
+            raise HttpError(500, str(error)) from None
+
+    def _explain(self, request: Request, name: str) -> Response:
+        found, query = self._resolved(name)
+        if request.authorizer.restricted and not _readable(request.authorizer, [found]):
+            raise denied()
+        return self._respond(request, {"Query": _redacted(request.authorizer, query), **_meta(request)})
+
+    def _execute(self, request: Request, name: str) -> Response:
+        limit = _limit(request)
+        _, query = self._resolved(name)
+        service = query["Service"]
+        authorizer = self._access.resolve(query["Token"]) if query["Token"] else request.authorizer
+        proxies = request.argument("connect") == "true"
+        if proxies or service["Connect"]:
+            require_no_mesh(self._backend, request, service["Service"])
+        found = [] if proxies else self._instances(service)
+        nodes = [
+            _without_empty_tags(health_json(one, self._backend.node_of(one), self._backend.datacenter)) for one in found
+        ]
+        if authorizer.restricted:
+            nodes = acl_filter.instances(authorizer, nodes)
+        self._backend.env.random.shuffle(nodes)
+        if near := request.argument("near") or service["Near"]:
+            nodes = nearest_first(self._backend, request, near, nodes)
+        result = {"Service": service["Service"], "Nodes": nodes[:limit] if limit else nodes, "DNS": query["DNS"]}
+        result |= {"Datacenter": self._backend.datacenter, "Failovers": 0, **_meta(request)}
+        return mark_filtered(request, self._respond(request, result), len(nodes) < len(found))
+
+    def find(self, name: str, authorizer: Authorizer, agent: str) -> tuple[list[Instance], int | None]:
+        """Execute a query for DNS. ``agent`` is the node that ``_agent`` stands for, or empty. Raises HttpError.
+
+        Return its instances, shuffled but with those of its ``Near`` node first, and its TTL in seconds, if any.
+        """
+        _, query = self._resolved(name)
+        if query["Token"]:
+            authorizer = self._access.resolve(query["Token"])
+        found = [
+            one
+            for one in self._instances(query["Service"])
+            if authorizer.allows("service", one.service) and authorizer.allows("node", one.node)
+        ]
+        near, ttl = query["Service"]["Near"], query["DNS"]["TTL"]
+        self._backend.env.random.shuffle(found)
+        found.sort(key=lambda one: one.node.lower() != (agent if near == "_agent" else near).lower())
+        return found, max(parse_duration(ttl), 0) // 10**9 if ttl else None
+
+    def _instances(self, service: JsonObject) -> list[Instance]:
+        backend = self._backend
+        tags = [tag.lower() for tag in service["Tags"] or []]
+        ignored = service["IgnoreCheckIDs"] or []
+        found = []
+        for instance in () if service["Connect"] else backend.instances(backend.service_name(service["Service"])):
+            node, own = backend.node_of(instance), {tag.lower() for tag in instance.tags}
+            if not has_meta(node, (service["NodeMeta"] or {}).items()):
+                continue
+            if any(service_meta(instance).get(key) != value for key, value in (service["ServiceMeta"] or {}).items()):
+                continue
+            if any((tag[1:] in own) if tag[:1] == "!" else (tag not in own) for tag in tags):
+                continue
+            checks = [*node.checks, *checks_of(instance)]
+            statuses = {check.status for check in checks if check.id not in ignored}
+            if CRITICAL not in statuses and not (service["OnlyPassing"] and statuses - {PASSING}):
+                found.append(instance)
+        return found
+
+    def _respond(self, request: Request, value: object, index: int = 1) -> Response:
+        response = json_response(value, index, self._backend.registry.service.leaderless_ms)
+        mode = _meta(request)["ConsistencyLevel"]
+        response.headers = (*response.headers, ("X-Consul-Effective-Consistency", str(mode)))
+        return response
+
+
+def _store(transaction: Transaction, authorizer: Authorizer, query: JsonObject) -> None:
+    """Validate a query, and add or replace it. Raises HttpError."""
+    _require(authorizer, query, write=True)
+    _check(query)
+    other = transaction.find(QUERIES, QUERIES.unique(query)) if query["Name"] else None
+    if other is not None and other["ID"] != query["ID"]:
+        raise HttpError(500, f"name '{query['Name']}' aliases an existing query name")
+    try:
+        lease = known_lease_of(query["Session"]) if query["Session"] else 0
+    except HttpError as error:
+        raise HttpError(500, str(error).replace("failed session lookup", "invalid session")) from None
+    if lease and not transaction.has_session(lease):
+        raise HttpError(500, f'invalid session "{query["Session"]}"')
+    transaction.put(QUERIES, query["ID"], query, lease)
+
+
+def _is_template(query: JsonObject) -> bool:
+    return bool(query["Template"]["Type"])
+
+
+def _has_name(query: JsonObject) -> bool:
+    """Return whether ACL rules apply to the query. Any other query is protected only by its secret ID."""
+    return bool(query["Name"]) or _is_template(query)
+
+
+def _require(authorizer: Authorizer, query: JsonObject, *, write: bool = False) -> None:
+    """Raise HttpError if the ACLs deny access to the query."""
+    if _has_name(query):
+        authorizer.require("query", query["Name"], write=write)
+
+
+def _redacted(authorizer: Authorizer, query: JsonObject) -> JsonObject:
+    """Return the query with its token hidden, unless the client is unrestricted."""
+    return {**query, "Token": HIDDEN} if authorizer.restricted and query["Token"] else query
+
+
+def _readable(authorizer: Authorizer, found: list[Any]) -> list[Any]:
+    return [_redacted(authorizer, one) for one in found if _has_name(one) and authorizer.allows("query", one["Name"])]
+
+
+def _meta(request: Request) -> JsonObject:
+    mode = "stale" if has(request, "stale") else "consistent" if has(request, "consistent") else "leader"
+    return {"Index": 0, "LastContact": 0, "KnownLeader": True, "ConsistencyLevel": mode}
+
+
+def _limit(request: Request) -> int:
+    """Return ``?limit=``, or 0 for no limit. Raises HttpError."""
+    text = request.argument("limit") or "0"
+    if not re.fullmatch("[+-]?[0-9]{1,18}", text):
+        raise HttpError(500, f'Bad limit: strconv.Atoi: parsing "{text}": invalid syntax')
+    return max(int(text), 0)
+
+
+def _without_empty_tags(entry: JsonObject) -> JsonObject:
+    """Replace empty tag lists by null, as Consul does in query results."""
+    service = {**entry["Service"], "Tags": entry["Service"]["Tags"] or None}
+    checks = [{**check, "ServiceTags": check["ServiceTags"] or None} for check in entry["Checks"]]
+    return {**entry, "Service": service, "Checks": checks}
+
+
+# ---- definitions
+
+
+def _parse(body: bytes) -> JsonObject:
+    """Decode a query definition. Raises HttpError."""
+    fields = Fields(decode(body, DECODE_FAILED, dict), DECODE_FAILED)
+    fields.only(_FIELDS)
+    nothing = Fields({}, DECODE_FAILED)
+    template, service = fields.object("Template") or nothing, fields.object("Service") or nothing
+    failover, dns = service.object("Failover") or nothing, fields.object("DNS") or nothing
+    service.only(_SERVICE_FIELDS)
+    failover.only(_FAILOVER_FIELDS)
+    template.only(_TEMPLATE_FIELDS)
+    dns.only(("ttl",))
+    check_scope_fields(service)
+    if failover.value("Targets"):
+        raise HttpError(400, "Bad request: Failover.Targets is not supported, expected a query of this datacenter")
+    for name in ("NearestN", "Datacenters"):
+        if failover.value(name):
+            warn_ignored(f"a prepared query's Failover.{name}", "Quorate has only one datacenter")
+    return {
+        "ID": fields.text("ID"),
+        "Name": fields.text("Name"),
+        "Session": fields.text("Session"),
+        "Token": fields.text("Token"),
+        "Template": {
+            "Type": template.text("Type"),
+            "Regexp": template.text("Regexp"),
+            "RemoveEmptyTags": template.flag("RemoveEmptyTags"),
+        },
+        "Service": {
+            "Service": service.text("Service"),
+            "Failover": {"NearestN": failover.integer("NearestN"), "Datacenters": _texts(failover, "Datacenters")},
+            "OnlyPassing": service.flag("OnlyPassing"),
+            "IgnoreCheckIDs": _texts(service, "IgnoreCheckIDs"),
+            "Near": service.text("Near"),
+            "Tags": _texts(service, "Tags"),
+            "NodeMeta": service.mapping("NodeMeta", str) or None,
+            "ServiceMeta": service.mapping("ServiceMeta", str) or None,
+            "Connect": service.flag("Connect"),
+        },
+        "DNS": {"TTL": dns.text("TTL")},
+    }
+
+
+def _texts(fields: Fields, name: str) -> list[str] | None:
+    return fields.texts(name) if fields.value(name) is not None else None
+
+
+def _check(query: JsonObject) -> None:
+    """Validate a query definition. Raises HttpError."""
+    error_prefix = "Invalid prepared query: "
+    if not query["Name"] and not query["Template"]["Type"] and not query["Session"]:
+        raise HttpError(500, f"{error_prefix}Must be bound to a session")
+    if not query["Service"]["Service"]:
+        raise HttpError(500, f"{error_prefix}Must provide a Service name to query")
+    nearest = query["Service"]["Failover"]["NearestN"]
+    if nearest < 0:
+        raise HttpError(500, f"{error_prefix}Bad NearestN '{nearest}', must be >= 0")
+    ttl = query["DNS"]["TTL"]
+    try:
+        time = parse_duration(ttl) if ttl else 0
+    except ValueError as error:
+        raise HttpError(500, f"{error_prefix}Bad DNS TTL '{ttl}': {error}") from None
+    if time < 0:
+        raise HttpError(500, f"{error_prefix}DNS TTL '{time}', must be >=0")
+    kind = query["Template"]["Type"]
+    if kind not in ("", KIND):
+        raise HttpError(500, f"failed compiling template: Bad Template.Type '{kind}'")
+    size = len(encode_json(query["Service"])) if kind else 0
+    if size > _TEMPLATE_MAX:
+        raise HttpError(500, f"failed compiling template: Service has {size} bytes, expected at most {_TEMPLATE_MAX}")
+    if kind:
+        length = len(query["Name"])
+        if length > _NAME_MAX:
+            raise HttpError(
+                500, f"failed compiling template: Name has {length} characters, expected at most {_NAME_MAX}"
+            )
+        try:
+            render(query, query["Name"])
+        except TemplateError as error:
+            raise HttpError(500, f"failed compiling template: {error}") from None

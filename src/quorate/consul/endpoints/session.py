@@ -1,0 +1,347 @@
+"""``/v1/session``: the sessions that hold locks. A session is a lease with the same number in every shard.
+
+As in Consul, a session expires two TTLs after its creation or last renewal. Clients renew at least once per TTL, and
+abandon their locks after one or two TTLs without a response. A client has therefore abandoned its locks before its
+session expires.
+
+A session also ends with its node and its checks, in the log entry that changes them (``Transaction.bind_session``).
+That entry is in the first shard, and the leaders of the other shards follow it.
+"""
+
+import json
+import logging
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import Any
+
+from quorate.common.go_duration import format_duration, parse_duration
+from quorate.consul.acl.resolver import Authorizer, denied
+from quorate.consul.catalog.backend import CatalogBackend
+from quorate.consul.errors import DECODE_FAILED, HttpError
+from quorate.consul.http.blocking_query import ComparingQuery, QueryResult
+from quorate.consul.http.go_json import Fields, decode
+from quorate.consul.http.parameters import NODE_HEADER
+from quorate.consul.http.responses import json_response, mark_filtered, respond_later
+from quorate.consul.http.unsupported import check_scope_fields
+from quorate.consul.kv.backend import KvBackend
+from quorate.consul.kv.json import (
+    BEHAVIORS,
+    known_lease_of,
+    new_session_id,
+    session_json,
+    session_meta,
+    sessions_of,
+)
+from quorate.consul.kv.settings import TTL_MAX, ConsulSettings
+from quorate.kv.protocol import commands
+from quorate.kv.protocol.items import StoredLease
+from quorate.kv.server.service import KvService
+from quorate.net.http.message import Pending, Request, Response
+from quorate.registry.registry import Transaction
+from quorate.registry.state.records import CRITICAL, PASSING, SERF_HEALTH, node_key
+
+log = logging.getLogger(__name__)
+
+TTL_MULTIPLIER = 2
+"""A session expires after this many TTLs without a renewal."""
+_MISSING_NODE = "Missing node registration"
+_POLL_INTERVAL = 2 * 10**9
+_DELAY_DEFAULT, _DELAY_MAX = 15 * 10**9, 60 * 10**9
+
+
+class SessionEndpoints:
+    """The session endpoints. Each may raise HttpError. Without a catalog, the only nodes are the store's members."""
+
+    def __init__(self, backend: KvBackend, settings: ConsulSettings, catalog: CatalogBackend | None) -> None:
+        self._catalog = catalog
+        self._warned = False
+        self._backend = backend
+        self._settings = settings
+        if catalog is not None and len(backend.server.shards.services) > 1:
+            backend.first.lease_waiters[self] = self._end_in_other_shards
+            self._poll()
+
+    # ---- writes
+
+    def create(self, request: Request, rest: str) -> Pending:
+        """Handle ``PUT /v1/session/create``."""
+        fields = Fields(decode(request.body, DECODE_FAILED, dict) if request.body else {}, DECODE_FAILED)
+        check_scope_fields(fields)
+        behavior = fields.text("Behavior") or "release"
+        catalog = self._catalog
+        caller = self._backend.node if catalog is None else catalog.node_of_request(request)
+        node = fields.text("Node", caller)
+        meta = {
+            "Name": fields.text("Name"),
+            "Node": node,
+            "LockDelay": _lock_delay(fields),
+            "Behavior": behavior,
+            "TTL": fields.text("TTL"),
+            **_checks(fields),
+        }
+        if not node:
+            raise HttpError(500, "Must provide Node")
+        request.authorizer.require("session", node, write=True)
+        if behavior not in BEHAVIORS:
+            raise HttpError(500, f"Invalid Behavior setting '{behavior}'")
+        ttl = self._ttl(fields.text("TTL"))
+        checks, is_member = _check_ids(meta), node in self._backend.members()
+        id_, lease = new_session_id(self._backend.env)
+        body = _grant_body(id_, lease, meta, ttl)
+        grant = partial(self._backend.command_all_shards, commands.GRANT_LEASE, body)
+        if catalog is None:
+            if not is_member:
+                raise HttpError(500, _MISSING_NODE)
+            for check in checks:
+                if check != SERF_HEALTH:
+                    raise _missing_check(check)
+            self._warn_unless_expiring(node, ttl, checks)
+            return respond_later(grant, lambda _: json_response({"ID": id_}))
+        forwarded = NODE_HEADER in request.headers
+
+        def plan(transaction: Transaction) -> None:
+            found = catalog.node(node)
+            name = node if found is None else found.name
+            stored = transaction.node(name)
+            has_serf = stored is not None and stored.check(SERF_HEALTH) is not None
+            # Such a node only stands for an address or a member, so nothing detects that its host has died.
+            agentless = not has_serf and (found is None or catalog.node_check_status(name, SERF_HEALTH) == PASSING)
+            # A server's node exists before its agent has joined, but has no ``serfHealth`` that could fail.
+            joining = forwarded and node == caller and agentless
+            if joining or (found is None and (forwarded or not (node == caller or is_member))):
+                raise HttpError(500, _MISSING_NODE)
+            bound = [check for check in checks if check != SERF_HEALTH or not agentless]
+            for check in bound:
+                _require_healthy(transaction, catalog, name, check)
+            if agentless:
+                self._warn_unless_expiring(name, ttl, checks)
+            transaction.bind_session(lease, name, bound)
+            transaction.command = commands.GRANT_LEASE, body
+
+        def start(callback: Callable[[bool | HttpError], None]) -> None:
+            def created(response: Response) -> None:
+                others = self._backend.server.shards.services[1:]
+                if response.status != 200:
+                    callback(HttpError(response.status, response.body.decode()))
+                elif others:
+                    self._backend.command_all_shards(commands.GRANT_LEASE, body, callback, others)
+                else:
+                    callback(True)
+
+            catalog.transact(plan).attach(created)
+
+        return respond_later(start, lambda _: json_response({"ID": id_}))
+
+    def _warn_unless_expiring(self, node: str, ttl: int, checks: Sequence[str]) -> None:
+        if not ttl and not self._warned and SERF_HEALTH in checks:
+            self._warned = True
+            log.warning(
+                "node %r has no agent, so its session without a TTL keeps its locks if the host dies: "
+                "set a TTL, or run an agent on the host (this is logged once)",
+                node,
+            )
+
+    def _poll(self) -> None:
+        """Repeat ``_end_in_other_shards``, whose commands a change of leader may lose."""
+        env = self._backend.env
+        env.call_at(env.now() + _POLL_INTERVAL, self._poll)
+        self._end_in_other_shards()
+
+    def _end_in_other_shards(self) -> None:
+        """Revoke the sessions that have ended in the first shard. Each was created there before anywhere else."""
+        first, *others = self._backend.server.shards.services
+
+        def revoke(service: KvService, leases: Sequence[int], current: bool) -> None:
+            ended = [lease for lease in leases if lease not in first.machine.leases]
+            if current and ended:
+                self._backend.command(service, commands.REVOKE_LEASES, commands.numbers_body(ended), lambda _: None)
+
+        for service in others:
+            leases = service.machine.leases if service.leading else {}
+            if suspects := [
+                id_ for id_, one in leases.items() if id_ not in first.machine.leases and session_meta(one)
+            ]:
+                first.read(partial(revoke, service, suspects))
+
+    def _ttl(self, text: str) -> int:
+        if not text:
+            return 0
+        try:
+            ttl = parse_duration(text)
+        except ValueError as error:
+            raise HttpError(500, f"Session TTL '{text}' invalid: {error}") from None
+        least = self._settings.session_ttl_min
+        if ttl and not least <= ttl <= TTL_MAX:
+            raise HttpError(
+                500,
+                f"Invalid Session TTL '{ttl}', must be between [{format_duration(least)}={format_duration(TTL_MAX)}]",
+            )
+        return ttl
+
+    def destroy(self, request: Request, rest: str) -> Pending:
+        """Handle ``PUT /v1/session/destroy/<id>``."""
+        lease = known_lease_of(_require_id(rest))
+        self._require_write(request.authorizer, lease)
+        body = commands.numbers_body([lease])
+        return respond_later(
+            partial(self._backend.command_all_shards, commands.REVOKE_LEASES, body), lambda results: json_response(True)
+        )
+
+    def renew(self, request: Request, rest: str) -> Pending:
+        """Handle ``PUT /v1/session/renew/<id>``."""
+        lease = known_lease_of(_require_id(rest))
+        self._require_write(request.authorizer, lease)
+
+        def respond(exists: bool) -> Response:
+            found = self._backend.first.machine.leases.get(lease)
+            if not exists or found is None or session_meta(found) is None:
+                raise HttpError(404, f"Session id '{rest}' not found")
+            return json_response([session_json(found)])
+
+        return respond_later(partial(self._backend.keep_alive, lease), respond)
+
+    def _require_write(self, authorizer: Authorizer, number: int) -> None:
+        """Raise HttpError unless the client may write the session. As in Consul, one that has ended needs no rule."""
+        lease = self._backend.first.machine.leases.get(number)
+        if lease is None or authorizer.allows_prefix("session", write=True):
+            return
+        meta = session_meta(lease)
+        if meta is None or not authorizer.allows("session", str(meta.get("Node")), write=True):
+            raise denied()
+
+    # ---- reads
+
+    def info(self, request: Request, rest: str) -> Pending:
+        """Handle ``GET /v1/session/info/<id>``."""
+        lease_id = known_lease_of(_require_id(rest))
+        return self._show(request, lambda lease: lease.id == lease_id)
+
+    def node(self, request: Request, rest: str) -> Pending:
+        """Handle ``GET /v1/session/node/<name>``."""
+        if not rest:
+            raise HttpError(400, "Missing node name")
+        name = rest.lower()
+        # Each waiting query reads all sessions after a change, so it avoids decoding those of other nodes.
+        encoded = json.dumps(name).encode() if rest.isascii() else b""
+
+        def is_on_node(lease: StoredLease) -> bool:
+            return encoded in lease.meta.lower() and str((session_meta(lease) or {}).get("Node")).lower() == name
+
+        return self._show(request, is_on_node)
+
+    def list(self, request: Request, rest: str) -> Pending:
+        """Handle ``GET /v1/session/list``."""
+        return self._show(request, lambda lease: True)
+
+    def _show(self, request: Request, predicate: Callable[[StoredLease], bool]) -> Pending:
+        service = self._backend.first
+        authorizer = request.authorizer
+
+        def shown(lease: StoredLease) -> bool:
+            return bool(authorizer.allows("session", str((session_meta(lease) or {}).get("Node"))))
+
+        def reader() -> QueryResult:
+            machine = service.machine
+            matching = sessions_of(filter(predicate, machine.leases.values()))
+            found = list(filter(shown, matching)) if authorizer.restricted else matching
+            index = max(machine.lease_revision, 1)
+            return index, lambda: mark_filtered(
+                request,
+                json_response([session_json(lease) for lease in found], index, service.leaderless_ms),
+                len(found) < len(matching),
+            )
+
+        return _SessionQuery(self._backend, request, service, reader).start()
+
+
+class _SessionQuery(ComparingQuery):
+    def __init__(
+        self, backend: KvBackend, request: Request, service: KvService, reader: Callable[[], QueryResult]
+    ) -> None:
+        super().__init__(backend.env, request, reader, barriers=[service.barrier])
+        self._backend = backend
+        self._service = service
+
+    def sync_read(self, callback: Callable[[bool], None], staleness: int = 0) -> None:
+        self._backend.sync_read(self._service, callback, staleness)
+
+    def has_data(self) -> bool:
+        return self._service.machine.store.revision > 0
+
+    def watch(self) -> None:
+        self._service.lease_waiters[self] = self.changed
+
+    def unwatch(self) -> None:
+        self._service.lease_waiters.pop(self, None)
+
+
+def _grant_body(id_: str, lease: int, meta: Mapping[str, Any], ttl: int) -> bytes:
+    """Return the body of a new session's GRANT_LEASE. Raises HttpError."""
+    encoded = json.dumps({"ID": id_, **meta}, separators=(",", ":")).encode()
+    if len(encoded) > commands.META_MAX:
+        raise HttpError(
+            400, f"{DECODE_FAILED}: session too large: {len(encoded)} bytes, expected at most {commands.META_MAX}"
+        )
+    ttl_ms, delay_ms = TTL_MULTIPLIER * ttl // 1_000_000, min(meta["LockDelay"], _DELAY_MAX) // 1_000_000
+    return commands.grant_lease_body(lease, ttl_ms, BEHAVIORS[meta["Behavior"]], delay_ms, encoded)
+
+
+def _require_healthy(transaction: Transaction, catalog: CatalogBackend, node: str, id_: str) -> None:
+    """Raise HttpError unless the node or one of its services has the check, and it is not critical."""
+    for key in (node_key(node), *[instance.key for instance in catalog.with_check(node, id_)]):
+        holder = transaction.record(key)
+        if holder is not None and (check := holder.check(id_)) is not None:
+            if check.status == CRITICAL:
+                raise HttpError(500, f"Check '{id_}' is in critical state")
+            return
+    raise _missing_check(id_)
+
+
+def _missing_check(id_: str) -> HttpError:
+    return HttpError(500, f"Missing check '{id_}' registration")
+
+
+def _check_ids(meta: Mapping[str, Any]) -> list[str]:
+    """Return the IDs of all checks that a session names."""
+    service = [item["ID"] for item in meta["ServiceChecks"] or ()]
+    return list(dict.fromkeys([*meta["NodeChecks"], *service, *meta.get("Checks", ())]))
+
+
+def _require_id(session: str) -> str:
+    if not session:
+        raise HttpError(400, "Missing session")
+    return session
+
+
+def _checks(fields: Fields) -> dict[str, Any]:
+    """Return the session's check fields. Raises HttpError.
+
+    As in Consul, ``serfHealth`` applies unless ``NodeChecks`` is given or the older field ``Checks`` is empty.
+    """
+    older = fields.texts("Checks")
+    default = [] if fields.has("Checks") and not older else [SERF_HEALTH]
+    node = fields.texts("NodeChecks") if fields.has("NodeChecks") else default
+    service = fields.value("ServiceChecks")
+    if service is not None and not (isinstance(service, list) and all(isinstance(item, dict) for item in service)):
+        raise fields.type_error("ServiceChecks", "[]structs.ServiceCheck")
+    if service is not None:
+        service = [{"ID": item.text("ID"), "Namespace": ""} for item in fields.objects("ServiceChecks")]
+    found = {"NodeChecks": node, "ServiceChecks": service}
+    return found if older in ([], [SERF_HEALTH]) else {**found, "Checks": older}
+
+
+def _lock_delay(fields: Fields) -> int:
+    """Return the lock delay in nanoseconds. As in Consul, a value below 1000 means seconds."""
+    value = fields.value("LockDelay")
+    if value is None:
+        return _DELAY_DEFAULT
+    if isinstance(value, str):
+        try:
+            delay = parse_duration(value)
+        except ValueError as error:
+            raise HttpError(400, f"{DECODE_FAILED}: {error}") from None
+    elif type(value) in (int, float) and abs(value) < 1 << 63:
+        delay = int(value)
+    else:
+        raise fields.type_error("LockDelay", "time.Duration")
+    return max(delay * 10**9 if delay < 1000 else delay, 0)

@@ -1,0 +1,208 @@
+"""The handler of ``/v1/snapshot``.
+
+A restore sends the file through the log in pieces, while the cluster serves its old state. One last entry then replaces
+that state (``kv.store.staging``). If the member fails before that entry, the pieces expire with its session.
+"""
+
+import json
+import logging
+from collections.abc import Callable, Generator, Iterable, Iterator
+from functools import partial
+from itertools import chain, count
+from typing import Final, TypeVar
+
+from quorate.consul.catalog.backend import CatalogBackend
+from quorate.consul.endpoints.event import EVENTS
+from quorate.consul.endpoints.snapshot import archive
+from quorate.consul.errors import NO_LEADER, HttpError
+from quorate.consul.http.limits import SNAPSHOT_MAX, SNAPSHOT_PATH
+from quorate.consul.http.responses import headers, respond_later
+from quorate.consul.http.router import Endpoint
+from quorate.consul.http.unsupported import not_implemented
+from quorate.consul.kv.backend import KvBackend
+from quorate.consul.kv.intent_resolver import Callback, locked, result_of
+from quorate.consul.rpc.membership import CLUSTER, LEFT_AGENTS, is_alive, member_of
+from quorate.consul.rpc.protocol import AGENT
+from quorate.kv.protocol import commands, wire
+from quorate.kv.protocol.commands import RESERVED, STAGED_ITEM, STAGED_LEASE, STAGED_ROW
+from quorate.kv.protocol.items import pack_item, unpack_item
+from quorate.kv.protocol.results import Result
+from quorate.kv.protocol.rows import lease_row, pack_row, unpack_row
+from quorate.kv.store.backup import SKIPPED
+from quorate.kv.store.tables import table_of
+from quorate.net.http.message import Pending, Request, Response
+from quorate.registry.state.records import CRITICAL, Node, pack
+from quorate.registry.state.replica import decode_record
+from quorate.registry.state.rows import MEMBERS, record_row, split_row, while_healthy
+
+log = logging.getLogger(__name__)
+
+_NOT_SAVED: Final = frozenset(table.name.encode() for table in (MEMBERS, EVENTS, CLUSTER, LEFT_AGENTS))
+"""The tables that describe the running cluster. A restore keeps them."""
+_STAGE_BYTES: Final = 256 << 10
+_SESSION_TTL_MS: Final = 60_000
+_ATTEMPTS_MAX: Final = 5
+_REVISIONS_MEANWHILE: Final = 1 << 32
+"""More revisions than a cluster issues during a restore."""
+
+Value = TypeVar("Value")
+_Steps = Generator[bytes | None, Result | HttpError | None, Value]
+"""Yields a command, and receives its result; or yields None to let other work run."""
+
+
+class SnapshotEndpoint:
+    """Saves and restores snapshots."""
+
+    def __init__(self, store: KvBackend, catalog: CatalogBackend) -> None:
+        self._store = store
+        self._shard = store.first
+        self._catalog = catalog
+        self._restoring = False
+        self.endpoints = {SNAPSHOT_PATH: Endpoint("GET,PUT", self._handle, SNAPSHOT_MAX, management=True, barrier=True)}
+
+    def _handle(self, request: Request, rest: str) -> Pending:
+        if len(self._store.server.shards.services) > 1:
+            raise not_implemented(request.path, "the store has several shards; use `quorate backup`")
+        if not self._catalog.registry.loaded:
+            raise HttpError(500, NO_LEADER)
+        if request.method == "GET":
+            return respond_later(partial(self._run, self._save()), lambda response: response)
+        if self._restoring:
+            raise HttpError(500, "a restore is in progress, try again when it has finished")
+        self._restoring = True
+        return respond_later(partial(self._run, self._restore(request.body)), lambda _: Response(200))
+
+    def _run(self, steps: _Steps[Value], callback: Callback[Value], result: Result | HttpError | None = None) -> None:
+        def advance() -> None:
+            try:
+                command = steps.send(result)
+            except StopIteration as end:
+                callback(end.value)
+            except HttpError as error:
+                callback(error)
+            except Exception:
+                # A bug fails only this operation.
+                log.exception("a snapshot operation failed")
+                callback(HttpError(500, "Internal Server Error"))
+            else:
+                if command is None:
+                    self._run(steps, callback)
+                else:
+                    self._submit(command, partial(self._run, steps, callback), 1)
+
+        self._catalog.backlog.run(advance)
+
+    def _submit(self, command: bytes, callback: Callback[Result], attempt: int, unknown: bool = False) -> None:
+        """Submit a command until its outcome is known. Its session keeps it from being applied twice."""
+
+        def responded(status: int, body: bytes) -> None:
+            if status == wire.UNKNOWN and attempt < _ATTEMPTS_MAX:
+                self._submit(command, callback, attempt + 1, True)
+            else:
+                callback(result_of(wire.UNKNOWN if unknown and status != wire.DONE else status, body))
+
+        self._store.forwarder.submit(self._shard, command, responded)
+
+    # ---- saving
+
+    def _save(self) -> _Steps[Response]:
+        machine = self._shard.machine
+        revision, items, rows = machine.store.revision, list(machine.store.current.values()), machine.tables.rows.copy()
+        sessions = [one for one in machine.leases.values() if lease_row(one.id) in rows]
+
+        def records() -> Iterator[bytes]:
+            for one in sessions:
+                yield STAGED_LEASE + commands.grant_lease_body(
+                    one.id, one.ttl_ms, one.behaviour, one.lock_delay_ms, one.meta
+                )
+            # A key that was put with a lease belongs to a running client of the store's own protocol.
+            yield from (
+                STAGED_ITEM + pack_item(one) for one in items if not (one.lease or one.key.startswith(RESERVED))
+            )
+            yield from (STAGED_ROW + pack_row(*one) for one in rows.items() if table_of(one[0]) not in _NOT_SAVED)
+
+        file = yield from archive.write(revision, records, self._store.env.wall_ms())
+        return Response(200, file, "application/x-gzip", headers(revision, self._shard.leaderless_ms))
+
+    # ---- restoring
+
+    def _restore(self, file: bytes) -> _Steps[None]:
+        session = commands.SESSION_CHOSEN | int.from_bytes(self._store.env.secret(7))
+        numbers = count(1)
+
+        def run(kind: int, body: bytes) -> _Steps[None]:
+            number = next(numbers)
+            own = (0, 0, 0) if kind == commands.OPEN_SESSION else (session, number, number)
+            result = yield commands.pack_command(kind, body, *own)
+            assert result is not None
+            if isinstance(result, Result) and result.status == commands.OK:
+                return
+            if isinstance(result, Result):
+                result = locked(result.lockers) if result.lockers else HttpError(500, commands.MESSAGES[result.status])
+            is_open = kind == commands.RESTORE and not str(result).startswith(("keys are locked", NO_LEADER))
+            outcome = "the snapshot is restored completely or not at all" if is_open else "nothing was restored"
+            raise HttpError(500, f"{outcome}: {result}")
+
+        try:
+            yield from self._replace(archive.Reader(file), session, run)
+        except archive.DAMAGE as error:
+            raise HttpError(400, f"the snapshot is damaged, and nothing was restored: {error}") from None
+        finally:
+            self._restoring = False
+            if next(numbers) > 1:
+                close = commands.numbers_body([session])
+                self._store.command(self._shard, commands.CLOSE_SESSIONS, close, lambda result: None)
+
+    def _replace(self, reader: archive.Reader, session: int, run: Callable[[int, bytes], _Steps[None]]) -> _Steps[None]:
+        # The cluster that saved the snapshot may have issued many fencing tokens since, and this one goes on meanwhile.
+        revision = max(reader.revision + SKIPPED, self._shard.machine.store.revision + _REVISIONS_MEANWHILE)
+        failed_checks: list[bytes] = []
+        records = chain(self._adapted(reader.records(), failed_checks), self._kept())
+        yield from run(commands.OPEN_SESSION, commands.open_session_body(_SESSION_TTL_MS, session))
+        stages = 0
+        for batch in archive.batches(records, _STAGE_BYTES):
+            stages += 1
+            yield from run(commands.STAGE, commands.stage_body(session, revision, batch))
+        yield from run(commands.RESTORE, commands.restore_body(session, stages, failed_checks))
+        log.info("the snapshot of revision %d is restored", reader.revision)
+
+    def _adapted(self, records: Iterable[bytes], failed_checks: list[bytes]) -> Iterator[bytes]:
+        """Yield the saved records as this cluster needs them, and note the checks that its live agents lack."""
+        for record in records:
+            if record.startswith(STAGED_ITEM):
+                item, _ = unpack_item(record, 1)
+                current = self._shard.machine.store.current.get(item.key)
+                if current is not None and current.lock_index > item.lock_index:
+                    item.lock_index = current.lock_index
+                    yield STAGED_ITEM + pack_item(item)
+                    continue
+            elif record.startswith(STAGED_ROW):
+                name, row = unpack_row(record[1:])
+                _, key = split_row(name)
+                if isinstance(key, str):
+                    if table_of(name) in _NOT_SAVED or not isinstance(json.loads(row.data), dict):
+                        raise ValueError(f"unexpected row in the table {table_of(name)[:100]!r}")
+                elif isinstance(saved := decode_record(key, row), Node):
+                    node = self._restored_node(saved)
+                    healthy = {check.id for check in node.checks if check.status != CRITICAL}
+                    failed_checks += [while_healthy(node.name, one.id) for one in saved.checks if one.id not in healthy]
+                    yield STAGED_ROW + pack_row(name, row._replace(data=pack(node)))
+                    continue
+            yield record
+
+    def _restored_node(self, saved: Node) -> Node:
+        current, member = self._catalog.catalog.nodes().get(saved.name), member_of(saved)
+        if current is not None and is_alive(current):
+            # The saved node may be another host's, whose name would lock the agent out until that node expires.
+            return current
+        if member is not None and member.server and member != member_of(current):
+            # Agents must not fail over to the servers of the cluster that saved the snapshot.
+            return saved._replace(extra={**saved.extra, AGENT: {"member": list(member._replace(server=False))}})
+        return saved
+
+    def _kept(self) -> Iterator[bytes]:
+        """Yield the current rows that stay: those of ``_NOT_SAVED``, and the nodes of live agents."""
+        live = {record_row(node.key) for node in self._catalog.catalog.nodes().values() if is_alive(node)}
+        prefixes = tuple(table + b" " for table in _NOT_SAVED)
+        rows = self._shard.machine.tables.rows.items()
+        yield from [STAGED_ROW + pack_row(name, row) for name, row in rows if name in live or name.startswith(prefixes)]

@@ -1,1 +1,0 @@
-"""Consul's ``/v1/session`` endpoints."""

@@ -1,0 +1,208 @@
+"""One member's copy of the registry: it follows the rows of the store's first shard, and commits transactions.
+
+A transaction that writes is checked by the state machine. One that writes nothing, or is rejected, may have seen an
+outdated copy, so it is planned again behind a read barrier. No result comes from a copy that may be outdated.
+"""
+
+import json
+import logging
+from collections.abc import Callable
+from typing import Final
+
+from quorate.common.environment import MILLISECOND, Environment
+from quorate.kv.protocol import commands, wire
+from quorate.kv.protocol.results import unpack_result
+from quorate.kv.protocol.rows import Row, change_rows_body
+from quorate.kv.server.barrier import HOLD_TIMEOUT
+from quorate.kv.server.forwarder import OUTCOME_UNKNOWN, Forwarder
+from quorate.kv.server.service import KvService
+from quorate.kv.store.tables import RowChange
+from quorate.registry.state.catalog import Catalog
+from quorate.registry.state.records import InvalidRecordError, Key, Record, unpack_instance, unpack_node
+from quorate.registry.state.rows import MEMBERS, NODES, SERVICES, Document, service_table, split_row
+from quorate.registry.state.transaction import EditRejectedError, Transaction
+
+log = logging.getLogger(__name__)
+
+UNAVAILABLE: Final = "No cluster leader"
+"""The change was not applied."""
+_CATCH_UP_TIMEOUT: Final = 100 * MILLISECOND
+"""The time after which a member that lacks a committed entry asks the leader."""
+
+Done = Callable[[str], None]
+Plan = Callable[[Transaction], object]
+"""Reads and writes through the transaction. It may be called more than once, and may raise EditRejectedError."""
+
+
+class CatalogReplica:
+    """Keeps ``catalog`` equal to the rows of ``service``.
+
+    Attributes:
+        renewal_listeners: Receive the record's key and the ID of each check that gets a heartbeat.
+        reload_listeners: Called after the copy was replaced by a snapshot, whose heartbeats are of unknown age.
+    """
+
+    def __init__(self, env: Environment, service: KvService, forwarder: Forwarder) -> None:
+        self.env = env
+        self.service = service
+        self.forwarder = forwarder
+        self.catalog = Catalog(lambda table: max(service.machine.tables.index(table.encode()), 1))
+        self.renewal_listeners: list[Callable[[Key, str], None]] = []
+        self.reload_listeners: list[Callable[[], None]] = []
+        self._shown = service.machine.tables
+        self._waiting: list[tuple[int, Callable[[bool], None]]] = []
+        """The callbacks that wait for a revision."""
+        self._polling = False
+        service.rows_changed = self._rows_changed
+        self._load({})
+
+    def commit(self, plan: Plan, done: Done, *, repeatable: bool = False) -> None:
+        """Plan and commit a transaction. ``done`` receives an error text, or an empty one once the copy shows it.
+
+        A ``repeatable`` one is tried again after ``OUTCOME_UNKNOWN``, so it may be applied twice.
+        """
+        _Commit(self, plan, done, repeatable).attempt()
+
+    def catch_up(self, revision: int, callback: Callable[[bool], None]) -> None:
+        """Call ``callback`` once the copy has this committed revision, or with False if there is no leader."""
+        if self.service.machine.store.revision >= revision:
+            callback(True)
+            return
+        self._waiting.append((revision, callback))
+        if not self._polling:
+            self._polling = True
+            self.env.call_at(self.env.now() + _CATCH_UP_TIMEOUT, self._poll)
+
+    def _poll(self) -> None:
+        waiting, self._waiting, self._polling = self._waiting, [], False
+        for _, callback in waiting:
+            self.service.barrier.wait(callback)
+
+    def _release(self) -> None:
+        waiting, self._waiting = self._waiting, []
+        for revision, callback in waiting:
+            self.catch_up(revision, callback)
+
+    # ---- following the rows
+
+    def _rows_changed(self, changes: list[RowChange] | None) -> None:
+        if changes is None:
+            before, self._shown = self._shown.rows, self.service.machine.tables
+            self._load(before)
+            for reloaded in self.reload_listeners:
+                reloaded()
+        for name, row, revision, renewed in changes or ():
+            if renewed is None:
+                self._apply(name, row, revision)
+            elif isinstance(key := split_row(name)[1], Key):
+                for listener in self.renewal_listeners:
+                    listener(key, renewed.decode(errors="replace"))
+        if self._waiting:
+            self.env.call_soon(self._release)
+
+    def _load(self, before: dict[bytes, Row]) -> None:
+        """Bring the catalog from the rows ``before`` to the current ones, with the indexes that other members have."""
+        catalog, rows = self.catalog, self._shown.rows
+        # Removals come first. Otherwise a node's change would count for a service that has left it.
+        for name in [name for name in before if name not in rows]:
+            self._apply(name, None, 0)
+        for name, row in sorted(rows.items(), key=lambda item: item[1].modified):
+            self._apply(name, row, row.modified)
+        for service in catalog.services():
+            catalog.reached(catalog.table_index(service_table(service)), service)
+        catalog.reached(max(map(catalog.table_index, (SERVICES, NODES, MEMBERS.name))))
+
+    def _apply(self, name: bytes, row: Row | None, revision: int) -> None:
+        table, key = split_row(name)
+        try:
+            if isinstance(key, Key):
+                self.catalog.set(key, None if row is None else decode_record(key, row), revision)
+            else:
+                self.catalog.set_document(table, key, None if row is None else _document(row), revision)
+        except Exception:
+            # The entry is applied on every member, so a bug must not keep the other rows from the catalog.
+            log.exception("a row of the table %s cannot be added to the catalog", table)
+
+
+def decode_record(key: Key, row: Row) -> Record:
+    """Return the record in the row of ``key``. Raises InvalidRecordError."""
+    unpack = unpack_instance if key.service else unpack_node
+    record = unpack(
+        row.data, created=row.created, modified=row.modified, created_ms=row.created_ms, modified_ms=row.modified_ms
+    )
+    if record.key != key:
+        raise InvalidRecordError(f"the row of {key} has the record of {record.key}")
+    return record
+
+
+def _document(row: Row) -> Document:
+    return {**json.loads(row.data), "CreateIndex": row.created, "ModifyIndex": row.modified}
+
+
+class _Commit:
+    """The attempts of one transaction."""
+
+    __slots__ = ("_current", "_deadline", "_done", "_plan", "_repeatable", "_replica", "_transaction")
+    _transaction: Transaction
+
+    def __init__(self, replica: CatalogReplica, plan: Plan, done: Done, repeatable: bool) -> None:
+        self._replica = replica
+        self._plan = plan
+        self._done = done
+        self._repeatable = repeatable
+        self._deadline = replica.env.now() + HOLD_TIMEOUT
+        self._current = False
+        """True once the copy has everything that was committed before the transaction began."""
+
+    def attempt(self) -> None:
+        replica, service = self._replica, self._replica.service
+        transaction = self._transaction = Transaction(service.machine.tables.rows, replica.catalog)
+        error, command = "", b""
+        try:
+            self._plan(transaction)
+            if operations := transaction.operations():
+                body = change_rows_body(max(replica.env.wall_ms(), 0), operations, *transaction.command)
+                command = commands.pack_command(commands.CHANGE_ROWS, body)
+        except (EditRejectedError, UnicodeEncodeError) as rejection:
+            error = str(rejection)
+        except Exception:
+            # A bug fails only this request.
+            log.exception("a transaction failed")
+            error = "Internal Server Error"
+        if len(command) > commands.COMMAND_MAX:
+            self._done(f"the transaction is too large: {len(command)} bytes, expected at most {commands.COMMAND_MAX}")
+        elif command:
+            replica.forwarder.submit(service, command, self._responded)
+        elif self._current:
+            self._done(error)
+        else:
+            service.barrier.wait(self._again)
+
+    def _again(self, current: bool) -> None:
+        self._current = current
+        if current:
+            self.attempt()
+        else:
+            self._done(UNAVAILABLE)
+
+    def _responded(self, status: int, body: bytes) -> None:
+        replica = self._replica
+        in_time = replica.env.now() < self._deadline
+        if status == wire.DONE:
+            result = unpack_result(body)
+            if result.status != commands.OUTDATED:
+                self._transaction.result = result
+                replica.catch_up(result.revision, self._committed)
+            elif in_time or not self._current:
+                replica.catch_up(result.revision, self._again)
+            else:
+                self._done("the write was not applied, because it kept conflicting with other writes")
+        elif status != wire.UNKNOWN:
+            self._done(body.decode(errors="replace") if status == wire.REFUSED else UNAVAILABLE)
+        elif self._repeatable and in_time:
+            replica.service.barrier.wait(self._again)
+        else:
+            self._done(OUTCOME_UNKNOWN)
+
+    def _committed(self, shown: bool) -> None:
+        self._done("" if shown else OUTCOME_UNKNOWN)
