@@ -72,8 +72,6 @@ class ConsulInspector:
         except RequestRejectedError as error:
             if error.status in (401, 403):
                 raise AccessDeniedError(f"Consul denied access: {error}") from None
-            if optional and error.status == 501:
-                return parse(None)  # The node has no key-value store.
             raise
         found = None if optional and response.missing else require_registry(response).json()
         try:

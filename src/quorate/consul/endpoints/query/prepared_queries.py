@@ -113,11 +113,11 @@ class QueryEndpoints:
         if len(name) > _NAME_MAX:
             raise HttpError(*_NOT_FOUND)
         known, folded = self._known, name.lower()
-        matching = [
+        matching = (
             one
             for one in known.values()
             if (folded.startswith(one["Name"].lower()) if _is_template(one) else one["Name"].lower() == folded)
-        ]
+        )
         found = known.get(name) or max(matching, key=lambda one: len(one["Name"]), default=None)
         if found is None:
             raise HttpError(*_NOT_FOUND)
