@@ -18,7 +18,7 @@ import psycopg
 import pymysql
 import pytest
 from tests.support.bank import Bank, until
-from tests.support.databases import MariaDB, MySQL, why_no_mysql
+from tests.support.databases import MariaDB, MySQL, PgBouncer, why_no_mysql, why_no_pgbouncer
 from tests.support.replication import (
     ASYNCHRONOUS,
     LOSSY,
@@ -310,6 +310,34 @@ def test_new_source_does_not_confirm_a_vote_that_it_lacks(ledgers: Ledgers, deci
         with pytest.raises(AbortedError, match="replaced before its replica had the branch"):
             tx.commit()
     assert ledgers.entries() == (set(), set())
+
+
+@pytest.mark.parametrize("ledgers", [("postgres", SYNCHRONOUS)], indirect=True)
+def test_new_primary_does_not_confirm_a_decision_that_it_lacks(ledgers: Ledgers, tmp_path: Path) -> None:
+    """A connection to a pooler survives the failover, so two requests on it may reach different servers."""
+    if reason := why_no_pgbouncer():
+        pytest.skip(reason)
+    database: Any = ledgers.database
+    primary = database.server
+
+    def fail_over(when: str, point: str) -> None:
+        if (when, point) == ("before", "failing: read, durably") and database.server is primary:
+            database.fail_over()
+
+    database.query("grant create on schema public to app")
+    with PgBouncer(tmp_path / "pgbouncer", database, "transaction") as pooler:
+        log, stable = Postgres("failing", pooler.conninfo, prepare_threshold=None), ledgers.participants()[1]
+        with (
+            Coordinator(log, [stable], sweep_every=None, timeout=TIMEOUT, watch=fail_over) as coordinator,
+            ThreadPoolExecutor(1) as threads,
+        ):
+            tx = prepared(coordinator)
+            database.cut()
+            committing = threads.submit(tx.commit)
+            until(database.cancel_waits, "the commit waits for the standby", 120.0)
+            error = committing.exception()
+    assert database.server is not primary
+    assert (type(error), ledgers.entries()) == (AbortedError, (set(), set()))
 
 
 @pytest.mark.parametrize("ledgers", cells((SYNCHRONOUS, ASYNCHRONOUS, RESTART)), indirect=True)

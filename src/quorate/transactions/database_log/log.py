@@ -8,7 +8,7 @@ its way. So recovery, and a coordinator that has lost the response to its commit
 uncommitted COMMIT, and makes a later one fail.
 
 A row can be visible before a synchronous replica has it, for example after a restart. So a read that finds something is
-followed by a write, which returns only when the replica has everything before it.
+repeated in one request with a write, which returns only when the replica has everything before it.
 """
 
 import json
@@ -135,7 +135,8 @@ class DatabaseLog:
             if matters(rows):
                 barrier = self._is_register(OWNER, "barrier")
                 update = f"update {self._sql.registers} set version = version + 1 where {barrier}"
-                yield from self._sql.run(session, f"{what}, durably", update)
+                # Behind a pooler, this request may reach a new primary, which lacks the rows that the first one found.
+                rows = (yield from self._sql.run(session, f"{what}, durably", query(), update)).rows
             return rows
 
         return self._use(work)
