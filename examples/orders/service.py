@@ -12,6 +12,8 @@ from uuid import UUID
 
 from fastapi import FastAPI
 from pydantic import BaseModel, PositiveInt
+from sqlalchemy import false
+from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
@@ -56,8 +58,10 @@ app = FastAPI(lifespan=lifespan)
 async def put_order(order_id: UUID, new: NewOrder, tx: Tx) -> dict[str, Any]:
     """Store an order. The client chooses the id, so it can safely repeat the request after any error."""
     session = await tx.enlist(sessions)
-    if await session.get(Order, order_id) is None:
-        session.add(Order(id=order_id, item=new.item, amount=new.amount))
+    # A repetition waits for its original. It only locks the row, so that its commit waits for a synchronous standby.
+    row = insert(Order).values(id=order_id, item=new.item, amount=new.amount)
+    row = row.on_conflict_do_update(index_elements=["id"], set_={"id": order_id}, where=false())
+    if await session.scalar(row.returning(Order.id)):
         producer = await tx.enlist(events)
         producer.send("orders", json.dumps({"id": str(order_id), **new.model_dump()}), key=new.item)
     return {"id": order_id}

@@ -3,6 +3,7 @@
 import json
 import shutil
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
@@ -67,8 +68,17 @@ def test_each_order_is_counted_once(shop: Shop, tmp_path: Path) -> None:
         wait_until(lambda: put(ids[0]) == 503, TIMEOUT_S, "the service responds")
         assert sql("select * from orders") == []
         shop.create_topic("orders")
-        for order in (ids[0], ids[1], ids[0], ids[2]):
+        for order in (ids[0], ids[1], ids[0]):
             place(order)
+
+        # A repetition overlaps its original. The lock holds both back at their inserts.
+        with ThreadPoolExecutor(2) as threads, psycopg.connect(conninfo) as blocker:
+            blocker.execute("lock orders in share mode")
+            both = threads.map(put, [ids[2], ids[2]])
+            waiting = "select 1 from pg_locks where relation = 'orders'::regclass and not granted"
+            wait_until(lambda: len(sql(waiting)) == 2, TIMEOUT_S, "both requests wait")
+        assert set(both) <= {200, 503}
+        place(ids[2])
 
         # Without its topic, the consumer's transaction aborts, and it goes back to the same order.
         wait_until(lambda: "rewinding" in consumer.output() or counted(1), TIMEOUT_S, "the consumer rewinds")
