@@ -278,6 +278,32 @@ def test_cancelled_waits_do_not_count_as_replicated(ledgers: Ledgers, decisions:
 
 
 @pytest.mark.parametrize("ledgers", [("mariadb", SYNCHRONOUS)], indirect=True)
+def test_flush_status_does_not_hide_a_cancelled_wait(ledgers: Ledgers, decisions: Path) -> None:
+    database = ledgers.database
+    waiting = "select id from information_schema.processlist where state like '%semi-sync ACK%'"
+    with (
+        Coordinator(decisions, ledgers.participants(), sweep_every=None, timeout=TIMEOUT) as coordinator,
+        ThreadPoolExecutor(1) as threads,
+    ):
+        tx = book(coordinator.transaction())
+        database.cut()
+        # This raises the count that is reset below.
+        for beat in (-1, -2):
+            inserting = threads.submit(database.query, f"insert into beats values ({beat})")
+            until(database.cancel_waits, "the insert waits for the replica", 120.0)
+            inserting.exception()
+        voting = threads.submit(tx.prepare)
+        try:
+            until(lambda: database.query(waiting), "the vote waits for the replica", 120.0)
+            database.query("flush local status")
+            cancelled = {(session,) for session in database.cancel_waits()}
+            until(lambda: voting.done() or set(database.query(waiting)) - cancelled, "the vote has ended", 120.0)
+        finally:
+            database.fail_over()
+        assert type(voting.exception()) is AbortedError
+
+
+@pytest.mark.parametrize("ledgers", [("mariadb", SYNCHRONOUS)], indirect=True)
 def test_mariadb_votes_only_with_its_replica_at_the_default_wait_point(ledgers: Ledgers, decisions: Path) -> None:
     with Coordinator(decisions, ledgers.participants(), sweep_every=None, timeout=TIMEOUT) as coordinator:
         committed = {transfer(coordinator)}

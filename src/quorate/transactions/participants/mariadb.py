@@ -69,9 +69,10 @@ class MariaDBParticipant(XaParticipant):
     def _replicated(self, *statements: str) -> Sequence[str]:
         # After KILL QUERY, the statement succeeds without a warning. Only the server's count of unacknowledged commits
         # shows it. That count also grows while replication is asynchronous, by a timeout or for lack of a replica.
+        # FLUSH STATUS resets it.
         waits = f"{_SEMI_SYNC} AND @@rpl_semi_sync_master_wait_no_slave"
         count = f"{_STATUS.format('NO_TX')} + 0"
-        check = self._fail_if(f"{count} > @quorate_unconfirmed AND {_STATUS.format('STATUS')} = 'ON'", UNCONFIRMED)
+        check = self._fail_if(f"{count} <> @quorate_unconfirmed AND {_STATUS.format('STATUS')} = 'ON'", UNCONFIRMED)
         return (
             f"IF {waits} THEN SET @quorate_unconfirmed = {count}; END IF",
             *statements,
