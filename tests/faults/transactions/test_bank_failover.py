@@ -366,6 +366,30 @@ def test_new_primary_does_not_confirm_a_decision_that_it_lacks(ledgers: Ledgers,
     assert (type(error), ledgers.entries()) == (AbortedError, (set(), set()))
 
 
+@pytest.mark.parametrize("ledgers", [("mariadb", RESTART)], indirect=True)
+@pytest.mark.parametrize("branches", [1, 2])
+def test_crash_does_not_undo_a_commit_in_one_phase(
+    ledgers: Ledgers, branches: int, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """With a binary log, MariaDB does not flush such a commit, and lists it as prepared after a crash."""
+    database = ledgers.database
+    database.query("set global innodb_flush_log_at_timeout = 2700")
+    log, stable = ledgers.participants()
+    with Coordinator(log, [stable], sweep_every=None, timeout=TIMEOUT) as coordinator:
+        both = {transfer(coordinator)}
+        coordinator.sweep()
+        with coordinator.transaction() as tx:
+            if branches == 1:
+                tx.enlist("failing").cursor().execute(f"insert into ledger values ('{tx.gtid}', 0)")
+            else:
+                both.add(book(tx).gtid)
+        database.fail_over()
+        monkeypatch.setattr(recovery, "_is_late", lambda *_: True)
+        report = coordinator.sweep()
+    assert ledgers.entries() == (both | {tx.gtid}, both)
+    assert (report.in_doubt, report.unresolved, report.unreachable, errors(caplog)) == ([], [], {}, [])
+
+
 @pytest.mark.parametrize("ledgers", cells((SYNCHRONOUS, ASYNCHRONOUS, RESTART)), indirect=True)
 def test_transfers_under_load(ledgers: Ledgers, decisions: Path, caplog: pytest.LogCaptureFixture) -> None:
     database = ledgers.database

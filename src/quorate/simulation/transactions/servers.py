@@ -659,6 +659,8 @@ class SimMariaDB(SimDatabase):
         where = _WHERE.search(statement)
         if where is not None:
             name = xid_name(where.group(2), where.group(3))
+            if "SELECT kind" in statement:
+                return StatementResult("", [(self.txns[name].kind,)] if name in self.txns else [])
             there = self.witnesses.get(name) in (0, 2)
             if "READ UNCOMMITTED" in statement:
                 open_ = self.txns.get(name)

@@ -74,6 +74,9 @@ class LossCheck:
         missing = yield from self._log.not_committed(gtids)
         if not missing:
             return []
+        # This completes the commits that MariaDB lists as prepared after a crash.
+        yield from with_timeout(SWEEP_REQUEST_SECONDS, self._log.last_resource.recover())
+        missing = yield from self._log.not_committed(missing)
         # The horizon is read afterwards, so that it covers every record that was deleted.
         horizon = yield from self._log.horizon()
         return [gtid for gtid in missing if gtid.deadline >= horizon]

@@ -206,6 +206,7 @@ class XaDialect(Dialect):
         self._database = database
         schema = f"`{database.database.replace('`', '``')}`"
         self.decisions, self.registers = f"{schema}.{DECISIONS}", f"{schema}.{REGISTERS}"
+        database.decisions = self.decisions
 
     def text(self, value: str) -> str:
         return self.data(value.encode())

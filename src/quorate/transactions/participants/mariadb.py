@@ -17,10 +17,18 @@ from collections.abc import Mapping, Sequence
 
 from quorate.transactions.drivers.session import UNCONFIRMED, Session, SqlError, StatementResult
 from quorate.transactions.errors import ConfigurationError, ConnectionBrokenError
-from quorate.transactions.participants.xa import LOCK_WAIT, NO_SUCH_TABLE, NO_WAIT, XaParticipant
+from quorate.transactions.participants.xa import (
+    ALONE_ROW,
+    LOCK_WAIT,
+    NO_SUCH_TABLE,
+    NO_WAIT,
+    XaParticipant,
+    literal,
+    xid,
+)
 from quorate.transactions.participants.xa_setup import XaSetup
 from quorate.transactions.protocol.flow import Flow, sleep
-from quorate.transactions.protocol.participant import Blocking, Branch
+from quorate.transactions.protocol.participant import Blocking, Branch, Prepared
 
 OLDEST = (10, 5, 2)
 _NOT_ALLOWED = "1227"
@@ -95,6 +103,36 @@ class MariaDBParticipant(XaParticipant):
             raw = data if isinstance(data, bytes) else str(data).encode("utf-8", "surrogateescape")
             found.append((int(format_), raw[: int(size)], raw[int(size) :]))
         return found
+
+    def recover(self) -> Flow[Sequence[Prepared]]:
+        """List the prepared branches, and complete the one-phase commits among them.
+
+        With a binary log, InnoDB prepares such a commit under the branch's xid, and does not flush its end. After a
+        crash the server lists it as prepared, even if it has reported success.
+        """
+        found = []
+        for prepared in (yield from super().recover()):
+            branch = prepared.branch
+            if branch is not None and not prepared.live and (yield from self._was_committing(branch)):
+                yield from self._execute_pooled(f"XA COMMIT {xid(branch)}", "complete one phase")
+            else:
+                found.append(prepared)
+        return found
+
+    def _was_committing(self, branch: Branch) -> Flow[bool]:
+        """Return True if a prepared branch has the witness of a one-phase commit, or a decision instead of one."""
+        dirty = "SET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED"
+        query = f"SELECT kind FROM {self._this_witness(branch)}"
+        try:
+            kinds = (yield from self._on_source("kind of witness", dirty, query)).rows
+            if kinds or not self.decisions:
+                return any(int(kind) == ALONE_ROW for (kind,) in kinds)
+            query = f"SELECT 1 FROM {self.decisions} WHERE gtid = {literal(branch.gtid.text)}"
+            return bool((yield from self._on_source("uncommitted decision", dirty, query)).rows)
+        except SqlError as error:
+            if error.code != NO_SUCH_TABLE:
+                raise
+            return False
 
     def tidy(self, before: float, space: str) -> Flow[None]:
         """Delete the witness rows of the space that are no longer needed. Locked rows are left for later."""

@@ -116,6 +116,8 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
     tells_time = "SELECT UNIX_TIMESTAMP()"
     bound_to_session = True
     unknown_for_now = True
+    decisions = ""
+    """The qualified name of the table of decisions, if this participant holds the log."""
     _guards_own_steps: bool
     """True if the steps on a branch's own connection check that the server is writable."""
     _after_prepare: tuple[str, ...] = ()
