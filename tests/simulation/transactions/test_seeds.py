@@ -121,7 +121,7 @@ def test_mysql_in_place_of_mariadb(seeds: range) -> None:
 
 
 @pytest.mark.parametrize(
-    "seeds", [(7, 9, 11, 72), pytest.param(range(25, 42), marks=pytest.mark.soak)], ids=["few", "many"]
+    "seeds", [(7, 9, 10, 72), pytest.param(range(25, 42), marks=pytest.mark.soak)], ids=["few", "many"]
 )
 def test_recovery_with_an_empty_or_old_log(seeds: Sequence[int]) -> None:
     """With seed 72, a Kafka entry outlives its decision, and must not count as an orphan."""
