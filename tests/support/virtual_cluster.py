@@ -149,16 +149,21 @@ class Server:
             self.machine.enter(env, self.part.leave, partial(self._exit_soon, env))
 
     def send(
-        self, method: str, target: str, body: object = None, done: Callable[[Response], None] = lambda _: None
+        self,
+        method: str,
+        target: str,
+        body: object = None,
+        done: Callable[[Response], None] = lambda _: None,
+        token: str = TOKEN,
     ) -> None:
-        """Send a request with the management token. ``done`` is never called if the server is down or crashes."""
+        """Send a request. ``done`` is never called if the server is down or crashes."""
         part, env = self.part, self.machine.environment
         if part is None or env is None:
             return
         path, _, query = target.partition("?")
         arguments = parse_qsl(query, keep_blank_values=True)
         data = b"" if body is None else json.dumps(body).encode()
-        request = Request(method, f"/v1/{path}", arguments, {"x-consul-token": TOKEN}, data, ("10.0.1.1", 1))
+        request = Request(method, f"/v1/{path}", arguments, {"x-consul-token": token}, data, ("10.0.1.1", 1))
 
         def dispatch() -> None:
             result = part.route(request)
@@ -169,15 +174,15 @@ class Server:
 
         self.machine.enter(env, dispatch)
 
-    def begin(self, method: str, target: str, body: object = None) -> list[Response]:
+    def begin(self, method: str, target: str, body: object = None, token: str = TOKEN) -> list[Response]:
         """Send a request, and return the list to which its response is added."""
         responses: list[Response] = []
-        self.send(method, target, body, responses.append)
+        self.send(method, target, body, responses.append, token)
         return responses
 
-    def call(self, method: str, target: str, body: object = None) -> Response:
+    def call(self, method: str, target: str, body: object = None, token: str = TOKEN) -> Response:
         """Send a request once, and wait for the response."""
-        responses = self.begin(method, target, body)
+        responses = self.begin(method, target, body, token)
         assert self._cluster.run(30, partial(bool, responses))
         return responses[0]
 

@@ -7,6 +7,7 @@ from functools import partial
 import pytest
 from tests.support.virtual_cluster import Server, VirtualCluster
 
+from quorate.consul.endpoints.acl.token_store import ANONYMOUS_ID
 from quorate.net.http.message import Response
 
 pytestmark = pytest.mark.slow
@@ -104,6 +105,28 @@ def test_a_running_server_that_is_removed_ends_its_queries_and_joins_again() -> 
     cluster.await_voters(cluster.servers)
     assert [response.status for (response,) in queries] == [500, 500]
     assert removed.succeed("GET", "kv/a?raw") == 1
+
+
+def test_a_removed_server_does_not_remove_others_for_a_token_that_was_deleted_since() -> None:
+    cluster = VirtualCluster(1, 3, 0)
+    leader, (removed, other) = cluster.leader(), followers(cluster)
+    token = removed.succeed("PUT", "acl/token", {"Policies": [{"Name": "global-management"}]})
+    leader.succeed("DELETE", f"operator/raft/peer?id={removed.name}")
+    assert cluster.run(5, lambda: removed.state.removed)
+    leader.succeed("DELETE", f"acl/token/{token['AccessorID']}")
+    response = removed.call("DELETE", f"operator/raft/peer?id={other.name}", token=token["SecretID"])
+    assert (response.status, other.name in voters(leader)) == (500, True)
+
+
+def test_a_starting_server_removes_no_server_before_it_knows_the_anonymous_tokens_rules() -> None:
+    cluster = VirtualCluster(1, 3, 0)
+    leader, (starting, other) = cluster.leader(), followers(cluster)
+    leader.succeed("PUT", "acl/policy", {"Name": "deny", "Rules": 'operator = "deny"'})
+    leader.succeed("PUT", f"acl/token/{ANONYMOUS_ID}", {"Policies": [{"Name": "deny"}]})
+    starting.crash()
+    starting.start()
+    response = starting.call("DELETE", f"operator/raft/peer?id={other.name}", token="")
+    assert (response.status, other.name in voters(leader)) == (500, True)
 
 
 def test_the_operator_endpoints() -> None:

@@ -53,12 +53,11 @@ class OperatorEndpoints:
         self._started = env.now()
 
     def endpoints(self) -> dict[str, Endpoint]:
-        """Return the endpoints by path."""
+        """Return the endpoints by path. None may change anything: they are also served while tokens are outdated."""
         return {
             "/v1/status/leader": Endpoint("GET", self._status_leader, public=True),
             "/v1/status/peers": Endpoint("GET", self._status_peers, public=True),
             RAFT_CONFIGURATION: Endpoint("GET", self._configuration),
-            "/v1/operator/raft/peer": Endpoint("DELETE", self._remove_peer),
             "/v1/operator/autopilot/health": Endpoint("GET", self._health),
             "/v1/operator/autopilot/state": Endpoint("GET", self._state),
         }
@@ -68,6 +67,7 @@ class OperatorEndpoints:
         settings = partial(_settings, autopilot, backend)
         return {
             "/v1/operator/autopilot/configuration": Endpoint("GET,PUT", settings, barrier=True),
+            "/v1/operator/raft/peer": Endpoint("DELETE", self._remove_peer),
             "/v1/operator/raft/transfer-leader": Endpoint("POST", partial(self._transfer, autopilot), barrier=True),
             "/v1/operator/usage": Endpoint("GET", partial(_usage, backend), barrier=True),
         }
