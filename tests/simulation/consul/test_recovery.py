@@ -84,7 +84,7 @@ def test_a_recovery_survives_power_failures(seed: int) -> None:
             server.start()
         versions = [one.state.version for one in listed]
         if cluster.random.random() < 0.5:
-            cluster.run(1.5, lambda: versions != [one.state.version for one in listed])  # noqa: B023
+            cluster.run(4.5, lambda: versions != [one.state.version for one in listed])  # noqa: B023
         cluster.run(cluster.random.choice([0, 0.003, 0.02, 0.05]))
         cluster.random.choice(listed).crash()
     for server in listed:
@@ -92,6 +92,35 @@ def test_a_recovery_survives_power_failures(seed: int) -> None:
     cluster.await_voters(listed)
     cluster.assert_nothing_is_lost(listed)
     assert all(len(one.state.ancestors) == 1 and not one.has_peers_file for one in listed)
+
+
+def test_a_file_does_not_replace_a_cluster_that_has_its_quorum(caplog: pytest.LogCaptureFixture) -> None:
+    """The other servers would exit, and the writes that they have acknowledged meanwhile would be lost."""
+    cluster = VirtualCluster(1, 3, 0)
+    single, *others = cluster.servers
+    single.crash()
+    others[0].succeed("PUT", "kv/meanwhile", 1)
+    single.write_peers([single])
+    single.start()
+    cluster.run(5)
+    assert "peers.json: not recovering, because s2, s3 still form a quorum" in caplog.text
+    assert others[0].succeed("GET", "kv/meanwhile?raw") == 1
+
+
+def test_a_server_that_was_removed_and_could_not_join_again_recovers_its_former_data() -> None:
+    cluster = VirtualCluster(1, 2, 0)
+    left, last = cluster.servers
+    left.succeed("PUT", "kv/a", 1)
+    left.leave()
+    assert cluster.run(10, lambda: left.part is None)
+    last.wipe()
+    left.start()
+    assert cluster.run(1, lambda: bool(left.state.previous_id))
+    left.crash()
+    left.write_peers([left])
+    left.start()
+    assert cluster.run(10, lambda: left.healthy)
+    assert left.succeed("GET", "kv/a?raw") == 1
 
 
 def test_a_file_that_does_not_list_the_server_is_refused() -> None:

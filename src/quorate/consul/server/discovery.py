@@ -46,7 +46,7 @@ class Peer:
         self.since = now
         """The time since which the same server has responded without a failure."""
         self.exchange: Exchange | None = None
-        self.busy = False
+        self.busy = self.tried = False
         self.again = False
         """True if the status has changed since the poll in flight was sent."""
 
@@ -197,7 +197,7 @@ class Discovery:
             )
 
     def _responded(self, address: str, peer: Peer, code: int, body: bytes) -> None:
-        peer.busy = False
+        peer.busy, peer.tried = False, True
         before, peer.status = peer.status, None
         try:
             status = peer.status = self._parse(address, code, body)

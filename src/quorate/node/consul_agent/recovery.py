@@ -9,7 +9,7 @@ if that state has never served.
 import json
 import logging
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import closing
 from functools import partial
 from typing import Final
@@ -24,7 +24,7 @@ from quorate.consensus.terms import Term
 from quorate.consul.config import AgentConfig
 from quorate.consul.server.autopilot import GROUP
 from quorate.consul.server.membership import ServerMembership
-from quorate.consul.server.state import STORE, State, Voter
+from quorate.consul.server.state import STORE, State, Status, Voter
 from quorate.errors import StorageError, UsageError
 from quorate.kv.store.backup import renew
 from quorate.kv.store.snapshot import Restorer, snapshot
@@ -78,6 +78,8 @@ class Recovery:
         self._raft = os.path.join(config.data_dir, RAFT)
         self._stored = stored = stored or State("")
         self._rank: tuple[int, ...] = ()
+        self._source = ""
+        """The server ID whose log has that rank."""
         self._writing: FileDisk | MemoryDisk | None = None
         self._founding = False
         with closing(open_disk(self._raft)) as raft:
@@ -88,9 +90,13 @@ class Recovery:
             if not self.pending:
                 return
             self._others = _other_addresses(raft.read(PEERS), f"{self._raft}/{PEERS}", config)
-        if stored.cluster and (stored.served or not stored.ancestors):
-            found, end, _, _ = self._read()
-            self._rank = (len(stored.ancestors), found.accepted, end) if end else ()
+        # A removed server that could not join again has only the log of its previous ID.
+        is_left_over = stored.ancestors and not stored.served and not stored.previous_id
+        for id_ in (stored.id, stored.previous_id):
+            if id_ and not self._rank and not is_left_over and disk.exists(f"{id_}/{STORE}"):
+                self._source = id_
+                found, end, _, _ = self._read()
+                self._rank = (len(stored.ancestors), found.accepted, end) if end else ()
         if not self._rank:
             log.warning("ignoring %s/%s: this server has no data to recover", self._raft, PEERS)
 
@@ -117,7 +123,9 @@ class Recovery:
             elif other is None or other.recovering or other.state.served or own.state.cluster in other.state.ancestors:
                 discovery.warn(f"{PEERS}: waiting for the server at {address} to start with that file and its data")
                 is_best = False
-        if is_best:
+        if names := _quorum_among(membership.statuses().values()):
+            discovery.warn(f"{PEERS}: not recovering, because {names} still form a quorum; remove it, or stop them")
+        elif is_best and all(peer.tried for peer in discovery.peers.values()):
             self._found(membership)
 
     def stop(self) -> None:
@@ -128,9 +136,10 @@ class Recovery:
 
     def _read(self) -> tuple[GroupLog, int, Restorer, list[bytes]]:
         """Return the server's journal, its last index, its snapshot, and the commands after that."""
-        path, restorer = os.path.join(self._folder, self._stored.id, STORE, ""), Restorer()
+        path, restorer = os.path.join(self._folder, self._source, STORE, ""), Restorer()
+        member = self._stored.store_id if self._source == self._stored.id else 0
         with closing(self._open_disk(path[:-1])) as disk:
-            logs, _ = Journal(disk, folder=path).recover(watermark.read(disk, self._stored.store_id, path))
+            logs, _ = Journal(disk, folder=path).recover(watermark.read(disk, member, path))
             found = logs.get(GROUP, GroupLog())
             history, _, commands = offline.read(disk, GROUP, found, restorer, path)
         return found, history.end, restorer, commands
@@ -160,6 +169,16 @@ class Recovery:
 
     def _removed(self) -> None:
         self.pending = False
+
+
+def _quorum_among(statuses: Iterable[Status]) -> str:
+    """Return the names of the servers that form a quorum without a recovery, or an empty string."""
+    running = {one.state.id: one for one in statuses if not one.recovering and not one.state.removed}
+    for state in [one.state for one in running.values()]:
+        names = sorted(running[voter.id].contact.name for voter in state.voters if voter.id in running)
+        if len(names) > len(state.voters) // 2:
+            return ", ".join(names)
+    return ""
 
 
 def _other_addresses(data: bytes, path: str, config: AgentConfig) -> list[str]:
