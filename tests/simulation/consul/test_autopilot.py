@@ -93,6 +93,19 @@ def test_the_settings_keep_a_dead_server(settings: dict[str, object]) -> None:
     assert cluster.run(3, lambda: len(voters(leader)) == 3)
 
 
+@pytest.mark.parametrize("role", ["follower", "leader"])
+def test_a_server_that_leaves_beside_a_dead_one_leaves_a_quorum(role: str) -> None:
+    cluster = VirtualCluster(1, 3, 0)
+    leader, (dead, other) = cluster.leader(), followers(cluster)
+    leaving, last = (leader, other) if role == "leader" else (other, leader)
+    dead.wipe()
+    cluster.write(leaving)
+    cluster.run(6)
+    leaving.leave()
+    assert cluster.run(10, lambda: leaving.part is None and voters(last) == [last.name])
+    cluster.assert_nothing_is_lost([last])
+
+
 def test_a_running_server_that_is_removed_ends_its_queries_and_joins_again() -> None:
     cluster = VirtualCluster(1, 3, 0)
     removed, other = followers(cluster)

@@ -35,6 +35,7 @@ _REMOVE_PATH: Final = "/remove"
 _REMOVE_TIMEOUT_MS: Final = 7000
 _RETRY_DELAY: Final = 100 * MILLISECOND
 _REFUSED, _RETRY = 409, 503
+_CANNOT_REMOVE: Final = "the server cannot be removed"
 
 
 class Autopilot:
@@ -205,6 +206,20 @@ class Autopilot:
         deadline = self._env.now() + _REMOVE_TIMEOUT_MS * MILLISECOND
         self._attempt(id_, deadline, done)
 
+    def leave(self, done: Callable[[str], None]) -> None:
+        """Like ``remove``, for this server. A dead voter goes first if the rest would otherwise have no quorum."""
+
+        def ended(error: str) -> None:
+            state, statuses, settings = self._membership.state, self._membership.statuses(), self.settings()
+            dead = [one.id for one in state.voters if one.id not in statuses]
+            may_clean_up = settings["CleanupDeadServers"] and len(state.voters) > settings["MinQuorum"]
+            if error.startswith(_CANNOT_REMOVE) and dead and may_clean_up:
+                self.remove(dead[0], lambda error: done(error) if error else self.remove(state.id, done))
+            else:
+                done(error)
+
+        self.remove(self._membership.state.id, ended)
+
     def _attempt(self, id_: str, deadline: int, done: Callable[[str], None]) -> None:
         def responded(status: int, body: bytes) -> None:
             if self._membership.state.voter(id_) is None:
@@ -234,6 +249,6 @@ class Autopilot:
         elif self._membership.state.voter(id_) is None:
             respond(200, b"")
         elif error := self._removal_error(id_):
-            respond(_REFUSED, f"the server cannot be removed: {error}".encode())
+            respond(_REFUSED, f"{_CANNOT_REMOVE}: {error}".encode())
         else:
             self._start_removal(id_, lambda error: respond(_RETRY, str(error).encode()) if error else respond(200, b""))

@@ -210,10 +210,10 @@ class ServerPart:
                 log.warning("this server stays in the list of servers: %s", error)
             done()
 
-        if state.voter(state.id) is None or len(state.voters) == 1:
+        if state.voter(state.id) is None or len(state.voters) == 1 or self._autopilot is None:
             done()
         else:
-            self.remove(state.id, removed)
+            self._autopilot.leave(removed)
 
     def stop(self, stopped: Callable[[], None]) -> None:
         self._stopped = True
