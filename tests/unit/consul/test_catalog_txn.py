@@ -136,3 +136,14 @@ def test_slow_member_shows_a_transaction_at_once_and_with_the_same_index(servers
     servers.advance(1)
     assert [one["Port"] for one in read.json["Services"].values()] in ([0, 1], [2, 2])
     assert len({registry.catalog.index_of("db") for registry in servers.registries.values()}) == 1
+
+
+@pytest.mark.parametrize("kind", ["node", "service"])
+def test_deletion_of_something_absent_conflicts_with_its_creation(servers: VirtualServers, kind: str) -> None:
+    servers.put("txn", [node("delete") if kind == "node" else service("delete", "web")])
+    for verb in ("set", "delete"):
+        operation = node(verb) if kind == "node" else service(verb, "web")
+        servers.send(servers.leader, "PUT", "/v1/txn", [operation, {"KV": {"Verb": verb, "Key": "k"}}])
+    servers.advance(1)
+    assert servers.request(1, "GET", "/v1/kv/k").status == 404
+    assert not servers.get("catalog/node/a" if kind == "node" else "catalog/service/web")

@@ -116,6 +116,8 @@ class CatalogTxn:
         self.nodes: dict[str, Node | None] = {}
         self.instances: dict[Key, Instance | None] = {}
         self._deregistered: list[str] = []
+        self._named: list[Key] = []
+        """The records that the operations name. One that is absent must still be so at the commit."""
         self._backend = backend
         self._authorizer = authorizer
         self._written: set[tuple[str, str, str]] = set()
@@ -134,7 +136,7 @@ class CatalogTxn:
 
     def write_to(self, transaction: Transaction) -> None:
         """Add the reads and writes. A member's node and service are derived; a read stores neither."""
-        for key in (*map(node_key, self.nodes), *self.instances):
+        for key in (*map(node_key, self.nodes), *self.instances, *self._named):
             transaction.record(key)
         for key, instance in self.instances.items():
             before = transaction.instance(key)
@@ -186,7 +188,9 @@ class CatalogTxn:
         if known is not None:
             return self.nodes[known]
         node = self._backend.node(name)
-        if node is not None:
+        if node is None:
+            self._named.append(node_key(name))
+        else:
             self.nodes[node.name] = node
         return node
 
@@ -302,6 +306,8 @@ class CatalogTxn:
         if operation.verb.startswith("delete"):
             if found is not None:
                 self.instances[found.key] = None
+            elif node is not None:
+                self._named.append(Key(operation.service, operation.id, node.name))
             return
         if node is None:
             raise _FailedError("Missing node registration")
