@@ -157,3 +157,11 @@ def test_another_clusters_agents_neither_displace_live_ones_nor_become_servers(s
         assert new.get("session/list")
         new.advance(15)
         assert not new.get("session/list"), "the restored node has no agent here"
+
+
+def test_many_critical_checks_fit_in_a_restore() -> None:
+    with VirtualServers() as servers:
+        # Together, their names exceed the size of a command.
+        for number in range(11):
+            servers.put("catalog/register", {**NODE, "Node": f"n{number}", "Check": {"CheckID": "x" * 400_000}})
+        servers.put("snapshot", save(servers), servers.leader)

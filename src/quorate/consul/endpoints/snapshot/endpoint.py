@@ -133,7 +133,9 @@ class SnapshotEndpoint:
         def run(kind: int, body: bytes) -> _Steps[None]:
             number = next(numbers)
             own = (0, 0, 0) if kind == commands.OPEN_SESSION else (session, number, number)
-            result = yield commands.pack_command(kind, body, *own)
+            if len(command := commands.pack_command(kind, body, *own)) > commands.COMMAND_MAX:
+                raise HttpError(500, "nothing was restored: too many of the live agents' checks have failed since")
+            result = yield command
             assert result is not None
             if isinstance(result, Result) and result.status == commands.OK:
                 return
@@ -184,8 +186,8 @@ class SnapshotEndpoint:
                         raise ValueError(f"unexpected row in the table {table_of(name)[:100]!r}")
                 elif isinstance(saved := decode_record(key, row), Node):
                     node = self._restored_node(saved)
-                    healthy = {check.id for check in node.checks if check.status != CRITICAL}
-                    failed_checks += [while_healthy(node.name, one.id) for one in saved.checks if one.id not in healthy]
+                    was, now = ({one.id for one in of.checks if one.status != CRITICAL} for of in (saved, node))
+                    failed_checks += [while_healthy(node.name, check) for check in sorted(was - now)]
                     yield STAGED_ROW + pack_row(name, row._replace(data=pack(node)))
                     continue
             yield record
