@@ -6,6 +6,7 @@ error text. A caller that looks at ``catalog`` to decide what to change must pas
 """
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from quorate.common.environment import MILLISECOND, Environment
@@ -82,8 +83,8 @@ class Registry:
         probes = CheckRunner(env, secured or (lambda definition, alpn: env), self._probed, script)
         self.health = HealthMonitor(replica, self.members, probes, self_preservation)
         self._outputs: Deadlines[tuple[Key, str]] = Deadlines(env, self._output_due)
-        self._output: dict[tuple[Key, str], str | None] = {}
-        """The checks whose output was written recently, each with its newer, deferred output or None."""
+        self._output: dict[tuple[Key, str], tuple[str, str] | None] = {}
+        """The checks whose output was written recently, each with its status and its deferred output, or None."""
         service.role_listeners.append(self._drop_imported)
         replica.reload_listeners.append(self._drop_imported)
 
@@ -210,18 +211,15 @@ class Registry:
     def _probed(self, key: Key, check: str, status: str, output: str) -> None:
         found = self._check(key, check)
         if not self._defer(key, check, status, output) and found and (found.status, found.output) != (status, output):
-            self._write_result(key, check, status, output)
-
-    def _write_result(self, key: Key, check: str, status: str, output: str) -> None:
-        self.transact(lambda transaction: self._report(transaction, key, check, status, output), _ignore)
+            self.transact(lambda transaction: self._report(transaction, key, check, status, output), _ignore)
 
     def _report(self, transaction: Transaction, key: Key, id_: str, status: str, output: str | None) -> Check:
-        """Set a check's status and output, and return it. An empty status and an output of None keep the old ones."""
+        """Set a check's status and output, and return it. An output of None keeps the old one."""
         record = transaction.record(key)
         found = None if record is None else record.check(id_)
         if record is None or found is None:
             raise EditRejectedError(UNKNOWN)
-        check = found._replace(status=status or found.status, output=found.output if output is None else output)
+        check = found._replace(status=status, output=found.output if output is None else output)
         if check != found:
             transaction.set(key, record.with_check(check))
         return check
@@ -237,14 +235,18 @@ class Registry:
         if only_output and not recent:
             self._outputs.set((key, id_), self.env.now() + OUTPUT_EVERY)
         elif recent:
-            self._output[key, id_] = output if only_output else None
+            self._output[key, id_] = (status, output) if only_output else None
         return only_output and recent
 
     def _output_due(self, check_key: tuple[Key, str]) -> None:
-        output = self._output.pop(check_key, None)
-        if output is not None:
+        def plan(status: str, output: str, transaction: Transaction) -> None:
+            # The check may have expired meanwhile, or got another status at another member.
+            if (found := self._check(*check_key)) is not None and found.status == status:
+                self._report(transaction, *check_key, status, output)
+
+        if (deferred := self._output.pop(check_key, None)) is not None:
             self._outputs.set(check_key, self.env.now() + OUTPUT_EVERY)
-            self._write_result(*check_key, "", output)
+            self.transact(partial(plan, *deferred), _ignore)
 
 
 def _with_status(check: Check, known: Check | None) -> Check:

@@ -59,3 +59,11 @@ def test_a_member_that_fails_leaves_the_catalog_and_returns(servers: VirtualServ
     servers.until(lambda: f"node-{follower}" not in alive, "it leaves", 10)
     servers.start(follower)
     servers.until(lambda: f"node-{follower}" in alive, "it returns", 10)
+
+
+def test_deferred_output_does_not_replace_that_of_a_later_status(servers: VirtualServers) -> None:
+    for note in ("first", "second"):
+        servers.put(f"agent/check/pass/service:web?note={note}")
+    servers.put("agent/check/fail/service:web?note=broken", sid=2)
+    servers.advance(301)
+    assert servers.get("health/checks/web")[0]["Output"] == "broken"
