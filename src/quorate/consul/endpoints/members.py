@@ -23,6 +23,7 @@ from quorate.consul.rpc import protocol
 from quorate.consul.rpc.member import ALIVE, AgentMember
 from quorate.consul.rpc.membership import Membership, epoch_of, has_secret, is_alive
 from quorate.consul.rpc.protocol import AGENT, CONFLICT, NODE_ITEM, Item, Record, for_catalog
+from quorate.net.http import json_body
 from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.registry import UNKNOWN, Done, EditRejectedError, Transaction
 from quorate.registry.state.hosts import host_of_node
@@ -316,11 +317,11 @@ def _with_item(node: Node, item: Item, record: Record | None) -> Node:
 def _record(item: Item, text: object, node: str) -> Record:
     """Decode an item's record. Raises HttpError unless it is the record of that item, which has been authorized."""
     try:
-        data = _typed(text, str).encode()
+        json_body.loads(data := _typed(text, str).encode())  # This rejects what other members may fail to decode.
         record = for_catalog(unpack_instance(data) if item[0] else unpack_node(data), node)
         if b"\\u" in data:
             pack(record)  # This rejects half of a surrogate pair.
-    except (InvalidRecordError, UnicodeError) as error:
+    except (InvalidRecordError, ValueError, RecursionError) as error:
         raise HttpError(400, f"invalid record: {error}") from None
     if isinstance(record, Instance):
         matches = (record.service, record.id) == item and bool(record.id)

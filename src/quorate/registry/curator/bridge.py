@@ -30,6 +30,7 @@ from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from quorate.common.environment import MILLISECOND
+from quorate.net.http import json_body
 from quorate.net.time_slicing import in_steps
 from quorate.registry.curator.ensemble import Ensemble
 from quorate.registry.curator.tree_cache import ChildData
@@ -573,7 +574,7 @@ def _is_blank(data: bytes) -> bool:
 
 def _fields(data: bytes) -> dict[str, Any] | None:
     try:
-        found = json.loads(data)
+        found = json_body.loads(data)
     except (ValueError, RecursionError):
         return None
     return found if isinstance(found, dict) else None
