@@ -70,7 +70,8 @@ class Peers:
 
     def _changed(self, key: Key, before: Instance | None, after: Instance | None) -> None:
         instance = after or before
-        if instance is None or not self._is_ours(instance):
+        # Until its copy has been current, a member replays old changes from its journal.
+        if instance is None or not self._registry.barrier.passed or not self._is_ours(instance):
             return
         actions = [_REGISTER]
         if after is None and instance.source == SOURCE and self._applications.duplicates(instance):

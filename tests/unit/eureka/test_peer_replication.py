@@ -1,0 +1,52 @@
+"""What the members send to a Eureka server. The cluster is simulated."""
+
+import json
+
+from tests.support.virtual_servers import VirtualServers
+
+from quorate.consul.catalog.backend import CatalogBackend
+from quorate.consul.kv.backend import KvBackend
+from quorate.eureka.applications import Applications
+from quorate.eureka.leases import Leases
+from quorate.eureka.peers import Peers
+from quorate.eureka.settings import Peer
+from quorate.net.http.message import Request, Response
+from quorate.net.http.server import HttpServer
+
+PORT = 8761
+
+
+class Mixed(VirtualServers):
+    """Member 1 replicates to a Eureka server on the host of member 3, which notes the ``actions`` that it receives."""
+
+    def __init__(self) -> None:
+        self.actions: list[str] = []
+        super().__init__()
+
+    def _catalog(self, sid: int, store: KvBackend) -> CatalogBackend:
+        backend, env = super()._catalog(sid, store), store.env
+        if sid == 1:
+            applications = Applications(env, backend.catalog, backend.backlog)
+            peer = Peer(self.world.machines[3].address, PORT, "/eureka/", "")
+            Peers(env, backend.registry, applications, Leases(env, backend.registry, applications), [peer])
+        elif sid == 3:
+            env.listen("", PORT, HttpServer(env, self._respond).accept)
+        return backend
+
+    def _respond(self, request: Request) -> Response:
+        if request.method == "POST":
+            self.actions += [item["action"] for item in json.loads(request.body)["replicationList"]]
+        return Response(200, b'{"applications": {"application": []}, "responseList": []}')
+
+
+def test_a_member_that_restarts_does_not_send_old_changes_again() -> None:
+    with Mixed() as servers:
+        servers.put("agent/service/register", {"Name": "web"})
+        servers.put("agent/service/deregister/web")
+        servers.until(lambda: "Cancel" in servers.actions, "the cancellation arrives", 10)
+        servers.advance(1)
+        servers.actions.clear()
+        # The instance may be registered at the peer by now.
+        servers.restart(1)
+        servers.advance(10)
+        assert not servers.actions
