@@ -2,17 +2,21 @@
 
 A transaction that writes is checked by the state machine. One that writes nothing, or is rejected, may have seen an
 outdated copy, so it is planned again behind a read barrier. No result comes from a copy that may be outdated.
+
+The leader sees each change first, so its own attempts would win every conflict. A member's writers of a contended row
+therefore take turns, with pauses in which those of other members succeed.
 """
 
 import json
 import logging
+from collections import deque
 from collections.abc import Callable
 from typing import Final
 
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.kv.protocol import commands, wire
 from quorate.kv.protocol.results import unpack_result
-from quorate.kv.protocol.rows import Row, change_rows_body
+from quorate.kv.protocol.rows import PUT, Row, RowOperation, change_rows_body
 from quorate.kv.server.barrier import HOLD_TIMEOUT
 from quorate.kv.server.forwarder import OUTCOME_UNKNOWN, Forwarder
 from quorate.kv.server.service import KvService
@@ -26,8 +30,12 @@ log = logging.getLogger(__name__)
 
 UNAVAILABLE: Final = "No cluster leader"
 """The change was not applied."""
+_CONFLICTING: Final = "the write was not applied, because it kept conflicting with other writes"
 _CATCH_UP_TIMEOUT: Final = 100 * MILLISECOND
 """The time after which a member that lacks a committed entry asks the leader."""
+_CONTENDED_AFTER: Final = 3
+"""The number of a transaction's conflicts after which the writers of its row take turns."""
+_PAUSE_MAX: Final = 100 * MILLISECOND
 
 Done = Callable[[str], None]
 Plan = Callable[[Transaction], object]
@@ -49,6 +57,8 @@ class CatalogReplica:
         self.catalog = Catalog(lambda table: max(service.machine.tables.index(table.encode()), 1))
         self.renewal_listeners: list[Callable[[Key, str], None]] = []
         self.reload_listeners: list[Callable[[], None]] = []
+        self.turns: dict[bytes, deque[_Commit]] = {}
+        """The writers of each contended row. It is the turn of the first."""
         self._shown = service.machine.tables
         self._waiting: list[tuple[int, Callable[[bool], None]]] = []
         """The callbacks that wait for a revision."""
@@ -142,13 +152,16 @@ def _document(row: Row) -> Document:
 class _Commit:
     """The attempts of one transaction."""
 
-    __slots__ = ("_current", "_deadline", "_done", "_plan", "_repeatable", "_replica", "_transaction")
     _transaction: Transaction
+    _conflicts = 0
+    _sent = 0
+    _row = b""
+    """The row for which it takes turns, if any."""
 
     def __init__(self, replica: CatalogReplica, plan: Plan, done: Done, repeatable: bool) -> None:
         self._replica = replica
         self._plan = plan
-        self._done = done
+        self._callback = done
         self._repeatable = repeatable
         self._deadline = replica.env.now() + HOLD_TIMEOUT
         self._current = False
@@ -172,11 +185,48 @@ class _Commit:
         if len(command) > commands.COMMAND_MAX:
             self._done(f"the transaction is too large: {len(command)} bytes, expected at most {commands.COMMAND_MAX}")
         elif command:
-            replica.forwarder.submit(service, command, self._responded)
+            if self._has_turn(operations):
+                self._sent = replica.env.now()
+                replica.forwarder.submit(service, command, self._responded)
         elif self._current:
             self._done(error)
         else:
             service.barrier.wait(self._again)
+
+    def _has_turn(self, operations: list[RowOperation]) -> bool:
+        """Join the writers of a contended row if necessary, and return whether to submit now."""
+        turns, rows = self._replica.turns, self._replica.service.machine.tables.rows
+        contended = self._conflicts >= _CONTENDED_AFTER
+        if self._row or not (turns or contended):
+            return True
+        names = [one.name for one in operations if one.kind == PUT and one.name in (rows if contended else turns)]
+        if not names:
+            return True
+        self._row = max(names, key=lambda name: rows[name].modified if name in rows else 0)
+        turns.setdefault(self._row, deque()).append(self)
+        return len(turns[self._row]) == 1
+
+    def _done(self, error: str) -> None:
+        if self._row:
+            # A follower needs about as long as this attempt took to see the change and to send its own.
+            # Half of the turns have no pause.
+            env = self._replica.env
+            longest = min(3 * (env.now() - self._sent), _PAUSE_MAX)
+            env.call_at(env.now() + max(env.random.randint(-longest, longest), 0), self._pass_turn)
+        self._callback(error)
+
+    def _pass_turn(self) -> None:
+        replica, queue = self._replica, self._replica.turns[self._row]
+        queue.popleft()
+        if not queue:
+            del replica.turns[self._row]
+            return
+        following = queue[0]
+        following._sent = replica.env.now()
+        if following._sent < following._deadline:
+            following.attempt()
+        else:
+            following._done(_CONFLICTING if replica.service.leader else UNAVAILABLE)
 
     def _again(self, current: bool) -> None:
         self._current = current
@@ -194,9 +244,10 @@ class _Commit:
                 self._transaction.result = result
                 replica.catch_up(result.revision, self._committed)
             elif in_time or not self._current:
+                self._conflicts += 1
                 replica.catch_up(result.revision, self._again)
             else:
-                self._done("the write was not applied, because it kept conflicting with other writes")
+                self._done(_CONFLICTING)
         elif status != wire.UNKNOWN:
             self._done(body.decode(errors="replace") if status == wire.REFUSED else UNAVAILABLE)
         elif self._repeatable and in_time:
