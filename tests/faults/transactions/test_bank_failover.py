@@ -390,6 +390,28 @@ def test_crash_does_not_undo_a_commit_in_one_phase(
     assert (report.in_doubt, report.unresolved, report.unreachable, errors(caplog)) == ([], [], {}, [])
 
 
+@pytest.mark.parametrize("ledgers", [("mariadb", RESTART)], indirect=True)
+def test_timeout_does_not_roll_back_a_commit_that_a_crash_has_left_prepared(
+    ledgers: Ledgers, decisions: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A host that crashes closes no connection, so the server may be back before the coordinator stops waiting."""
+    database = ledgers.database
+
+    def crash(when: str, point: str) -> None:
+        if (when, point) == ("after", "failing: commit one phase"):
+            assert ledgers.entries()[0] == {tx.gtid}
+            database.fail_over()
+            raise StepTimeoutError("no response")
+
+    monkeypatch.setattr(commit, "ROLLBACK_SECONDS", 120.0)
+    database.query("set global innodb_flush_log_at_timeout = 2700")
+    with Coordinator(decisions, ledgers.participants(), sweep_every=None, timeout=TIMEOUT, watch=crash) as coordinator:
+        tx = coordinator.transaction()
+        tx.enlist("failing").cursor().execute(f"insert into ledger values ('{tx.gtid}', 0)")
+        tx.commit()
+        assert ledgers.entries()[0] == {tx.gtid}
+
+
 @pytest.mark.parametrize("ledgers", cells((SYNCHRONOUS, ASYNCHRONOUS, RESTART)), indirect=True)
 def test_transfers_under_load(ledgers: Ledgers, decisions: Path, caplog: pytest.LogCaptureFixture) -> None:
     database = ledgers.database

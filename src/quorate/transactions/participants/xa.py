@@ -95,13 +95,18 @@ def lock_name(branch: Branch) -> str:
 
 
 class XaBranch(ActiveBranch):
-    """A branch with its session. ``voted`` is true after XA END and, unless it is read-only, XA PREPARE."""
+    """A branch with its session.
 
-    __slots__ = ("voted",)
+    ``voted`` is true after XA END and, unless it is read-only, XA PREPARE. ``committing`` is true once its commit in
+    one phase has been requested.
+    """
+
+    __slots__ = ("committing", "voted")
 
     def __init__(self, session: Session, read_only: bool) -> None:
         super().__init__(session, read_only)
         self.voted = False
+        self.committing = False
 
 
 class XaParticipant(DatabaseParticipant[XaBranch]):
@@ -275,6 +280,7 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
         witness = () if self.reads(branch) else (*self._guard, self._witness(branch, ALONE_ROW))
         steps = self._replicated(*witness, f"XA END {name}", f"XA COMMIT {name} ONE PHASE")
         statement = self._script(*steps, self._after(branch))
+        self._begun[branch.gtid.text].committing = True
         try:
             yield from self._execute(session, statement, "commit one phase")
         except SqlError as error:
@@ -305,8 +311,8 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
         return self._finish(branch, "COMMIT")
 
     def rollback(self, branch: Branch) -> Flow[None]:
-        session = self.session_of(branch)
-        if session is not None and session.state() == sessions.OPEN:
+        begun = self._begun.get(branch.gtid.text)
+        if begun is not None and begun.session.state() == sessions.OPEN:
             try:
                 yield from self._roll_back_own(branch)
             except (ConnectionBrokenError, SqlError):
@@ -316,6 +322,11 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
             else:
                 self._release(branch)
                 return
+        if begun is not None and begun.committing:
+            # Only a crash of MariaDB leaves this branch prepared. Others may have seen its commit before that.
+            self._drop(branch)
+            yield from self._finish(branch, "COMMIT")
+            raise UnknownBranchError("the branch was committed")
         yield from self._finish(branch, "ROLLBACK")
 
     def _roll_back_own(self, branch: Branch) -> Flow[None]:
