@@ -412,6 +412,25 @@ def test_timeout_does_not_roll_back_a_commit_that_a_crash_has_left_prepared(
         assert ledgers.entries()[0] == {tx.gtid}
 
 
+@pytest.mark.parametrize("ledgers", [("mariadb", RESTART)], indirect=True)
+def test_crash_does_not_bring_back_a_branch_that_recovery_has_rolled_back(
+    ledgers: Ledgers, decisions: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """MariaDB does not flush XA ROLLBACK. After a long outage, the same sweep deletes the decision."""
+    database = ledgers.database
+    with Coordinator(decisions, ledgers.participants(), sweep_every=None, timeout=TIMEOUT) as coordinator:
+        tx = prepared(coordinator)
+        tx._txn.let_go()
+        database.fail_over()
+        database.query("set global innodb_flush_log_at_timeout = 2700")
+        monkeypatch.setattr(recovery, "_is_late", lambda *_: True)
+        monkeypatch.setattr(coordinator.engine, "keep", -2 * TIMEOUT)
+        assert coordinator.sweep().forgotten == 1
+        database.fail_over()
+        report = coordinator.sweep()
+    assert (report.in_doubt, report.orphaned, ledgers.entries()) == ([], {}, (set(), set()))
+
+
 @pytest.mark.parametrize("ledgers", cells((SYNCHRONOUS, ASYNCHRONOUS, RESTART)), indirect=True)
 def test_transfers_under_load(ledgers: Ledgers, decisions: Path, caplog: pytest.LogCaptureFixture) -> None:
     database = ledgers.database

@@ -19,6 +19,7 @@ from quorate.transactions.drivers.session import UNCONFIRMED, Session, SqlError,
 from quorate.transactions.errors import ConfigurationError, ConnectionBrokenError
 from quorate.transactions.participants.xa import (
     ALONE_ROW,
+    FENCE_ROW,
     LOCK_WAIT,
     NO_SUCH_TABLE,
     NO_WAIT,
@@ -85,6 +86,19 @@ class MariaDBParticipant(XaParticipant):
             f"IF {waits} THEN SET @quorate_unconfirmed = {count}; END IF",
             *statements,
             f"IF {waits} THEN {check}; END IF",
+        )
+
+    def _ending(self, branch: Branch, verb: str) -> str:
+        ending = super()._ending(branch, verb)
+        if verb == "COMMIT":
+            return ending
+        # XA ROLLBACK is not flushed, so a crash could bring the branch back after its decision is deleted. Any commit
+        # flushes it. With semi-synchronous replication, ``confirm`` makes one before the deletion.
+        gtrid, name = literal(branch.gtid.text), literal(branch.participant)
+        return (
+            f"{ending}; IF NOT {_SEMI_SYNC} THEN "
+            f"INSERT IGNORE INTO {self._table} VALUES (0, {gtrid}, {name}, {FENCE_ROW}); "
+            f"DELETE FROM {self._table} WHERE until = 0 AND gtrid = {gtrid} AND branch = {name}; END IF"
         )
 
     def _execute(self, session: Session, statement: str, what: str) -> Flow[StatementResult]:

@@ -165,6 +165,10 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
         """Return statements for ``_script`` that break the connection if their wait for a replica is cancelled."""
         return statements
 
+    def _ending(self, branch: Branch, verb: str) -> str:
+        """Return the SQL that durably ends a prepared branch on a pooled session."""
+        return f"XA {verb} {xid(branch)}"
+
     # ---- Begin and prepare
 
     def begin_on(
@@ -362,7 +366,7 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
 
     def _end_elsewhere(self, branch: Branch, verb: str) -> Flow[None]:
         try:
-            yield from self._execute_pooled(f"XA {verb} {xid(branch)}", f"xa {verb.lower()} elsewhere")
+            yield from self._execute_pooled(self._ending(branch, verb), f"xa {verb.lower()} elsewhere")
         except SqlError as error:
             if error.code == _NO_SUCH_XID:
                 raise UnknownBranchError(str(error), error.code) from error
