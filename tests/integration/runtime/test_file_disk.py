@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 from tests.integration.runtime.harness import SEES_PAGE_CACHE
+from tests.support.processes import wait_until
 
 from quorate.common.disk import (
     Allocate,
@@ -374,8 +375,13 @@ def test_in_memory_detects_evicted_pages(tmp_path: Path) -> None:
     os.pwrite(file.fd, bytes(1 << 20), 0)
     assert file.in_memory(0, 1 << 20) is SEES_PAGE_CACHE
     os.fsync(file.fd)
-    os.posix_fadvise(file.fd, 0, 0, os.POSIX_FADV_DONTNEED)
-    assert not file.in_memory(0, 1 << 20)
+
+    def evicted() -> bool:
+        # The kernel may keep busy pages, and the read-ahead that a probe starts may finish before the probe does.
+        os.posix_fadvise(file.fd, 0, 0, os.POSIX_FADV_DONTNEED)
+        return not file.in_memory(0, 1 << 20)
+
+    wait_until(evicted, 60, "the eviction is detected")
 
 
 def _target(fd: str) -> str:
