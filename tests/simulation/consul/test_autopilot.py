@@ -106,6 +106,17 @@ def test_a_server_that_leaves_beside_a_dead_one_leaves_a_quorum(role: str) -> No
     cluster.assert_nothing_is_lost([last])
 
 
+@pytest.mark.parametrize("role", ["follower", "leader"])
+def test_so_does_one_that_leaves_before_a_poll_has_shown_the_death(role: str) -> None:
+    cluster = VirtualCluster(1, 3, 0)
+    leader, (dead, other) = cluster.leader(), followers(cluster)
+    leaving, last = (leader, other) if role == "leader" else (other, leader)
+    dead.crash(power_lost=False)
+    cluster.run(0.02)
+    leaving.leave()
+    assert cluster.run(10, lambda: leaving.part is None and voters(last) == [last.name])
+
+
 def test_a_running_server_that_is_removed_ends_its_queries_and_joins_again() -> None:
     cluster = VirtualCluster(1, 3, 0)
     removed, other = followers(cluster)

@@ -178,12 +178,15 @@ class Autopilot:
         else:
             self._env.call_soon(self.step)
 
+    def _is_running(self, voter: Voter) -> bool:
+        # A link shows a crash sooner than the next poll does.
+        is_self = voter.id == self._membership.state.id
+        return is_self or (voter.id in self._membership.statuses() and self._host.linked(voter.store_id))
+
     def _removal_error(self, id_: str) -> str:
         """Return why the removal of a voter would stop the cluster, or an empty string."""
-        state, statuses = self._membership.state, self._membership.statuses()
-        rest = [voter for voter in state.voters if voter.id != id_]
-        # A link shows a crash sooner than the next poll does.
-        running = sum(one.id == state.id or (one.id in statuses and self._host.linked(one.store_id)) for one in rest)
+        rest = [voter for voter in self._membership.state.voters if voter.id != id_]
+        running = sum(map(self._is_running, rest))
         if not rest:
             return "it is the only server"
         return "" if running > len(rest) // 2 else f"only {running} of the other {len(rest)} servers respond"
@@ -210,8 +213,8 @@ class Autopilot:
         """Like ``remove``, for this server. A dead voter goes first if the rest would otherwise have no quorum."""
 
         def ended(error: str) -> None:
-            state, statuses, settings = self._membership.state, self._membership.statuses(), self.settings()
-            dead = [one.id for one in state.voters if one.id not in statuses]
+            state, settings = self._membership.state, self.settings()
+            dead = [one.id for one in state.voters if not self._is_running(one)]
             may_clean_up = settings["CleanupDeadServers"] and len(state.voters) > settings["MinQuorum"]
             if error.startswith(_CANNOT_REMOVE) and dead and may_clean_up:
                 self.remove(dead[0], lambda error: done(error) if error else self.remove(state.id, done))
