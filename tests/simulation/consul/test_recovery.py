@@ -107,6 +107,19 @@ def test_a_file_does_not_replace_a_cluster_that_has_its_quorum(caplog: pytest.Lo
     assert others[0].succeed("GET", "kv/meanwhile?raw") == 1
 
 
+def test_a_file_that_was_refused_does_not_take_effect_when_another_server_restarts() -> None:
+    cluster = VirtualCluster(1, 3, 0)
+    single, running, restarted = cluster.servers
+    single.crash()
+    single.write_peers([single])
+    single.start()
+    running.succeed("PUT", "kv/meanwhile", 1)
+    restarted.crash()
+    cluster.run(5)
+    restarted.start()
+    assert running.succeed("GET", "kv/meanwhile?raw") == 1
+
+
 def test_a_server_that_was_removed_and_could_not_join_again_recovers_its_former_data() -> None:
     cluster = VirtualCluster(1, 2, 0)
     left, last = cluster.servers

@@ -125,6 +125,8 @@ class Recovery:
                 is_best = False
         if names := _quorum_among(membership.statuses().values()):
             discovery.warn(f"{PEERS}: not recovering, because {names} still form a quorum; remove it, or stop them")
+        elif is_best and (names := _ahead_of(self._rank[-1], membership.statuses().values())):
+            discovery.warn(f"{PEERS}: not recovering, because {names} have later writes; list them, or stop them")
         elif is_best and all(peer.tried for peer in discovery.peers.values()):
             self._found(membership)
 
@@ -179,6 +181,11 @@ def _quorum_among(statuses: Iterable[Status]) -> str:
         if len(names) > len(state.voters) // 2:
             return ", ".join(names)
     return ""
+
+
+def _ahead_of(end: int, statuses: Iterable[Status]) -> str:
+    """Return the names of the running servers that have applied entries after ``end``, or an empty string."""
+    return ", ".join(sorted(one.contact.name for one in statuses if one.state.served and one.applied > end))
 
 
 def _other_addresses(data: bytes, path: str, config: AgentConfig) -> list[str]:
