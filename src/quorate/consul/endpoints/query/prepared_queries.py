@@ -27,11 +27,14 @@ from quorate.registry.registry import Transaction
 from quorate.registry.state.records import CRITICAL, PASSING, Instance
 from quorate.registry.state.rows import Table
 
-QUERIES: Final = Table("queries", lambda query: query["Name"].lower())
+QUERIES: Final = Table("queries", lambda query: query["Name"].lower() or ("TEMPLATE" if _is_template(query) else ""))
+"""Names are unique, ignoring case, and so is the template without a name."""
 _EXECUTE, _EXPLAIN = "/execute", "/explain"
 _NOT_FOUND: Final = (404, "Query not found")
 _CANNOT_MODIFY: Final = "Cannot modify non-existent prepared query: '{}'"
 _NO_ID: Final = "failed prepared query lookup: index error: UUID must be 36 characters"
+_TEMPLATE_EXISTS: Final = "a query template with an empty name already exists"
+_REDACTED: Final = f"Bad Token '{HIDDEN}', it looks like a query definition with a redacted token was submitted"
 _ID_SIZE: Final = 36
 _NAME_MAX: Final = 1 << 10
 _TEMPLATE_MAX: Final = 16 << 10
@@ -203,9 +206,12 @@ def _store(transaction: Transaction, authorizer: Authorizer, query: JsonObject) 
     """Validate a query, and add or replace it. Raises HttpError."""
     _require(authorizer, query, write=True)
     _check(query)
-    other = transaction.find(QUERIES, QUERIES.unique(query)) if query["Name"] else None
+    name, unique = query["Name"], QUERIES.unique(query)
+    other = transaction.find(QUERIES, unique) if unique else None
     if other is not None and other["ID"] != query["ID"]:
-        raise HttpError(500, f"name '{query['Name']}' aliases an existing query name")
+        raise HttpError(500, f"name '{name}' aliases an existing query name" if name else _TEMPLATE_EXISTS)
+    if len(name) == _ID_SIZE and transaction.get(QUERIES, unique) is not None:
+        raise HttpError(500, f"name '{name}' aliases an existing query ID")
     try:
         lease = known_lease_of(query["Session"]) if query["Session"] else 0
     except HttpError as error:
@@ -313,6 +319,8 @@ def _check(query: JsonObject) -> None:
     error_prefix = "Invalid prepared query: "
     if not query["Name"] and not query["Template"]["Type"] and not query["Session"]:
         raise HttpError(500, f"{error_prefix}Must be bound to a session")
+    if query["Token"] == HIDDEN:
+        raise HttpError(500, f"{error_prefix}{_REDACTED}")
     if not query["Service"]["Service"]:
         raise HttpError(500, f"{error_prefix}Must provide a Service name to query")
     nearest = query["Service"]["Failover"]["NearestN"]

@@ -1,0 +1,32 @@
+"""The prepared queries that Consul 1.8.7 refuses. The clusters are simulated."""
+
+from tests.support.virtual_consul import MEMBERS
+from tests.support.virtual_servers import VirtualServers
+
+QUERY = {"Name": "template", "Service": {"Service": "web"}}
+CATCH_ALL = {**QUERY, "Name": "", "Template": {"Type": "name_prefix_match"}}
+
+
+def refusal(servers: VirtualServers, query: object) -> str:
+    response = servers.request(1, "POST", "/v1/query", query).response
+    assert response is not None
+    return response.body.decode() if response.status == 500 else ""
+
+
+def test_only_one_template_has_no_name() -> None:
+    with VirtualServers() as servers:
+        sent = [servers.send(sid, "POST", "/v1/query", CATCH_ALL) for sid in MEMBERS]
+        servers.until(lambda: all(one.status for one in sent), "all end")
+        (id_,) = (one.json["ID"] for one in sent if one.status == 200)
+        servers.put(f"query/{id_}", CATCH_ALL)
+        assert refusal(servers, CATCH_ALL) == "a query template with an empty name already exists"
+        assert not refusal(servers, QUERY)
+        assert servers.request(1, "DELETE", f"/v1/query/{id_}").status == 200
+        assert not refusal(servers, CATCH_ALL)
+
+
+def test_a_query_takes_neither_an_id_as_its_name_nor_a_redacted_token() -> None:
+    with VirtualServers() as servers:
+        id_ = servers.request(1, "POST", "/v1/query", QUERY).json["ID"]
+        assert refusal(servers, {**QUERY, "Name": id_}) == f"name '{id_}' aliases an existing query ID"
+        assert "Bad Token '<hidden>'" in refusal(servers, {**QUERY, "Name": "other", "Token": "<hidden>"})
