@@ -109,10 +109,10 @@ class RegisterRequest(NamedTuple):
         if self.instance is not None and self.instance.key == key:
             after = self.instance
             if before is not None:
-                new = after
+                new, others = after, {api: data for api, data in before.extra.items() if api != SOURCE}
                 after = before._replace(
                     address=new.address, port=new.port, tags=new.tags, meta=new.meta, weights=new.weights,
-                    source=new.source, extra={**before.extra, **new.extra},
+                    source=new.source, extra={**others, **new.extra},
                 )  # fmt: skip
         if after is None:
             return None

@@ -212,7 +212,7 @@ class CatalogEndpoints:
         return next((found for found in self._backend.catalog.with_id(id_) if found.node == node), None)
 
     def _write_instances(self, authorizer: Authorizer, registration: RegisterRequest, transaction: Transaction) -> None:
-        """Write the service and the checks of other services, and remove a service that had the ID."""
+        """Write the service and the checks of other services. Each takes its ID over from another name or service."""
         new, node = registration.instance, registration.node.name
         keys: list[Key] = [] if new is None else [new.key]
         for id_ in registration.service_checks:
@@ -221,12 +221,21 @@ class CatalogEndpoints:
                 if found is None:
                     raise HttpError(500, f'failed inserting check: Missing service registration on node "{node}"')
                 keys.append(found.key)
+
+        def may_change(one: Instance) -> bool:
+            return (one.node, one.source) == (node, SOURCE) and authorizer.allows("service", one.service, write=True)
+
+        for id_, checks in (("", registration.node_checks), *registration.service_checks.items()):
+            for check in checks:
+                for holder in self._backend.with_check(node, check.id):
+                    if holder.id != id_ and may_change(holder):
+                        transaction.set(holder.key, without_check(transaction.instance(holder.key), check.id))
+        if new is not None:
+            for old in self._backend.catalog.with_id(new.id):
+                if old.key != new.key and may_change(old):
+                    transaction.rename(old.key, new.service)
         for key in keys:
             self._backend.registry.edit(transaction, key, partial(registration.instance_edit, key))
-        for old in () if new is None else self._backend.catalog.with_id(new.id):
-            replaced = (old.node, old.source) == (node, SOURCE) and old.key not in keys
-            if replaced and authorizer.allows("service", old.service, write=True):
-                transaction.set(old.key, None)
 
     def deregister(self, request: Request, rest: str) -> Pending:
         """Handle ``PUT /v1/catalog/deregister``. Deregistration is idempotent."""

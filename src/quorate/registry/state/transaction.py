@@ -69,6 +69,13 @@ class Transaction:
         self.record(key)
         self._records[key] = record
 
+    def rename(self, key: Key, service: str) -> None:
+        """Move an instance to another service with its checks. If that has a record with its ID, only remove it."""
+        found, new = self.instance(key), key._replace(service=service)
+        self.set(key, None)
+        if found is not None and self.record(new) is None:
+            self.set(new, found._replace(service=service))
+
     def deregister_node(self, name: str) -> None:
         """Remove a node with its instances and sessions, including those that this member has not seen yet."""
         self._deregistered[name] = None

@@ -96,10 +96,10 @@ class CatalogState:
         new = instance._replace(node=self._name)
 
         def plan(transaction: Transaction) -> None:
-            self._registry.add(transaction, new, keep_checks)
             for old in self._with_id(new.id):
                 if old.key != new.key and old.source == SOURCE and self._may_write(old):
-                    transaction.set(old.key, None)
+                    transaction.rename(old.key, new.service)
+            self._registry.add(transaction, new, keep_checks)
             self._remove_namesakes(transaction, new, new.checks)
 
         self._registry.transact(plan, done)
