@@ -3,6 +3,7 @@
 import json
 from collections.abc import Sequence
 from functools import partial
+from typing import Any
 
 import pytest
 from tests.support.virtual_cluster import Server, VirtualCluster
@@ -115,6 +116,26 @@ def test_so_does_one_that_leaves_before_a_poll_has_shown_the_death(role: str) ->
     cluster.run(0.02)
     leaving.leave()
     assert cluster.run(10, lambda: leaving.part is None and voters(last) == [last.name])
+
+
+@pytest.mark.parametrize("first", ["leave", "wipe"])
+def test_servers_leave_while_a_new_one_is_slow_to_copy_the_data(first: str) -> None:
+    cluster = VirtualCluster(1, 3, 1)
+    leader, (follower, last), new = cluster.leader(), followers(cluster), cluster.servers[-1]
+    cluster.write(leader)
+    new.start()
+    part: Any = new.part
+    assert cluster.run(10, lambda: part._store is not None)
+    journal = part._store._disks[0]
+    journal.slowdown = 10**6
+    assert cluster.run(10, lambda: leader.is_changing)
+    getattr(follower, first)()
+    assert cluster.run(10, lambda: follower.part is None)
+    leader.leave()
+    assert cluster.run(10, lambda: leader.part is None)
+    journal.restore_speed()
+    cluster.await_voters([last, new])
+    cluster.assert_nothing_is_lost([new])
 
 
 def test_a_running_server_that_is_removed_ends_its_queries_and_joins_again() -> None:

@@ -30,7 +30,7 @@ _VOTERS_MIN: Final = 3
 _DEAD_AFTER: Final = (2000 * MILLISECOND, 10_000 * MILLISECOND)
 """For an even and an odd number of voters. With an even number, the dead one only enlarges the quorum."""
 _CATCH_UP_TIMEOUT: Final = 60_000 * MILLISECOND
-_DEAD_JOINER_TIMEOUT: Final = 1000 * MILLISECOND
+_SHORT_CATCH_UP_TIMEOUT: Final = 1000 * MILLISECOND
 _REMOVE_PATH: Final = "/remove"
 _REMOVE_TIMEOUT_MS: Final = 7000
 _RETRY_DELAY: Final = 100 * MILLISECOND
@@ -64,7 +64,7 @@ class Autopilot:
         self._group = host.groups[GROUP]
         self._changing = False
         self._joiner: Voter | None = None
-        """The server that is being added, as long as it responds."""
+        """The server that is being added, until its time to catch up is shortened."""
         membership.discovery.routes[_REMOVE_PATH] = self._forwarded
 
     def leader(self) -> Contact | None:
@@ -167,9 +167,12 @@ class Autopilot:
         if joiner is None or not self._group.leading:
             return
         if not self._host.linked(joiner.store_id) and joiner.id not in self._membership.statuses():
-            self._joiner = None
-            # Repeating the request replaces its timeout.
-            self._host.add_member(GROUP, joiner.store_member(), _DEAD_JOINER_TIMEOUT, lambda error: None)
+            self._shorten_admission(joiner, lambda error: None)
+
+    def _shorten_admission(self, joiner: Voter, ended: Callable[[QuorateError | None], None]) -> None:
+        self._joiner = None
+        # Repeating the request replaces its timeout.
+        self._host.add_member(GROUP, joiner.store_member(), _SHORT_CATCH_UP_TIMEOUT, ended)
 
     def _ended(self, error: QuorateError | None) -> None:
         self._changing, self._joiner = False, None
@@ -245,7 +248,10 @@ class Autopilot:
         return pending
 
     def _remove_here(self, id_: str, respond: Callable[[int, bytes], None]) -> None:
-        if not self._may_change():
+        if self._joiner is not None and self._group.leading and self._membership.state.voter(id_) is not None:
+            # A leaving server stops even if it stays a voter, so it cannot wait for a long copy. That resumes later.
+            self._shorten_admission(self._joiner, lambda error: self._remove_here(id_, respond))
+        elif not self._may_change():
             respond(
                 _RETRY, b"another change of the servers is in progress" if self._group.leading else NO_LEADER.encode()
             )
