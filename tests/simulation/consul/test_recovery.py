@@ -120,6 +120,25 @@ def test_a_file_that_was_refused_does_not_take_effect_when_another_server_restar
     assert running.succeed("GET", "kv/meanwhile?raw") == 1
 
 
+def test_nor_does_it_take_effect_in_a_partition_but_only_at_the_next_start() -> None:
+    cluster = VirtualCluster(1, 3, 0)
+    single, *others = cluster.servers
+    single.crash()
+    single.write_peers([single])
+    single.start()
+    others[0].succeed("PUT", "kv/meanwhile", 1)
+    cluster.run(2)
+    cluster.split([single], others)
+    cluster.run(6)
+    cluster.network.heal()
+    cluster.run(4)
+    assert others[0].succeed("GET", "kv/meanwhile?raw") == 1
+    for server in cluster.servers:
+        server.crash()
+    single.start()
+    cluster.await_voters([single])
+
+
 def test_a_server_that_was_removed_and_could_not_join_again_recovers_its_former_data() -> None:
     cluster = VirtualCluster(1, 2, 0)
     left, last = cluster.servers

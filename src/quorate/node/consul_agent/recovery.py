@@ -36,6 +36,7 @@ log = logging.getLogger(__name__)
 RAFT: Final = "raft"
 """The directory in ``data_dir``."""
 PEERS: Final = "peers.json"
+_OVERRIDE: Final = "or stop them and restart this server"
 _INFO: Final = "peers.info"
 _INFO_TEXT: Final = b"""\
 If half of the servers or more are lost for good, stop the others, and give each the same file peers.json in this
@@ -82,6 +83,8 @@ class Recovery:
         """The server ID whose log has that rank."""
         self._writing: FileDisk | MemoryDisk | None = None
         self._founding = False
+        self._seen: dict[str, Status] = {}
+        """The last status from each address. A server that has become silent may only be cut off."""
         with closing(open_disk(self._raft)) as raft:
             if not raft.exists(_INFO):
                 raft.make_folder("")
@@ -123,10 +126,11 @@ class Recovery:
             elif other is None or other.recovering or other.state.served or own.state.cluster in other.state.ancestors:
                 discovery.warn(f"{PEERS}: waiting for the server at {address} to start with that file and its data")
                 is_best = False
+        self._seen |= {status.contact.address: status for status in membership.statuses().values()}
         if names := _quorum_among(membership.statuses().values()):
-            discovery.warn(f"{PEERS}: not recovering, because {names} still form a quorum; remove it, or stop them")
-        elif is_best and (names := _ahead_of(self._rank[-1], membership.statuses().values())):
-            discovery.warn(f"{PEERS}: not recovering, because {names} have later writes; list them, or stop them")
+            discovery.warn(f"{PEERS}: not recovering, because {names} still form a quorum; remove it, {_OVERRIDE}")
+        elif is_best and (names := _ahead_of(self._rank[-1], self._seen.values())):
+            discovery.warn(f"{PEERS}: not recovering, because {names} have later writes; list them, {_OVERRIDE}")
         elif is_best and all(peer.tried for peer in discovery.peers.values()):
             self._found(membership)
 
@@ -184,7 +188,7 @@ def _quorum_among(statuses: Iterable[Status]) -> str:
 
 
 def _ahead_of(end: int, statuses: Iterable[Status]) -> str:
-    """Return the names of the running servers that have applied entries after ``end``, or an empty string."""
+    """Return the names of the servers that have applied entries after ``end``, or an empty string."""
     return ", ".join(sorted(one.contact.name for one in statuses if one.state.served and one.applied > end))
 
 
