@@ -138,6 +138,26 @@ def test_servers_leave_while_a_new_one_is_slow_to_copy_the_data(first: str) -> N
     cluster.assert_nothing_is_lost([new])
 
 
+def test_a_dead_server_is_removed_while_a_new_one_is_slow_to_copy_the_data(caplog: pytest.LogCaptureFixture) -> None:
+    cluster = VirtualCluster(1, 4, 1)
+    leader, (first, second, last), new = cluster.leader(), followers(cluster), cluster.servers[-1]
+    cluster.write(leader)
+    new.start()
+    part: Any = new.part
+    assert cluster.run(10, lambda: part._store is not None)
+    journal = part._store._disks[0]
+    journal.slowdown = 10**6
+    assert cluster.run(10, lambda: leader.is_changing)
+    first.wipe()
+    assert cluster.run(10, lambda: len(voters(leader)) == 3)
+    assert f"adding {new.name} was interrupted" in caplog.text
+    second.wipe()
+    leader.succeed("PUT", "kv/a", 1)
+    journal.restore_speed()
+    cluster.await_voters([leader, last, new])
+    cluster.assert_nothing_is_lost([new])
+
+
 def test_a_running_server_that_is_removed_ends_its_queries_and_joins_again() -> None:
     cluster = VirtualCluster(1, 3, 0)
     removed, other = followers(cluster)

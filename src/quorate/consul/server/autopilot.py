@@ -91,7 +91,6 @@ class Autopilot:
         """Report the store's member list to ``membership``, and start a change that is due. Call this regularly."""
         if voters := self._chosen():
             self._membership.chosen(voters, self._group.peer.acceptor.log.members_at)
-        self._abandon_dead_joiner()
         membership, now = self._membership, self._env.now()
         statuses = membership.statuses()
         self._missing_since = {
@@ -99,6 +98,7 @@ class Autopilot:
             for one in membership.state.voters
             if self._group.leading and one.id not in statuses and not self._host.linked(one.store_id)
         }
+        self._interrupt_admission()
         if not self._may_change():
             return
         if self.settings()["CleanupDeadServers"] and self._clean_up():
@@ -122,12 +122,18 @@ class Autopilot:
             if not self._reaping and server.name not in names and not is_alive(nodes.get(server.name)):
                 self._reaping = True
                 self._agents.remove(server.name, lambda node: node.agent and not is_alive(node), "", self._reaped)
-        count = len(self._membership.state.voters)
-        for id_, since in self._missing_since.items() if count > max(_VOTERS_MIN, self.settings()["MinQuorum"]) else ():
-            if self._env.now() - since >= _DEAD_AFTER[count % 2] and not self._removal_error(id_):
-                self._start_removal(id_, lambda error: None)
-                return True
-        return False
+        if dead := self._dead_voter():
+            self._start_removal(dead, lambda error: None)
+        return bool(dead)
+
+    def _dead_voter(self) -> str:
+        """Return the ID of a voter whose removal is due, or an empty string."""
+        count, settings = len(self._membership.state.voters), self.settings()
+        if settings["CleanupDeadServers"] and count > max(_VOTERS_MIN, settings["MinQuorum"]):
+            for id_, since in self._missing_since.items():
+                if self._env.now() - since >= _DEAD_AFTER[count % 2] and not self._removal_error(id_):
+                    return id_
+        return ""
 
     def _reaped(self, error: str) -> None:
         self._reaping = False
@@ -157,16 +163,23 @@ class Autopilot:
             else:
                 self._start_removal(old.id, lambda error: None)
             return
+
+        def ended(error: QuorateError | None) -> None:
+            if error is not None and self._joiner is None:
+                error = QuorateError(f"adding {new.name} was interrupted by its failure or by a removal")
+            self._ended(error)
+
         log.info("adding server %s at %s", new.name, new.address)
         self._changing, self._joiner = True, Voter(new.id, joiner.state.store_id)
-        self._host.add_member(GROUP, self._joiner.store_member(), _CATCH_UP_TIMEOUT, self._ended)
+        self._host.add_member(GROUP, self._joiner.store_member(), _CATCH_UP_TIMEOUT, ended)
 
-    def _abandon_dead_joiner(self) -> None:
-        """Shorten the wait for a new server that has failed, because no other change can start until it ends."""
+    def _interrupt_admission(self) -> None:
+        """Shorten the wait for a new server if it or a voter has failed. No other change can start until that ends."""
         joiner = self._joiner
         if joiner is None or not self._group.leading:
             return
-        if not self._host.linked(joiner.store_id) and joiner.id not in self._membership.statuses():
+        failed = not self._host.linked(joiner.store_id) and joiner.id not in self._membership.statuses()
+        if failed or self._dead_voter():
             self._shorten_admission(joiner, lambda error: None)
 
     def _shorten_admission(self, joiner: Voter, ended: Callable[[QuorateError | None], None]) -> None:
