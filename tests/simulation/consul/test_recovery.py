@@ -107,6 +107,21 @@ def test_a_file_does_not_replace_a_cluster_that_has_its_quorum(caplog: pytest.Lo
     assert others[0].succeed("GET", "kv/meanwhile?raw") == 1
 
 
+def test_nor_one_whose_servers_it_finds_only_through_a_join_address() -> None:
+    cluster = VirtualCluster(1, 2, 1)
+    single, replaced, new = cluster.servers
+    single.leave()
+    new.start()
+    cluster.await_voters([replaced, new])
+    replaced.leave()
+    cluster.await_voters([new])
+    new.succeed("PUT", "kv/meanwhile", 1)
+    single.write_peers([single])
+    single.start()
+    cluster.run(5)
+    assert new.succeed("GET", "kv/meanwhile?raw") == 1
+
+
 def test_a_file_that_was_refused_does_not_take_effect_when_another_server_restarts() -> None:
     cluster = VirtualCluster(1, 3, 0)
     single, running, restarted = cluster.servers

@@ -107,6 +107,11 @@ class Discovery:
         """Whether each join address has been tried, and each known server responds."""
         return not self._untried and len(self.statuses()) == len(self.peers)
 
+    @property
+    def tried(self) -> bool:
+        """Whether each join address and each known server has been tried."""
+        return not self._untried and all(peer.tried for peer in self.peers.values())
+
     def warn(self, message: str) -> None:
         """Log a warning about a lasting condition, at most once in ``FORGET_AFTER``."""
         now = self._env.now()

@@ -131,7 +131,7 @@ class Recovery:
             discovery.warn(f"{PEERS}: not recovering, because {names} still form a quorum; remove it, {_OVERRIDE}")
         elif is_best and (names := _ahead_of(self._rank[-1], self._seen.values())):
             discovery.warn(f"{PEERS}: not recovering, because {names} have later writes; list them, {_OVERRIDE}")
-        elif is_best and all(peer.tried for peer in discovery.peers.values()):
+        elif is_best and discovery.tried:
             self._found(membership)
 
     def stop(self) -> None:
