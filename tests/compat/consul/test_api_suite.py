@@ -117,7 +117,10 @@ def test_hashicorps_api_tests(tmp_path: Path, namespace: list[str], report: list
 
 @pytest.mark.soak
 @pytest.mark.timeout(2400)
-def test_hashicorps_newest_api_tests(tmp_path: Path, namespace: list[str], report: list[str]) -> None:
+def test_hashicorps_newest_api_tests(
+    tmp_path_factory: pytest.TempPathFactory, namespace: list[str], report: list[str]
+) -> None:
+    tmp_path = tmp_path_factory.mktemp("go")  # The harness puts a unix socket below it, whose path must be short.
     if shutil.which("go") is None:
         pytest.skip("Go is not installed")
     pins = shutil.copytree(Path(__file__).parent / "apitests_newest", tmp_path / "pins")
