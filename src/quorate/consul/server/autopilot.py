@@ -116,7 +116,7 @@ class Autopilot:
                     return
 
     def _clean_up(self) -> bool:
-        """Remove the node of a dead server that is no voter. Return whether the removal of a dead voter has started."""
+        """Remove dead former voters from the catalog. Return whether the removal of a dead voter has started."""
         names, nodes = [one.name for one in self._membership.contacts().values()], self._registry.catalog.nodes()
         for server in self._agents.servers():
             if not self._reaping and server.name not in names and not is_alive(nodes.get(server.name)):

@@ -65,7 +65,7 @@ class Transaction:
         return None if key.node in self._deregistered else self._catalog.record(key)
 
     def set(self, key: Key, record: Record | None) -> None:
-        """Replace or remove a record. The sessions that depend on a check end if that is no longer healthy."""
+        """Replace or remove a record. If a check fails or is removed, the sessions that depend on it end."""
         self.record(key)
         self._records[key] = record
 
