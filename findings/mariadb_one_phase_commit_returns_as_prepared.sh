@@ -17,9 +17,9 @@ python3 -m venv venv
 venv/bin/pip install --quiet --disable-pip-version-check PyMySQL==1.2.4
 apt-get download -qq mariadb-server-core=1:10.11.19-0+deb12u1 libaio1 liburing2 libnuma1 libpmem1 libndctl6 libdaxctl1 \
     libkmod2 2>/dev/null
-for package in *.deb; do dpkg-deb --extract "$package" root; done
+for package in *.deb; do dpkg-deb --extract "$package" unpacked; done
 
-LD_LIBRARY_PATH=$(echo "$folder"/root/usr/lib/*-linux-gnu) venv/bin/python - "$folder" <<'PYTHON'
+LD_LIBRARY_PATH=$(echo "$folder"/unpacked/usr/lib/*-linux-gnu) venv/bin/python - "$folder" <<'PYTHON'
 import getpass
 import os
 import subprocess
@@ -34,8 +34,8 @@ folder = sys.argv[1]
 
 def command(data, *options):
     return [
-        f"{folder}/root/usr/sbin/mariadbd", "--no-defaults", f"--user={getpass.getuser()}", f"--datadir={data}",
-        f"--basedir={folder}/root/usr", f"--socket={folder}/socket", "--skip-networking", "--skip-grant-tables",
+        f"{folder}/unpacked/usr/sbin/mariadbd", "--no-defaults", f"--user={getpass.getuser()}", f"--datadir={data}",
+        f"--basedir={folder}/unpacked/usr", f"--socket={folder}/socket", "--skip-networking", "--skip-grant-tables",
         "--innodb-log-file-size=8M", "--sync-binlog=1", "--innodb-flush-log-at-trx-commit=1",
         "--innodb-flush-log-at-timeout=2700", *options,
     ]
