@@ -3,6 +3,7 @@
 Source: the responses of Consul 1.8.7, and for later endpoints the types of Consul's Go client.
 """
 
+import logging
 from collections.abc import Callable
 from datetime import UTC, datetime
 from functools import partial
@@ -23,6 +24,8 @@ from quorate.consul.server.membership import ServerMembership
 from quorate.consul.server.state import Contact
 from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.registry import Transaction
+
+log = logging.getLogger(__name__)
 
 FORCE_LEAVE: Final = "/v1/agent/force-leave/"
 _GATEWAYS: Final = ("api-gateway", "ingress-gateway", "mesh-gateway", "terminating-gateway")
@@ -211,7 +214,10 @@ def _settings(autopilot: Autopilot, backend: CatalogBackend, request: Request, r
         name: format_duration(fields.duration(name)) for name in ("LastContactThreshold", "ServerStabilizationTime")
     }
     new |= {name: fields.text(name) for name in ("RedundancyZoneTag", "UpgradeVersionTag")}
-    matches = False
+    before, matches = autopilot.settings(), False
+    changed = {name for name in new if new[name] != before[name]}
+    if ignored := sorted(changed - {"CleanupDeadServers", "MinQuorum"}):
+        log.warning("these settings of autopilot have no effect: %s", ", ".join(ignored))
 
     def plan(transaction: Transaction) -> None:
         nonlocal matches
