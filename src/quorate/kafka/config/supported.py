@@ -57,8 +57,10 @@ SUPPORTED_SETTINGS = frozenset(
         "listener.security.protocol.map",
         "listeners",
         "log.cleaner.backoff.ms",
+        "log.cleaner.dedupe.buffer.size",
         "log.cleaner.delete.retention.ms",
         "log.cleaner.enable",
+        "log.cleaner.io.buffer.load.factor",
         "log.cleaner.max.compaction.lag.ms",
         "log.cleaner.min.cleanable.ratio",
         "log.cleaner.min.compaction.lag.ms",
@@ -173,7 +175,9 @@ NO_EFFECT = {
         "max.connection.creation.rate",
         "connection.failed.authentication.delay.ms",
     ),
-    "the cleaner is not throttled, and has buffers of fixed size": ("log.cleaner.*",),
+    "the cleaner is not throttled, and each log directory has one, with an I/O buffer of fixed size": (
+        "log.cleaner.*",
+    ),
     "segment files grow as they are written": ("preallocate", "log.preallocate"),
     "log directories cannot be cordoned": ("cordoned.log.dirs",),
     "the metadata log uses Multi-Paxos, with its own timers and retention": (

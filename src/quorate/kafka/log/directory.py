@@ -132,8 +132,7 @@ class LogDirectory:
         self._volume.on_truncation = self._hold_for_checkpoints
         self._volume.on_start_offset_change = partial(self._coalesce, self._save_start_offsets)
         self._settings = settings
-        self._schedule = schedule
-        self._volume.producer_expiration_ms = schedule.producer_expiration
+        self._volume.schedule = schedule
         self._clean = clean
         self._salvage = salvage
         self._high_watermarks = CheckpointFile(self._volume, HIGH_WATERMARKS)
@@ -159,8 +158,7 @@ class LogDirectory:
 
     def reconfigure(self, schedule: Schedule) -> None:
         """Take over the producer expiration and the cleaner's backoff. A new backoff ends the current one."""
-        before, self._schedule = self._schedule, schedule
-        self._volume.producer_expiration_ms = schedule.producer_expiration
+        before, self._volume.schedule = self._volume.schedule, schedule
         if schedule.cleaner_backoff != before.cleaner_backoff and self._cleaner_backoff is not None:
             self._cleaner_backoff.stop()
             self._volume.run(self._run_cleaner())
@@ -193,7 +191,7 @@ class LogDirectory:
             return
         self._opened = True
         done(None)
-        schedule = self._schedule
+        schedule = self._volume.schedule
         for work, delay, interval in (
             (self._save_high_watermarks, schedule.high_watermarks, schedule.high_watermarks),
             (self._save_recovery_points, schedule.recovery_points, schedule.recovery_points),
@@ -498,12 +496,12 @@ class LogDirectory:
             yield self._volume.sleep(interval_ms)
 
     def _run_retention(self) -> Steps:
-        delay = self._schedule.initial_delay
+        delay = self._volume.schedule.initial_delay
         while self._volume.error is None:
             yield self._volume.sleep(min(delay, _FULL_RETENTION_MS) if self._volume.full else delay)
             if self._volume.error is None:
                 yield from self._delete_old((yield self._confirm))
-            delay = self._schedule.retention
+            delay = self._volume.schedule.retention
 
     def delete_old(self, done: Callable[[], None]) -> None:
         """Start a retention pass by this host's clock, and call ``done`` after it. The pass needs a controller quorum.
@@ -544,10 +542,10 @@ class LogDirectory:
             partition.age()
 
     def _run_producer_expiration(self) -> Steps:
-        yield self._volume.sleep(min(self._schedule.initial_delay, self._schedule.producer_check))
+        yield self._volume.sleep(min(self._volume.schedule.initial_delay, self._volume.schedule.producer_check))
         while self._volume.error is None:
             yield from self._expire_producers()
-            yield self._volume.sleep(self._schedule.producer_check)
+            yield self._volume.sleep(self._volume.schedule.producer_check)
 
     def _expire_producers(self) -> Steps:
         checked = 0
@@ -556,7 +554,9 @@ class LogDirectory:
             producer_ids = [*partition.producers.states]
             for first in range(0, len(producer_ids), PRODUCERS_PER_TURN):
                 some = producer_ids[first : first + PRODUCERS_PER_TURN]
-                partition.producers.expire(some, self._env.now() // MILLISECOND, self._schedule.producer_expiration)
+                partition.producers.expire(
+                    some, self._env.now() // MILLISECOND, self._volume.schedule.producer_expiration
+                )
                 checked += len(some)
                 if checked >= PRODUCERS_PER_TURN:
                     checked = 0
@@ -571,7 +571,7 @@ class LogDirectory:
         self._cleaner_backoff = None
         while self._volume.error is None:
             if self._volume.full or not (yield from self._clean_dirty_logs()):
-                self._cleaner_backoff = self._volume.run(self._run_cleaner_after(self._schedule.cleaner_backoff))
+                self._cleaner_backoff = self._volume.run(self._run_cleaner_after(self._volume.schedule.cleaner_backoff))
                 return
 
     def _clean_dirty_logs(self) -> Generator[Step, Any, bool]:

@@ -131,7 +131,7 @@ def load(
         small = (f"{folder}/{METADATA}", f"{folder}/{WRITTEN_EPOCH}")
         for path in (*(segment.path for segment in segments[trusted:]), *small, folder, ""):
             yield volume.flush(path)
-    if 0 <= (yield from first_time(volume, segments[0])) < volume.env.wall_ms() - volume.producer_expiration_ms:
+    if 0 <= (yield from first_time(volume, segments[0])) < volume.env.wall_ms() - volume.schedule.producer_expiration:
         recovery.producers.forgotten = True  # no snapshot has a producer that has been idle since then
     start = max(start, segments[0].base_offset)
     epochs.truncate_from_end(end)

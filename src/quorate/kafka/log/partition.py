@@ -191,7 +191,7 @@ class PartitionLog(LogFiles):
                 last_sequence = (sequence + delta) & 0x7FFFFFFF
                 outdated = state is not None and state.may_be_outdated(
                     max(self.evidence.gaps_end, self.evidence.cleaned_offset),
-                    now_ms - self.volume.producer_expiration_ms,
+                    now_ms - self.volume.schedule.producer_expiration,
                 )
                 known = self.producers.check(
                     producer, producer_epoch, sequence, last_sequence, self.start_offset, outdated=outdated

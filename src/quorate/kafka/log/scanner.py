@@ -329,7 +329,7 @@ def read_snapshot(volume: Volume, folder: str, offset: int) -> Generator[Step, A
     if not volume.disk.exists(path):
         return None
     content = yield volume.read(path, 0, volume.disk.size(path))
-    found = unpack_producers(content, volume.env.wall_ms(), volume.producer_expiration_ms)
+    found = unpack_producers(content, volume.env.wall_ms(), volume.schedule.producer_expiration)
     if found is None:
         log.warning("%s is damaged: the producers' states are read from the log instead", path)
     else:

@@ -1,7 +1,12 @@
-"""The intervals of a log directory's background jobs."""
+"""The intervals and limits of a log directory's background jobs."""
 
 from collections.abc import Callable
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
+
+_DEDUPE_BUFFER_MAX: Final = 1 << 31
+"""Kafka's limit for one offset map, in bytes."""
+_LOAD_FACTOR_MAX: Final = 0.99
+"""A search in a fuller hash table takes too many probes."""
 
 
 class Schedule(NamedTuple):
@@ -11,6 +16,9 @@ class Schedule(NamedTuple):
     """The delay before the first run of retention and of the cleaner."""
     retention: int = 300_000
     cleaner_backoff: int = 15_000
+    dedupe_buffer: int = 128 << 20
+    """The directory's share of the memory for the cleaner's offset maps, in bytes."""
+    dedupe_load_factor: float = 0.9
     high_watermarks: int = 5_000
     recovery_points: int = 60_000
     start_offsets: int = 60_000
@@ -29,6 +37,8 @@ def schedule_of(get: Callable[[str], Any], directories: int) -> Schedule:
     return Schedule(
         initial_delay=get("log.initial.task.delay.ms"),
         retention=get("log.retention.check.interval.ms"),
+        dedupe_buffer=min(get("log.cleaner.dedupe.buffer.size") // directories, _DEDUPE_BUFFER_MAX),
+        dedupe_load_factor=min(max(0.0, get("log.cleaner.io.buffer.load.factor")), _LOAD_FACTOR_MAX),
         # Kafka allows 0 for these four, which would cause a busy loop here.
         cleaner_backoff=max(1, get("log.cleaner.backoff.ms")),
         high_watermarks=max(1, get("replica.high.watermark.checkpoint.interval.ms")),

@@ -12,7 +12,7 @@ from quorate.kafka.log.segment import TIME_ENTRY, LogSegment
 from quorate.kafka.log.validation import DECOMPRESSED_MAX
 from quorate.kafka.log.volume import Step, Steps
 from quorate.kafka.protocol import KafkaError
-from quorate.kafka.protocol.batches import records
+from quorate.kafka.protocol.batches import BatchHeader, cursor_error, open_cursor
 
 
 class TimestampAndOffset:
@@ -101,10 +101,24 @@ def _find_record(log: LogFiles, segment: LogSegment, offset: int, timestamp: int
             data = yield log.volume.read(segment.path, scan.position, batch.size)
             if len(data) < batch.size:
                 return None  # the segment was truncated meanwhile
-            for record in records(data, 0, batch, DECOMPRESSED_MAX):
-                if record.timestamp >= timestamp and record.offset >= start:
-                    return TimestampAndOffset(record.offset, record.timestamp, batch.leader_epoch)
+            found = yield from _find_in_batch(log, data, batch, timestamp, start)
+            if found is not None:
+                return found
         if batch.next_offset >= written:
             break
         yield from scan.next()
     return None
+
+
+def _find_in_batch(log: LogFiles, data: bytes, batch: BatchHeader, timestamp: int, start: int) -> TimestampSearch:
+    least = None if batch.log_append_time else timestamp - batch.base_timestamp
+    try:
+        records = open_cursor(data, 0, batch, DECOMPRESSED_MAX)
+        while not records.find(least, start - batch.base_offset):
+            if not records.end_step():
+                return None
+            yield log.volume.pause
+    except (ValueError, OverflowError) as error:
+        raise cursor_error(batch, error) from None
+    time = batch.max_timestamp if least is None else batch.base_timestamp + records.timestamp_delta
+    return TimestampAndOffset(batch.base_offset + records.offset_delta, time, batch.leader_epoch)

@@ -3,6 +3,8 @@
 The order of the checks is Kafka's: ProduceRequest.validateRecords, then UnifiedLog.analyzeAndValidateRecords, then
 LogValidator. As in Kafka, only errors of single records come with a message. A valid batch is recompressed if its codec
 is not the topic's ``compression.type``.
+
+The compiled ``check_records`` accepts ordinary records. Any other batch is read again, by the code that has all rules.
 """
 
 from collections.abc import Generator
@@ -23,17 +25,17 @@ from quorate.kafka.protocol.batches import (
     LOG_FIELDS,
     MAGIC_AT,
     NO_TIMESTAMP,
+    too_many_items,
 )
 from quorate.kafka.protocol.checksum import crc32c
 from quorate.kafka.protocol.compression import COMPRESSION_STEP, ZSTD, compress_in_steps, decompress, has_large_state
+from quorate.kafka.protocol.record_loops import STEP, check_records
 from quorate.kafka.protocol.varints import Data, pack_varint, read_varint, read_varint32
 
 DECOMPRESSED_MAX: Final = 64 << 20
 """The maximum size of a decompressed batch in bytes. Unlike Kafka's codecs, Quorate's do not stream."""
-STEP: Final = 2048
-"""The number of records, or headers of one record, that one validation step reads. It takes about a millisecond."""
-_COPIED_BELOW: Final = 512
-"""Records with a smaller average size in bytes are read from a copy, because bytes are faster to index than a view."""
+_COPIED_BELOW: Final = 32 << 10
+"""Records with a smaller average size in bytes are read from a copy, because ``check_records`` cannot read a view."""
 _SLICED_MAX: Final = 4096
 """A batch up to this size is sliced directly, because copying it is cheaper than creating views."""
 _ERRORS_MAX: Final = 1000
@@ -42,8 +44,6 @@ _MIN_BATCH_LENGTH: Final = 14
 """The number of bytes after the length field in the smallest batch of any format."""
 _ATTRIBUTES_AT: Final = 21
 _MAX_TIMESTAMP_AT: Final = 35
-_VARINT_FIRST_BYTE: Final = [-1 << 20 if byte & 1 else (byte & 127) >> 1 for byte in range(256)]
-"""The value of a zigzag varint's first byte; a second byte adds 64 times its own. A negative varint stays negative."""
 _TIMESTAMP_TYPE: Final = "Invalid timestamp type in message. Producer should not set timestamp type to LogAppendTime."
 
 RecordErrors = list[tuple[int, str | None]]
@@ -160,138 +160,39 @@ class ClientBatch:
     def _check_records(
         self, where: str, count: int, base_timestamp: int, claimed: int, earliest: int, latest: int
     ) -> Generator[bool, None, None]:
-        """Read every record, as DefaultRecord.readFrom and LogValidator.validateRecord do.
-
-        This loop dominates the cost of small records. So it creates no objects, reads varints of one and two bytes
-        inline, and checks a timestamp only where it differs from the previous one.
-        """
+        """Decompress and check the records, and recompress or renumber them if necessary."""
         settings, codec = self._settings, self._attributes & CODECS
         data: Data = self._view[HEADER_SIZE:]
-        if codec or (type(data) is not bytes and len(data) < count * _COPIED_BELOW):
+        if codec or len(data) < count * _COPIED_BELOW:
             data = decompress(codec, data, DECOMPRESSED_MAX)
         largest = room = len(data)
         target = codec if settings.codec is None else settings.codec
-        compressed = codec or target
-        if compressed:
+        if codec or target:
             self.decompressed = len(data)
             if codec:
                 largest = settings.max_decompressed_message_bytes
             room = ITEMS_MAX - count
             if room < 0 and count <= len(data):
-                raise _too_many_items()
-        low, compact, uses_create_time = _VARINT_FIRST_BYTE, settings.compact, not settings.log_append_time
-        errors: RecordErrors = []
-        timestamp_error = "" if uses_create_time or not self._attributes & LOG_APPEND_TIME else _TIMESTAMP_TYPE
-        invalid_timestamp = misnumbered = False
-        newest, previous, at = NO_TIMESTAMP, -1, 0
-        pause, headers_read = STEP, 0
-        try:
-            for index in range(count):
-                if index == pause:
-                    pause += STEP
-                    yield True
-                # length
-                byte = data[at]
-                if byte < 128:
-                    size = low[byte]
-                    at += 1
-                elif (high := data[at + 1]) < 128:
-                    size = low[byte] + high * 64
-                    at += 2
-                else:
-                    size, at = read_varint32(data, at)
-                if size > largest:
-                    raise KafkaError(ErrorCode.INVALID_RECORD)
-                end = at + size
-                # attributes, which have no meaning, and timestamp delta, which stays zigzag-encoded
-                timestamp_delta = data[at + 1]
-                if timestamp_delta < 128:
-                    at += 2
-                elif (high := data[at + 2]) < 128:
-                    timestamp_delta += high * 128 - 128
-                    at += 3
-                else:
-                    timestamp_delta, at = read_varint(data, at + 1)
-                    timestamp_delta = timestamp_delta * 2 if timestamp_delta >= 0 else -timestamp_delta * 2 - 1
-                if timestamp_delta != previous and uses_create_time:
-                    previous = timestamp_delta
-                    time = base_timestamp + (timestamp_delta >> 1 ^ -(timestamp_delta & 1))
-                    if time > newest:
-                        newest = time
-                    if earliest <= time <= latest or time == NO_TIMESTAMP:
-                        timestamp_error = ""
-                    else:
-                        timestamp_error = (
-                            f"Timestamp {time} of message with offset {{}} is out of range. "
-                            f"The timestamp should be within [{earliest}, {latest}]"
-                        )
-                # offset delta
-                byte = data[at]
-                if byte < 128:
-                    delta = low[byte]
-                    at += 1
-                elif (high := data[at + 1]) < 128:
-                    delta = low[byte] + high * 64
-                    at += 2
-                else:
-                    delta, at = read_varint32(data, at)
-                if delta != index:
-                    misnumbered = True
-                # key
-                byte = data[at]
-                if byte < 128:
-                    size = low[byte]
-                    at += 1
-                else:
-                    size, at = read_varint32(data, at)
-                if size > 0:
-                    at += size
-                if compact and size < 0:
-                    if len(errors) < _ERRORS_MAX:
-                        text = f"Compacted topic cannot accept message without key in topic partition {where}"
-                        errors.append((index, text))
-                elif timestamp_error:
-                    invalid_timestamp = True
-                    if len(errors) < _ERRORS_MAX:
-                        errors.append((index, timestamp_error.format(index)))
-                # value
-                byte = data[at]
-                if byte < 128:
-                    size = low[byte]
-                    at += 1
-                elif (high := data[at + 1]) < 128:
-                    size = low[byte] + high * 64
-                    at += 2
-                else:
-                    size, at = read_varint32(data, at)
-                if size > 0:
-                    at += size
-                # headers
-                if not data[at]:
-                    at += 1
-                else:
-                    headers, at = read_varint32(data, at)
-                    if not 0 <= headers <= end - at:
-                        raise KafkaError(ErrorCode.INVALID_RECORD)
-                    room -= headers
-                    if room < 0 and compressed:
-                        raise _too_many_items()
-                    while headers:
-                        some = min(headers, STEP - headers_read)
-                        at = _skip_headers(data, at, some)
-                        headers -= some
-                        headers_read += some
-                        if headers_read == STEP:
-                            headers_read = 0
-                            yield True
-                if at != end:
-                    raise KafkaError(ErrorCode.INVALID_RECORD)
-        except (IndexError, RemoteProtocolError):
-            raise KafkaError(ErrorCode.INVALID_RECORD) from None
-        if at != len(data) or (newest > FOREVER and not invalid_timestamp):
-            raise KafkaError(ErrorCode.INVALID_RECORD)
-        if errors:
-            raise _validation_error(errors, invalid_timestamp)
+                raise too_many_items()
+        at = index = headers = 0
+        newest = NO_TIMESTAMP
+        ordinary = not self._attributes & LOG_APPEND_TIME
+        while ordinary and isinstance(data, bytes):
+            at, index, read, lowest, highest = check_records(data, at, index, count, largest, settings.compact)
+            headers += read
+            ordinary = at >= 0 and headers <= room
+            if not settings.log_append_time:
+                if base_timestamp + highest > newest:
+                    newest = base_timestamp + highest
+                ordinary = ordinary and earliest <= base_timestamp + lowest and newest <= latest
+            if index == count:
+                break
+            yield True
+        misnumbered = False
+        if not ordinary or index < count or at != len(data) or newest > FOREVER:
+            newest, misnumbered = yield from self._check_each_record(
+                data, where, count, base_timestamp, earliest, latest, largest, room
+            )
         if misnumbered or target != codec:
             if misnumbered:
                 if codec and target == codec:
@@ -302,6 +203,70 @@ class ClientBatch:
             self._max_timestamp = newest
         elif newest != claimed or self._attributes & LOG_APPEND_TIME:
             self._max_timestamp = newest
+
+    def _check_each_record(
+        self, data: Data, where: str, count: int, base_time: int, earliest: int, latest: int, largest: int, room: int
+    ) -> Generator[bool, None, tuple[int, bool]]:
+        """Read every record, as DefaultRecord.readFrom and LogValidator.validateRecord do. These are the full rules.
+
+        ``room`` is the maximum number of headers. Return the maximum timestamp, and whether any offset delta is wrong.
+        """
+        settings = self._settings
+        errors: RecordErrors = []
+        invalid_timestamp = misnumbered = False
+        newest, at, items = NO_TIMESTAMP, 0, 0
+        try:
+            for index in range(count):
+                size, at = read_varint32(data, at)
+                if size > largest:
+                    raise KafkaError(ErrorCode.INVALID_RECORD)
+                end = at + size
+                time, at = read_varint(data, at + 1)
+                delta, at = read_varint32(data, at)
+                misnumbered = misnumbered or delta != index
+                key_size, at = _skip_field(data, at)
+                _, at = _skip_field(data, at)
+                headers, at = read_varint32(data, at)
+                if headers < 0 or headers > end - at:
+                    raise KafkaError(ErrorCode.INVALID_RECORD)
+                room -= headers
+                if room < 0 and self.decompressed:
+                    raise too_many_items()
+                for item in range(1 + headers):
+                    if item:
+                        name_size, at = _skip_field(data, at)
+                        if name_size < 0:
+                            raise KafkaError(ErrorCode.INVALID_RECORD)
+                        _, at = _skip_field(data, at)
+                    items += 1
+                    if items % STEP == 0:
+                        yield True
+                if at != end:
+                    raise KafkaError(ErrorCode.INVALID_RECORD)
+                text = ""
+                if not settings.log_append_time:
+                    time += base_time
+                    newest = max(newest, time)
+                    if not earliest <= time <= latest and time != NO_TIMESTAMP:
+                        text = (
+                            f"Timestamp {time} of message with offset {index} is out of range. "
+                            f"The timestamp should be within [{earliest}, {latest}]"
+                        )
+                elif self._attributes & LOG_APPEND_TIME:
+                    text = _TIMESTAMP_TYPE
+                if settings.compact and key_size < 0:
+                    text = f"Compacted topic cannot accept message without key in topic partition {where}"
+                elif text:
+                    invalid_timestamp = True
+                if text and len(errors) < _ERRORS_MAX:
+                    errors.append((index, text))
+        except RemoteProtocolError:
+            raise KafkaError(ErrorCode.INVALID_RECORD) from None
+        if at != len(data) or (newest > FOREVER and not invalid_timestamp):
+            raise KafkaError(ErrorCode.INVALID_RECORD)
+        if errors:
+            raise _validation_error(errors, invalid_timestamp)
+        return newest, misnumbered
 
     def _rebuild(self, data: Data, codec: int) -> Generator[bool, None, None]:
         """Replace the batch's records by ``data``, compressed with ``codec``. ``result`` then completes the header."""
@@ -342,23 +307,10 @@ def _renumbered(data: Data, count: int) -> Generator[bool, None, bytearray]:
     return records
 
 
-def _skip_headers(data: Data, at: int, count: int) -> int:
-    """Return the position after ``count`` headers. Raises KafkaError, IndexError or RemoteProtocolError."""
-    for _ in range(count):
-        byte = data[at]
-        size, at = (_VARINT_FIRST_BYTE[byte], at + 1) if byte < 128 else read_varint32(data, at)
-        if size < 0:
-            raise KafkaError(ErrorCode.INVALID_RECORD)
-        at += size
-        byte = data[at]
-        size, at = (_VARINT_FIRST_BYTE[byte], at + 1) if byte < 128 else read_varint32(data, at)
-        if size > 0:
-            at += size
-    return at
-
-
-def _too_many_items() -> KafkaError:
-    return KafkaError(ErrorCode.MESSAGE_TOO_LARGE, f"batch has more than {ITEMS_MAX} records and headers")
+def _skip_field(data: Data, at: int) -> tuple[int, int]:
+    """Return the length of a field, which is negative for null, and its end. Raises RemoteProtocolError."""
+    size, at = read_varint32(data, at)
+    return size, at + max(size, 0)
 
 
 def _validation_error(errors: RecordErrors, invalid_timestamp: bool) -> RecordValidationError:

@@ -59,8 +59,8 @@ class Volume:
         self.tails = TailCache()
         self._appenders: list[Appender] = []
         """The logs with appends that are not submitted yet."""
-        self.producer_expiration_ms = DEFAULT_SCHEDULE.producer_expiration
-        """The value of ``producer.id.expiration.ms``, which the directory sets."""
+        self.schedule = DEFAULT_SCHEDULE
+        """The current settings, which the directory sets."""
         self.on_start_offset_change: Callable[[], None] = lambda: None
         """The directory's callback for when a log start offset has increased."""
         self.on_truncation: Callable[[], None] = lambda: None

@@ -1,8 +1,8 @@
 """Record batches (magic 2), the format of records on the wire and on disk (Kafka's ``DefaultRecordBatch``).
 
 A batch is a 61-byte header followed by its records, which may be compressed. The CRC-32C covers everything from the
-attributes on, so a broker can set the base offset and the leader epoch in place. Only :func:`records` and
-``log.validation`` parse the records.
+attributes on, so a broker can set the base offset and the leader epoch in place. Only :func:`records`,
+``record_loops`` and ``log.validation`` parse the records.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -12,6 +12,7 @@ from quorate.errors import RemoteProtocolError
 from quorate.kafka.protocol.checksum import crc32c
 from quorate.kafka.protocol.compression import compress, decompress
 from quorate.kafka.protocol.errors import ErrorCode, KafkaError
+from quorate.kafka.protocol.record_loops import RecordCursor
 from quorate.kafka.protocol.varints import Data, pack_varint, read_varint
 
 HEADER = Struct(">qiibIhiqqqhii")
@@ -87,6 +88,22 @@ class BatchHeader:
         self.producer_epoch = producer_epoch
         self.base_sequence = base_sequence
         self.count = count
+
+    def copy(self) -> "BatchHeader":
+        return BatchHeader(
+            self.base_offset,
+            self.size,
+            self.leader_epoch,
+            self.crc,
+            self.attributes,
+            self.last_offset_delta,
+            self.base_timestamp,
+            self.max_timestamp,
+            self.producer_id,
+            self.producer_epoch,
+            self.base_sequence,
+            self.count,
+        )
 
     @property
     def last_offset(self) -> int:
@@ -220,7 +237,7 @@ def records(data: Data, at: int, batch: BatchHeader, limit: int) -> Iterator[Rec
                 raise RemoteProtocolError(f"a record with invalid header count {count}")
             room -= count
             if room < 0 and batch.codec:
-                raise KafkaError(ErrorCode.MESSAGE_TOO_LARGE, f"batch has more than {ITEMS_MAX} records and headers")
+                raise too_many_items()
             headers: Sequence[tuple[str, bytes | None]] = ()
             if count:
                 headers, at = _read_headers(payload, at, stop, count)
@@ -239,6 +256,30 @@ def records(data: Data, at: int, batch: BatchHeader, limit: int) -> Iterator[Rec
         raise KafkaError(
             ErrorCode.CORRUPT_MESSAGE, f"batch at offset {base_offset} holds more than {batch.count} records"
         )
+
+
+def open_cursor(data: Data, at: int, batch: BatchHeader, limit: int) -> RecordCursor:
+    """Return a cursor over the same records as ``records``. Pass its errors to ``cursor_error``.
+
+    Raises:
+        KafkaError: See ``compression.decompress``.
+        ValueError: The batch is too small for its record count.
+    """
+    payload = decompress(batch.codec, data[at + HEADER_SIZE : at + batch.size], limit)
+    headers_max = ITEMS_MAX - batch.count if batch.codec else len(payload)
+    return RecordCursor(payload, batch.count, batch.last_offset_delta, headers_max)
+
+
+def cursor_error(batch: BatchHeader, error: ValueError | OverflowError) -> KafkaError:
+    """Return the error that ``records`` raises where a ``RecordCursor`` has raised ``error``."""
+    if isinstance(error, OverflowError):
+        return too_many_items()
+    return KafkaError(ErrorCode.CORRUPT_MESSAGE, f"batch at offset {batch.base_offset} holds {error}")
+
+
+def too_many_items() -> KafkaError:
+    """Return the error for a compressed batch that exceeds ``ITEMS_MAX``."""
+    return KafkaError(ErrorCode.MESSAGE_TOO_LARGE, f"batch has more than {ITEMS_MAX} records and headers")
 
 
 def _read_bytes(data: bytes, at: int, stop: int) -> tuple[bytes | None, int]:
@@ -321,8 +362,11 @@ def build(
     start = base_offset or 0
     if last_offset is None:
         last_offset = start if following is None else max(following - 1, start)
-    payload = compress(attributes & CODECS, b"".join(parts))
-    checked = _CHECKED.pack(
+    header = BatchHeader(
+        start,
+        0,
+        leader_epoch,
+        0,
         attributes,
         last_offset - start,
         NO_TIMESTAMP if base_timestamp is None else base_timestamp,
@@ -332,7 +376,20 @@ def build(
         base_sequence,
         len(parts),
     )
-    crc = crc32c(payload, crc32c(checked))
-    return b"".join(
-        (_UNCHECKED.pack(start, HEADER_SIZE - LENGTH_END + len(payload), leader_epoch, 2, crc), checked, payload)
+    return assemble(header, compress(attributes & CODECS, b"".join(parts)))
+
+
+def assemble(header: BatchHeader, payload: bytes) -> bytes:
+    """Return the batch with this header and these encoded, compressed records. Its size and CRC are computed."""
+    checked = _CHECKED.pack(
+        header.attributes,
+        header.last_offset_delta,
+        header.base_timestamp,
+        header.max_timestamp,
+        header.producer_id,
+        header.producer_epoch,
+        header.base_sequence,
+        header.count,
     )
+    length, crc = HEADER_SIZE - LENGTH_END + len(payload), crc32c(payload, crc32c(checked))
+    return b"".join((_UNCHECKED.pack(header.base_offset, length, header.leader_epoch, 2, crc), checked, payload))

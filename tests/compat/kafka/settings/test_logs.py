@@ -302,6 +302,20 @@ def test_cleaner_runs_often(nodes: dict[str, Node]) -> None:
     wait_until(compacted_again, 2 * TIMEOUT_S, "15 compactions")
 
 
+@pytest.mark.setting("log.cleaner.dedupe.buffer.size", "log.cleaner.io.buffer.load.factor")
+def test_offset_map_limits_a_cleaner_pass(tmp_path: Path, controllers: int) -> None:
+    """The map has 50,000 slots, of which it may use 5."""
+    settings = {**FREQUENT_JOBS, "log.cleaner.dedupe.buffer.size": 1_200_000}
+    with cluster_with(tmp_path, controllers, settings) as cluster:
+        [node] = cluster.nodes
+        alter(node, BROKER, "", {"log.cleaner.io.buffer.load.factor": "0.00011"})
+        topic = Topic(node, "keys").create({**ROLLING, "min.cleanable.dirty.ratio": 0})
+        write(topic, b"abcdefgh", 3 * HOUR)
+        alter(node, TOPIC, "keys", {"cleanup.policy": "compact"})
+        eventually(lambda: "keys-0: compacted up to offset 7," in node.log(), "the last pass")
+        assert "keys-0: compacted up to offset 5," in node.log()
+
+
 @pytest.mark.setting("log.cleaner.backoff.ms")
 def test_dynamic_backoff_wakes_the_cleaner(tmp_path: Path, controllers: int) -> None:
     with cluster_with(tmp_path, controllers, {**FREQUENT_JOBS, "log.cleaner.backoff.ms": HOUR}) as cluster:

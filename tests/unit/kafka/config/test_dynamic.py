@@ -52,6 +52,8 @@ def test_each_supported_dynamic_setting_has_a_reader() -> None:
     dynamic = {name for name, key in definitions.broker().items() if key.update and name in SUPPORTED_SETTINGS}
     assert {name for name in dynamic - topic_defaults if not needs_restart(name)} == {
         "log.cleaner.backoff.ms",
+        "log.cleaner.dedupe.buffer.size",
+        "log.cleaner.io.buffer.load.factor",
         "max.connections",
         "max.connections.per.ip",
         "max.connections.per.ip.overrides",

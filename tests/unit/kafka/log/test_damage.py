@@ -16,6 +16,7 @@ from quorate.kafka.log.partition import PartitionLog
 from quorate.kafka.log.retention import delete_old_segments
 from quorate.kafka.log.volume import Steps
 from quorate.kafka.protocol.batches import CONTROL, HEADER_SIZE, TRANSACTIONAL, Record, batches, build, set_log_fields
+from quorate.kafka.protocol.record_loops import SLOT_BYTES
 
 BATCHES = 24
 
@@ -235,9 +236,10 @@ def test_cleaner_skips_a_damaged_log() -> None:
     assert not [name for name in bench.files.list("t-0") if name.endswith(file_names.CLEANED)]
 
 
-def test_cleaner_pass_resumes_inside_a_segment(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.kafka.log.cleaner.cleaner._KEYS_MAX", 4)
+@pytest.mark.parametrize("keys", [1, 4])
+def test_cleaner_pass_resumes_inside_a_segment(keys: int) -> None:
     bench = filled(cleanup_policy="compact", min_cleanable_dirty_ratio=0.01)
+    bench.directory.reconfigure(bench.schedule._replace(dedupe_buffer=2 * keys * SLOT_BYTES, dedupe_load_factor=0.5))
     bench.settle(30_000)
     assert bench.log().evidence.cleaned_offset == bench.log().segments.active.base_offset
     assert readable(bench) == [*range(2 * BATCHES)]

@@ -5,7 +5,7 @@ its newest offset. It then copies all segments up to that point, without the rec
 touches the active segment or anything past the last stable offset. It runs in short time slices between requests.
 """
 
-from collections.abc import Generator
+from collections.abc import Callable, Generator, Iterator
 from functools import partial
 from itertools import pairwise
 from logging import getLogger
@@ -13,23 +13,22 @@ from typing import Any, Final
 
 from quorate.common.environment import MILLISECOND
 from quorate.errors import StorageError
-from quorate.kafka.log.cleaner.filter import CleanedTransactionMetadata, OffsetMap, RecordFilter
+from quorate.kafka.log.cleaner.filter import CleanedTransactionMetadata, RecordFilter
 from quorate.kafka.log.cleaner.writer import CleanedSegmentWriter
 from quorate.kafka.log.damage import DamageError
 from quorate.kafka.log.partition import PartitionLog
 from quorate.kafka.log.reader import check_end, read_aborted, scan_of
-from quorate.kafka.log.scanner import SegmentScanner
 from quorate.kafka.log.segment import RELATIVE_OFFSET_MAX, LogSegment
 from quorate.kafka.log.settings import LogConfig
 from quorate.kafka.log.transaction_index import unpack_aborted
+from quorate.kafka.log.validation import DECOMPRESSED_MAX
 from quorate.kafka.log.volume import Step, Steps
 from quorate.kafka.protocol import KafkaError
-from quorate.kafka.protocol.batches import BatchHeader
+from quorate.kafka.protocol.batches import BatchHeader, cursor_error, open_cursor, read_batch
+from quorate.kafka.protocol.record_loops import SLOT_BYTES, OffsetMap
 
 log = getLogger(__name__)
 
-_KEYS_MAX: Final = 500_000
-"""The maximum number of keys in the offset map of one pass. The rest of the dirty part waits for the next pass."""
 _TIME_SLICE: Final = 2 * MILLISECOND
 """The time after which the cleaner yields to the event loop."""
 
@@ -97,11 +96,12 @@ class _TimeSlice:
         self._partition = partition
         self._started_at = partition.volume.env.now()
 
-    def maybe_yield(self) -> Steps:
-        env = self._partition.volume.env
-        if env.now() - self._started_at > _TIME_SLICE:
-            yield self._partition.volume.pause
-            self._started_at = env.now()
+    def is_over(self) -> bool:
+        return self._partition.volume.env.now() - self._started_at > _TIME_SLICE
+
+    def pause(self) -> Steps:
+        yield self._partition.volume.pause
+        self._started_at = self._partition.volume.env.now()
 
 
 def _clean(partition: PartitionLog, dirty: int, end: int, now_ms: int) -> Generator[Step, Any, bool]:
@@ -132,6 +132,13 @@ def _clean(partition: PartitionLog, dirty: int, end: int, now_ms: int) -> Genera
 
 class _InterruptedError(Exception):
     """The log was truncated or closed during a pass, or its settings changed."""
+
+
+class _MapFullError(Exception):
+    """The offset map has no room for the batch at ``offset``. The rest of the dirty part waits for the next pass."""
+
+    def __init__(self, offset: int) -> None:
+        self.offset = offset
 
 
 def _rules(settings: LogConfig) -> tuple[bool, int, int]:
@@ -170,13 +177,13 @@ class _CleaningPass:
         for segment in [segment for segment in partition.segments.all if segment.aborted]:
             yield from read_aborted(partition, segment, take)
         self._check()
-        keys = yield from _build_offset_map(partition, dirty, end, dirty_transactions, self._time_slice)
+        keys, end = yield from self._build_offset_map(dirty, end, dirty_transactions)
         starts = {start for _, start in partition.epochs.entries()}
         # New delete horizons start from the later clock: the cluster's time may be unknown, or held back by one node.
         retention_ms = partition.settings.delete_retention_ms + max(partition.volume.env.wall_ms() - now_ms, 0)
-        record_filter = RecordFilter(keys, transactions, partition.producers.states, now_ms, retention_ms, starts)
+        record_filter = RecordFilter(keys, end, transactions, partition.producers.states, now_ms, retention_ms, starts)
         before = partition.segments.size
-        for group in _group_segments(partition, keys.end):
+        for group in _group_segments(partition, end):
             copy = CleanedSegmentWriter(partition, group[0])
             try:
                 yield from self._copy(group, record_filter, copy)
@@ -189,12 +196,12 @@ class _CleaningPass:
         # durably gone.
         yield partition.volume.flush(partition.folder)
         self._check()
-        partition.evidence.end_rewrite(keys.end)
+        partition.evidence.end_rewrite(end)
         partition.save_manifest()
         log.info(
             "%s: compacted up to offset %d, from %d to %d bytes",
             partition.folder,
-            keys.end,
+            end,
             before,
             partition.segments.size,
         )
@@ -204,51 +211,85 @@ class _CleaningPass:
         self._check()
         record_filter.segment_end = partition.next_base_offset(group[-1])
         for segment in group:
-            scan = scan_of(partition, segment)
-            yield from scan.next_from(partition.start_offset)
-            while (batch := scan.batch) is not None:
-                data, at = yield from _read_batch_bytes(partition, scan, batch)
-                yield from copy.add(record_filter.filter_batch(data, at, batch))
-                yield from self._time_slice.maybe_yield()
-                yield from scan.next_from(partition.start_offset)
-            check_end(partition, segment, scan)
+            yield from self._for_each_batch(segment, partial(_copy_batch, record_filter, copy), copy)
         yield from copy.finish(record_filter.aborted)
         record_filter.aborted = []
         self._check()
 
+    def _build_offset_map(
+        self, dirty: int, end: int, transactions: CleanedTransactionMetadata
+    ) -> Generator[Step, Any, tuple[OffsetMap, int]]:
+        """Map the keys of the dirty segments before ``end``, or of as many batches as fit. Also return their end."""
+        partition = self._partition
+        segments = [segment for segment, following in _inactive_segments(partition) if dirty < following <= end]
+        most_keys = end - partition.segments.containing(dirty).base_offset
+        buffer, load_factor = partition.volume.schedule.dedupe_buffer, partition.volume.schedule.dedupe_load_factor
+        keys = _offset_map(min(most_keys, int(buffer // SLOT_BYTES * load_factor)), buffer)
 
-def _read_batch_bytes(
-    partition: PartitionLog, scan: SegmentScanner, batch: BatchHeader
-) -> Generator[Step, Any, tuple[bytes, int]]:
-    """Return a buffer with all bytes of the scanner's current batch, and the batch's position in it."""
-    if scan.at + batch.size <= len(scan.data):
-        return scan.data, scan.at
-    return (yield partition.volume.read(scan.path, scan.position, batch.size)), 0
-
-
-def _build_offset_map(
-    partition: PartitionLog, dirty: int, end: int, transactions: CleanedTransactionMetadata, time_slice: _TimeSlice
-) -> Generator[Step, Any, OffsetMap]:
-    """Build the offset map of the dirty segments before ``end``, or of as many batches as fit into it."""
-    keys = OffsetMap()
-    segments = [segment for segment, following in _inactive_segments(partition) if dirty < following <= end]
-    for segment in segments:
-        scan = scan_of(partition, segment)
-        yield from scan.next_from(partition.start_offset)
-        while (batch := scan.batch) is not None:
-            data, at = yield from _read_batch_bytes(partition, scan, batch)
+        def add(data: bytes, at: int, batch: BatchHeader) -> Iterator[None]:
+            nonlocal keys
             if batch.control:
                 transactions.end(data, at, batch)
             elif not transactions.is_aborted(batch) and batch.last_offset >= dirty:
-                if len(keys) + batch.count > _KEYS_MAX and len(keys):
-                    keys.end = batch.base_offset
-                    return keys
-                keys.add(data, at, batch)
-            yield from time_slice.maybe_yield()
+                records = open_cursor(data, at, batch, DECOMPRESSED_MAX)
+                if keys.size + batch.count > keys.capacity:
+                    if keys.size:
+                        raise _MapFullError(batch.base_offset)
+                    keys = _offset_map(batch.count, buffer)  # Every pass must make progress.
+                while keys.add(records, batch.base_offset):
+                    yield
+
+        try:
+            for segment in segments:
+                yield from self._for_each_batch(segment, add)
+        except _MapFullError as full:
+            return keys, full.offset
+        return keys, end
+
+    def _for_each_batch(
+        self,
+        segment: LogSegment,
+        visit: Callable[[bytes, int, BatchHeader], Iterator[None]],
+        copy: CleanedSegmentWriter | None = None,
+    ) -> Steps:
+        """Run the steps of ``visit`` for each verified batch, with a buffer and the batch's position in it.
+
+        The batches that it adds to ``copy`` are written on the way.
+        """
+        partition, time_slice = self._partition, self._time_slice
+        scan = scan_of(partition, segment)
+        yield from scan.next_from(partition.start_offset)
+        while (batch := scan.batch) is not None:
+            data, starts = scan.data, [scan.at]
+            if scan.at + batch.size <= len(data):
+                starts += scan.skip_similar()
+            else:
+                data, starts = (yield partition.volume.read(scan.path, scan.position, batch.size)), [0]
+            for at in starts:
+                batch = read_batch(data, at)
+                try:
+                    for _ in visit(data, at, batch):
+                        if time_slice.is_over():
+                            yield from time_slice.pause()
+                except (ValueError, OverflowError) as error:
+                    raise cursor_error(batch, error) from None
+                if time_slice.is_over():
+                    yield from time_slice.pause()
+            if copy is not None:
+                yield from copy.write_if_full()
             yield from scan.next_from(partition.start_offset)
         check_end(partition, segment, scan)
-    keys.end = end
-    return keys
+
+
+def _offset_map(capacity: int, buffer: int) -> OffsetMap:
+    """Return a map that takes at most ``buffer`` bytes if it can. It is faster with free slots, so it gets some."""
+    return OffsetMap(capacity, min(2 * capacity, buffer // SLOT_BYTES))
+
+
+def _copy_batch(
+    record_filter: RecordFilter, copy: CleanedSegmentWriter, data: bytes, at: int, batch: BatchHeader
+) -> Iterator[None]:
+    copy.add((yield from record_filter.filter_batch(data, at, batch)))
 
 
 def _group_segments(partition: PartitionLog, end: int) -> list[list[LogSegment]]:

@@ -11,18 +11,22 @@ always means lost records. Unlike in Kafka, the first batch of a leader epoch is
 log learns from it where the epoch starts, and must make a deposed leader truncate there.
 """
 
-from collections.abc import Collection, Iterable, Mapping
-from hashlib import blake2b
+from collections.abc import Collection, Generator, Iterable, Mapping
 from heapq import heappop, heappush
-from typing import Final
 
 from quorate.kafka.log.producer_state import AbortedTxn, ProducerStateEntry, read_marker
 from quorate.kafka.log.settings import FOREVER
 from quorate.kafka.log.validation import DECOMPRESSED_MAX
-from quorate.kafka.protocol.batches import CODECS, DELETE_HORIZON, LOG_APPEND_TIME, BatchHeader, Record, build, records
-
-_LONG_KEY: Final = 32
-"""The offset map stores only a digest of keys with more bytes than this."""
+from quorate.kafka.protocol.batches import (
+    CODECS,
+    DELETE_HORIZON,
+    NO_TIMESTAMP,
+    BatchHeader,
+    assemble,
+    open_cursor,
+)
+from quorate.kafka.protocol.compression import compress_in_steps
+from quorate.kafka.protocol.record_loops import OffsetMap, RecordCursor, RetainedRecords
 
 
 class CleanedTransactionMetadata:
@@ -84,39 +88,15 @@ class CleanedTransactionMetadata:
         return not seen, entry if seen else None
 
 
-class OffsetMap:
-    """The newest offset of each key, for the offsets before ``end``."""
-
-    __slots__ = ("_newest", "end")
-
-    def __init__(self) -> None:
-        self._newest: dict[bytes, int] = {}
-        self.end = 0
-
-    def __len__(self) -> int:
-        return len(self._newest)
-
-    def add(self, data: bytes, at: int, batch: BatchHeader) -> None:
-        for record in records(data, at, batch, DECOMPRESSED_MAX):
-            if record.key is not None:
-                self._newest[_map_key(record.key)] = record.offset
-
-    def is_newest(self, record: Record) -> bool:
-        return record.key is not None and self._newest.get(_map_key(record.key), -1) <= record.offset
-
-
-def _map_key(key: bytes) -> bytes:
-    return key if len(key) <= _LONG_KEY else blake2b(key, digest_size=16).digest()
-
-
 class RecordFilter:
-    """The filter of one pass.
+    """The filter of one pass. ``keys`` has the newest offset of each key, for the offsets before ``end``.
 
     ``aborted`` collects the transactions that must stay in the transaction index. The caller resets it for each
     segment.
     """
 
     __slots__ = (
+        "_end",
         "_epoch_starts",
         "_horizon_ms",
         "_keys",
@@ -131,6 +111,7 @@ class RecordFilter:
     def __init__(
         self,
         keys: OffsetMap,
+        end: int,
         transactions: CleanedTransactionMetadata,
         producers: Mapping[int, ProducerStateEntry],
         now_ms: int,
@@ -139,6 +120,7 @@ class RecordFilter:
     ) -> None:
         self._epoch_starts = epoch_starts
         self._keys = keys
+        self._end = end
         self._transactions = transactions
         self._now_ms = now_ms
         self._horizon_ms = min(now_ms + delete_retention_ms, FOREVER)
@@ -148,61 +130,80 @@ class RecordFilter:
         self.segment_end = -1
         """The first offset after the segment that is being written."""
 
-    def filter_batch(self, data: bytes, at: int, batch: BatchHeader) -> bytes:
-        """Return what remains of the batch at ``at``, which is empty if the whole batch is removed."""
-        horizon = batch.base_timestamp if batch.attributes & DELETE_HORIZON else None
-        expired = horizon is not None and horizon <= self._now_ms
-        kept: list[Record] = []
+    def filter_batch(self, data: bytes, at: int, batch: BatchHeader) -> Generator[None, None, bytes]:
+        """Return what remains of the batch at ``at``, which is empty if the whole batch is removed.
+
+        It yields between the steps of a large batch, and raises the errors of ``open_cursor`` and of its cursor.
+        """
+        has_horizon = batch.attributes & DELETE_HORIZON != 0
+        expired = has_horizon and batch.base_timestamp <= self._now_ms
+        keys: OffsetMap | None = self._keys
         expiring = False
         """Whether the batch has a tombstone or marker that is removed once the delete horizon has passed."""
         if batch.control:
+            keys = None
             expiring, aborted = self._transactions.end(data, at, batch)
             if aborted is not None:
                 self.aborted.append(aborted)
             # A marker at a boundary keeps its record, because some clients cannot read an empty control batch.
-            if not (expiring and expired) or self._is_boundary(batch):
-                kept = [*records(data, at, batch, DECOMPRESSED_MAX)]
-        elif not self._transactions.is_aborted(batch):
-            if batch.base_offset >= self._keys.end:
-                return data[at : at + batch.size]
-            for record in records(data, at, batch, DECOMPRESSED_MAX):
-                if self._keys.is_newest(record) and (record.value is not None or not expired):
-                    expiring = expiring or record.value is None
-                    kept.append(record)
-        new_horizon = self._horizon_ms if expiring and kept and horizon is None else None
-        if len(kept) == batch.count and kept and new_horizon is None:
+            if expiring and expired and not self._is_boundary(batch):
+                return self._emptied(batch)
+        elif self._transactions.is_aborted(batch):
+            return self._emptied(batch)
+        elif batch.base_offset >= self._end:
             return data[at : at + batch.size]
-        return _rebuilt(batch, kept, new_horizon) if kept or self._must_stay(batch) else b""
+        records, kept = open_cursor(data, at, batch, DECOMPRESSED_MAX), RetainedRecords()
+        while kept.add(records, keys, batch.base_offset, not expired):
+            yield
+        if not kept.count:
+            return self._emptied(batch)
+        needs_horizon = not has_horizon and (expiring if batch.control else kept.has_tombstone)
+        if kept.count == batch.count and not needs_horizon:
+            return data[at : at + batch.size]
+        return (yield from _rebuilt(batch, kept, records, self._horizon_ms if needs_horizon else None))
+
+    def _emptied(self, batch: BatchHeader) -> bytes:
+        """Return what remains of a batch that loses all records."""
+        if not self._must_stay(batch):
+            return b""
+        header = batch.copy()
+        header.attributes &= ~(CODECS | DELETE_HORIZON)
+        header.base_timestamp, header.count = NO_TIMESTAMP, 0
+        return assemble(header, b"")
 
     def _is_boundary(self, batch: BatchHeader) -> bool:
         return batch.next_offset == self.segment_end or batch.base_offset in self._epoch_starts
 
     def _must_stay(self, batch: BatchHeader) -> bool:
         return (
-            batch.next_offset == self._keys.end
+            batch.next_offset == self._end
             or self._is_boundary(batch)
             or batch.last_offset in self._last_offsets
             or (batch.control and (batch.producer_id, batch.producer_epoch) in self._last_markers)
         )
 
 
-def _rebuilt(batch: BatchHeader, kept: list[Record], new_horizon: int | None) -> bytes:
-    attributes, base_timestamp = batch.attributes, batch.base_timestamp
-    if not kept:
-        attributes &= ~(CODECS | DELETE_HORIZON)
-        base_timestamp = -1
-    elif new_horizon is not None:
-        attributes |= DELETE_HORIZON
-        base_timestamp = new_horizon
-    return build(
-        kept,
-        base_offset=batch.base_offset,
-        last_offset=batch.last_offset,
-        leader_epoch=batch.leader_epoch,
-        attributes=attributes,
-        base_timestamp=base_timestamp,
-        max_timestamp=batch.max_timestamp if not kept or attributes & LOG_APPEND_TIME else None,
-        producer_id=batch.producer_id,
-        producer_epoch=batch.producer_epoch,
-        base_sequence=batch.base_sequence,
-    )
+def _rebuilt(
+    batch: BatchHeader, kept: RetainedRecords, records: RecordCursor, new_horizon: int | None
+) -> Generator[None, None, bytes]:
+    """Return the batch with only the records ``kept``. A delete horizon takes the place of the base timestamp."""
+    header, payload = batch.copy(), kept.encoded(records)
+    header.count = kept.count
+    if not batch.log_append_time:
+        header.max_timestamp = max(batch.base_timestamp + kept.highest_timestamp_delta, NO_TIMESTAMP)
+    if new_horizon is not None:
+        header.attributes |= DELETE_HORIZON
+        header.base_timestamp = new_horizon
+        records = RecordCursor(payload, kept.count, batch.last_offset_delta, len(payload))
+        append_time = batch.max_timestamp if batch.log_append_time else None
+        pieces: list[bytes] = []
+        while records.rebase(batch.base_timestamp, new_horizon, append_time, pieces):
+            yield
+        payload = b"".join(pieces)
+    if batch.codec:
+        pieces = []
+        for piece in compress_in_steps(batch.codec, payload):
+            pieces.append(piece)
+            yield
+        payload = b"".join(pieces)
+    return assemble(header, payload)

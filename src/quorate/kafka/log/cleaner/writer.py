@@ -28,8 +28,8 @@ class CleanedSegmentWriter:
         self._written = 0
         self._paths = [path_of(partition.folder, first.base_offset, suffix) for suffix in (LOG, INDEX, TIME_INDEX)]
 
-    def add(self, content: bytes) -> Steps:
-        """Append one batch. Empty content is ignored."""
+    def add(self, content: bytes) -> None:
+        """Append one batch to the buffer. Empty content is ignored."""
         if not content:
             return
         batch = read_batch(content)
@@ -37,6 +37,9 @@ class CleanedSegmentWriter:
         index_batch(segment, segment.size, batch)
         self._buffer.append(content)
         self._buffered += len(content)
+
+    def write_if_full(self) -> Steps:
+        """Write the buffer if it is large enough."""
         if self._buffered >= _BUFFER_BYTES:
             yield from self._write()
 

@@ -48,7 +48,8 @@ def _rewrite(log: PartitionLog, segment: LogSegment) -> Steps:
                 check_end(log, segment, scan)
                 break
             epochs[scan.batch.producer_id] = scan.batch.producer_epoch
-            yield from copy.add((yield log.volume.read(segment.path, scan.position, scan.batch.size)))
+            copy.add((yield log.volume.read(segment.path, scan.position, scan.batch.size)))
+            yield from copy.write_if_full()
         except DamageError as error:
             damaged = True
             first, end = scan.next_offset, error.damage.end
@@ -59,7 +60,7 @@ def _rewrite(log: PartitionLog, segment: LogSegment) -> Steps:
                     "%s: the records at offsets %d to %d are lost and will be skipped", log.folder, first, end - 1
                 )
             for batch in _replacement(log, first, end, aborted, epochs):
-                yield from copy.add(batch)
+                copy.add(batch)
     if damaged:
         yield from copy.finish(aborted)
         yield from copy.replace([segment], set_aside=True)

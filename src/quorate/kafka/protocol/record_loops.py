@@ -1,0 +1,425 @@
+"""The loops over the encoded records of a batch. Every installation that has a C compiler compiles them with mypyc.
+
+They work on positions, and create no object per record. ``log.validation`` and ``batches.records`` are the plain
+implementations of the same rules, and tests/unit/kafka/protocol/test_record_loops.py compares them with these.
+
+Compiled and interpreted code must give the same results. So a position or size is an ``i64`` that is compared with the
+length of the data before it is used, and a timestamp, which may have any value, is an ``int``. This module imports
+nothing else from Quorate, so that it compiles in seconds.
+"""
+
+from hashlib import blake2s
+from mmap import MAP_PRIVATE, mmap
+from typing import Final
+
+from librt.strings import BytesWriter, read_i64_be
+from mypy_extensions import i64
+
+STEP: Final = 2048
+"""The number of records and headers that one step reads. Interpreted, it takes a few milliseconds."""
+SLOT_BYTES: Final = 24
+"""The size of an entry of an ``OffsetMap``: 16 bytes of digest, and the offset."""
+_RECORD_MIN_BYTES: Final = 7
+_FIRST_BYTE: Final[list[i64]] = [-1 << 20 if byte & 1 else (byte & 127) >> 1 for byte in range(256)]
+"""The value of a zigzag varint's first byte; a second byte adds 64 times its own. A negative varint stays negative."""
+
+
+def check_records(
+    data: bytes, at: i64, index: i64, count: i64, largest: i64, keys_required: bool
+) -> tuple[i64, i64, i64, int, int]:
+    """Check about ``STEP`` records and headers of a producer's batch, from the record ``index`` at the byte ``at``.
+
+    This accepts only ordinary records. The caller finds out whether and why another one is invalid. Varints of one and
+    two bytes are read inline, because a call would double the time in the interpreter.
+
+    Args:
+        data: All ``count`` records of the batch, decompressed.
+        at: The position of the first record to check.
+        index: The index of that record, which must be its offset delta.
+        count: The number of records in the batch.
+        largest: The maximum size of a record in bytes.
+        keys_required: Whether a null key is invalid.
+
+    Returns:
+        The position and index of the next record, the number of headers read, and the lowest and highest timestamp
+        delta. The position is -1 if a record is invalid or unusual.
+    """
+    declined: tuple[i64, i64, i64, int, int] = (-1, 0, 0, 0, 0)
+    low = _FIRST_BYTE
+    first: i64 = index
+    stop: i64 = count if count < first + STEP else first + STEP
+    headers_read: i64 = 0
+    previous: i64 = -1
+    lowest = highest = 0
+    byte: i64
+    high: i64
+    size: i64
+    try:
+        for index in range(first, stop):
+            # length
+            byte = data[at]
+            if byte < 128:
+                size = low[byte]
+                at += 1
+            elif (high := data[at + 1]) < 128:
+                size = low[byte] + high * 64
+                at += 2
+            else:
+                size, at = _read_signed(data, at, 4)
+            if size > largest:
+                return declined
+            end = at + size
+            # attributes, which have no meaning, and timestamp delta, which stays zigzag-encoded
+            byte = data[at + 1]
+            if byte < 128:
+                at += 2
+            elif (high := data[at + 2]) < 128:
+                byte += high * 128 - 128
+                at += 3
+            else:
+                size, at = _read_signed(data, at + 1, 8)
+                byte = size * 2 if size >= 0 else -size * 2 - 1
+            if byte != previous:
+                previous = byte
+                time = int(byte >> 1 ^ -(byte & 1))
+                if index == first:
+                    lowest = highest = time
+                elif time > highest:
+                    highest = time
+                elif time < lowest:
+                    lowest = time
+            # offset delta
+            byte = data[at]
+            if byte < 128:
+                size = low[byte]
+                at += 1
+            elif (high := data[at + 1]) < 128:
+                size = low[byte] + high * 64
+                at += 2
+            else:
+                size, at = _read_signed(data, at, 4)
+            if size != index:
+                return declined
+            # key
+            byte = data[at]
+            if byte < 128:
+                size = low[byte]
+                at += 1
+            else:
+                size, at = _read_signed(data, at, 4)
+            if size >= 0:
+                at += size
+            elif keys_required:
+                return declined
+            # value
+            byte = data[at]
+            if byte < 128:
+                size = low[byte]
+                at += 1
+            elif (high := data[at + 1]) < 128:
+                size = low[byte] + high * 64
+                at += 2
+            else:
+                size, at = _read_signed(data, at, 4)
+            if size > 0:
+                at += size
+            # headers
+            if not data[at]:
+                at += 1
+            else:
+                headers, at = _read_signed(data, at, 2)
+                if not 0 <= headers <= STEP:
+                    return declined
+                at = _skip_headers(data, at, headers)
+                headers_read += headers
+                if headers_read >= STEP:
+                    return (at, index + 1, headers_read, lowest, highest) if at == end else declined
+            if at != end:
+                return declined
+    except (IndexError, ValueError):
+        return declined
+    return at, stop, headers_read, lowest, highest
+
+
+def _skip_headers(data: bytes, at: i64, count: i64) -> i64:
+    """Return the position after ``count`` headers. Raises IndexError or ValueError."""
+    low = _FIRST_BYTE
+    byte: i64
+    size: i64
+    for _ in range(count):
+        byte = data[at]
+        if byte < 128:
+            size = low[byte]
+            at += 1
+        else:
+            size, at = _read_signed(data, at, 4)
+        if size < 0:
+            raise ValueError("a header without a name")
+        at += size
+        byte = data[at]
+        if byte < 128:
+            size = low[byte]
+            at += 1
+        else:
+            size, at = _read_signed(data, at, 4)
+        if size > 0:
+            at += size
+    return at
+
+
+def _read_signed(data: bytes, at: i64, longest: i64) -> tuple[i64, i64]:
+    """Return a varint of up to ``longest`` bytes, which is at most 8, and its end. Raises IndexError or ValueError."""
+    value: i64 = data[at]
+    if value < 128:
+        return _FIRST_BYTE[value], at + 1
+    value -= 128
+    shift: i64 = 7
+    while shift < 7 * longest:
+        at += 1
+        byte: i64 = data[at]
+        if byte < 128:
+            value |= byte << shift
+            return value >> 1 ^ -(value & 1), at + 1
+        value |= (byte - 128) << shift
+        shift += 7
+    raise ValueError("a variable-length integer that is too long")
+
+
+class RecordCursor:
+    """A cursor over the ``count`` decompressed records of a stored batch. It accepts what ``batches.records`` accepts.
+
+    After each ``next``, the attributes describe the current record, which is ``data[start:end]``. The methods that move
+    the cursor, and the constructor, raise ValueError with a noun phrase that says what is wrong with the records. They
+    raise OverflowError after ``headers_max`` headers.
+    """
+
+    __slots__ = (
+        "_at",
+        "_headers_left",
+        "_last_offset_delta",
+        "_left",
+        "_pause",
+        "data",
+        "end",
+        "key_end",
+        "key_start",
+        "offset_delta",
+        "offset_start",
+        "start",
+        "timestamp_delta",
+        "tombstone",
+    )
+
+    def __init__(self, data: bytes, count: int, last_offset_delta: int, headers_max: int) -> None:
+        if count > len(data) // _RECORD_MIN_BYTES:
+            raise ValueError(f"fewer than {count} records")
+        self.data = data
+        self._left: i64 = max(count, 0)
+        self._last_offset_delta: i64 = last_offset_delta
+        self._headers_left: i64 = headers_max
+        self._pause: i64 = STEP
+        """The number of records and headers that remain of this step."""
+        self._at: i64 = 0
+        self.start: i64 = 0
+        self.end: i64 = 0
+        self.timestamp_delta = 0
+        self.offset_start: i64 = 0
+        """The position of the offset delta."""
+        self.offset_delta: i64 = -1
+        self.key_start: i64 = 0
+        """The position of the key's bytes, or -1 if the key is null."""
+        self.key_end: i64 = 0
+        self.tombstone = False
+
+    def next(self) -> bool:
+        """Move to the next record. Return False at the end of the step or of the batch."""
+        if not self._left or self._pause <= 0:
+            return False
+        try:
+            self._read_record()
+        except IndexError:
+            raise ValueError("a truncated record") from None
+        self._left -= 1
+        return True
+
+    def end_step(self) -> bool:
+        """Return whether another step is needed. Call this after ``next`` has returned False."""
+        self._pause = STEP
+        if not self._left and self.end != len(self.data):
+            raise ValueError("more records than its header says")
+        return self._left > 0
+
+    def _read_record(self) -> None:
+        self.start = self._at = self.end
+        size = self._read_varint()
+        if not 0 < size <= len(self.data) - self._at:
+            raise ValueError(f"a record with invalid size {size}")
+        self.end = self._at + size
+        self._at += 1
+        self.timestamp_delta = self._read_varint()
+        self.offset_start = self._at
+        offset_delta = self._read_varint()
+        if not int(self.offset_delta) < offset_delta <= int(self._last_offset_delta):
+            raise ValueError(f"a record with invalid offset delta {offset_delta}")
+        self.offset_delta = offset_delta
+        self.key_start = self._skip_field()
+        self.key_end = self._at
+        self.tombstone = self._skip_field() < 0
+        headers = self._read_varint()
+        if not 0 <= headers <= int(self.end - self._at) // 2:
+            raise ValueError(f"a record with invalid header count {headers}")
+        self._headers_left -= headers
+        if self._headers_left < 0:
+            raise OverflowError("too many records and headers")
+        self._pause -= 1 + headers
+        for _ in range(2 * headers):
+            self._skip_field()
+        if self._at != self.end:
+            raise ValueError(f"a record whose fields do not match its size of {size} bytes")
+
+    def _skip_field(self) -> i64:
+        """Move past a length and its bytes. Return the position of the bytes, or -1 for null."""
+        size = self._read_varint()
+        if size < 0:
+            return -1
+        start = self._at
+        if size > int(self.end - start):
+            raise ValueError(f"a truncated field of {size} bytes")
+        self._at += size
+        return start
+
+    def _read_varint(self) -> int:
+        data, at = self.data, self._at
+        value = data[at]
+        if value >= 128:
+            value -= 128
+            for shift in range(7, 70, 7):
+                at += 1
+                byte = data[at]
+                value |= (byte & 127) << shift
+                if byte < 128:
+                    break
+            else:
+                raise ValueError("a variable-length integer that is too long")
+        self._at = at + 1
+        return value >> 1 ^ -(value & 1)
+
+    def find(self, timestamp_delta: int | None, offset_delta: int) -> bool:
+        """Run one step of a search, and return whether the cursor is at a record with at least these two deltas."""
+        while self.next():
+            is_late_enough = timestamp_delta is None or self.timestamp_delta >= timestamp_delta
+            if is_late_enough and int(self.offset_delta) >= offset_delta:
+                return True
+        return False
+
+    def rebase(self, old_base: int, new_base: int, append_time: int | None, pieces: list[bytes]) -> bool:
+        """Encode one step of records for another base timestamp, add them to ``pieces``, and return ``end_step()``.
+
+        With ``append_time``, that is the timestamp of every record.
+        """
+        out, delta = BytesWriter(), BytesWriter()
+        while self.next():
+            delta.truncate(0)
+            _write_varint(delta, (old_base + self.timestamp_delta if append_time is None else append_time) - new_base)
+            _write_varint(out, 1 + len(delta) + int(self.end - self.offset_start))
+            out.append(0)
+            out.write(delta.getvalue())
+            out.write(self.data[self.offset_start : self.end])
+        pieces.append(out.getvalue())
+        return self.end_step()
+
+
+def _write_varint(out: BytesWriter, value: int) -> None:
+    value = value << 1 if value >= 0 else (-value << 1) - 1
+    while value > 127:
+        out.append(value & 127 | 128)
+        value >>= 7
+    out.append(value)
+
+
+class OffsetMap:
+    """The newest offset of up to ``capacity`` keys, in a hash table of ``slots`` entries (Kafka's ``OffsetMap``).
+
+    It stores 128 bits of a cryptographic digest instead of each key, so a collision is not a practical concern. The
+    table is one anonymous mapping. It is never resized, takes memory only where it is used, and is freed at once.
+    """
+
+    __slots__ = ("_slots", "_table", "capacity", "size")
+
+    def __init__(self, capacity: int, slots: int) -> None:
+        self.capacity = capacity
+        self.size = 0
+        """The number of keys."""
+        self._slots: i64 = max(slots, capacity + 1)
+        self._table = memoryview(mmap(-1, int(self._slots) * SLOT_BYTES, MAP_PRIVATE)).cast("q")
+        """For each slot: one more than the offset, or 0 if the slot is free, and the two halves of the digest."""
+
+    def add(self, records: RecordCursor, base_offset: int) -> bool:
+        """Add the keys of one step of ``records``, and return ``end_step()``. They must fit into the capacity."""
+        while records.next():
+            if records.key_start >= 0:
+                self._table[self._find(records, True)] = base_offset + int(records.offset_delta) + 1
+        return records.end_step()
+
+    def is_newest(self, records: RecordCursor, base_offset: int) -> bool:
+        """Return whether the current record has a key, and no later record in the map has the same one."""
+        if records.key_start < 0:
+            return False
+        return self._table[self._find(records, False)] <= base_offset + int(records.offset_delta) + 1
+
+    def _find(self, records: RecordCursor, claim: bool) -> i64:
+        """Return the position of the slot that has the current record's key, or of the free one where it belongs."""
+        digest = blake2s(records.data[records.key_start : records.key_end]).digest()
+        first, second = read_i64_be(digest, 0), read_i64_be(digest, 8)
+        table = self._table
+        slot: i64 = first % self._slots
+        # The distance between two probes depends on the key, and shrinks to 1, so a search reaches every slot.
+        distance: i64 = second >> 16 & 0xFFFF_FFFF_FFFF
+        while table[3 * slot]:
+            if table[3 * slot + 1] == first and table[3 * slot + 2] == second:
+                return 3 * slot
+            slot = (slot + distance) % self._slots
+            distance = distance >> 1 | 1
+        if claim:
+            table[3 * slot + 1], table[3 * slot + 2] = first, second
+            self.size += 1
+        return 3 * slot
+
+
+class RetainedRecords:
+    """The records of one batch that survive compaction, as ranges of its bytes."""
+
+    __slots__ = ("_end", "_pieces", "_start", "count", "has_tombstone", "highest_timestamp_delta")
+
+    def __init__(self) -> None:
+        self._pieces: list[bytes] = []
+        self._start: i64 = 0
+        self._end: i64 = 0
+        """With ``_start``, the range of the last adjacent records, which is not in ``_pieces`` yet."""
+        self.count = 0
+        self.has_tombstone = False
+        self.highest_timestamp_delta = 0
+
+    def add(self, records: RecordCursor, newest: OffsetMap | None, base_offset: int, tombstones: bool) -> bool:
+        """Add those of one step of ``records`` that are the newest of their keys, or all if ``newest`` is None.
+
+        Unless ``tombstones`` is true, records with a null value are dropped. Return ``end_step()``.
+        """
+        while records.next():
+            if newest is not None and (
+                (records.tombstone and not tombstones) or not newest.is_newest(records, base_offset)
+            ):
+                continue
+            if records.start != self._end:
+                self._pieces.append(records.data[self._start : self._end])
+                self._start = records.start
+            self._end = records.end
+            if not self.count or records.timestamp_delta > self.highest_timestamp_delta:
+                self.highest_timestamp_delta = records.timestamp_delta
+            self.count += 1
+            self.has_tombstone = self.has_tombstone or records.tombstone
+        return records.end_step()
+
+    def encoded(self, records: RecordCursor) -> bytes:
+        """Return the retained records. ``records`` is the cursor that ``add`` read."""
+        return b"".join([*self._pieces, records.data[self._start : self._end]])
