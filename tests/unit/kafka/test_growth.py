@@ -1,6 +1,7 @@
 """Tests that count work: it grows linearly with partitions and groups, and a turn of the event loop does a part."""
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import pytest
@@ -19,6 +20,7 @@ from quorate.kafka.log.cleaner import cleaner
 from quorate.kafka.log.partition import PartitionLog
 from quorate.kafka.protocol import Api
 from quorate.kafka.protocol.batches import Record, build
+from quorate.kafka.protocol.record_loops import STEP
 from quorate.kafka.replication import replica_manager
 
 LOGS = 20
@@ -107,6 +109,27 @@ def test_the_cleaner_ranks_the_logs_once_per_round(spy: Spy) -> None:
     bench.settle(40_000)
     assert all(log.evidence.cleaned_offset == 2 for log in logs)
     assert len(ranked) <= 3 * LOGS
+
+
+def test_old_batches_are_read_once_for_their_verification(spy: Spy) -> None:
+    bench = LogBench(segment_bytes=4 << 20)
+    log = bench.log()
+    for _ in range(300):
+        log.append_as_leader(batch(size=16_000), 0, START_MS)
+    bench.settle()
+    reads = spy(bench.disk, "read_later")
+    found = bench.wait(lambda done: log.read(70, 1 << 20, 300, done))
+    assert 1_000_000 < found.length < sum(length for _, _, _, length, _ in reads) < 1.1 * found.length
+
+
+def test_a_search_by_time_finds_each_record_of_a_large_batch() -> None:
+    bench = LogBench()
+    log = bench.log()
+    log.append_as_leader(batch(2 * STEP + 1), 0, START_MS)
+    bench.settle()
+    for offset in (0, STEP - 1, STEP, 2 * STEP):
+        found = bench.wait(partial(log.offset_for_time, START_MS + offset))
+        assert (found.offset, found.timestamp) == (offset, START_MS + offset)
 
 
 # ---- partitions

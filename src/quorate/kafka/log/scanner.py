@@ -16,6 +16,7 @@ from quorate.kafka.log.segment import RECENT, RELATIVE_OFFSET_MAX, TIME_ENTRY, L
 from quorate.kafka.log.volume import Step, Steps, Volume
 from quorate.kafka.protocol.batches import CRC_FROM, HEADER, HEADER_SIZE, LENGTH_END, MAGIC_AT, PREFIX, BatchHeader
 from quorate.kafka.protocol.checksum import crc32c
+from quorate.kafka.protocol.record_loops import verify_batches
 
 log = getLogger(__name__)
 
@@ -81,6 +82,8 @@ class SegmentScanner:
         self._skip_batch()
         if self.position >= self.end:
             return
+        if stop is not None:
+            self.chunk = min(self.chunk, stop - self.position)
         if len(self.data) - self.at < HEADER_SIZE:
             yield from self._fill(HEADER_SIZE)
         if len(self.data) - self.at < HEADER_SIZE:
@@ -150,19 +153,8 @@ class SegmentScanner:
         if self.epochs is not None:
             below = min(below, self.epochs.next_start(self.next_offset - 1, below))
         below = min(below, self.limit)
-        view, at, following = memoryview(self.data), self.at, self.next_offset
-        end = min(len(view), at + stop - self.position)
-        last, unpack = end - HEADER_SIZE, PREFIX.unpack_from
-        starts = []
-        while at <= last:
-            offset, length, found, magic, crc, _, delta = unpack(view, at)
-            after = at + length + LENGTH_END
-            if offset != following or found != epoch or magic != 2 or not at + HEADER_SIZE <= after <= end:
-                break
-            if delta < 0 or offset + delta >= below or crc32c(view[at + CRC_FROM : after]) != crc:
-                break
-            starts.append(at)
-            at, following = after, offset + delta + 1
+        end = min(len(self.data), self.at + stop - self.position)
+        starts, at, following = verify_batches(self.data, self.at, end, self.next_offset, below, epoch)
         self.position += at - self.at
         self.at, self.next_offset = at, following
         return starts

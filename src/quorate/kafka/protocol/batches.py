@@ -13,7 +13,7 @@ from quorate.kafka.protocol.checksum import crc32c
 from quorate.kafka.protocol.compression import compress, decompress
 from quorate.kafka.protocol.errors import ErrorCode, KafkaError
 from quorate.kafka.protocol.record_loops import RecordCursor
-from quorate.kafka.protocol.varints import Data, pack_varint, read_varint
+from quorate.kafka.protocol.varints import Data, pack_varint, read_varint, read_varint32
 
 HEADER = Struct(">qiibIhiqqqhii")
 HEADER_SIZE = 61
@@ -221,18 +221,18 @@ def records(data: Data, at: int, batch: BatchHeader, limit: int) -> Iterator[Rec
     room = ITEMS_MAX - batch.count
     try:
         for _ in range(batch.count):
-            size, at = read_varint(payload, at)
+            size, at = read_varint32(payload, at)
             if not 0 < size <= end - at:
                 raise RemoteProtocolError(f"a record with invalid size {size} ({end - at} bytes available)")
             stop = at + size
             timestamp, at = read_varint(payload, at + 1)
-            delta, at = read_varint(payload, at)
+            delta, at = read_varint32(payload, at)
             if not previous < delta <= batch.last_offset_delta:
                 raise RemoteProtocolError(f"a record with invalid offset {base_offset + delta}")
             previous = delta
             key, at = _read_bytes(payload, at, stop)
             value, at = _read_bytes(payload, at, stop)
-            count, at = read_varint(payload, at)
+            count, at = read_varint32(payload, at)
             if not 0 <= count <= (stop - at) // 2:
                 raise RemoteProtocolError(f"a record with invalid header count {count}")
             room -= count
@@ -283,7 +283,7 @@ def too_many_items() -> KafkaError:
 
 
 def _read_bytes(data: bytes, at: int, stop: int) -> tuple[bytes | None, int]:
-    size, at = read_varint(data, at)
+    size, at = read_varint32(data, at)
     if size < 0:
         return None, at
     end = at + size
@@ -296,9 +296,11 @@ def _read_headers(data: bytes, at: int, stop: int, count: int) -> tuple[list[tup
     headers = []
     for _ in range(count):
         name, at = _read_bytes(data, at, stop)
+        if name is None:
+            raise RemoteProtocolError("a header without a name")
         value, at = _read_bytes(data, at, stop)
-        # Kafka stores header names that are not UTF-8, so compaction must preserve their bytes.
-        headers.append(((name or b"").decode(errors="surrogateescape"), value))
+        # Kafka stores header names that are not UTF-8, so their bytes are preserved.
+        headers.append((name.decode(errors="surrogateescape"), value))
     return headers, at
 
 

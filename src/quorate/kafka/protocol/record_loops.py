@@ -1,4 +1,4 @@
-"""The loops over the encoded records of a batch. Every installation that has a C compiler compiles them with mypyc.
+"""The loops over encoded batches and records. Every installation that has a C compiler compiles them with mypyc.
 
 They work on positions, and create no object per record. ``log.validation`` and ``batches.records`` are the plain
 implementations of the same rules, and tests/unit/kafka/protocol/test_record_loops.py compares them with these.
@@ -9,19 +9,51 @@ nothing else from Quorate, so that it compiles in seconds.
 """
 
 from hashlib import blake2s
-from mmap import MAP_PRIVATE, mmap
+from struct import Struct
 from typing import Final
 
+from fastcrc.crc32 import iscsi as crc32c
 from librt.strings import BytesWriter, read_i64_be
+from librt.vecs import extend, vec
 from mypy_extensions import i64
 
 STEP: Final = 2048
 """The number of records and headers that one step reads. Interpreted, it takes a few milliseconds."""
 SLOT_BYTES: Final = 24
 """The size of an entry of an ``OffsetMap``: 16 bytes of digest, and the offset."""
+_BATCH_PREFIX: Final = Struct(">qiibI2xi")
+"""A batch's base offset, length, leader epoch, magic, CRC and last offset delta."""
 _RECORD_MIN_BYTES: Final = 7
+_ORDINARY_TIME_MAX: Final = 1 << 55
+_ALLOCATION_STEP: Final = 1 << 14
+"""The number of integers that one step adds to the table of an ``OffsetMap``."""
 _FIRST_BYTE: Final[list[i64]] = [-1 << 20 if byte & 1 else (byte & 127) >> 1 for byte in range(256)]
 """The value of a zigzag varint's first byte; a second byte adds 64 times its own. A negative varint stays negative."""
+
+
+def verify_batches(data: bytes, at: i64, end: i64, offset: int, below: int, epoch: i64) -> tuple[list[int], int, int]:
+    """Walk over the intact batches in ``data[at:end]`` that have this leader epoch and continue from ``offset``.
+
+    It stops before the first other batch, and before one that reaches the offset ``below``. The header has 61 bytes.
+    The length counts the bytes from byte 12 on, and the CRC covers those from byte 21 on.
+
+    Returns:
+        The positions of the batches, the position after them, and the offset after them.
+    """
+    view, unpack, last = memoryview(data), _BATCH_PREFIX.unpack_from, end - 61
+    starts: list[int] = []
+    fields: tuple[int, i64, i64, i64, int, int]
+    while at <= last:
+        fields = unpack(data, at)
+        base_offset, length, found_epoch, magic, crc, delta = fields
+        after, following = at + 12 + length, offset + delta + 1
+        if base_offset != offset or found_epoch != epoch or magic != 2 or length < 49 or after > end:
+            break
+        if delta < 0 or following > below or crc32c(view[at + 21 : after]) != crc:
+            break
+        starts.append(at)
+        at, offset = after, following
+    return starts, at, offset
 
 
 def check_records(
@@ -65,7 +97,7 @@ def check_records(
                 size = low[byte] + high * 64
                 at += 2
             else:
-                size, at = _read_signed(data, at, 4)
+                size, at = _read_varint(data, at)
             if size > largest:
                 return declined
             end = at + size
@@ -77,8 +109,10 @@ def check_records(
                 byte += high * 128 - 128
                 at += 3
             else:
-                size, at = _read_signed(data, at + 1, 8)
-                byte = size * 2 if size >= 0 else -size * 2 - 1
+                time, at = _read_varlong(data, at + 1)
+                if not -_ORDINARY_TIME_MAX < time < _ORDINARY_TIME_MAX:
+                    return declined
+                byte = time * 2 if time >= 0 else -time * 2 - 1
             if byte != previous:
                 previous = byte
                 time = int(byte >> 1 ^ -(byte & 1))
@@ -97,7 +131,7 @@ def check_records(
                 size = low[byte] + high * 64
                 at += 2
             else:
-                size, at = _read_signed(data, at, 4)
+                size, at = _read_varint(data, at)
             if size != index:
                 return declined
             # key
@@ -106,7 +140,7 @@ def check_records(
                 size = low[byte]
                 at += 1
             else:
-                size, at = _read_signed(data, at, 4)
+                size, at = _read_varint(data, at)
             if size >= 0:
                 at += size
             elif keys_required:
@@ -120,14 +154,14 @@ def check_records(
                 size = low[byte] + high * 64
                 at += 2
             else:
-                size, at = _read_signed(data, at, 4)
+                size, at = _read_varint(data, at)
             if size > 0:
                 at += size
             # headers
             if not data[at]:
                 at += 1
             else:
-                headers, at = _read_signed(data, at, 2)
+                headers, at = _read_varint(data, at)
                 if not 0 <= headers <= STEP:
                     return declined
                 at = _skip_headers(data, at, headers)
@@ -152,7 +186,7 @@ def _skip_headers(data: bytes, at: i64, count: i64) -> i64:
             size = low[byte]
             at += 1
         else:
-            size, at = _read_signed(data, at, 4)
+            size, at = _read_varint(data, at)
         if size < 0:
             raise ValueError("a header without a name")
         at += size
@@ -161,28 +195,46 @@ def _skip_headers(data: bytes, at: i64, count: i64) -> i64:
             size = low[byte]
             at += 1
         else:
-            size, at = _read_signed(data, at, 4)
+            size, at = _read_varint(data, at)
         if size > 0:
             at += size
     return at
 
 
-def _read_signed(data: bytes, at: i64, longest: i64) -> tuple[i64, i64]:
-    """Return a varint of up to ``longest`` bytes, which is at most 8, and its end. Raises IndexError or ValueError."""
+def _read_varint(data: bytes, at: i64) -> tuple[i64, i64]:
+    """Return a signed 32-bit varint and its end. Any negative value may stand for another.
+
+    Raises IndexError or ValueError.
+    """
     value: i64 = data[at]
     if value < 128:
         return _FIRST_BYTE[value], at + 1
+    byte: i64 = data[at + 1]
+    if byte < 128:
+        return _FIRST_BYTE[value] + byte * 64, at + 2
     value -= 128
     shift: i64 = 7
-    while shift < 7 * longest:
+    while shift < 35:
         at += 1
-        byte: i64 = data[at]
-        if byte < 128:
-            value |= byte << shift
+        byte = data[at]
+        value |= (byte & 127) << shift
+        if byte < 128 and not value >> 32:
             return value >> 1 ^ -(value & 1), at + 1
-        value |= (byte - 128) << shift
         shift += 7
-    raise ValueError("a variable-length integer that is too long")
+    raise ValueError("a variable-length integer of more than 32 bits")
+
+
+def _read_varlong(data: bytes, at: i64) -> tuple[int, i64]:
+    """Return a signed varint of up to 10 bytes and its end. Raises IndexError or ValueError."""
+    value = shift = 0
+    while shift < 70:
+        byte = data[at]
+        at += 1
+        value += (byte & 127) << shift
+        if byte < 128:
+            return value >> 1 ^ -(value & 1), at
+        shift += 7
+    raise ValueError("a variable-length integer of more than 10 bytes")
 
 
 class RecordCursor:
@@ -194,7 +246,6 @@ class RecordCursor:
     """
 
     __slots__ = (
-        "_at",
         "_headers_left",
         "_last_offset_delta",
         "_left",
@@ -219,7 +270,6 @@ class RecordCursor:
         self._headers_left: i64 = headers_max
         self._pause: i64 = STEP
         """The number of records and headers that remain of this step."""
-        self._at: i64 = 0
         self.start: i64 = 0
         self.end: i64 = 0
         self.timestamp_delta = 0
@@ -250,59 +300,39 @@ class RecordCursor:
         return self._left > 0
 
     def _read_record(self) -> None:
-        self.start = self._at = self.end
-        size = self._read_varint()
-        if not 0 < size <= len(self.data) - self._at:
-            raise ValueError(f"a record with invalid size {size}")
-        self.end = self._at + size
-        self._at += 1
-        self.timestamp_delta = self._read_varint()
-        self.offset_start = self._at
-        offset_delta = self._read_varint()
-        if not int(self.offset_delta) < offset_delta <= int(self._last_offset_delta):
-            raise ValueError(f"a record with invalid offset delta {offset_delta}")
+        data = self.data
+        self.start = self.end
+        size, at = _read_varint(data, self.end)
+        end = self.end = at + size
+        if size <= 0 or end > len(data):
+            raise ValueError("a record with an invalid size")
+        self.timestamp_delta, at = _read_varlong(data, at + 1)
+        self.offset_start = at
+        offset_delta, at = _read_varint(data, at)
+        if not self.offset_delta < offset_delta <= self._last_offset_delta:
+            raise ValueError("a record with an invalid offset")
         self.offset_delta = offset_delta
-        self.key_start = self._skip_field()
-        self.key_end = self._at
-        self.tombstone = self._skip_field() < 0
-        headers = self._read_varint()
-        if not 0 <= headers <= int(self.end - self._at) // 2:
-            raise ValueError(f"a record with invalid header count {headers}")
+        size, at = _read_varint(data, at)
+        if size < 0:
+            self.key_start = -1
+        else:
+            self.key_start = at
+            at = self.key_end = at + size
+        size, at = _read_varint(data, at)
+        self.tombstone = size < 0
+        if size > 0:
+            at += size
+        headers, at = _read_varint(data, at)
+        if headers:
+            if headers < 0 or 2 * headers > end - at:
+                raise ValueError("a record with an invalid header count")
+            at = _skip_headers(data, at, headers)
+        if at != end:
+            raise ValueError("a record whose fields do not match its size")
+        self._pause -= 1 + headers
         self._headers_left -= headers
         if self._headers_left < 0:
             raise OverflowError("too many records and headers")
-        self._pause -= 1 + headers
-        for _ in range(2 * headers):
-            self._skip_field()
-        if self._at != self.end:
-            raise ValueError(f"a record whose fields do not match its size of {size} bytes")
-
-    def _skip_field(self) -> i64:
-        """Move past a length and its bytes. Return the position of the bytes, or -1 for null."""
-        size = self._read_varint()
-        if size < 0:
-            return -1
-        start = self._at
-        if size > int(self.end - start):
-            raise ValueError(f"a truncated field of {size} bytes")
-        self._at += size
-        return start
-
-    def _read_varint(self) -> int:
-        data, at = self.data, self._at
-        value = data[at]
-        if value >= 128:
-            value -= 128
-            for shift in range(7, 70, 7):
-                at += 1
-                byte = data[at]
-                value |= (byte & 127) << shift
-                if byte < 128:
-                    break
-            else:
-                raise ValueError("a variable-length integer that is too long")
-        self._at = at + 1
-        return value >> 1 ^ -(value & 1)
 
     def find(self, timestamp_delta: int | None, offset_delta: int) -> bool:
         """Run one step of a search, and return whether the cursor is at a record with at least these two deltas."""
@@ -341,7 +371,7 @@ class OffsetMap:
     """The newest offset of up to ``capacity`` keys, in a hash table of ``slots`` entries (Kafka's ``OffsetMap``).
 
     It stores 128 bits of a cryptographic digest instead of each key, so a collision is not a practical concern. The
-    table is one anonymous mapping. It is never resized, takes memory only where it is used, and is freed at once.
+    table is one array, which is never resized and is freed at once. Call ``allocate`` until it is complete.
     """
 
     __slots__ = ("_slots", "_table", "capacity", "size")
@@ -351,21 +381,27 @@ class OffsetMap:
         self.size = 0
         """The number of keys."""
         self._slots: i64 = max(slots, capacity + 1)
-        self._table = memoryview(mmap(-1, int(self._slots) * SLOT_BYTES, MAP_PRIVATE)).cast("q")
+        self._table = vec[i64](capacity=3 * self._slots)
         """For each slot: one more than the offset, or 0 if the slot is free, and the two halves of the digest."""
 
-    def add(self, records: RecordCursor, base_offset: int) -> bool:
+    def allocate(self) -> bool:
+        """Add one step of free slots to the table, and return whether another step is needed."""
+        missing = 3 * self._slots - len(self._table)
+        self._table = extend(self._table, vec[i64]([0] * min(missing, _ALLOCATION_STEP)))
+        return missing > _ALLOCATION_STEP
+
+    def add(self, records: RecordCursor, base_offset: i64) -> bool:
         """Add the keys of one step of ``records``, and return ``end_step()``. They must fit into the capacity."""
         while records.next():
             if records.key_start >= 0:
-                self._table[self._find(records, True)] = base_offset + int(records.offset_delta) + 1
+                self._table[self._find(records, True)] = base_offset + records.offset_delta + 1
         return records.end_step()
 
-    def is_newest(self, records: RecordCursor, base_offset: int) -> bool:
+    def is_newest(self, records: RecordCursor, base_offset: i64) -> bool:
         """Return whether the current record has a key, and no later record in the map has the same one."""
         if records.key_start < 0:
             return False
-        return self._table[self._find(records, False)] <= base_offset + int(records.offset_delta) + 1
+        return self._table[self._find(records, False)] <= base_offset + records.offset_delta + 1
 
     def _find(self, records: RecordCursor, claim: bool) -> i64:
         """Return the position of the slot that has the current record's key, or of the free one where it belongs."""
@@ -400,7 +436,7 @@ class RetainedRecords:
         self.has_tombstone = False
         self.highest_timestamp_delta = 0
 
-    def add(self, records: RecordCursor, newest: OffsetMap | None, base_offset: int, tombstones: bool) -> bool:
+    def add(self, records: RecordCursor, newest: OffsetMap | None, base_offset: i64, tombstones: bool) -> bool:
         """Add those of one step of ``records`` that are the newest of their keys, or all if ``newest`` is None.
 
         Unless ``tombstones`` is true, records with a null value are dropped. Return ``end_step()``.

@@ -25,7 +25,7 @@ from quorate.kafka.protocol.batches import (
     read_batch,
     records,
 )
-from quorate.kafka.protocol.record_loops import STEP, OffsetMap, check_records
+from quorate.kafka.protocol.record_loops import STEP, OffsetMap, check_records, verify_batches
 from quorate.kafka.protocol.varints import pack_varint
 
 LIMIT = 1 << 26
@@ -175,7 +175,7 @@ def test_compaction_keeps_the_newest_record_of_each_key(seeds: range) -> None:
         keys = OffsetMap(len(newest), 0)
         for data in log:
             cursor = open_cursor(data, 0, read_batch(data), LIMIT)
-            while keys.add(cursor, read_batch(data).base_offset):
+            while keys.allocate() or keys.add(cursor, read_batch(data).base_offset):
                 pass
         assert keys.size == len(newest), seed
         retention = random.choice((1, 86_400_000))
@@ -197,5 +197,20 @@ def test_compaction_keeps_the_newest_record_of_each_key(seeds: range) -> None:
 @pytest.mark.parametrize("codec", [0, 1])
 def test_large_batch_is_compacted_in_steps(codec: int) -> None:
     data = build([Record(b"%d" % number, None, START_MS) for number in range(3 * STEP)], attributes=codec)
-    rules = RecordFilter(OffsetMap(0, 0), 3 * STEP, CleanedTransactionMetadata(), {}, START_MS, 1000, ())
+    keys = OffsetMap(0, 0)
+    assert not keys.allocate()
+    rules = RecordFilter(keys, 3 * STEP, CleanedTransactionMetadata(), {}, START_MS, 1000, ())
     assert sum(1 for _ in rules.filter_batch(data, 0, read_batch(data))) >= 4 + codec
+
+
+def test_verification_stops_at_any_flipped_bit() -> None:
+    first, second = (build([Record(b"k", b"v")] * 2, base_offset=offset, leader_epoch=3) for offset in (5, 7))
+    data = first + second
+    assert verify_batches(data, 0, len(data), 5, 9, 3) == ([0, len(first)], len(data), 9)
+    only_first = ([0], len(first), 7)
+    assert verify_batches(data, 0, len(data), 5, 8, 3) == only_first
+    assert verify_batches(data, 0, len(data) - 1, 5, 9, 3) == only_first
+    for bit in range(8 * len(first), 8 * len(data)):
+        damaged = bytearray(data)
+        damaged[bit // 8] ^= 1 << bit % 8
+        assert verify_batches(bytes(damaged), 0, len(data), 5, 9, 3) == only_first, bit

@@ -225,6 +225,9 @@ class _CleaningPass:
         most_keys = end - partition.segments.containing(dirty).base_offset
         buffer, load_factor = partition.volume.schedule.dedupe_buffer, partition.volume.schedule.dedupe_load_factor
         keys = _offset_map(min(most_keys, int(buffer // SLOT_BYTES * load_factor)), buffer)
+        while keys.allocate():
+            if self._time_slice.is_over():
+                yield from self._time_slice.pause()
 
         def add(data: bytes, at: int, batch: BatchHeader) -> Iterator[None]:
             nonlocal keys
@@ -236,6 +239,8 @@ class _CleaningPass:
                     if keys.size:
                         raise _MapFullError(batch.base_offset)
                     keys = _offset_map(batch.count, buffer)  # Every pass must make progress.
+                    while keys.allocate():
+                        yield
                 while keys.add(records, batch.base_offset):
                     yield
 
