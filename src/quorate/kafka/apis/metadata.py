@@ -4,6 +4,9 @@ All three are served from this broker's metadata image.
 
 With ``auto.create.topics.enable``, a requested topic is created before the response is sent. Kafka first responds with
 UNKNOWN_TOPIC_OR_PARTITION, and the client retries. Quorate saves the client that delay.
+
+All clients ask for the same partitions, often at the same moment, so their encoded form is cached. It does not depend
+on the principal: the ACL rules filter the topics around it, which are built for each response.
 """
 
 from collections.abc import Iterable
@@ -16,8 +19,10 @@ from quorate.kafka.metadata.interfaces import MetadataSource
 from quorate.kafka.metadata.partition_state import PartitionState
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
+from quorate.kafka.protocol.compiler import EncodedArray
 from quorate.kafka.protocol.current_leader import NodeEndpoint
 from quorate.kafka.protocol.fetch.response import FetchedPartition
+from quorate.kafka.protocol.messages import encode_response_array
 from quorate.kafka.protocol.produce import ProducePartition
 
 if TYPE_CHECKING:
@@ -38,6 +43,16 @@ _BY_ID = 12
 _NO_TOPIC_ID = bytes(16)
 
 
+class _CachedPartitions:
+    """The encoded partitions of one topic by listener and API version, and the states that they show."""
+
+    __slots__ = ("encoded", "states")
+
+    def __init__(self, states: list[PartitionState]) -> None:
+        self.states = states
+        self.encoded: dict[tuple[str, int], EncodedArray] = {}
+
+
 class MetadataApis:
     """The handlers that describe the cluster's brokers and topics."""
 
@@ -47,6 +62,14 @@ class MetadataApis:
         self._creator = creator
         self._auto_create: bool = config.get("auto.create.topics.enable")
         self._page_size: int = config.get("max.request.partition.size.limit")
+        self._cache: dict[bytes, _CachedPartitions] = {}
+        """The partitions by topic id.
+
+        Each use compares an entry with the image, so it is current even while listeners are being notified. That is
+        fast, because unchanged states and registrations are the same objects.
+        """
+        self._cached_brokers: list[tuple[BrokerRegistration, bool]] = []
+        """The brokers that ``_cache`` shows, and whether each was suspected."""
 
     def handlers(self) -> dict[Api, Handler]:
         return {
@@ -61,7 +84,7 @@ class MetadataApis:
         message, version = request.message, request.header.version
         topic_rows = message["topics"]
         if topic_rows is None or (not topic_rows and version == 0):
-            self._respond(request, [self._topic(request, topic) for topic in self._image.topics.values()])
+            self._respond(request, None)
             return
         if version < _BY_ID and any(row["name"] is None or row["topic_id"] != _NO_TOPIC_ID for row in topic_rows):
             # Versions 10 and 11 have the id field, but no broker supports it there.
@@ -70,14 +93,20 @@ class MetadataApis:
             return
         missing = {row["name"] for row in topic_rows if row["name"] and row["name"] not in self._image.topics}
         if not (missing and self._auto_create and message.get("allow_auto_topic_creation", True)):
-            self._respond(request, [self._describe_topic_row(request, row) for row in topic_rows])
+            self._respond(request, topic_rows)
             return
-        self._creator.create(
-            missing, lambda: self._respond(request, [self._describe_topic_row(request, row) for row in topic_rows])
-        )
+        self._creator.create(missing, lambda: self._respond(request, topic_rows))
 
-    def _respond(self, request: Request, topics: list[Message]) -> None:
+    def _respond(self, request: Request, topic_rows: list[Message] | None) -> None:
+        """Respond with the requested topics, or with all topics if ``topic_rows`` is None."""
         image = self._image
+        self._trim_cache()
+        if topic_rows is None:
+            topics = [
+                _topic(request, topic, self._cached_partitions(request, topic)) for topic in image.topics.values()
+            ]
+        else:
+            topics = [self._describe_topic_row(request, row) for row in topic_rows]
         operations = request.message.get("include_cluster_authorized_operations", False)
         request.respond(
             {
@@ -106,14 +135,34 @@ class MetadataApis:
             name = None  # The Java client sends an empty name with an id.
         topic = self._image.topic_ids.get(topic_id) if name is None else self._image.topics.get(name)
         if topic is not None:
-            return self._topic(request, topic)
+            return _topic(request, topic, self._cached_partitions(request, topic))
         if name is None:
             return {"error_code": ErrorCode.UNKNOWN_TOPIC_ID, "name": None, "topic_id": topic_id, "partitions": []}
         return _missing_topic(name, request.message["include_topic_authorized_operations"])
 
-    def _topic(self, request: Request, topic: TopicImage, first: int = 0, end: int | None = None) -> Message:
-        """Return the entry of a topic, with its partitions from ``first`` and before ``end``."""
-        operations = request.message.get("include_topic_authorized_operations", False)
+    def _trim_cache(self) -> None:
+        """Empty the cache if a broker has changed. Drop the deleted topics once they are half of it."""
+        image = self._image
+        current = [(broker, self._metadata.suspects(broker.id)) for broker in image.brokers.values()]
+        if current != self._cached_brokers:
+            self._cached_brokers = current
+            self._cache.clear()
+        elif len(self._cache) > 2 * len(image.topic_ids):
+            self._cache = {key: cached for key, cached in self._cache.items() if key in image.topic_ids}
+
+    def _cached_partitions(self, request: Request, topic: TopicImage) -> EncodedArray:
+        cached = self._cache.get(topic.id)
+        if cached is None or cached.states != topic.partitions:
+            cached = self._cache[topic.id] = _CachedPartitions(list(topic.partitions))
+        key = request.listener, request.header.version
+        encoded = cached.encoded.get(key)
+        if encoded is None:
+            rows = self._partitions(request.listener, topic)
+            encoded = cached.encoded[key] = encode_response_array(request.header, ("topics", "partitions"), rows)
+        return encoded
+
+    def _partitions(self, listener: str, topic: TopicImage, first: int = 0, end: int | None = None) -> list[Message]:
+        """Return the entries of a topic's partitions from ``first`` and before ``end``."""
         partitions = []
         # Few placements exist, so the brokers are checked once for each.
         by_placement: dict[object, Message] = {}
@@ -121,18 +170,11 @@ class MetadataApis:
             placement = state.leader, state.replicas, state.directories
             shared = by_placement.get(placement)
             if shared is None:
-                shared = by_placement[placement] = self._placement(request.listener, state)
+                shared = by_placement[placement] = self._placement(listener, state)
             partitions.append(
                 {**shared, "partition_index": number, "leader_epoch": state.leader_epoch, "isr_nodes": state.isr}
             )
-        return {
-            "error_code": 0,
-            "name": topic.name,
-            "topic_id": topic.id,
-            "is_internal": topic.name in INTERNAL,
-            "partitions": partitions,
-            "topic_authorized_operations": TOPIC_OPERATIONS if operations else OPERATIONS_OMITTED,
-        }
+        return partitions
 
     def _placement(self, listener: str, state: PartitionState) -> Message:
         """Return the fields of a partition that depend only on its leader, replicas and directories."""
@@ -203,7 +245,7 @@ class MetadataApis:
             if not left:
                 next_cursor = {"topic_name": name, "partition_index": first}
                 break
-            row = self._topic(request, topic, first, first + left)
+            row = _topic(request, topic, self._partitions(request.listener, topic, first, first + left))
             row["topic_authorized_operations"] = TOPIC_OPERATIONS
             for partition in row["partitions"]:
                 state = topic.partitions[partition["partition_index"]]
@@ -234,6 +276,19 @@ def reject_endpoint_type(request: Request, own: int) -> bool:
         {"error_code": code if request.header.version else ErrorCode.INVALID_REQUEST, "error_message": text}
     )
     return True
+
+
+def _topic(request: Request, topic: TopicImage, partitions: list[Message] | EncodedArray) -> Message:
+    """Return the entry of a topic."""
+    operations = request.message.get("include_topic_authorized_operations", False)
+    return {
+        "error_code": 0,
+        "name": topic.name,
+        "topic_id": topic.id,
+        "is_internal": topic.name in INTERNAL,
+        "partitions": partitions,
+        "topic_authorized_operations": TOPIC_OPERATIONS if operations else OPERATIONS_OMITTED,
+    }
 
 
 def _missing_topic(name: str, operations: bool) -> Message:

@@ -38,6 +38,19 @@ _I16: Final = Struct(">h")
 _I32: Final = Struct(">i")
 
 
+class EncodedArray:
+    """An array of structures that is already encoded. A message can have it in place of the list."""
+
+    __slots__ = ("count", "data")
+
+    def __init__(self, count: int, data: bytes) -> None:
+        self.count = count
+        self.data = data
+
+    def __len__(self) -> int:
+        return self.count
+
+
 def _refuse(what: str) -> None:
     raise RemoteProtocolError(what)
 
@@ -73,6 +86,7 @@ class _Source:
             "refuse": _refuse,
             "refuse_local": _refuse_local,
             "check": _check,
+            "EncodedArray": EncodedArray,
         }
 
     def add(self, *lines: str) -> None:
@@ -304,7 +318,8 @@ class _Compiler:
             out.add("out += v")
         elif field.type == "{}":
             self.write_size(out, "len(v)")
-            out.add(f"{self.encoder(field.fields)}(out, v)")
+            out.add("if type(v) is EncodedArray:", "    out += v.data")
+            out.add("else:", f"    {self.encoder(field.fields)}(out, v)")
         else:
             self.write_size(out, "len(v)")
             if field.type in _FIXED and field.type != "uuid":
@@ -348,7 +363,11 @@ def compile_decoder(schema: Schema, version: int) -> Decoder:
     return decoder
 
 
-def compile_encoder(schema: Schema, version: int) -> Encoder:
+def compile_encoder(schema: Schema, version: int, path: tuple[str, ...] = ()) -> Encoder:
+    """Return the encoder of the message, or of the nested structure that the field names in ``path`` lead to."""
+    fields = schema.fields
+    for name in path:
+        (fields,) = (field.fields for field in fields if field.name == name)
     compiler = _Compiler(schema, version)
-    encoder: Encoder = compiler.finish(compiler.encoder(schema.fields))
+    encoder: Encoder = compiler.finish(compiler.encoder(fields))
     return encoder

@@ -19,7 +19,7 @@ from typing import Any, Final
 
 from quorate.errors import LocalProtocolError, RemoteProtocolError
 from quorate.kafka.protocol.apis import Api
-from quorate.kafka.protocol.compiler import Decoder, Encoder, compile_decoder, compile_encoder
+from quorate.kafka.protocol.compiler import Decoder, EncodedArray, Encoder, compile_decoder, compile_encoder
 from quorate.kafka.protocol.header import RequestHeader, read_response_header, request_start, response_start
 from quorate.kafka.protocol.schema import Schema, metadata_records, schema
 from quorate.kafka.protocol.varints import pack_uvarint, read_uvarint
@@ -63,8 +63,8 @@ def _decoder(name: str, version: int) -> Decoder:
 
 
 @cache
-def _encoder(name: str, version: int) -> Encoder:
-    return compile_encoder(_schema(name, version), version)
+def _encoder(name: str, version: int, path: tuple[str, ...] = ()) -> Encoder:
+    return compile_encoder(_schema(name, version), version, path)
 
 
 def _decode(name: str, version: int, data: bytes, at: int, items: int) -> tuple[Message, int]:
@@ -99,6 +99,13 @@ def encode_response(header: RequestHeader, message: Message) -> bytes:
     out = bytearray()
     _encode(out, _api_name(header.api, "Response"), header.version, message)
     return response_start(header, len(out)) + out
+
+
+def encode_response_array(header: RequestHeader, path: tuple[str, ...], items: list[Message]) -> EncodedArray:
+    """Encode the array at ``path``, such as ``("topics", "partitions")``, for responses of this API and version."""
+    out = bytearray()
+    _encoder(_api_name(header.api, "Response"), header.version, path)(out, items)
+    return EncodedArray(len(items), bytes(out))
 
 
 def complete_request(api: Api, version: int, message: Message) -> Message:
