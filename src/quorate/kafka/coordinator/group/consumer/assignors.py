@@ -5,6 +5,7 @@ consecutive partitions, with the same numbers in every topic, so that co-partiti
 """
 
 from collections.abc import Callable, Mapping
+from heapq import heapify, heappop, heapreplace
 
 TopicIdPartition = tuple[bytes, int]
 """A topic id and a partition index."""
@@ -21,16 +22,12 @@ def uniform(
     """Spread the partitions evenly, and keep them with their owners where possible (Kafka's ``UniformAssignor``)."""
     if not subscriptions:
         return {}
-    all_partitions = [(topic, number) for topic in sorted(topics) for number in range(topics[topic])]
     distinct_subscriptions = set(subscriptions.values())
-    if len(distinct_subscriptions) == 1:
-        (topic_ids,) = distinct_subscriptions
-        return _assign_homogeneous(
-            sorted(subscriptions),
-            [topic_partition for topic_partition in all_partitions if topic_partition[0] in topic_ids],
-            before,
-        )
-    return _assign_heterogeneous(subscriptions, all_partitions, before)
+    if len(distinct_subscriptions) > 1:
+        return _assign_heterogeneous(subscriptions, topics, before)
+    (topic_ids,) = distinct_subscriptions
+    all_partitions = [(topic, number) for topic in sorted(topic_ids) for number in range(topics[topic])]
+    return _assign_homogeneous(sorted(subscriptions), all_partitions, before)
 
 
 def _assign_homogeneous(
@@ -59,46 +56,121 @@ def _assign_homogeneous(
     return {member: frozenset(kept) for member, kept in found.items()}
 
 
+def _topics_by_subscribers(subscriptions: Subscriptions) -> list[tuple[list[str], list[bytes]]]:
+    """Group the topics that have the same subscribers. Return the sorted subscribers and topics of each group.
+
+    Most members share their subscription with others, so each distinct subscription is visited once.
+    """
+    by_subscription: dict[frozenset[bytes], list[str]] = {}
+    for member in sorted(subscriptions):
+        by_subscription.setdefault(subscriptions[member], []).append(member)
+    members = list(by_subscription.values())
+    by_topic: dict[bytes, list[int]] = {}
+    for index, subscription in enumerate(by_subscription):
+        for topic in subscription:
+            by_topic.setdefault(topic, []).append(index)
+    groups: dict[tuple[int, ...], list[bytes]] = {}
+    for topic in sorted(by_topic):
+        groups.setdefault(tuple(by_topic[topic]), []).append(topic)
+    return [
+        (sorted(member for index in indexes for member in members[index]), topics) for indexes, topics in groups.items()
+    ]
+
+
+class _Pool:
+    """The partitions of the topics that have the same subscribers. Any of these members can take any of them.
+
+    ``loads`` has the number of partitions of each member, in all pools together.
+    """
+
+    __slots__ = ("_free", "_loads", "_subscribers", "owned")
+
+    def __init__(
+        self,
+        subscribers: list[str],
+        partitions: list[TopicIdPartition],
+        owners: dict[TopicIdPartition, str],
+        loads: dict[str, int],
+    ) -> None:
+        """Leave each partition with its previous owner, if that member still subscribes to it."""
+        self._subscribers = subscribers
+        self._loads = loads
+        self._free: list[TopicIdPartition] = []
+        self.owned: dict[str, list[TopicIdPartition]] = {}
+        eligible = set(subscribers)
+        for topic_partition in partitions:
+            owner = owners.get(topic_partition)
+            if owner is not None and owner in eligible:
+                self._give(owner, topic_partition)
+            else:
+                self._free.append(topic_partition)
+
+    def _give(self, member: str, topic_partition: TopicIdPartition) -> None:
+        self.owned.setdefault(member, []).append(topic_partition)
+        self._loads[member] += 1
+
+    def _lightest_first(self) -> list[tuple[int, str]]:
+        heap = [(self._loads[member], member) for member in self._subscribers]
+        heapify(heap)
+        return heap
+
+    def assign_free(self) -> None:
+        """Give each partition without an owner to the subscriber with the fewest partitions."""
+        receivers = self._lightest_first() if self._free else []
+        for topic_partition in self._free:
+            load, member = receivers[0]
+            self._give(member, topic_partition)
+            heapreplace(receivers, (load + 1, member))
+
+    def balance(self) -> bool:
+        """Move partitions from the heaviest owners to the lightest subscribers. Return whether any has moved.
+
+        No member both gives and receives in one call, so a move updates only one entry of each heap.
+        """
+        loads = self._loads
+        givers = [(-loads[member], member) for member, partitions in self.owned.items() if partitions]
+        heapify(givers)
+        receivers = self._lightest_first()
+        moved = False
+        while givers and -givers[0][0] > receivers[0][0] + 1:
+            giver, receiver = givers[0][1], receivers[0][1]
+            self._give(receiver, self.owned[giver].pop())
+            loads[giver] -= 1
+            heapreplace(receivers, (loads[receiver], receiver))
+            if self.owned[giver]:
+                heapreplace(givers, (-loads[giver], giver))
+            else:
+                heappop(givers)
+            moved = True
+        return moved
+
+
 def _assign_heterogeneous(
-    subscriptions: Subscriptions, all_partitions: list[TopicIdPartition], before: Mapping[str, PartitionSet]
+    subscriptions: Subscriptions, topics: Mapping[bytes, int], before: Mapping[str, PartitionSet]
 ) -> dict[str, PartitionSet]:
     """Assign for members with different subscriptions.
 
     Each unowned partition goes to the subscriber with the fewest partitions. Then partitions move for as long as a move
     improves the balance between two members.
     """
-    by_topic: dict[bytes, list[str]] = {}
-    for member in sorted(subscriptions):
-        for topic in subscriptions[member]:
-            by_topic.setdefault(topic, []).append(member)
-    found: dict[str, set[TopicIdPartition]] = {member: set() for member in subscriptions}
-    owner = {
-        topic_partition: member
-        for member, partitions in before.items()
-        if member in found
-        for topic_partition in partitions
-    }
-    for topic_partition in all_partitions:
-        candidates = by_topic.get(topic_partition[0])
-        if candidates:
-            known = owner.get(topic_partition)
-            if known is None or topic_partition[0] not in subscriptions[known]:
-                known = min(candidates, key=lambda member: len(found[member]))
-            found[known].add(topic_partition)
-            owner[topic_partition] = known
+    owners = {topic_partition: member for member in subscriptions for topic_partition in before.get(member, ())}
+    loads = dict.fromkeys(subscriptions, 0)
+    # Topics with few subscribers come first, because they leave the least choice.
+    pools = [
+        _Pool(subscribers, [(topic, number) for topic in ids for number in range(topics[topic])], owners, loads)
+        for subscribers, ids in sorted(_topics_by_subscribers(subscriptions), key=lambda group: len(group[0]))
+    ]
+    for pool in pools:
+        pool.assign_free()
     moved = True
     while moved:
         moved = False
-        for topic_partition in all_partitions:
-            candidates = by_topic.get(topic_partition[0])
-            if candidates:
-                lightest = min(candidates, key=lambda member: len(found[member]))
-                present = owner[topic_partition]
-                if len(found[lightest]) + 1 < len(found[present]):
-                    found[present].discard(topic_partition)
-                    found[lightest].add(topic_partition)
-                    owner[topic_partition] = lightest
-                    moved = True
+        for pool in pools:
+            moved |= pool.balance()
+    found: dict[str, list[TopicIdPartition]] = {member: [] for member in subscriptions}
+    for pool in pools:
+        for member, partitions in pool.owned.items():
+            found[member] += partitions
     return {member: frozenset(partitions) for member, partitions in found.items()}
 
 
@@ -106,15 +178,14 @@ def by_range(
     subscriptions: Subscriptions, topics: Mapping[bytes, int], before: Mapping[str, PartitionSet]
 ) -> dict[str, PartitionSet]:
     """Give each subscriber of a topic a consecutive range of its partitions (Kafka's ``RangeAssignor``)."""
-    found: dict[str, set[TopicIdPartition]] = {member: set() for member in subscriptions}
-    for topic in sorted(topics):
-        members = [member for member in sorted(subscriptions) if topic in subscriptions[member]]
-        if members:
-            quota, extra = divmod(topics[topic], len(members))
+    found: dict[str, list[TopicIdPartition]] = {member: [] for member in subscriptions}
+    for subscribers, ids in _topics_by_subscribers(subscriptions):
+        for topic in ids:
+            quota, extra = divmod(topics[topic], len(subscribers))
             begin = 0
-            for index, member in enumerate(members):
+            for index, member in enumerate(subscribers[: topics[topic]]):
                 end = begin + quota + (index < extra)
-                found[member].update((topic, number) for number in range(begin, end))
+                found[member] += [(topic, number) for number in range(begin, end)]
                 begin = end
     return {member: frozenset(partitions) for member, partitions in found.items()}
 
