@@ -53,8 +53,8 @@ class OffsetStore:
         self._groups: dict[str, TopicOffsets] = {}
         self._pending: dict[int, dict[Key, CommittedOffset]] = {}
         """The offsets of open transactions, by producer id."""
-        self._producers: dict[str, set[int]] = {}
-        """The producer ids that have pending offsets, by group."""
+        self._producers: dict[str, dict[Key, set[int]]] = {}
+        """The producer ids that have a pending offset, by group and key."""
 
     def count(self) -> int:
         """Return the number of committed offsets of all groups."""
@@ -89,40 +89,42 @@ class OffsetStore:
                 del topics[topic]
                 if not topics:
                     del self._groups[group]
-        for producer_id in self._producers.get(group, ()):
-            self._pending[producer_id].pop(key, None)
+        if self.unstable(key):
+            for producer_id in self._take_producers(key):
+                del self._pending[producer_id][key]
 
     # ---- transactions
 
     def put_pending(self, producer_id: int, key: Key, offset: CommittedOffset) -> None:
         self._pending.setdefault(producer_id, {})[key] = offset
-        self._producers.setdefault(key[0], set()).add(producer_id)
+        self._producers.setdefault(key[0], {}).setdefault(key, set()).add(producer_id)
 
     def end(self, producer_id: int, commit: bool) -> None:
         """Commit or drop the producer's pending offsets, once its transaction marker is in the log."""
-        pending = self._pending.pop(producer_id, {})
-        for group in [group for group, producers in self._producers.items() if producer_id in producers]:
-            self._producers[group].discard(producer_id)
-            if not self._producers[group]:
-                del self._producers[group]
-        if commit:
-            for key, offset in pending.items():
+        for key, offset in self._pending.pop(producer_id, {}).items():
+            producers = self._producers[key[0]][key]
+            producers.remove(producer_id)
+            if not producers:
+                self._take_producers(key)
+            if commit:
                 self.put(key, offset)
+
+    def _take_producers(self, key: Key) -> set[int]:
+        """Remove and return the ids of the producers that have a pending offset for this key."""
+        keys = self._producers[key[0]]
+        if len(keys) == 1:
+            del self._producers[key[0]]
+        return keys.pop(key)
 
     def unstable(self, key: Key) -> bool:
         """Return whether an open transaction may still change this offset."""
-        return any(key in self._pending[producer_id] for producer_id in self._producers.get(key[0], ()))
+        return key in self._producers.get(key[0], ())
 
     def in_transaction(self, group: str) -> bool:
         return group in self._producers
 
     def pending_of(self, group: str) -> set[Key]:
-        return {
-            key
-            for producer_id in self._producers.get(group, ())
-            for key in self._pending[producer_id]
-            if key[0] == group
-        }
+        return set(self._producers.get(group, ()))
 
 
 def topic_deleted(image: MetadataImage, topic: str, offset: CommittedOffset) -> bool:

@@ -1,5 +1,6 @@
 """The only part of a classic member's opaque metadata that the coordinator reads: the subscribed topics."""
 
+from collections.abc import Iterable
 from struct import Struct
 
 from quorate.errors import RemoteProtocolError
@@ -9,6 +10,21 @@ CONSUMER = "consumer"
 
 _HEAD = Struct(">hi")
 _LENGTH = Struct(">h")
+
+
+def all_subscribed_topics(subscriptions: Iterable[bytes]) -> frozenset[str]:
+    """Return the topics of all subscriptions. Raises RemoteProtocolError as ``subscribed_topics`` does.
+
+    Most members list the same topics, so a list that equals the previous one is not decoded again.
+    """
+    found: set[str] = set()
+    previous: bytes | None = None
+    for metadata in subscriptions:
+        if previous is None or not metadata.startswith(previous):
+            topics = subscribed_topics(metadata)
+            found.update(topics)
+            previous = metadata[: _HEAD.size + len(topics) * _LENGTH.size + len("".join(topics).encode())]
+    return frozenset(found)
 
 
 def subscribed_topics(metadata: bytes) -> list[str]:

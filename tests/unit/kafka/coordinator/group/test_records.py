@@ -1,11 +1,13 @@
 """Tests for the handwritten codec of ``__consumer_offsets`` records, group partitioning, and transactional offsets."""
 
+from random import Random
+
 import pytest
 
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.coordinator.group import records
 from quorate.kafka.coordinator.group.offsets import CommittedOffset, OffsetStore
-from quorate.kafka.coordinator.group.subscription import subscribed_topics
+from quorate.kafka.coordinator.group.subscription import all_subscribed_topics, subscribed_topics
 from quorate.kafka.coordinator.internal_topics import java_hash, partition_of
 from quorate.kafka.protocol import pack
 
@@ -65,6 +67,38 @@ def test_subscriptions_are_parsed_and_truncated_ones_rejected() -> None:
     for end in range(metadata.index("übung".encode()) + 6):
         with pytest.raises(RemoteProtocolError):
             subscribed_topics(metadata[:end])
+
+
+def test_subscriptions_of_a_group_are_the_union_of_its_members() -> None:
+    random = Random(1)
+    for _ in range(300):
+        lists = [random.sample(["a", "ab", "üa", "üb"], random.randrange(3)) for _ in range(3)]
+        members = [
+            pack("ConsumerProtocolSubscription", 1, {"topics": topics, "user_data": random.randbytes(2)})
+            for topics in lists
+        ]
+        assert all_subscribed_topics(members) == {topic for topics in lists for topic in topics}
+
+
+def test_index_of_pending_offsets_follows_transactions_and_tombstones() -> None:
+    random = Random(1)
+    offsets = OffsetStore()
+    keys = [(group, "t", number) for group in "gh" for number in range(2)]
+    pending: set[tuple[int, tuple[str, str, int]]] = set()
+    for _ in range(2000):
+        producer, key, action = random.randrange(3), random.choice(keys), random.randrange(4)
+        if action == 0:
+            offsets.end(producer, commit=random.random() < 0.5)
+            pending = {each for each in pending if each[0] != producer}
+        elif action == 1:
+            offsets.remove(key)
+            pending = {each for each in pending if each[1] != key}
+        else:
+            offsets.put_pending(producer, key, CommittedOffset(1, -1, "", 0))
+            pending.add((producer, key))
+        unstable = {each for _, each in pending}
+        assert set(filter(offsets.unstable, keys)) == offsets.pending_of("g") | offsets.pending_of("h") == unstable
+        assert offsets.in_transaction("g") == any(each[0] == "g" for each in unstable)
 
 
 @pytest.mark.parametrize(

@@ -20,7 +20,7 @@ from quorate.errors import RemoteProtocolError
 from quorate.kafka.coordinator.group.classic.events import Event, SendResponse, StoreGroup
 from quorate.kafka.coordinator.group.classic.members import NEVER, ClassicMember, ClassicMembers
 from quorate.kafka.coordinator.group.settings import GroupSettings
-from quorate.kafka.coordinator.group.subscription import CONSUMER, subscribed_topics
+from quorate.kafka.coordinator.group.subscription import CONSUMER, all_subscribed_topics
 from quorate.kafka.protocol import ErrorCode, Message
 
 EMPTY = "Empty"
@@ -243,11 +243,7 @@ class RebalanceStateMachine:
         if self.protocol_type != CONSUMER:
             return None
         try:
-            return frozenset(
-                topic
-                for member in self.members.by_id.values()
-                for topic in subscribed_topics(member.metadata(self.protocol))
-            )
+            return all_subscribed_topics(member.metadata(self.protocol) for member in self.members.by_id.values())
         except RemoteProtocolError:
             return None
 
