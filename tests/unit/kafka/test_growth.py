@@ -12,6 +12,7 @@ from tests.unit.kafka.coordinator.group.group_requests import commit, committed,
 
 from quorate.kafka.apis.metadata import MetadataApis
 from quorate.kafka.controller import alter_partition
+from quorate.kafka.coordinator import loader
 from quorate.kafka.coordinator.group import shard
 from quorate.kafka.coordinator.turn_queue import TurnQueue
 from quorate.kafka.log import directory
@@ -209,6 +210,17 @@ def test_shards_take_turns_to_load(spy: Spy, monkeypatch: pytest.MonkeyPatch) ->
     groups.nodes.start(1)
     groups.nodes.until(lambda: len(groups.held) == 2)
     assert groups.work_per_turn(replayed) == [0, 6, 6]
+
+
+@pytest.mark.patches
+def test_large_records_end_a_turn_of_the_loader(spy: Spy, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(loader, "BYTES_PER_TURN", 1)
+    groups = Groups(monkeypatch)
+    groups.nodes.stop(1)
+    replayed = spy(shard.GroupShard, "_replay")
+    groups.nodes.start(1)
+    groups.nodes.until(lambda: len(groups.held) == 2)
+    assert groups.work_per_turn(replayed) == [0, *[1] * 12, 0, 0]
 
 
 def test_expiry_checks_a_bounded_number_of_groups_per_turn(spy: Spy, monkeypatch: pytest.MonkeyPatch) -> None:

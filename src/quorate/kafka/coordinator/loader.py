@@ -20,6 +20,8 @@ log = getLogger(__name__)
 
 RECORDS_PER_TURN = 500
 """The number of records to replay before yielding to the event loop."""
+BYTES_PER_TURN = 128 << 10
+"""The same limit in bytes, because one record can hold all members of a classic group."""
 RETRY_BACKOFF = 1_000 * MILLISECOND
 """The delay before the next attempt after an error."""
 _DECOMPRESSED_MAX = 100 << 20
@@ -100,9 +102,12 @@ class CoordinatorLoader:
     def _replay_some(self, found: Iterator[tuple[BatchHeader, Record]]) -> None:
         if self._stopped:
             return
+        count = size = 0
         try:
-            for _ in range(RECORDS_PER_TURN):
+            while count < RECORDS_PER_TURN and size < BYTES_PER_TURN:
                 batch, record = next(found)
+                count += 1
+                size += len(record.value or b"")
                 try:
                     self._replay(batch, record)
                 except RemoteProtocolError as error:
