@@ -9,8 +9,9 @@ preceded by the offset of its first record (i64) and its length (u32). For Fetch
 """
 
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from functools import partial
+from itertools import islice
 from struct import Struct
 
 from quorate.common.environment import MILLISECOND, Environment, Timer
@@ -31,6 +32,8 @@ PART_BYTES = 1 << 20
 """The maximum bytes of a snapshot or of entries in one response. The first entry may exceed it."""
 KRAFT_SNAPSHOT = -1
 """The snapshot end offset that requests Apache Kafka's metadata on this controller (``quorum.initial_state``)."""
+_CHUNKS_PER_TURN = 3
+"""The number of chunks of a snapshot to encode in one turn of the event loop. Each takes about 10 ms."""
 _WAIT_MAX_MS = 5_000
 _NOT_REPORTED = -2
 
@@ -79,6 +82,8 @@ class MetadataFetchApis:
         """``InitialState.epoch``."""
         self._snapshot: tuple[int, bytes] = (-1, b"")
         """The end offset and the data of the cached snapshot."""
+        self._snapshot_requests: list[Request] = []
+        """The requests that wait for a newer snapshot. One is being encoded while there are any."""
 
     def handlers(self) -> dict[Api, Handler]:
         return {Api.FETCH: self._fetch, Api.FETCH_SNAPSHOT: self._fetch_snapshot}
@@ -205,17 +210,36 @@ class MetadataFetchApis:
             epoch, end, data = self.kraft_snapshot
             self._respond_with_snapshot(request, epoch, end, data, position, self.kraft_epoch)
             return
-        if not self._confirms(unpack_positions(request.message["metadata_positions"])):
+        positions = unpack_positions(request.message["metadata_positions"])
+        if end > self._image.offset + 1 or not self._confirms(positions):
             self._respond_with_snapshot(request, 0, end, b"", position)
             return
-        if position == 0 and self._snapshot[0] != end:
-            # A newer snapshot than requested is fine. The node does not fetch its extra records again.
-            head = position_of(self._history(), self._image).pack()
-            self._snapshot = (self._image.offset + 1, b"".join([head, *snapshot(self._image)]))
+        # A newer snapshot than requested is fine. The node does not fetch its extra records again.
+        if position == 0 and self._snapshot[0] < max(end, 0):
+            self._snapshot_requests.append(request)
+            if len(self._snapshot_requests) == 1:
+                head = position_of(self._history(), self._image).pack()
+                self._encode_snapshot(self._image.offset + 1, snapshot(self._image.copy()), [head])
+            return
         cached_end, data = self._snapshot
         if position and cached_end != end:
             position = len(data)
         self._respond_with_snapshot(request, 0, cached_end, data, position)
+
+    def _encode_snapshot(self, end: int, chunks: Iterator[bytes], encoded: list[bytes]) -> None:
+        """Encode the next chunks. A whole snapshot may take longer than the quorum's election timeout."""
+        if not self._snapshot_requests:
+            return  # The controller has stopped.
+        more = list(islice(chunks, _CHUNKS_PER_TURN))
+        encoded += more
+        if len(more) == _CHUNKS_PER_TURN:
+            self._env.call_soon(partial(self._encode_snapshot, end, chunks, encoded))
+            return
+        self._snapshot = (end, b"".join(encoded))
+        requests, self._snapshot_requests = self._snapshot_requests, []
+        for request in requests:
+            # A request that came after the image was copied may need the next snapshot.
+            self._fetch_snapshot(request)
 
     def _respond_with_snapshot(
         self, request: Request, epoch: int, end: int, data: bytes, position: int, quorum_epoch: int = 0
@@ -239,3 +263,4 @@ class MetadataFetchApis:
             if waiting.timer is not None:
                 waiting.timer.cancel()
         self._waiting.clear()
+        self._snapshot_requests.clear()
