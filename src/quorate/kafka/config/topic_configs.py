@@ -22,7 +22,7 @@ class TopicSettings:
 
 
 class TopicConfigs:
-    """A cache of each topic's settings, which all of its partitions share.
+    """A cache of the topics' settings. All topics with the same overrides share one ``TopicSettings``.
 
     It implements ``MetadataListener``, and must be registered before the listeners that read from it.
     """
@@ -31,20 +31,19 @@ class TopicConfigs:
         self._config = config
         self._image = image
         self._lag: int = config.get("replica.lag.time.max.ms") * MILLISECOND
-        self._found: dict[str, TopicSettings] = {}
+        self._found: dict[tuple[frozenset[tuple[str, str]], bool], TopicSettings] = {}
+        """The settings by the topic's overrides, and by whether the topic is in the image."""
 
     def metadata_changed(self, image: MetadataImage, delta: MetadataDelta) -> None:
-        if delta.configs or delta.is_snapshot or delta.deleted:
+        if delta.configs or delta.is_snapshot:
             self._found.clear()
-        for topic in delta.topics:
-            if topic in self._found and not self._found[topic].log.known:
-                del self._found[topic]
 
     def of(self, topic: str) -> TopicSettings:
         """Return the topic's settings according to the current metadata image."""
-        found = self._found.get(topic)
+        key = frozenset(self._image.config(TOPIC, topic).items()), topic in self._image.topics
+        found = self._found.get(key)
         if found is None:
-            found = self._found[topic] = self._make(topic)
+            found = self._found[key] = self._make(topic)
         return found
 
     def log(self, topic: str) -> LogConfig:

@@ -1,6 +1,6 @@
 """DescribeConfigs (versions 1 to 4, KIP-226) and ListConfigResources (0 and 1). Mirrors Kafka's ``ConfigHelper``."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Hashable, Iterable, Sequence
 from typing import Final
 
 from quorate.kafka.apis.admin import loggers
@@ -12,7 +12,9 @@ from quorate.kafka.controller.topics import check_name
 from quorate.kafka.metadata.image import BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC, MetadataImage
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
+from quorate.kafka.protocol.compiler import EncodedArray
 from quorate.kafka.protocol.errors import INVALID_REQUEST_MESSAGE
+from quorate.kafka.protocol.messages import encode_response_array
 
 LOGGER_SOURCE, METRICS_SOURCE, GROUP_SOURCE = 6, 7, 8
 """More values of Kafka's ``ConfigSource``."""
@@ -56,22 +58,22 @@ class DescribeConfigsApis:
     # ---- DescribeConfigs
 
     def describe_configs(self, request: Request) -> None:
-        message = request.message
+        """Handle DescribeConfigs. Tools ask for all topics at once, so topics with equal configs share their rows."""
         results = []
-        for resource in message["resources"]:
-            named = {"resource_type": resource["resource_type"], "resource_name": resource["resource_name"]}
+        shared: dict[Hashable, EncodedArray] = {}
+        for resource in request.message["resources"]:
+            type_, name = resource["resource_type"], resource["resource_name"]
+            keys = frozenset(resource["configuration_keys"] or ())
+            is_topic = type_ == TOPIC and name in self._image.topics
+            source = (frozenset(self._image.config(TOPIC, name).items()) if is_topic else (type_, name), keys)
+            named = {"resource_type": type_, "resource_name": name}
             try:
-                rows = self._describe(resource["resource_type"], resource["resource_name"])
+                if source not in shared:
+                    shared[source] = _encode(request, self._describe(type_, name), keys)
             except KafkaError as error:
                 results.append({**named, "error_code": error.code, "error_message": error.message})
-                continue
-            keys = resource["configuration_keys"]
-            if keys:
-                rows = [row for row in rows if row["name"] in keys]
-            if not message["include_synonyms"]:
-                for row in rows:
-                    row["synonyms"] = []
-            results.append({**named, "configs": rows})
+            else:
+                results.append({**named, "configs": shared[source]})
         request.respond({"results": results})
 
     def _describe(self, type_: int, name: str) -> list[Message]:
@@ -164,6 +166,16 @@ def check_node(node: int, name: str, alternative: str, kind: str = "Broker") -> 
         raise KafkaError(
             ErrorCode.INVALID_REQUEST, f"Unexpected broker id, expected {node}{alternative} but received {name}"
         )
+
+
+def _encode(request: Request, rows: list[Message], keys: frozenset[str]) -> EncodedArray:
+    """Encode the config entries that ``keys`` names, or all if it is empty."""
+    if keys:
+        rows = [row for row in rows if row["name"] in keys]
+    if not request.message["include_synonyms"]:
+        for row in rows:
+            row["synonyms"] = []
+    return encode_response_array(request.header, ("results", "configs"), rows)
 
 
 def _broker_row(name: str, value: str | None, sources: Sequence[ConfigSynonym]) -> Message:

@@ -116,6 +116,22 @@ def test_topic_has_37_configs() -> None:
     }
 
 
+def test_resources_of_one_request_get_the_same_results_as_alone() -> None:
+    bench = Bench()
+    for name, policy in ("a", "compact"), ("b", "compact"), ("c", "delete"), ("1", ""):
+        bench.image.topics[name] = TopicImage(name, name.encode() * 16, [])
+        if policy:
+            bench.image.configs[TOPIC, name] = {"cleanup.policy": policy}
+    named = [(TOPIC, name) for name in (*bench.image.topics, "missing")] + [(GROUP, "a"), (BROKER, "1"), (BROKER, "")]
+    asked = [(type_, name, keys) for type_, name in named for keys in ((), ("cleanup.policy",))]
+    resources = [
+        {"resource_type": type_, "resource_name": name, "configuration_keys": keys or None}
+        for type_, name, keys in asked
+    ]
+    results = bench.request(Api.DESCRIBE_CONFIGS, 4, resources=resources, include_synonyms=True)["results"]
+    assert results == [bench.describe(type_, name, *keys) for type_, name, keys in asked]
+
+
 def test_topic_config_reports_its_source_and_synonyms() -> None:
     bench = Bench(log_retention_hours=24, compression_type="zstd")
     row = bench.entry(TOPIC, "orders", "min.insync.replicas")
