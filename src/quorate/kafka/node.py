@@ -191,7 +191,14 @@ class Broker:
         self.fetchers = ReplicaFetcherManager(node.transports.brokers, config, self.replicas)
         creator = AutoTopicCreationManager(config, metadata, self.replicas.deadlines)
         self.coordinators = CoordinatorService(
-            node.transports.brokers, config, metadata, self.replicas, self.epoch, self._cluster_time, creator
+            node.transports.brokers,
+            config,
+            node.dynamic,
+            metadata,
+            self.replicas,
+            self.epoch,
+            self._cluster_time,
+            creator,
         )
         self.lifecycle: BrokerLifecycleManager | None = None
         quotas = ClientQuotaManager(env, config, metadata.image)

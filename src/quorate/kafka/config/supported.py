@@ -37,12 +37,15 @@ SUPPORTED_SETTINGS = frozenset(
         "default.replication.factor",
         "delete.topic.enable",
         "fetch.max.bytes",
+        "group.consumer.assignment.interval.ms",
         "group.consumer.assignors",
         "group.consumer.heartbeat.interval.ms",
+        "group.consumer.max.assignment.interval.ms",
         "group.consumer.max.heartbeat.interval.ms",
         "group.consumer.max.session.timeout.ms",
         "group.consumer.max.size",
         "group.consumer.migration.policy",
+        "group.consumer.min.assignment.interval.ms",
         "group.consumer.min.heartbeat.interval.ms",
         "group.consumer.min.session.timeout.ms",
         "group.consumer.session.timeout.ms",
@@ -185,8 +188,8 @@ NO_EFFECT = {
         "metadata.*",
         "internal.metadata.*",
     ),
-    "the group coordinator assigns and writes at once": (
-        "*consumer.*assign*",
+    "the group coordinator has no background threads, and writes at once": (
+        "*consumer.assignor.offload.enable",
         "group.consumer.regex.refresh.interval.ms",
         "group.coordinator.*",
     ),
@@ -236,6 +239,7 @@ NOTES = {
         "500 if it is not set. It rarely matters; see [broker failures](kafka.md#when-a-broker-dies)."
     ),
     "flush.ms": "Each partition has its own timer. Kafka checks only every `log.flush.scheduler.interval.ms`.",
+    "group.consumer.assignment.interval.ms": "A new coordinator does not wait for the rest of the interval.",
     "log.flush.scheduler.interval.ms": "It is only the default of `log.flush.interval.ms`.",
     "max.connections": "A connection above the limit is closed. Kafka leaves it in the accept queue.",
     "metadata.log.max.record.bytes.between.snapshots": (

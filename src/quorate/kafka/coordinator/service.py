@@ -3,6 +3,7 @@
 from collections.abc import Callable
 
 from quorate.common.environment import Environment
+from quorate.kafka.config.dynamic import DynamicBrokerConfig
 from quorate.kafka.config.server import ServerConfig
 from quorate.kafka.coordinator.broker_client import BrokerClient
 from quorate.kafka.coordinator.find_coordinator import FindCoordinatorApi, TopicCreator
@@ -32,6 +33,7 @@ class CoordinatorService:
         self,
         env: Environment,
         config: ServerConfig,
+        dynamic: DynamicBrokerConfig,
         metadata: MetadataSource,
         replicas: ReplicaManager,
         broker_epoch: Callable[[], int],
@@ -60,7 +62,7 @@ class CoordinatorService:
         self.verifier = AddPartitionsToTxnManager(env, image, self._to_coordinators, batcher, settings.verify)
         self._finder = finder = FindCoordinatorApi(image, creator)
         self.groups = GroupCoordinator(
-            env, GroupSettings(config.get), image, replicas, self.verifier, finder, batcher, cluster_time
+            env, GroupSettings(dynamic.get), image, replicas, self.verifier, finder, batcher, cluster_time
         )
         self.transactions = TransactionCoordinator(
             env,

@@ -183,6 +183,7 @@ class World(Cluster[NodeIncarnation, NodeVolumes]):
                 "group.consumer.session.timeout.ms": 1500,
                 "group.consumer.min.heartbeat.interval.ms": 100,
                 "group.consumer.heartbeat.interval.ms": 300,
+                "group.consumer.assignment.interval.ms": 300,
                 "group.initial.rebalance.delay.ms": 0,
                 "transaction.state.log.num.partitions": 2,
                 "transaction.abort.timed.out.transaction.cleanup.interval.ms": 500,

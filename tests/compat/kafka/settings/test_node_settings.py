@@ -47,6 +47,8 @@ CONTROLLER_SETTINGS = {
     "group.consumer.max.heartbeat.interval.ms": 40_000,
     "group.consumer.min.session.timeout.ms": 30_000,
     "group.consumer.max.session.timeout.ms": 90_000,
+    "group.consumer.min.assignment.interval.ms": 500,
+    "group.consumer.max.assignment.interval.ms": 20_000,
 }
 BROKER_SETTINGS = {
     "num.partitions": 3,
@@ -132,6 +134,8 @@ def test_only_the_listed_assignors_can_be_chosen(node: Node) -> None:
             ("max", "heartbeat.interval.ms", 40_000, 40_001),
             ("min", "session.timeout.ms", 30_000, 29_999),
             ("max", "session.timeout.ms", 90_000, 90_001),
+            ("min", "assignment.interval.ms", 500, 499),
+            ("max", "assignment.interval.ms", 20_000, 20_001),
         ]
     ],
 )

@@ -51,6 +51,7 @@ def test_each_supported_dynamic_setting_has_a_reader() -> None:
     topic_defaults = {name for key in definitions.topic().values() for name, _ in key.synonyms}
     dynamic = {name for name, key in definitions.broker().items() if key.update and name in SUPPORTED_SETTINGS}
     assert {name for name in dynamic - topic_defaults if not needs_restart(name)} == {
+        "group.consumer.assignment.interval.ms",  # ``GroupSettings`` reads it at each use.
         "log.cleaner.backoff.ms",
         "log.cleaner.dedupe.buffer.size",
         "log.cleaner.io.buffer.load.factor",

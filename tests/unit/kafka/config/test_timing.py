@@ -11,7 +11,7 @@ from tests.unit.kafka.coordinator.group.group_requests import commit, committed,
 from tests.unit.kafka.coordinator.transaction.transactional_client import Producer
 
 from quorate.kafka.log.partition import PartitionLog
-from quorate.kafka.metadata.image import GROUP
+from quorate.kafka.metadata.image import BROKER, GROUP
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.simulation.engine.network import ConnectionEnd
 from quorate.simulation.engine.scheduler import SECOND
@@ -207,6 +207,29 @@ def test_silent_consumer_is_removed(controllers: int, own: bool, reloaded: bool)
         cluster.restart(cluster.brokers[0])
     client = coordinator(cluster, "g", cluster.brokers[0])
     assert cluster.seconds(lambda: not describe(client)["members"]) == pytest.approx(4 if own else 2, abs=0.3)
+
+
+@pytest.mark.setting("group.consumer.assignment.interval.ms", "consumer.assignment.interval.ms")
+@pytest.mark.parametrize(
+    ("type_", "resource", "name"),
+    [
+        (0, "", ""),
+        (BROKER, "", "group.consumer.assignment.interval.ms"),
+        (GROUP, "g", "consumer.assignment.interval.ms"),
+    ],
+    ids=["file", "cluster", "group"],
+)
+def test_assignments_keep_their_interval(controllers: int, type_: int, resource: str, name: str) -> None:
+    cluster = Cluster(controllers, group_consumer_assignment_interval_ms=2000)
+    if name:
+        configs = [{"name": name, "config_operation": 0, "value": "3000"}]
+        rows = [{"resource_type": type_, "resource_name": resource, "configs": configs}]
+        cluster.client().request(Api.INCREMENTAL_ALTER_CONFIGS, 1, resources=rows)
+    client = coordinator(cluster, "g", cluster.brokers[0])
+    epoch = consumer_heartbeat(client, "a")["member_epoch"]
+    assert consumer_heartbeat(client, "b")["member_epoch"] == epoch
+    waited = cluster.seconds(lambda: consumer_heartbeat(client, "b", epoch)["member_epoch"] > epoch)
+    assert waited == pytest.approx(3 if name else 2, abs=0.2)
 
 
 @pytest.mark.setting("group.consumer.assignors")

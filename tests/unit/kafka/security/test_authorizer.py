@@ -1,5 +1,6 @@
 """Tests for authorization with ACLs. The expected responses were observed with the same requests to Kafka 4.4."""
 
+from random import Random
 from typing import Any
 
 import pytest
@@ -30,7 +31,7 @@ from quorate.kafka.metadata.acls import (
 )
 from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.protocol import Api, ErrorCode, Message
-from quorate.kafka.security.authorizer import Authorizer
+from quorate.kafka.security.authorizer import Authorizer, _AclIndex
 from quorate.kafka.security.principals import SslPrincipalMapper
 
 SECURED = 9095
@@ -99,6 +100,20 @@ def test_allow_everyone_applies_only_to_resources_without_acls() -> None:
 )
 def test_authorize_by_resource_type(entries: list[Acl], allowed: bool) -> None:
     assert authorizer(*entries).authorize_by_resource_type(ALICE, "h", WRITE, TOPIC) == allowed
+
+
+def test_index_finds_the_same_entries_as_a_scan() -> None:
+    random = Random(1)
+    names = ["*", "*a", "a", "ab", "abc", "b", "ba"]
+    for _ in range(200):
+        entries = [
+            acl(random.choice(names), number, pattern=random.choice((LITERAL, PREFIXED)), type=random.choice((2, 3)))
+            for number in range(random.randrange(8))
+        ]
+        index = _AclIndex(entries)
+        for name in ("", "abcd", *names):
+            scanned = {entry for entry in entries if entry.type == TOPIC and entry.matches_resource(name)}
+            assert set(index.of_resource(TOPIC, name)) == scanned
 
 
 # ---- whole nodes
@@ -329,8 +344,12 @@ def test_regex_matches_only_topics_that_the_member_may_describe() -> None:
         return "".join(sorted(known[row["topic_id"]].name for row in response["assignment"]["topic_partitions"]))
 
     assert topics("alice") == "t"
+    assert topics("root") == ""
+    nodes.advance(1)  # The assignment interval.
     assert [topics("root"), topics("alice")] == ["uvw", "t"]
     grant(root, acl("t", DESCRIBE, DENY))
+    assert [topics("alice"), topics("root")] == ["", "uvw"], "a hidden topic is revoked before the next assignment"
+    nodes.advance(1)
     assert [topics("alice"), topics("root")] == ["", "tuvw"]
     nodes.kill(1)
     nodes.start(1)

@@ -74,8 +74,7 @@ class GroupCoordinator:
         }
 
     def metadata_changed(self, image: MetadataImage, delta: MetadataDelta) -> None:
-        if delta.is_snapshot or delta.topics or delta.deleted or delta.acls:
-            self.topics.version += 1
+        self.topics.metadata_changed(delta)
         self.shards.metadata_changed(delta)
         if delta.is_snapshot or delta.deleted:
             # A tombstone also removes newer offsets that are not committed yet. These topic names cannot have any.

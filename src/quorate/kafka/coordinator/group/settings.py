@@ -11,7 +11,7 @@ class GroupSettings:
     """The settings of the group coordinator. Times are in milliseconds."""
 
     def __init__(self, get: Callable[[str], Any]) -> None:
-        """Read the settings with ``get`` (``ServerConfig.get``), which takes Kafka's name of a setting."""
+        """Read the settings with ``get`` (``DynamicBrokerConfig.get``), which takes Kafka's name of a setting."""
         self._get = get
         self.min_session_timeout: int = get("group.min.session.timeout.ms")
         self.max_session_timeout: int = get("group.max.session.timeout.ms")

@@ -252,7 +252,7 @@ class GroupShard:
 
     def when_not_busy(self, group: ConsumerGroup, action: Callable[[ErrorCode], None]) -> None:
         """Run ``action`` when no change of the group is in flight. It gets an error code if the group is closed."""
-        if group.state == DEAD:
+        if group.dead:
             action(ErrorCode.COORDINATOR_NOT_AVAILABLE)
         elif group.busy:
             group.waiting.append(action)

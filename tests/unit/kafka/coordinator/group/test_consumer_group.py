@@ -23,8 +23,9 @@ from quorate.common.environment import MILLISECOND
 from quorate.kafka.coordinator.group.consumer import records
 from quorate.kafka.coordinator.group.consumer.assignors import ASSIGNORS, PartitionSet
 from quorate.kafka.coordinator.group.consumer.group import ConsumerGroup, GroupChanges, MemberHeartbeat
+from quorate.kafka.coordinator.group.consumer.members import ConsumerGroupMember
 from quorate.kafka.coordinator.group.consumer.topics import TopicResolver, matcher
-from quorate.kafka.metadata.image import MetadataImage, TopicImage
+from quorate.kafka.metadata.image import MetadataDelta, MetadataImage, TopicImage
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 
 SESSION = 45_000
@@ -68,6 +69,43 @@ def test_uniform_assignor_moves_as_few_partitions_as_possible() -> None:
     assert all(third[member] > second[member] for member in "abc")
 
 
+def test_uniform_assignor_balances_different_subscriptions() -> None:
+    """No partition could move to a subscriber that has at least two partitions fewer than its owner."""
+    random = Random(6)
+    for _ in range(100):
+        topics = {bytes([number]): random.randrange(20) for number in range(random.randrange(2, 7))}
+        found: dict[str, PartitionSet] = {}
+        subscriptions: dict[str, frozenset[bytes]] = {}
+        for _ in range(12):
+            subscriptions[f"m{random.randrange(9)}"] = frozenset(random.sample(sorted(topics), random.randrange(3)))
+            if random.random() < 0.2:
+                del subscriptions[random.choice(sorted(subscriptions))]
+            found = ASSIGNORS["uniform"](subscriptions, topics, found)
+            wanted = {topic for each in subscriptions.values() for topic in each}
+            assert sorted(place for places in found.values() for place in places) == [
+                (topic, number) for topic in sorted(wanted) for number in range(topics[topic])
+            ]
+            for owner, places in found.items():
+                for topic, _ in places:
+                    assert topic in subscriptions[owner]
+                    assert all(len(found[each]) + 1 >= len(places) for each in found if topic in subscriptions[each])
+
+
+def test_member_with_another_subscription_takes_only_its_share() -> None:
+    topics = {b"t": 100, b"u": 2}
+    subscriptions = {f"m{number}": frozenset([b"t"]) for number in range(9)}
+    first = ASSIGNORS["uniform"](subscriptions, topics, {})
+    second = ASSIGNORS["uniform"]({**subscriptions, "new": frozenset(topics)}, topics, first)
+    assert all(second[member] <= first[member] for member in first)
+    assert len(second["new"]) == 10
+
+
+def test_range_assignor_gives_consecutive_partitions_in_member_order() -> None:
+    subscriptions = {"c": frozenset([b"t", b"u"]), "a": frozenset([b"t", b"u"]), "b": frozenset([b"t"])}
+    found = ASSIGNORS["range"](subscriptions, {b"t": 2, b"u": 3}, {})
+    assert found == {"a": {(b"t", 0), (b"u", 0), (b"u", 1)}, "b": {(b"t", 1)}, "c": {(b"u", 2)}}
+
+
 # ---- the group
 
 
@@ -81,6 +119,10 @@ class Consumer:
         self.owned: PartitionSet = frozenset()
         self.full = True
         """Whether the next heartbeat carries all fields."""
+        self.topics: tuple[str, ...] = ("t",)
+
+    def subscribe(self, *topics: str) -> None:
+        self.topics, self.full = topics, True
 
     def heartbeat(self, *, lost: bool = False, dropped: bool = False) -> None:
         bench = self.bench
@@ -93,13 +135,13 @@ class Consumer:
             host="",
             rack=None,
             rebalance_timeout=60_000 if full else None,
-            topics=("t",) if full else None,
+            topics=self.topics if full else None,
             regex=None,
             assignor=None,
             owned=self.owned if full or bench.random.random() < 0.5 else None,
         )
         try:
-            changes, member = bench.group.heartbeat(bench.now, heartbeat, bench.topics, SESSION, 100)
+            changes, member = bench.group.heartbeat(bench.now, heartbeat, bench.topics, SESSION, 100, bench.interval)
         except KafkaError as error:
             if error.code not in (ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.FENCED_MEMBER_EPOCH):
                 raise
@@ -116,7 +158,8 @@ class Consumer:
 
 
 class Bench:
-    def __init__(self, seed: int) -> None:
+    def __init__(self, seed: int, interval: int = 0) -> None:
+        self.interval = interval
         self.random = Random(seed)
         self.now = 0
         self.image = MetadataImage("test")
@@ -129,7 +172,9 @@ class Bench:
         states: Any = [None] * count
         self.image.topics["t"] = topic = TopicImage("t", b"t" * 16, states)
         self.image.topic_ids[topic.id] = topic
-        self.topics.version += 1
+        delta = MetadataDelta()
+        delta.topics["t"] = set(range(count))
+        self.topics.metadata_changed(delta)
 
     def apply(self, changes: GroupChanges) -> None:
         found = records.pack_changes(self.group, changes, 0)
@@ -145,7 +190,7 @@ class Bench:
 
 @pytest.mark.parametrize("seed", range(60))
 def test_partitions_never_have_two_owners_and_are_eventually_assigned(seed: int) -> None:
-    bench = Bench(seed)
+    bench = Bench(seed, interval=seed % 3 * 2_500)
     random = bench.random
     consumers: list[Consumer] = []
     for step in range(200):
@@ -172,11 +217,16 @@ def test_partitions_never_have_two_owners_and_are_eventually_assigned(seed: int)
                 bench.apply(bench.group.leave(heartbeat))
         elif chance < 0.11:
             bench.partitions(len(bench.image.topics["t"].partitions) + 1)
+        elif chance < 0.2:
+            random.choice(consumers).subscribe(random.choice(("t", "t", "missing")))
         else:
             random.choice(consumers).heartbeat(lost=random.random() < 0.1, dropped=random.random() < 0.1)
         owners = Counter(place for consumer in consumers for place in consumer.owned)
         assert set(owners.values()) <= {1}, step
+        assert all(member.epoch <= bench.group.assignment_epoch for member in bench.group.members.values())
         bench.expire()
+    for consumer in consumers:
+        consumer.subscribe("t")
     for _ in range(SESSION // 5_000 + 12):
         # Members that lost their first response and then left must expire.
         bench.now += 5_000 * MILLISECOND
@@ -227,6 +277,58 @@ def test_member_is_removed_if_it_is_silent_or_does_not_revoke() -> None:
     assert bench.group.deadline <= bench.now
     bench.expire()
     assert bench.group.state == "Empty"
+
+
+def test_joins_within_the_interval_share_one_assignment() -> None:
+    bench = Bench(1, interval=1_000)
+    first, *others = consumers = [Consumer(bench, name) for name in "abc"]
+    first.heartbeat()
+    bench.now += 999 * MILLISECOND
+    for consumer in others:
+        consumer.heartbeat()
+    assert [(consumer.epoch, len(consumer.owned)) for consumer in consumers] == [(2, 3), (2, 0), (2, 0)]
+    assert (bench.group.state, bench.group.epoch) == ("Assigning", 4)
+    bench.now += MILLISECOND
+    for consumer in consumers * 2:
+        consumer.full = True
+        consumer.heartbeat()
+    assert [(consumer.epoch, len(consumer.owned)) for consumer in consumers] == [(4, 1)] * 3
+
+
+def test_member_gives_up_an_unsubscribed_topic_within_the_interval() -> None:
+    bench = Bench(1, interval=1_000)
+    consumer = Consumer(bench, "a")
+    consumer.heartbeat()
+    for _ in range(2):
+        consumer.subscribe("missing")
+        consumer.heartbeat()
+        assert (consumer.epoch, consumer.owned) == (2, frozenset())
+    assert not bench.group._owners
+
+
+def test_first_member_of_an_empty_group_does_not_wait_for_the_interval() -> None:
+    bench = Bench(1, interval=1_000)
+    for name in "ab":
+        consumer = Consumer(bench, name)
+        consumer.heartbeat()
+        assert len(consumer.owned) == 3
+        bench.apply(bench.group.without([name]))
+
+
+def test_only_new_topics_and_partitions_make_groups_resolve_their_subscriptions() -> None:
+    bench = Bench(1)
+    members = [ConsumerGroupMember("a", regex="[tu]")]
+    assert bench.topics.subscriptions(members, {}) == {"a": {b"t" * 16}}
+    version = bench.topics.version
+    bench.partitions(3)  # The delta of a leader change.
+    assert bench.topics.version == version
+    bench.partitions(4)
+    assert bench.topics.version == version + 1
+    bench.image.topics["u"] = TopicImage("u", b"u" * 16, bench.image.topics["t"].partitions)
+    delta = MetadataDelta()
+    delta.topics["u"] = set(range(4))
+    bench.topics.metadata_changed(delta)
+    assert bench.topics.subscriptions(members, {}) == {"a": {b"t" * 16, b"u" * 16}}
 
 
 @pytest.mark.parametrize("regex", ["a[", "(?=a)a", r"(a)\1", "a" * 2000])

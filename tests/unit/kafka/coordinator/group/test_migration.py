@@ -136,6 +136,29 @@ class ModernConsumer:
         consumer_heartbeat(self.client, self.name, -1)
 
 
+def test_classic_member_rejoins_only_when_the_assignment_interval_has_passed() -> None:
+    """An earlier JoinGroup would return the same assignment, so the member would rejoin in a loop."""
+    nodes = Nodes()
+    nodes.serve()
+    create(coordinator(nodes, "g"), "t", 6)
+    ModernConsumer(coordinator(nodes, "g"), "new").step()
+    classic = ClassicConsumer(coordinator(nodes, "g"), eager=True)
+
+    def run(seconds: float) -> None:
+        for _ in range(10):
+            classic.step()
+            nodes.advance(seconds / 10)
+
+    run(0.5)
+    joined = classic.generation
+    message = {"group_id": "g", "generation_id": joined, "member_id": classic.id}
+    assert classic.client.request(Api.HEARTBEAT, 4, **message)["error_code"] == 0
+    protocol = {"protocol_type": "consumer", "protocol_name": "some"}
+    assert classic.client.request(Api.SYNC_GROUP, 5, **message, **protocol)["error_code"] == 0
+    run(1)
+    assert classic.generation == joined + 1
+
+
 @pytest.mark.parametrize("eager", [True, False], ids=["eager", "cooperative"])
 def test_group_changes_its_protocol_member_by_member(eager: bool) -> None:
     nodes = Nodes()

@@ -4,14 +4,15 @@ Members report their subscriptions, the coordinator computes the target assignme
 one step towards it.
 
 There are three epochs. The *group epoch* grows with every change of members, subscriptions or topics. The *assignment
-epoch* follows it. A *member epoch* follows the assignment epoch once the member has revoked the partitions that it must
+epoch* follows it at the next heartbeat, but at most once per assignment interval (KIP-1263), so that many changes share
+one assignment. A *member epoch* follows the assignment epoch once the member has revoked the partitions that it must
 give up.
 
 The group changes only after the change is stored. A request produces :class:`GroupChanges`, and ``apply`` takes them
 when they are committed. Until then the group is *busy*, and the next request waits.
 """
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass
 from random import Random
@@ -45,7 +46,7 @@ _RETRY_BACKOFF = 1_000 * MILLISECOND
 class GroupChanges:
     """A pending update of a group. A member or target that is None is removed. An epoch that is None is unchanged."""
 
-    __slots__ = ("assignment_epoch", "epoch", "members", "metadata_hash", "targets")
+    __slots__ = ("assignment_epoch", "assignor_ran", "epoch", "members", "metadata_hash", "targets")
 
     def __init__(self) -> None:
         self.members: dict[str, ConsumerGroupMember | None] = {}
@@ -53,6 +54,8 @@ class GroupChanges:
         self.epoch: int | None = None
         self.metadata_hash = 0
         self.assignment_epoch: int | None = None
+        self.assignor_ran = False
+        """Whether ``targets`` were just computed. The assignment interval then starts with these changes."""
 
     def __bool__(self) -> bool:
         return bool(self.members or self.targets) or self.epoch is not None or self.assignment_epoch is not None
@@ -121,12 +124,15 @@ class ConsumerGroup:
         self._random = random
         self._topics_seen = -1
         """The version of the topics for which ``metadata_hash`` is known to be current."""
-        self._dead = False
+        self._assigned_at: int | None = None
+        """The time of the last assignment, or None if the next one need not wait, as in a loaded or empty group."""
+        self.dead = False
+        """True once the group is closed."""
 
     # ---- heartbeats
 
     def heartbeat(
-        self, now: int, heartbeat: MemberHeartbeat, topics: TopicResolver, session: int, max_size: int
+        self, now: int, heartbeat: MemberHeartbeat, topics: TopicResolver, session: int, max_size: int, interval: int
     ) -> tuple[GroupChanges, ConsumerGroupMember]:
         """Return the changes that the heartbeat causes, and the member after these changes.
 
@@ -136,6 +142,7 @@ class ConsumerGroup:
             topics: The cluster's topics.
             session: The session timeout in milliseconds.
             max_size: The maximum number of members.
+            interval: The minimum time between two assignments, in milliseconds.
 
         Raises:
             KafkaError: The error for the response.
@@ -163,13 +170,20 @@ class ConsumerGroup:
         for gone in [name for name, each in changes.members.items() if each is None]:
             members.pop(gone, None)
         if member.regex and heartbeat.acls is not None and heartbeat.acls != self._acls.get(member.id):
+            if member.id in self.members and member.id not in self._acls:
+                self._assigned_at = None  # An assignment by assumed ACLs is corrected at once.
             self._acls[member.id] = heartbeat.acls
             self._topics_seen = -1
         epoch = self._next_epoch(member, members, changes, topics)
         target = changes.targets.get(member.id) or self.targets.get(member.id, NO_PARTITIONS)
         if epoch > self.assignment_epoch:
-            target = self._assign(members, changes, topics)[member.id]
-            changes.assignment_epoch = epoch
+            if self._may_assign(now, interval):
+                target = self._assign(members, changes, topics)[member.id]
+                changes.assignment_epoch, changes.assignor_ran = epoch, True
+            else:
+                # The last assignment stays in force, except for topics that the member no longer subscribes to.
+                target = topics.subscribed(target, member, self._acls.get(member.id))
+                epoch = self.assignment_epoch
         # A partition that the member revokes in this heartbeat, or held under its old id, is free for it.
         own_ids = {member.id, *changes.members}
         member = reconcile(
@@ -282,11 +296,14 @@ class ConsumerGroup:
         changes.metadata_hash = metadata_hash
         return changes.epoch
 
+    def _may_assign(self, now: int, interval: int) -> bool:
+        return self._assigned_at is None or now - self._assigned_at >= interval * MILLISECOND
+
     def _assign(
         self, members: Mapping[str, ConsumerGroupMember], changes: GroupChanges, topics: TopicResolver
     ) -> Mapping[str, PartitionSet]:
         subscriptions = topics.subscriptions(members.values(), self._acls)
-        sizes = {topic: topics.partitions(topic) for topic_ids in subscriptions.values() for topic in topic_ids}
+        sizes = {topic: topics.partitions(topic) for ids in set(subscriptions.values()) for topic in ids}
         before = {
             **self.targets,
             **{name: partitions for name, partitions in changes.targets.items() if partitions is not None},
@@ -301,10 +318,10 @@ class ConsumerGroup:
 
     def assignor(self, members: Mapping[str, ConsumerGroupMember] | None = None) -> str:
         """Return the name of the assignor that most members prefer."""
-        preferred = [
+        votes = Counter(
             member.assignor for member in (members or self.members).values() if member.assignor in self._assignors
-        ]
-        return max(preferred, key=preferred.count) or "" if preferred else self._assignors[0]
+        )
+        return votes.most_common(1)[0][0] or "" if votes else self._assignors[0]
 
     def leave(self, heartbeat: MemberHeartbeat) -> GroupChanges:
         """Return the changes for a member that leaves. Raises KafkaError if it is unknown or fenced."""
@@ -364,8 +381,11 @@ class ConsumerGroup:
             self.epoch, self.metadata_hash = changes.epoch, changes.metadata_hash
         if changes.assignment_epoch is not None:
             self.assignment_epoch = changes.assignment_epoch
+        if changes.assignor_ran:
+            self._assigned_at = now
         if not self.members:
             self.since = now
+            self._assigned_at = None
 
     # ---- members of the classic protocol
 
@@ -394,8 +414,15 @@ class ConsumerGroup:
             raise KafkaError(ErrorCode.ILLEGAL_GENERATION)
         return member
 
-    def classic_heartbeat(self, now: int, member: ConsumerGroupMember) -> None:
-        """Renew a classic member's session.
+    def is_behind(self, now: int, member: ConsumerGroupMember, interval: int) -> bool:
+        """Return whether a JoinGroup would bring a classic member to a newer assignment, which it may have to compute.
+
+        ``interval`` is the minimum time between two assignments, in milliseconds.
+        """
+        return member.epoch < (self.epoch if self._may_assign(now, interval) else self.assignment_epoch)
+
+    def classic_heartbeat(self, now: int, member: ConsumerGroupMember, interval: int) -> None:
+        """Renew a classic member's session. ``interval`` is as for ``is_behind``.
 
         Raises:
             KafkaError: REBALANCE_IN_PROGRESS if the member must rejoin to revoke or receive partitions.
@@ -405,7 +432,7 @@ class ConsumerGroup:
         released = member.state == UNRELEASED and not any(
             topic_partition in self._owners for topic_partition in missing
         )
-        if member.epoch < self.epoch or member.state == UNREVOKED or released:
+        if self.is_behind(now, member, interval) or member.state == UNREVOKED or released:
             if member.id not in self._revocations:
                 self._revocations[member.id] = self._deadline_in(now, member.rebalance_timeout)
             raise KafkaError(ErrorCode.REBALANCE_IN_PROGRESS)
@@ -451,7 +478,7 @@ class ConsumerGroup:
 
     @property
     def state(self) -> str:
-        if self._dead:
+        if self.dead:
             return DEAD
         if not self.members:
             return EMPTY
@@ -463,7 +490,7 @@ class ConsumerGroup:
     @property
     def idle(self) -> bool:
         """Whether the group has no members, and none that are about to join."""
-        return not (self.members or self.busy or self.waiting or self._dead)
+        return not (self.members or self.busy or self.waiting or self.dead)
 
     @property
     def expires(self) -> bool:
@@ -478,7 +505,7 @@ class ConsumerGroup:
         self, now: int, member_id: str, instance_id: str | None, epoch: int, *, transactional: bool = False
     ) -> None:
         """Raise KafkaError unless the member may commit offsets."""
-        if self._dead:
+        if self.dead:
             raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE)
         anonymous = epoch < 0 and not member_id and instance_id is None
         if (epoch < 0 and not self.members) or (anonymous and transactional):
@@ -501,11 +528,11 @@ class ConsumerGroup:
 
     def close(self, error: ErrorCode) -> None:
         """Fail all waiting requests, because the coordinator has moved or the group is being deleted."""
-        self._dead = True
+        self.dead = True
         self.deadline = NEVER
         while self.waiting:
             self.waiting.popleft()(error)
 
     def reopen(self) -> None:
         """Undo ``close`` after the deletion of the group has failed."""
-        self._dead = False
+        self.dead = False

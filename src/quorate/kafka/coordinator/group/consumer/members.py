@@ -96,17 +96,17 @@ def reconcile(
     Args:
         member: The member's current state.
         epoch: The assignment epoch of ``target``.
-        target: The member's target assignment.
+        target: The member's target assignment. It can shrink within an epoch, when the member unsubscribes.
         owned: The partitions that the member reports to own, or None if it reports nothing.
         taken: Tells whether another member owns a partition.
     """
-    if member.state == STABLE and member.epoch == epoch:
+    if member.state == STABLE and member.epoch == epoch and member.assigned <= target:
         return member
     current = member.epoch
     if member.state == UNREVOKED:
         if owned is None or owned & member.revoking:
             return member
-        current += 1
+        current = min(current + 1, epoch)
     kept = member.assigned & target
     revoking = member.assigned - kept
     if revoking and (owned is None or owned & revoking):

@@ -9,7 +9,7 @@ from quorate.common.regex import Regex, RegexError, RegexLimitError
 from quorate.kafka.coordinator.group.consumer.assignors import PartitionSet
 from quorate.kafka.coordinator.group.consumer.members import ConsumerGroupMember
 from quorate.kafka.metadata.acls import DESCRIBE, TOPIC
-from quorate.kafka.metadata.image import MetadataImage
+from quorate.kafka.metadata.image import MetadataDelta, MetadataImage
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
 
 if TYPE_CHECKING:
@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 
 REGEX_MAX = 1_000
 """The maximum length of a regular expression, in characters."""
+_CACHED_REGEXES_MAX = 256
 
 
 class MemberAcls(NamedTuple):
@@ -35,8 +36,37 @@ class TopicResolver:
 
     def __init__(self, image: MetadataImage) -> None:
         self.version = 0
-        """Grows when topics may have been created, deleted or expanded, and when ACLs have changed."""
+        """Grows when topics have been created, deleted or expanded, and when ACLs have changed."""
         self.image = image
+        self._sizes: dict[bytes, int] = {}
+        """The number of partitions by topic id, as of ``version``."""
+        self._matches: dict[str, list[str]] = {}
+        """The topic names that each regular expression matches, as of ``version``."""
+
+    def metadata_changed(self, delta: MetadataDelta) -> None:
+        """Advance ``version`` if the change can affect a subscription. A new leader or ISR cannot."""
+        topics = self.image.topics
+        if delta.is_snapshot:
+            self._sizes.clear()
+        for topic_id in delta.deleted:
+            self._sizes.pop(topic_id, None)
+        changed = delta.is_snapshot or delta.acls or bool(delta.deleted)
+        for name in topics if delta.is_snapshot else delta.topics:
+            topic = topics[name]
+            if self._sizes.get(topic.id) != len(topic.partitions):
+                self._sizes[topic.id] = len(topic.partitions)
+                changed = True
+        if changed:
+            self.version += 1
+            self._matches.clear()
+
+    def _matching(self, regex: str) -> list[str]:
+        found = self._matches.get(regex)
+        if found is None:
+            if len(self._matches) >= _CACHED_REGEXES_MAX:
+                self._matches.clear()
+            found = self._matches[regex] = list(filter(matcher(regex), self.image.topics))
+        return found
 
     def partitions(self, topic_id: bytes) -> int:
         return len(self.image.topic_ids[topic_id].partitions)
@@ -56,12 +86,9 @@ class TopicResolver:
         assumed = next(iter(acls.values()), None)
 
         @cache
-        def matching(regex: str | None) -> list[str]:
-            return list(filter(matcher(regex), topics)) if regex else []
-
-        @cache
         def resolve(named: tuple[str, ...], regex: str | None, own: MemberAcls | None) -> frozenset[bytes]:
-            matched = [name for name in matching(regex) if own is None or own.may_describe(name)]
+            candidates = self._matching(regex) if regex else []
+            matched = [name for name in candidates if own is None or own.may_describe(name)]
             return frozenset(topics[name].id for name in (*named, *matched) if name in topics)
 
         return {
@@ -70,6 +97,25 @@ class TopicResolver:
             )
             for member in members
         }
+
+    def subscribed(
+        self, partitions: PartitionSet, member: ConsumerGroupMember, acls: MemberAcls | None
+    ) -> PartitionSet:
+        """Return those of the partitions whose topics exist and are in the member's subscription."""
+        named = set(member.topics)
+        kept: set[bytes] = set()
+        for topic_id in {topic_id for topic_id, _ in partitions}:
+            topic = self.image.topic_ids.get(topic_id)
+            if topic is not None and (
+                topic.name in named
+                or (
+                    member.regex
+                    and matcher(member.regex)(topic.name)
+                    and (acls is None or acls.may_describe(topic.name))
+                )
+            ):
+                kept.add(topic_id)
+        return frozenset(topic_partition for topic_partition in partitions if topic_partition[0] in kept)
 
     def resolve_partitions(self, rows: Iterable[Message]) -> PartitionSet:
         """Convert partitions listed by topic name to topic ids, omitting unknown topics."""
@@ -90,7 +136,7 @@ class TopicResolver:
     def digest(self, members: Mapping[str, ConsumerGroupMember], acls: Mapping[str, MemberAcls]) -> int:
         """Return a hash that changes when a subscribed topic is created, deleted, expanded or hidden from a member."""
         subscriptions = self.subscriptions(members.values(), acls)
-        found = sorted({topic for each in subscriptions.values() for topic in each})
+        found = sorted({topic for each in set(subscriptions.values()) for topic in each})
         parts = [topic + self.partitions(topic).to_bytes(4) for topic in found]
         parts += sorted(
             (members[name].instance_id or name).encode() + b"".join(sorted(each))
@@ -101,7 +147,7 @@ class TopicResolver:
         return int.from_bytes(blake2b(content, digest_size=8).digest(), signed=True)
 
 
-@lru_cache(256)
+@lru_cache(_CACHED_REGEXES_MAX)
 def matcher(regex: str) -> Callable[[str], object]:
     """Return a function that matches a whole name. RE2 has the syntax of Kafka's engine, and runs in linear time.
 

@@ -83,9 +83,10 @@ class ConsumerGroupApis:
             else:
                 settings = self._settings
                 session = settings.of_group(self._image, group.id, "consumer.session.timeout.ms")
+                interval = settings.of_group(self._image, group.id, "consumer.assignment.interval.ms")
                 before = group.members.get(heartbeat.member_id)
                 changes, member = group.heartbeat(
-                    self._env.now(), heartbeat, self._topics, session, settings.max_consumers
+                    self._env.now(), heartbeat, self._topics, session, settings.max_consumers, interval
                 )
                 response = {
                     "member_id": member.id,

@@ -49,6 +49,9 @@ class MixedMembership:
         self._settings = settings
         self._topics = topics
 
+    def _assignment_interval(self, group: ConsumerGroup) -> int:
+        return self._settings.of_group(self._topics.image, group.id, "consumer.assignment.interval.ms")
+
     def join(
         self, request: Request, join: JoinRequest, shard: GroupShard, group: ConsumerGroup, code: ErrorCode
     ) -> None:
@@ -64,9 +67,9 @@ class MixedMembership:
                 if join.instance_id is None and join.version >= MEMBER_ID_REQUIRED:
                     raise KafkaError(ErrorCode.MEMBER_ID_REQUIRED)
             heartbeat = self._as_heartbeat(join, member_id, new=new)
-            settings = self._settings
+            max_size, interval = self._settings.max_consumers, self._assignment_interval(group)
             changes, member = group.heartbeat(
-                self._env.now(), heartbeat, self._topics, join.session_timeout, settings.max_consumers
+                self._env.now(), heartbeat, self._topics, join.session_timeout, max_size, interval
             )
         except KafkaError as error:
             request.respond({"error_code": error.code, "member_id": member_id})
@@ -118,7 +121,7 @@ class MixedMembership:
             chosen = member.classic.protocols[0][0]
             if protocol_type not in (None, CONSUMER) or protocol not in (None, chosen):
                 raise KafkaError(ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
-            if group.epoch > member.epoch and member.state != UNREVOKED:
+            if group.is_behind(self._env.now(), member, self._assignment_interval(group)) and member.state != UNREVOKED:
                 raise KafkaError(ErrorCode.REBALANCE_IN_PROGRESS)
         except KafkaError as error:
             request.respond({"error_code": error.code})
@@ -131,7 +134,7 @@ class MixedMembership:
         try:
             _check(code)
             member = group.classic_member(message["member_id"], message["group_instance_id"], message["generation_id"])
-            group.classic_heartbeat(self._env.now(), member)
+            group.classic_heartbeat(self._env.now(), member, self._assignment_interval(group))
         except KafkaError as error:
             code = error.code
         shard.process_events(group)
