@@ -9,7 +9,7 @@ finally calls ``flush`` once. The service buffers its replies until ``flush``, s
 connection.
 """
 
-from collections.abc import Hashable, Iterator
+from collections.abc import Hashable, Iterable, Iterator
 from typing import Protocol
 
 from quorate.common.environment import Environment
@@ -63,6 +63,12 @@ class Restorer(Protocol):
 
     def feed(self, piece: bytes) -> None:
         """Load the next piece. Raises CorruptionError if it is not part of a snapshot of this service."""
+
+    def assemble(self) -> Iterable[None]:
+        """Do the work of ``finish`` that grows with the snapshot, one short step per iteration.
+
+        It may be called after the last piece, and raises the errors of ``finish``.
+        """
 
     def finish(self) -> None:
         """Signal the end of the snapshot. Raises CorruptionError if it is incomplete."""

@@ -246,6 +246,9 @@ class _Checked:
 
     def feed(self, piece: bytes) -> None: ...
 
+    def assemble(self) -> tuple[()]:
+        return ()
+
     def finish(self) -> None: ...
 
 

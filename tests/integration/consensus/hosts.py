@@ -28,6 +28,9 @@ class SnapshotRestorer:
     def feed(self, piece: bytes) -> None:
         self.data += piece
 
+    def assemble(self) -> tuple[()]:
+        return ()
+
     def finish(self) -> None:
         try:
             self.values = json.loads(self.data)

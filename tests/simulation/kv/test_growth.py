@@ -1,22 +1,26 @@
 """The work for watches and compactions is linear in the history, and is split into bounded turns."""
 
+import tracemalloc
 from collections.abc import Iterator
+from itertools import pairwise
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from tests.support.virtual_consul import MEMBERS, VirtualConsul
-from tests.unit.kv.machines import commit
+from tests.unit.kv.machines import commit, restored
 from tests.unit.kv.test_watches import Reader, put
 
 from quorate.consensus.paxos.group import Group
 from quorate.consensus.paxos.host import Host
 from quorate.consensus.paxos.messages import Event
 from quorate.kv.protocol import commands
-from quorate.kv.protocol.items import StoredItem
+from quorate.kv.protocol.items import StoredItem, StoredLease
 from quorate.kv.server.watches import Watches
 from quorate.kv.store import mvcc
 from quorate.kv.store.mvcc import KeyIndex, MvccStore
+from quorate.kv.store.snapshot import Restorer, snapshot
+from quorate.kv.store.state_machine import KvStateMachine
 
 REVISIONS = 30_000
 TURN_MAX = 12_000
@@ -240,6 +244,61 @@ def test_compaction_frees_a_bounded_number_of_keys_at_once() -> None:
     assert list(store.keys(b"", b"")) == []
 
 
+def large_machine() -> KvStateMachine:
+    """Return a state machine with 12,000 leased keys, written in scattered order, three in each revision."""
+    machine = KvStateMachine()
+    machine.leases[1] = StoredLease(1, 0, commands.RELEASE_LOCKS, 0, b"", 0)
+    for first in range(0, 12_000, 3):
+        keys = [b"%d" % (number * 7919 % 12_000) for number in range(first, first + 3)]
+        machine.apply(commit([], [commands.Write(commands.PUT, key, b"", lease=1) for key in keys]))
+    return machine
+
+
+def test_snapshot_starts_without_listing_the_keys_and_is_assembled_in_steps() -> None:
+    machine = large_machine()
+    tracemalloc.start()
+    try:
+        pieces = snapshot(machine)
+        assert tracemalloc.get_traced_memory()[1] < len(machine.store.current)
+    finally:
+        tracemalloc.stop()
+    restorer = Restorer()
+    for piece in pieces:
+        restorer.feed(piece)
+    copy = restorer.machine
+    work = [0, *[len(list(copy.store.changes_after(0))) + len(copy.leases[1].keys) for _ in restorer.assemble()]]
+    assert max(after - before for before, after in pairwise([*work, 24_000])) < 8000
+    restorer.finish()
+    assert list(copy.store.changes_after(0)) == list(machine.store.changes_after(0))
+    assert copy.digest() == machine.digest()
+
+
+def test_replaced_store_is_freed_in_steps_after_its_snapshot_is_written() -> None:
+    with VirtualConsul() as cluster:
+        world = cluster.world
+        follower = next(sid for sid in MEMBERS if sid != world.leader())
+        service = world.service(follower, 1)
+        assert service is not None
+        cluster.advance(1)
+        large, original = Restorer(), Restorer()
+        large.machine, original.machine = large_machine(), restored(*service.snapshot())
+        store, expected = large.machine.store, list(snapshot(large.machine))
+        world.enter(follower, service.adopt, large)
+        pieces = service.snapshot()
+        world.enter(follower, service.adopt, original)
+        cluster.advance(1)
+        assert list(pieces) == expected
+        sizes = [len(store.current)]
+
+        def freed() -> bool:
+            sizes.append(len(store.current))
+            return next(store.keys(b"", b""), None) is None
+
+        cluster.until(freed, "the store is freed", 60)
+        assert sizes[-1] == 0 == len(list(store.changes_after(0)))
+        assert max(before - after for before, after in pairwise(sizes)) <= 5000
+
+
 _KEYS = st.integers(0, 40).map(lambda number: b"%d" % number)
 
 
@@ -249,10 +308,14 @@ def test_key_index_is_a_sorted_set(toggled: list[bytes], start: bytes, end: byte
     index, model = KeyIndex(), set[bytes]()
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(mvcc, "_BLOCK_KEYS_MAX", 3)
-        for key in toggled:
+        frozen = []
+        for number, key in enumerate(toggled):
+            if number % 15 == 0:
+                frozen.append((index.frozen(), sorted(model)))
             index.discard(key)
             if key not in model:
                 index.add(key)
             model ^= {key}
             assert list(index.between(b"", b"")) == sorted(model)
+    assert all([key for block in blocks for key in block] == keys for blocks, keys in frozen)
     assert list(index.between(start, end)) == sorted(key for key in model if start <= key and (not end or key < end))

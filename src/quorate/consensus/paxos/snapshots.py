@@ -194,7 +194,7 @@ class Reader:
         return data
 
     def feed(self, restorer: Restorer) -> Iterator[None]:
-        """Feed the snapshot to ``restorer``, one piece per iteration."""
+        """Feed the snapshot to ``restorer``, one piece or other short step per iteration."""
         checksums = 0
         while True:
             at = self._offset
@@ -202,6 +202,7 @@ class Reader:
             if length == 0:
                 if checksum != checksums or self._offset != self._size:
                     raise CorruptionError(self._shown, at, "the end marker has a wrong checksum or is followed by data")
+                yield from restorer.assemble()
                 restorer.finish()
                 return
             if length > PIECE_MAX:

@@ -157,6 +157,10 @@ class SnapshotLoader:
             at = end
         self._buffer = data[at:]
 
+    def assemble(self) -> tuple[()]:
+        """Return no steps, because each piece is replayed as it arrives."""
+        return ()
+
     def finish(self) -> None:
         """Complete the image. Raises CorruptionError if the snapshot is truncated."""
         if self._head is None or self._buffer:

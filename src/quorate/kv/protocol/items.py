@@ -3,6 +3,7 @@
 from struct import Struct
 from typing import Final
 
+from quorate.common.mypyc import mypyc_attr
 from quorate.errors import RemoteProtocolError
 
 _ITEM: Final = Struct(">HIQQQQQQQ")
@@ -10,6 +11,7 @@ ITEM_SIZE: Final = _ITEM.size
 """The size in bytes of an item with an empty key and value."""
 
 
+@mypyc_attr(acyclic=True)
 class StoredItem:
     """One version of a key. It is never modified, only replaced. A ``version`` of 0 marks a tombstone."""
 

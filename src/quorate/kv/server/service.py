@@ -24,6 +24,7 @@ from quorate.kv.server.expiry import ExpiryTracker
 from quorate.kv.server.fair_queue import FairQueue
 from quorate.kv.server.retention import Retention
 from quorate.kv.server.watches import Watch, Watches
+from quorate.kv.store.mvcc import MvccStore
 from quorate.kv.store.snapshot import Restorer, snapshot
 from quorate.kv.store.state_machine import KvStateMachine
 from quorate.kv.store.tables import RowChange
@@ -119,6 +120,8 @@ class KvService:
         self._timer_at = -1
         self._compacting = 0
         """The revision of the last proposed compaction."""
+        self._replaced: list[MvccStore] = []
+        """The stores that a snapshot or a restore has replaced, until they are freed in steps."""
         self._background_scheduled = False
 
     # ---- Writes
@@ -264,14 +267,16 @@ class KvService:
         return commands.batch_of(payload)
 
     def apply(self, index: int, payload: bytes) -> None:
-        tables = self.machine.tables
-        before, leases_before = self.machine.store.revision, self.machine.lease_revision
+        tables, previous = self.machine.tables, self.machine.store
+        before, leases_before = previous.revision, self.machine.lease_revision
         try:
             results = self.machine.apply_batch(self._commands_of(payload))
         except RemoteProtocolError as error:
             # Entries are validated when they arrive, so this one is from a journal in another format.
             raise StorageError(f"entry {index} in the log of group {self.replica.group} has {error}") from None
         store = self.machine.store
+        if store is not previous:
+            self._release(previous)
         if tables.changes:
             changes, tables.changes = tables.changes, []
             self.rows_changed(changes)
@@ -359,6 +364,7 @@ class KvService:
                 watch.after = store.revision
         self.machine = restorer.machine
         self.expiry = ExpiryTracker(self.machine)
+        self._release(store)
         for watch in watches:
             watch.behind = True
             self.watch(watch)
@@ -380,17 +386,27 @@ class KvService:
 
     # ---- Background work
 
+    def _release(self, store: MvccStore) -> None:
+        """Take one step of freeing a replaced store, and leave the rest to the background."""
+        if not (store.releasable and store.release()):
+            self._replaced.append(store)
+            self._schedule_background()
+
     def _schedule_background(self) -> None:
-        if not self._background_scheduled and (self.watches.pending or self.machine.store.reclaimable):
+        if self._background_scheduled:
+            return
+        if self.watches.pending or self.machine.store.reclaimable or (self._replaced and self._replaced[-1].releasable):
             self._background_scheduled = True
             self.env.call_soon(self._run_background)
 
     def _run_background(self) -> None:
-        """Take one bounded step of reclaiming compacted items, and one of catching up watches."""
+        """Take one bounded step of reclaiming compacted items, of catching up watches, and of freeing a store."""
         self._background_scheduled = False
         try:
             self.machine.store.reclaim()
             self.watches.next_turn(self.machine.store)
+            if self._replaced:
+                self._release(self._replaced.pop())
         finally:
             self._schedule_background()
 

@@ -9,6 +9,7 @@ A compaction takes effect at once, but its memory is reclaimed in steps. No resu
 
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterator
+from heapq import heappop, heappush
 from operator import attrgetter
 from typing import Final
 
@@ -17,37 +18,51 @@ from quorate.kv.protocol.items import StoredItem
 _BLOCK_KEYS_MAX = 1024
 _RECLAIM_CHANGES: Final = 2000
 """The number of compacted changes that one step reclaims."""
+_STEP_ITEMS: Final = 5000
+"""The number of items that one step of ``restored`` or ``release`` handles."""
+_RUN_REVISIONS: Final = 16
+"""The number of consecutive revisions whose changes are sorted together when a snapshot is restored."""
 _MODIFIED: Final = attrgetter("modified")
 
 
 class KeyIndex:
     """A sorted set of keys. It is split into blocks, so that a change moves only the keys of one block."""
 
-    __slots__ = ("_blocks", "_bounds")
+    __slots__ = ("_blocks", "_bounds", "_shared")
 
     def __init__(self) -> None:
         self._blocks: list[list[bytes]] = [[]]
         self._bounds: list[bytes] = []
         """The inclusive lower bound of each block but the first."""
+        self._shared: list[bool] = [False]
+        """Whether ``frozen`` has returned each block, which must then be copied before a change."""
+
+    def _writable(self, number: int) -> list[bytes]:
+        if self._shared[number]:
+            self._shared[number] = False
+            self._blocks[number] = self._blocks[number].copy()
+        return self._blocks[number]
 
     def add(self, key: bytes) -> None:
         """Add a key that is not in the index."""
         number = bisect_right(self._bounds, key)
-        block = self._blocks[number]
+        block = self._writable(number)
         insort(block, key)
         if len(block) > _BLOCK_KEYS_MAX:
             half = len(block) // 2
             self._blocks[number : number + 1] = [block[:half], block[half:]]
             self._bounds.insert(number, block[half])
+            self._shared.insert(number, False)
 
     def discard(self, key: bytes) -> None:
         number = bisect_right(self._bounds, key)
-        block = self._blocks[number]
+        block = self._writable(number)
         at = bisect_left(block, key)
         if at < len(block) and block[at] == key:
             del block[at]
             if not block and self._bounds:
                 del self._blocks[number]
+                del self._shared[number]
                 del self._bounds[max(number - 1, 0)]
 
     def between(self, start: bytes, end: bytes) -> Iterator[bytes]:
@@ -56,6 +71,20 @@ class KeyIndex:
         for number in range(bisect_right(self._bounds, start), last + 1):
             block = self._blocks[number]
             yield from block[bisect_left(block, start) : bisect_left(block, end) if end else len(block)]
+
+    def frozen(self) -> list[list[bytes]]:
+        """Return all keys in order, as blocks that later changes do not affect. No key is copied now."""
+        self._shared = [True] * len(self._blocks)
+        return self._blocks.copy()
+
+    def drop_block(self) -> int:
+        """Remove the last block of keys, and return their number."""
+        count = len(self._blocks[-1])
+        if self._bounds:
+            del self._blocks[-1], self._shared[-1], self._bounds[-1]
+        else:
+            self._blocks[0] = []
+        return count
 
 
 class MvccStore:
@@ -67,7 +96,7 @@ class MvccStore:
         current: The current item of each existing key.
     """
 
-    __slots__ = ("_changes", "_history", "_index", "_pinned", "_restored", "compacted", "current", "revision")
+    __slots__ = ("_changes", "_history", "_index", "_pinned", "_restored", "_runs", "compacted", "current", "revision")
 
     def __init__(self) -> None:
         self.revision = 0
@@ -80,7 +109,9 @@ class MvccStore:
         self._changes: list[StoredItem] = []
         """The changes that have not been reclaimed, in order."""
         self._restored: dict[int, list[StoredItem]] = {}
-        """The changes of a snapshot that is being restored, by revision."""
+        """The changes of a snapshot that is being restored, by the number of their run of revisions."""
+        self._runs: list[int] = []
+        """A heap of those numbers."""
         self._pinned = False
         """True while a snapshot is being read."""
 
@@ -118,7 +149,11 @@ class MvccStore:
     def restore(self, item: StoredItem) -> None:
         """Add an item from a snapshot, after ``compacted`` is set. Items must arrive by key, and then oldest first."""
         if item.modified > self.compacted:
-            self._restored.setdefault(item.modified, []).append(item)
+            run = item.modified // _RUN_REVISIONS
+            if run not in self._restored:
+                self._restored[run] = []
+                heappush(self._runs, run)
+            self._restored[run].append(item)
         key = item.key
         before = self.current.pop(key, None)
         if before is not None:
@@ -130,11 +165,13 @@ class MvccStore:
         else:
             self._history.setdefault(key, []).append(item)
 
-    def restored(self) -> None:
-        """Rebuild the list of changes after the last call of ``restore``."""
-        for revision in sorted(self._restored):
-            self._changes += self._restored[revision]
-        self._restored = {}
+    def restored(self) -> bool:
+        """Take a step of rebuilding the list of changes, after the last ``restore``. Return whether it is complete."""
+        end = len(self._changes) + _STEP_ITEMS
+        while self._runs and len(self._changes) < end:
+            # The sort is stable, so the changes of one revision stay in key order.
+            self._changes += sorted(self._restored.pop(heappop(self._runs)), key=_MODIFIED)
+        return not self._runs
 
     # ---- Reads
 
@@ -220,6 +257,30 @@ class MvccStore:
             if item is None:
                 self._index.discard(key)
 
+    # ---- The end of a store that another has replaced
+
+    @property
+    def releasable(self) -> bool:
+        """True if ``release`` may be called, because no snapshot is being read."""
+        return not self._pinned
+
+    def release(self) -> bool:
+        """Free a bounded number of items, and return whether all are freed. The store cannot be read afterwards."""
+        left = _STEP_ITEMS - min(len(self._changes), _STEP_ITEMS)
+        del self._changes[-_STEP_ITEMS:]
+        while left > 0:
+            if self._history:
+                left -= len(self._history.popitem()[1])
+            elif self.current:
+                self.current.popitem()
+                left -= 1
+            else:
+                count = self._index.drop_block()
+                if not count:
+                    return True
+                left -= count
+        return False
+
     # ---- Snapshots
 
     def readable(self, key: bytes) -> list[StoredItem]:
@@ -232,12 +293,19 @@ class MvccStore:
         The store may change in the meantime. Nothing is reclaimed until the iterator ends.
         """
         self._pinned = True
-        return self._pinned_items(list(self.keys(b"", b"")), self.revision, self.compacted)
+        return self._pinned_items(self._index.frozen(), self.revision, self.compacted)
 
-    def _pinned_items(self, keys: list[bytes], revision: int, compacted: int) -> Iterator[StoredItem]:
+    def _pinned_items(self, blocks: list[list[bytes]], revision: int, compacted: int) -> Iterator[StoredItem]:
         try:
-            for key in keys:
-                yield from self._versions(key, revision, compacted)
+            blocks.reverse()
+            while blocks:
+                # A block that the index has replaced is freed here, and not with all others at the end.
+                for key in blocks.pop():
+                    item = self.current.get(key)
+                    if item is not None and key not in self._history:
+                        yield item  # The key has not changed, because a change would have left a history.
+                    else:
+                        yield from self._versions(key, revision, compacted)
         finally:
             self._pinned = False
             self.reclaim()

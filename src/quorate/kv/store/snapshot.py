@@ -31,6 +31,8 @@ from quorate.kv.store.intents import Intent
 from quorate.kv.store.state_machine import KvStateMachine, StoredSession
 
 PIECE_BYTES = 64 << 10
+_STEP_KEYS = 5000
+"""The number of keys that one step adds to their leases."""
 _NUMBERS_END = (1 << 63) + (1 << 62)
 """The upper bound of revisions, versions and ids. It leaves enough room to keep counting."""
 _NUMBERS = Struct(">BQQQQ")
@@ -48,49 +50,56 @@ NUMBERS, LEASE, SESSION, REPLY, DELAY, ITEM, END, INTENT, OUTCOME, TIDIED, ROW, 
 
 def snapshot(machine: KvStateMachine) -> Iterator[bytes]:
     """Return the pieces of a snapshot of the current state. Commands may be applied while they are read."""
-    store = machine.store
-    records = [_NUMBERS.pack(NUMBERS, store.revision, store.compacted, machine.next_id, machine.lease_revision)]
-    for lease in machine.leases.values():
-        head = _LEASE.pack(
-            LEASE, lease.id, lease.ttl_ms, lease.behaviour, lease.lock_delay_ms, lease.created, len(lease.meta)
-        )
-        records.append(head + lease.meta)
+    store, outcomes, tables = machine.store, machine.outcomes, machine.tables
+    sessions: list[bytes] = []
     for session in machine.sessions.values():
-        records.append(_SESSION.pack(SESSION, session.id, session.ttl_ms, session.acked))
-        records += [_REPLY.pack(REPLY, seq, len(reply)) + reply for seq, reply in session.replies.items()]
-    records += [_DELAY.pack(DELAY, len(key), ms) + key for key, ms in machine.delays.items()]
-    for intent in machine.locks.intents.values():
-        head = _INTENT.pack(INTENT, len(intent.id), len(intent.decision), intent.deadline_ms, len(intent.body))
-        records.append(b"".join((head, intent.id, intent.decision, intent.body)))
-    for id_, found in machine.outcomes.of.items():
-        records.append(_OUTCOME.pack(OUTCOME, len(id_), found.kind, found.revision, found.until_ms) + id_)
-    records += [_TIDIED.pack(TIDIED, len(of), before) + of for of, before in machine.outcomes.tidied.items()]
-    tables = machine.tables
+        sessions.append(_SESSION.pack(SESSION, session.id, session.ttl_ms, session.acked))
+        sessions += [_REPLY.pack(REPLY, seq, len(reply)) + reply for seq, reply in session.replies.items()]
     stages = [body for staged in machine.staged.values() for body in staged.bodies]
-    later = chain(
+    # Only sessions change in place. For the rest, a shallow copy is taken now, and encoded piece by piece.
+    records = chain(
+        [_NUMBERS.pack(NUMBERS, store.revision, store.compacted, machine.next_id, machine.lease_revision)],
+        map(_lease_record, list(machine.leases.values())),
+        sessions,
+        (_DELAY.pack(DELAY, len(key), ms) + key for key, ms in machine.delays.copy().items()),
+        map(_intent_record, list(machine.locks.intents.values())),
+        (
+            _OUTCOME.pack(OUTCOME, len(id_), found.kind, found.revision, found.until_ms) + id_
+            for id_, found in outcomes.of.copy().items()
+        ),
+        [_TIDIED.pack(TIDIED, len(of), before) + of for of, before in outcomes.tidied.items()],
         (b"\6" + pack_item(item) for item in store.pinned()),
         (_sized(ROW, pack_row(name, row)) for name, row in tables.rows.copy().items()),
         (_sized(TABLE, U64.pack(revision) + name) for name, revision in tables.modified.copy().items()),
         (_sized(STAGE, body) for body in stages),
     )
-    return _pieces(records, later)
+    return _pieces(records)
+
+
+def _lease_record(lease: StoredLease) -> bytes:
+    fields = lease.id, lease.ttl_ms, lease.behaviour, lease.lock_delay_ms, lease.created
+    return _LEASE.pack(LEASE, *fields, len(lease.meta)) + lease.meta
+
+
+def _intent_record(intent: Intent) -> bytes:
+    head = _INTENT.pack(INTENT, len(intent.id), len(intent.decision), intent.deadline_ms, len(intent.body))
+    return b"".join((head, intent.id, intent.decision, intent.body))
 
 
 def _sized(kind: int, data: bytes) -> bytes:
     return _SIZED.pack(kind, len(data)) + data
 
 
-def _pieces(records: list[bytes], items: Iterator[bytes]) -> Iterator[bytes]:
+def _pieces(records: Iterator[bytes]) -> Iterator[bytes]:
     piece: list[bytes] = []
     size = count = 0
-    for some in (iter(records), items):
-        for record in some:
-            piece.append(record)
-            size += len(record)
-            count += 1
-            if size >= PIECE_BYTES:
-                yield b"".join(piece)
-                piece, size = [], 0
+    for record in records:
+        piece.append(record)
+        size += len(record)
+        count += 1
+        if size >= PIECE_BYTES:
+            yield b"".join(piece)
+            piece, size = [], 0
     piece.append(_END.pack(END, count))
     yield b"".join(piece)
 
@@ -118,12 +127,13 @@ class Restorer:
             raise self._corruption_error(at, str(error)) from None
         self._fed += len(piece)
 
-    def finish(self) -> None:
+    def assemble(self) -> Iterator[None]:
         if not self._ended:
             raise self._corruption_error(0, "it ends early")
         machine = self.machine
-        machine.store.restored()
-        for item in self._leased.values():
+        while not machine.store.restored():
+            yield
+        for count, item in enumerate(self._leased.values(), 1):
             for id_ in (item.lease, item.holder):
                 if id_ and id_ not in machine.leases:
                     raise self._corruption_error(0, f"the key {item.key!r} belongs to lease {id_}, which is missing")
@@ -131,6 +141,13 @@ class Restorer:
                 machine.leases[item.lease].keys[item.key] = None
             if item.holder:
                 machine.leases[item.holder].locks[item.key] = None
+            if count % _STEP_KEYS == 0:
+                yield
+        self._leased = {}
+
+    def finish(self) -> None:
+        for _ in self.assemble():
+            """Take the steps that the caller has not taken."""
 
     def _corruption_error(self, at: int, what: str) -> CorruptionError:
         return CorruptionError("a snapshot of the key-value store", self._fed + at, what)

@@ -249,6 +249,9 @@ class Letters:
     def feed(self, piece: bytes) -> None:
         self.state += piece.decode()
 
+    def assemble(self) -> tuple[()]:
+        return ()
+
     def finish(self) -> None:
         self.finished = True
 
