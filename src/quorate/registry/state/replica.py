@@ -116,7 +116,9 @@ class CatalogReplica:
         # Removals come first. Otherwise a node's change would count for a service that has left it.
         for name in [name for name in before if name not in rows]:
             self._apply(name, None, 0)
-        for name, row in sorted(rows.items(), key=lambda item: item[1].modified):
+        # Decoding takes most of the time, and a member that fell behind still has most rows. Renewals do not count.
+        changed = [(name, row) for name, row in rows.items() if name not in before or before[name][:-1] != row[:-1]]
+        for name, row in sorted(changed, key=lambda item: item[1].modified):
             self._apply(name, row, row.modified)
         for service in catalog.services():
             catalog.reached(catalog.table_index(service_table(service)), service)
