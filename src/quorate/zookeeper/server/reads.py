@@ -34,6 +34,8 @@ _TRIMMED = "".join(map(chr, range(0x21)))
 """The characters that Java's String.trim removes."""
 PERSISTENT_MODE: Final = 0
 RECURSIVE_MODE: Final = 1
+_CACHED_CHILDREN_MIN: Final = 8
+"""Shorter lists of children are encoded for each request, which costs little, so that they take no memory."""
 _END_OF_RESULTS = _RESULT.pack(-1, True, -1)
 
 
@@ -165,9 +167,16 @@ def _pack_strings(strings: list[str]) -> bytes:
     return b"".join(parts)
 
 
-def _children(node: DataNode) -> bytes:
+def _children(tree: DataTree, node: DataNode) -> bytes:
     children = node.children
-    return _pack_strings(sorted(children)) if children else b"\0\0\0\0"
+    if not children:
+        return b"\0\0\0\0"
+    listing = tree.listings.get(node)
+    if listing is None:
+        listing = _pack_strings(sorted(children))
+        if len(children) >= _CACHED_CHILDREN_MIN:
+            tree.listings[node] = listing
+    return listing
 
 
 def _listed(tree: DataTree, body: bytes, client: ReadClient) -> DataNode | None:
@@ -180,12 +189,12 @@ def _listed(tree: DataTree, body: bytes, client: ReadClient) -> DataNode | None:
 
 def _get_children(tree: DataTree, body: bytes, client: ReadClient) -> bytes | None:
     node = _listed(tree, body, client)
-    return None if node is None else _children(node)
+    return None if node is None else _children(tree, node)
 
 
 def _get_children2(tree: DataTree, body: bytes, client: ReadClient) -> bytes | None:
     node = _listed(tree, body, client)
-    return None if node is None else _children(node) + node.stat()
+    return None if node is None else _children(tree, node) + node.stat()
 
 
 def _get_all_children_number(tree: DataTree, body: bytes, client: ReadClient) -> bytes | None:
@@ -351,7 +360,7 @@ def _multi_read(tree: DataTree, body: bytes, client: ReadClient) -> bytes:
             continue
         parts.append(_RESULT.pack(op, False, 0))
         if op == Op.GET_CHILDREN:
-            children = _children(node)
+            children = _children(tree, node)
             size += len(children) - INT.size
             parts.append(children)
         else:

@@ -134,6 +134,7 @@ class DataTree:
         "ephemerals",
         "last_zxid",
         "limited",
+        "listings",
         "nodes",
         "sessions",
         "snapshot_digest",
@@ -163,6 +164,8 @@ class DataTree:
         """The paths that have a quota."""
         self.acls: dict[Acl, int] = {}
         """The number of nodes that use each ACL, except the open one."""
+        self.listings: dict[DataNode, bytes] = {}
+        """The encoded child names of large nodes that a client has listed. A change of the children drops the entry."""
         self.data_size = 0
         """The total length of all paths and data."""
         for path in ("/", "/zookeeper", QUOTA_ROOT):
@@ -177,6 +180,7 @@ class DataTree:
         above = self.nodes[parent]
         above.children = {*(above.children or ()), name}
         above.packed_stat = None
+        self.listings.pop(above, None)
         node = new_root()
         node.acl = READ_ACL
         # Apache's tree has this aversion, because it replaces the open ACL with this one.
@@ -311,6 +315,8 @@ class DataTree:
             parent.children = {name}
         else:
             parent.children.add(name)
+            if self.listings:
+                self.listings.pop(parent, None)
         cversion = record.parent_cversion
         if cversion == -1:
             cversion = parent.cversion + 1
@@ -366,6 +372,8 @@ class DataTree:
         children = parent.children
         if children is not None:
             children.discard(name)
+            if self.listings:
+                self.listings.pop(parent, None)
             if not children:
                 parent.children = None
         parent.packed_stat = None

@@ -441,3 +441,21 @@ def test_arbitrary_bodies_succeed_or_raise_request_error(op: int, body: bytes) -
         assert client.frames == []
     else:
         assert reply is None or isinstance(reply, bytes)
+
+
+@given(st.lists(st.integers(0, 11), max_size=12))
+def test_list_of_children_is_encoded_once_for_each_change(toggled: list[int]) -> None:
+    world, names = World(), set[str]()
+    world.create("/a")
+    for name in map(str, [*range(10), *toggled]):
+        if name in names:
+            world.apply(Delete(Op.DELETE, f"/a/{name}"))
+        else:
+            world.create(f"/a/{name}")
+        names ^= {name}
+        first, second = (READS[Op.GET_CHILDREN](world.tree, pack_string("/a") + b"\0", Client()) for _ in range(2))
+        assert first == second == INT.pack(len(names)) + b"".join(map(pack_string, sorted(names)))
+        assert first is second or len(names) < 8
+    for name in names:
+        world.apply(Delete(Op.DELETE, f"/a/{name}"))
+    assert not world.tree.listings
