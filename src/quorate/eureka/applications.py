@@ -111,6 +111,8 @@ class Applications:
         self._names: dict[str, dict[str, None]] = {}
         """The services of each application. Their names may differ in case."""
         self._encoded: dict[Key, _EncodedInstance] = {}
+        self._qualified: dict[str, list[Key]] = {}
+        """The instances whose Eureka ID is not their own ID, because it includes the node, by that Eureka ID."""
         self._statuses: dict[str, int] = {}
         """The number of instances with each status."""
         self._changes: OrderedDict[Key, _Change] = OrderedDict()
@@ -127,10 +129,7 @@ class Applications:
 
     def find(self, app: str, id: str) -> Instance | None:
         """Return the instance with this Eureka ID, or None. ``app`` is in upper case."""
-        for instance in self._catalog.with_id(id):
-            if app_name(instance.service) == app and instance.unique_id == id:
-                return instance
-        return next((instance for instance in self._instances(app) if instance.unique_id == id), None)
+        return next((instance for instance in self._with_id(id) if app_name(instance.service) == app), None)
 
     def duplicates(self, instance: Instance) -> list[Instance]:
         """Return the records with this Eureka instance's application and ID, on any node."""
@@ -143,13 +142,11 @@ class Applications:
 
     def with_id(self, id: str) -> Instance | None:
         """Return the instance with this Eureka ID in any application, or None."""
-        found = next((instance for instance in self._catalog.with_id(id) if instance.unique_id == id), None)
-        if found is None and ":" in id:
-            found = next(
-                (instance for app in self._names for instance in self._instances(app) if instance.unique_id == id),
-                None,
-            )
-        return found
+        return next(iter(self._with_id(id)), None)
+
+    def _with_id(self, id: str) -> list[Instance]:
+        found = [instance for instance in self._catalog.with_id(id) if instance.unique_id == id]
+        return found + [self._encoded[key].instance for key in self._qualified.get(id, ())]
 
     def fields(self, instance: Instance) -> dict[str, Any]:
         """Return the ``InstanceInfo`` fields of an instance, even if it has since changed or been removed."""
@@ -166,13 +163,19 @@ class Applications:
         return self._encoded[instance.key]
 
     def _write(self, key: Key, instance: Instance | None) -> None:
-        """Discard the instance's cached encodings and update the status counts."""
+        """Discard the instance's cached encodings and update the status counts and the index of IDs."""
         old = self._encoded.pop(key, None)
         if old is not None:
             self._count(old.status, -1)
+            if (id := old.instance.unique_id) != key.id:
+                self._qualified[id].remove(key)
+                if not self._qualified[id]:
+                    del self._qualified[id]
         if instance is not None:
             new = self._encoded[key] = _EncodedInstance(instance, self._catalog.node_of(instance))
             self._count(new.status, 1)
+            if (id := instance.unique_id) != key.id:
+                self._qualified.setdefault(id, []).append(key)
 
     def _count(self, status: str, change: int) -> None:
         self._statuses[status] = self._statuses.get(status, 0) + change

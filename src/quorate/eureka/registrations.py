@@ -119,6 +119,8 @@ def _validate(id: str, present: Mapping[str, Any], app: str, center: Mapping[str
 def text(fields: Mapping[str, Any], name: str) -> str:
     """Return a field as a string, which is empty if it is missing. Raises MalformedBodyError."""
     value = fields.get(name, "")
+    if isinstance(value, str) and value.isascii():
+        return value
     if isinstance(value, dict | list):
         raise MalformedBodyError
     if isinstance(value, bool):
