@@ -315,7 +315,8 @@ def test_anonymous_queries_leave_room_for_named_queries(servers: tuple[Server, S
     named = ours.send("POST", "query", json.dumps({"Name": "large", "Service": service}), ROOT)
     ours.prepare()
     assert named[0] == 200, named
-    assert [status for status, _ in responses] == [200] * 11
+    assert [status for status, _ in responses] == [200] * 5 + [500] * 6
+    assert "expected at most 262144" in responses[-1][1]
 
 
 def test_token_for_one_node_learns_that_its_session_has_ended(servers: tuple[Server, Server]) -> None:

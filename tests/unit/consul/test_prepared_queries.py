@@ -30,3 +30,17 @@ def test_a_query_takes_neither_an_id_as_its_name_nor_a_redacted_token() -> None:
         id_ = servers.request(1, "POST", "/v1/query", QUERY).json["ID"]
         assert refusal(servers, {**QUERY, "Name": id_}) == f"name '{id_}' aliases an existing query ID"
         assert "Bad Token '<hidden>'" in refusal(servers, {**QUERY, "Name": "other", "Token": "<hidden>"})
+
+
+def test_concurrent_queries_without_a_name_share_one_size_limit() -> None:
+    with VirtualServers() as servers:
+        session = servers.session(1, Node="node-1")
+        unnamed = {"Session": session, "Service": {"Service": "web", "Tags": ["t" * 100_000]}}
+        sent = [servers.send(sid, "POST", "/v1/query", unnamed) for sid in MEMBERS * 2]
+        servers.until(lambda: all(one.status for one in sent), "all end")
+        first, second = (one.json["ID"] for one in sent if one.status == 200)
+        assert "expected at most 262144" in refusal(servers, unnamed)
+        assert not refusal(servers, {**unnamed, "Name": "named"})
+        servers.put(f"query/{first}", unnamed)
+        assert servers.request(1, "DELETE", f"/v1/query/{second}").status == 200
+        assert not refusal(servers, unnamed)

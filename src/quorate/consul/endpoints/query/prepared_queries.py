@@ -29,6 +29,10 @@ from quorate.registry.state.rows import Table
 
 QUERIES: Final = Table("queries", lambda query: query["Name"].lower() or ("TEMPLATE" if _is_template(query) else ""))
 """Names are unique, ignoring case, and so is the template without a name."""
+_UNNAMED: Final = Table("queries.unnamed")
+"""Each write of a query without a name rewrites this table's one row, so two such writes conflict."""
+_UNNAMED_MAX: Final = 256 << 10
+"""The total size of the queries without a name, in bytes. They need no permission, and must not fill the memory."""
 _EXECUTE, _EXPLAIN = "/execute", "/explain"
 _NOT_FOUND: Final = (404, "Query not found")
 _CANNOT_MODIFY: Final = "Cannot modify non-existent prepared query: '{}'"
@@ -88,7 +92,7 @@ class QueryEndpoints:
             if request.method == "DELETE":
                 transaction.delete(QUERIES, rest)
             else:
-                _store(transaction, request.authorizer, {**_parse(request.body), "ID": rest})
+                self._store(transaction, request.authorizer, {**_parse(request.body), "ID": rest})
 
         return self._backend.transact(plan)
 
@@ -105,9 +109,20 @@ class QueryEndpoints:
             raise HttpError(500, "ID must be empty when creating a new prepared query")
         id_ = str(UUID(bytes=self._backend.env.secret(16), version=4))
         return self._backend.transact(
-            lambda transaction: _store(transaction, request.authorizer, {**query, "ID": id_}),
+            lambda transaction: self._store(transaction, request.authorizer, {**query, "ID": id_}),
             lambda: json_response({"ID": id_}),
         )
+
+    def _store(self, transaction: Transaction, authorizer: Authorizer, query: JsonObject) -> None:
+        """Validate a query, and add or replace it. Raises HttpError."""
+        _put(transaction, authorizer, query)
+        if not _has_name(query):
+            others = [one for id_, one in self._known.items() if id_ != query["ID"] and not _has_name(one)]
+            if (size := len(encode_json([*others, query]))) > _UNNAMED_MAX:
+                raise HttpError(
+                    500, f"the queries without a Name would total {size} bytes, expected at most {_UNNAMED_MAX}"
+                )
+            transaction.put(_UNNAMED, "writes", {})
 
     # ---- execution
 
@@ -202,8 +217,8 @@ class QueryEndpoints:
         return response
 
 
-def _store(transaction: Transaction, authorizer: Authorizer, query: JsonObject) -> None:
-    """Validate a query, and add or replace it. Raises HttpError."""
+def _put(transaction: Transaction, authorizer: Authorizer, query: JsonObject) -> None:
+    """Check a query's permission, fields, name and session, and write it. Raises HttpError."""
     _require(authorizer, query, write=True)
     _check(query)
     name, unique = query["Name"], QUERIES.unique(query)
