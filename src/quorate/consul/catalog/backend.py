@@ -1,7 +1,6 @@
 """Adapts the registry for Consul's endpoints: finds nodes, services and checks, and caches responses."""
 
 import json
-from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from functools import lru_cache
 from ipaddress import IPv4Network, IPv6Network, ip_address
@@ -13,6 +12,7 @@ from quorate.consul.catalog.acl_filter import AclFilterCache
 from quorate.consul.catalog.definitions import SOURCE
 from quorate.consul.catalog.topics import TopicWatches
 from quorate.consul.errors import HttpError
+from quorate.consul.http.body_cache import BodyCache
 from quorate.consul.http.parameters import NODE_HEADER
 from quorate.consul.http.responses import DEFAULT_DATACENTER, JSON, VERSION, headers, respond_later
 from quorate.net.backlog import Backlog
@@ -22,9 +22,8 @@ from quorate.registry.state.hosts import canonical_host, derived_node, host_of_n
 from quorate.registry.state.records import CRITICAL, PASSING, SERF_HEALTH, UP, Check, Instance, Key, Node
 from quorate.registry.state.replica import Plan
 
-CACHE_BYTES_MAX = 32 << 20
-"""The size limit of the response cache. Clients that wait for the same service share one body."""
-
+_READ_OPTIONS = frozenset(("index", "wait", "stale", "consistent", "cached", "dc", "token"))
+"""The parameters that do not select the entries of a list."""
 
 CONSUL_SERVICE = "consul"
 """The name of the service whose instances are the members themselves.
@@ -90,8 +89,7 @@ class CatalogBackend:
         self._node_names: dict[str, dict[str, None]] = {}
         self._node_ids: dict[str, dict[str, None]] = {}
         """Node names by their lower-case form, and by ID."""
-        self._cache: OrderedDict[tuple[str, ...], tuple[int, bytes]] = OrderedDict()
-        self._cached_bytes = 0
+        self.bodies = BodyCache()
         self._last: tuple[tuple[object, ...], Response] = (), Response(200)
         """The inputs of the latest response, and that response."""
         self.acl_filter_cache = AclFilterCache()
@@ -238,25 +236,25 @@ class CatalogBackend:
             self._last = key, Response(200, body, JSON, (*headers(index, self.registry.service.leaderless_ms), *extra))
         return self._last[1]
 
-    def is_cached(self, key: tuple[str, ...], index: int) -> bool:
-        """Return whether the cache has a body for ``key`` at ``index``."""
-        found = self._cache.get(key)
-        return found is not None and found[0] == index
+    def cached_list(
+        self, request: Request, make: Callable[[], bytes], service: str = ""
+    ) -> tuple[int, Callable[[], bytes]]:
+        """Return the index and the body of a list, as a ``ListReader`` does. Equal requests share the body.
 
-    def cached(self, key: tuple[str, ...], index: int, make: Callable[[], bytes]) -> bytes:
-        """Return the cached body for ``key`` at ``index``, or build it with ``make`` and cache it."""
-        found = self._cache.pop(key, None)
-        if found is not None:
-            if found[0] == index:
-                self._cache[key] = found
-                return found[1]
-            self._cached_bytes -= len(found[1])
-        body = make()
-        self._cache[key] = index, body
-        self._cached_bytes += len(body)
-        while self._cached_bytes > CACHE_BYTES_MAX:
-            self._cached_bytes -= len(self._cache.popitem(last=False)[1][1])
-        return body
+        ``make`` builds it before ACLs apply. It may read the whole catalog, or only ``service`` and its nodes.
+        """
+        service = self.service_name(service)
+        index = self.index_of(service) if service else self.catalog.index
+
+        def body() -> bytes:
+            selection = repr([pair for pair in request.query if pair[0] not in _READ_OPTIONS])
+            if service not in ("", CONSUL_SERVICE):
+                return self.bodies.get((request.path, service, selection), index, make)
+            # The servers' ports can change without the catalog.
+            servers = repr([(one.node, one.port) for one in self.instances(CONSUL_SERVICE)])
+            return self.bodies.get((request.path, service, selection, servers), self.catalog.changes, make)
+
+        return index, body
 
     # ---- writes
 

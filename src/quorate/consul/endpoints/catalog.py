@@ -47,7 +47,7 @@ class CatalogEndpoints:
             ]
             return encode_json(found if predicate is None else [entry for entry in found if predicate(entry)])
 
-        return read_list(backend, request, [topics.NODES], lambda: (backend.catalog.index, body), acl_filter.nodes)
+        return read_list(backend, request, [topics.NODES], lambda: backend.cached_list(request, body), acl_filter.nodes)
 
     def services(self, request: Request, rest: str) -> Pending:
         """Handle ``GET /v1/catalog/services``."""
@@ -72,8 +72,8 @@ class CatalogEndpoints:
         def reader() -> tuple[int, Callable[[], bytes]]:
             index = backend.catalog.index
             if plain:
-                return index, lambda: backend.cached(("services",), index, lambda: encode_json(entry()))
-            return index, lambda: encode_json(entry())
+                return index, lambda: backend.bodies.get(("services",), index, lambda: encode_json(entry()))
+            return backend.cached_list(request, lambda: encode_json(entry()))
 
         # As in Consul, any change of an instance wakes this query. Clients use it to notice new instances.
         wake = [topics.SERVICES, *topics.node_meta(meta), *([] if predicate is None else [topics.NODES])]
@@ -103,11 +103,11 @@ class CatalogEndpoints:
             index, key = backend.index_of(service), ("catalog", service)
             if plain:
                 instances = backend.catalog.instances(service)
-                return index, lambda: backend.cached(key, index, lambda: self._entries.body(instances))
-            return index, lambda: encode_json(entries())
+                return index, lambda: backend.bodies.get(key, index, lambda: self._entries.body(instances))
+            return backend.cached_list(request, lambda: encode_json(entries()), service)
 
         def parts() -> Iterator[None] | None:
-            ready = not plain or backend.is_cached(key, backend.index_of(service))
+            ready = not plain or backend.bodies.has(key, backend.index_of(service))
             return None if ready else self._entries.parts(backend.catalog.instances(service))
 
         return SharedQuery(backend, [topics.service(service)], reader, parts).read(request, acl_filter.catalog_services)

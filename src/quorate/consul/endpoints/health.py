@@ -20,6 +20,7 @@ from quorate.consul.catalog.response_cache import EntryCache
 from quorate.consul.errors import HttpError
 from quorate.consul.http.parameters import BOOLEANS, has
 from quorate.net.http.message import Pending, Request
+from quorate.registry.state.records import Check
 
 _QUERIES_MAX = 10_000
 
@@ -58,10 +59,10 @@ class HealthEndpoints:
             service = self._backend.service_name(name)
             key = ("health", service, str(passing))
             index, instances = catalog.index_of(service), catalog.instances(service)
-            return index, lambda: self._backend.cached(key, index, lambda: self._entries.body(instances, passing))
+            return index, lambda: self._backend.bodies.get(key, index, lambda: self._entries.body(instances, passing))
 
         def parts() -> Iterator[None] | None:
-            cached = self._backend.is_cached(key, catalog.index_of(service))
+            cached = self._backend.bodies.has(key, catalog.index_of(service))
             return None if cached else self._entries.parts(catalog.instances(service))
 
         return SharedQuery(self._backend, [topics.service_health(service)], reader, parts)
@@ -88,7 +89,7 @@ class HealthEndpoints:
             return found if predicate is None else [entry for entry in found if predicate(entry)]
 
         def reader() -> tuple[int, Callable[[], bytes]]:
-            return backend.index_of(backend.service_name(service)), lambda: encode_json(entries())
+            return backend.cached_list(request, lambda: encode_json(entries()), service)
 
         return read_list(backend, request, [topics.service_health(service)], reader, acl_filter.instances)
 
@@ -130,13 +131,19 @@ class HealthEndpoints:
         state = require_name(rest, "check state")
         backend = self._backend
 
+        def has_state(checks: tuple[Check, ...]) -> bool:
+            return state == "any" or state in [check.status for check in checks]
+
         def entries() -> list[JsonObject]:
             found: list[JsonObject] = []
             for node in backend.nodes().values():
-                found += node_checks_json(node)
+                if has_state(node.checks):
+                    found += node_checks_json(node)
             for service in backend.catalog.services().values():
                 for instance in service.instances:
-                    found += instance_checks_json(instance)
+                    # An override appears as a check.
+                    if instance.override or has_state(instance.checks):
+                        found += instance_checks_json(instance)
             return sorted([entry for entry in found if state in ("any", entry["Status"])], key=_by_id)
 
         return self._list(request, topics.checks_in(state), entries)
@@ -149,13 +156,12 @@ class HealthEndpoints:
         predicate = filter_of(request, selectors.CHECK)
 
         def body() -> bytes:
-            nodes = backend.nodes()
+            nodes = backend.nodes() if meta else {}
             found = [entry for entry in entries() if not meta or has_meta(nodes.get(entry["Node"]), meta)]
             return encode_json(found if predicate is None else [entry for entry in found if predicate(entry)])
 
         def reader() -> tuple[int, Callable[[], bytes]]:
-            catalog = backend.catalog
-            return (backend.index_of(backend.service_name(service)) if service else catalog.index), body
+            return backend.cached_list(request, body, service)
 
         return read_list(backend, request, [topic, *topics.node_meta(meta)], reader, acl_filter.checks)
 

@@ -1,15 +1,17 @@
 """``/v1/kv``: reads and writes of one key, or of all keys with a prefix."""
 
+import json
 from functools import partial
 from urllib.parse import urlencode
 
 from quorate.consul.acl.resolver import Authorizer, denied
 from quorate.consul.errors import HttpError
 from quorate.consul.http.blocking_query import QueryResult
+from quorate.consul.http.body_cache import BodyCache
 from quorate.consul.http.parameters import has, number
-from quorate.consul.http.responses import headers, json_response, mark_filtered, respond_later
+from quorate.consul.http.responses import JSON, headers, json_response, mark_filtered, respond_later
 from quorate.consul.kv.backend import KeyQuery, KvBackend
-from quorate.consul.kv.json import PUT_OPTIONS, items_response, key_name, known_lease_of, lease_of
+from quorate.consul.kv.json import PUT_OPTIONS, items_body, key_name, known_lease_of, lease_of
 from quorate.kv.client.records import prefix_end
 from quorate.kv.protocol import commands
 from quorate.kv.protocol.commands import Condition, Write
@@ -28,6 +30,7 @@ class KvEndpoint:
 
     def __init__(self, backend: KvBackend) -> None:
         self._backend = backend
+        self._bodies = BodyCache()
 
     def __call__(self, request: Request, rest: str) -> Response | Pending:
         """Handle GET, PUT or DELETE. Raises HttpError."""
@@ -75,7 +78,9 @@ class KvEndpoint:
             return item.modified, lambda: Response(
                 200, item.value, "text/plain", (*headers(item.modified, service.leaderless_ms), *_RAW)
             )
-        return item.modified, lambda: items_response([(item, machine.leases)], item.modified, service.leaderless_ms)
+        return item.modified, lambda: Response(
+            200, items_body([(item, machine.leases)]), JSON, headers(item.modified, service.leaderless_ms)
+        )
 
     def _prefix(self, start: bytes, end: bytes, keys_only: bool, separator: bytes, request: Request) -> QueryResult:
         """Read a prefix from all shards that it spans. The index is the sum of their indexes, so it grows with each."""
@@ -98,13 +103,20 @@ class KvEndpoint:
             leaderless_ms = max(leaderless_ms, service.leaderless_ms)
         index = max(index, 1)
 
+        def make() -> bytes:
+            if keys_only:
+                names = _keys([item.key for item, _ in found], start, separator)
+                return json.dumps(names, separators=(",", ":")).encode()
+            return items_body([(item, service.machine.leases) for item, service in found])
+
         def respond() -> Response:
             # As in Consul, listing all keys of an empty store gives [], and a prefix without keys gives 404.
             if not found and not (keys_only and not start):
                 return Response(404, b"", headers=headers(index, leaderless_ms))
-            if keys_only:
-                return json_response(_keys([item.key for item, _ in found], start, separator), index, leaderless_ms)
-            return items_response([(item, service.machine.leases) for item, service in found], index, leaderless_ms)
+            # Only a list from which ACLs have removed nothing is shared.
+            cache_key = start.decode(), separator.decode(), str(keys_only)
+            body = self._bodies.get(cache_key, index, make) if len(found) == total else make()
+            return Response(200, body, JSON, headers(index, leaderless_ms))
 
         return index, lambda: mark_filtered(request, respond(), len(found) < total)
 

@@ -9,11 +9,9 @@ from uuid import UUID
 
 from quorate.common.environment import Environment
 from quorate.consul.errors import HttpError
-from quorate.consul.http.responses import JSON, headers
 from quorate.kv.protocol import commands
 from quorate.kv.protocol.items import StoredItem, StoredLease
 from quorate.kv.store.state_machine import CHOSEN_ELSEWHERE
-from quorate.net.http.message import Response
 
 BEHAVIORS = {"release": commands.RELEASE_LOCKS, "delete": commands.DELETE_LOCKED}
 PUT_OPTIONS = commands.KEEP_LEASE | commands.KEEP_EQUAL
@@ -25,7 +23,6 @@ NO_ID = "failed session lookup: index error: UUID must be 36 characters"
 SESSION_FIELDS = ("ID", "Name", "Node", "LockDelay", "Behavior", "TTL", "NodeChecks", "ServiceChecks")
 """The session fields that are stored in the lease's metadata."""
 _HEX_BYTES = re.compile("(?:[0-9a-fA-F]{2}){16,18}")
-_NULL = '"Value":null'
 
 
 def key_name(key: bytes) -> str:
@@ -50,23 +47,24 @@ def item_json(item: StoredItem, leases: dict[int, StoredLease], *, value: bool =
     return entry
 
 
-def items_response(
-    items: Iterable[tuple[StoredItem, dict[int, StoredLease]]], index: int, leaderless_ms: int
-) -> Response:
-    """Return the response that lists the items, each paired with its shard's leases.
+def items_body(items: Iterable[tuple[StoredItem, dict[int, StoredLease]]]) -> bytes:
+    """Return the encoded list of the items' ``item_json``. Each item is paired with its shard's leases.
 
-    Base64 needs no escaping, so values bypass the JSON encoder.
+    It bypasses the JSON encoder, which is several times slower, and would search each value for characters to escape.
     """
     pieces: list[bytes] = []
     for item, leases in items:
-        before, gap, after = json.dumps(item_json(item, leases, value=False), separators=(",", ":")).partition(_NULL)
-        pieces.append(b"," if pieces else b"[")
-        if item.value:
-            pieces += (before.encode(), b'"Value":"', b64encode(item.value), b'"', after.encode())
-        else:
-            pieces.append((before + gap + after).encode())
-    pieces.append(b"]")
-    return Response(200, b"".join(pieces), JSON, headers(index, leaderless_ms))
+        holder = leases.get(item.holder)
+        session = b"" if holder is None else b',"Session":' + json.dumps(session_id(holder)).encode()
+        pieces += (
+            b"," if pieces else b"[",
+            b'{"LockIndex":%d,"Key":%s,"Flags":%d,"Value":'
+            % (item.lock_index, json.dumps(key_name(item.key)).encode(), item.flags),
+            *((b'"', b64encode(item.value), b'"') if item.value else (b"null",)),
+            b'%s,"CreateIndex":%d,"ModifyIndex":%d}' % (session, item.created, item.modified),
+        )
+    pieces.append(b"]" if pieces else b"[]")
+    return b"".join(pieces)
 
 
 # ---- sessions
