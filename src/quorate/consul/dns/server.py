@@ -8,7 +8,8 @@ Unlike Consul, the server never returns an IPv4 address for an AAAA query, or an
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from ipaddress import IPv4Address, IPv6Address, ip_address
-from itertools import islice
+from itertools import chain, islice
+from random import Random
 from typing import Final, NamedTuple
 
 import dns.exception
@@ -181,7 +182,7 @@ class _Resolution:
                 return None
             if ttl is None:
                 ttl = settings.ttl_of(instances[0].service) if instances else 0
-            return self._instance_entries(instances, name, kind, min(ttl, TTL_MAX), depth)
+            return self._instance_entries(iter(instances), name, kind, min(ttl, TTL_MAX), depth)
         if parsed.kind == NODE:
             node = backend.node(parsed.name)
             return (
@@ -191,36 +192,37 @@ class _Resolution:
         records = () if address is None else self._addresses(name, kind, str(address), settings.node_ttl, depth)
         return None if address is None else [_Entry(records)] if records else []
 
-    def _healthy(self, service: str, tag: str = "") -> list[Instance]:
-        """Return the instances that a response may have, shuffled."""
+    def _healthy(self, service: str, tag: str = "") -> Iterator[Instance]:
+        """Yield the instances that a response may have, in random order. Most responses need only the first few."""
         service, allows = self._backend.service_name(service), self._authorizer.allows
         accepted = (PASSING,) if self._settings.only_passing else (PASSING, WARNING)
-        found = [
+        instances = self._backend.instances(service) if allows("service", service) else ()
+        return (
             instance
-            for instance in (self._backend.instances(service) if allows("service", service) else ())
+            for instance in _shuffled(instances, self._backend.env.random)
             if allows("node", instance.node)
             and (not tag or tag in (own.lower() for own in instance.tags))
             and self._status(instance) in accepted
-        ]
-        self._backend.env.random.shuffle(found)
-        return found
+        )
 
     def _status(self, instance: Instance) -> str:
         statuses = instance.health, self._backend.node_of(instance).health
         return CRITICAL if CRITICAL in statuses else WARNING if WARNING in statuses else PASSING
 
     def _instance_entries(
-        self, instances: list[Instance], name: dns.name.Name, kind: RdataType, ttl: int, depth: int
+        self, instances: Iterator[Instance], name: dns.name.Name, kind: RdataType, ttl: int, depth: int
     ) -> Iterable[_Entry] | None:
-        if not instances:
+        first = next(instances, None)
+        if first is None:
             return None
+        instances = chain([first], instances)
         if kind == SRV:
             return _distinct(entry for one in instances if (entry := self._srv_entry(one, name, ttl, depth)))
         entries = self._address_entries(instances, name, kind, ttl, depth)
         return islice(_distinct(entries), self._settings.a_record_limit or None)
 
     def _address_entries(
-        self, instances: list[Instance], name: dns.name.Name, kind: RdataType, ttl: int, depth: int
+        self, instances: Iterable[Instance], name: dns.name.Name, kind: RdataType, ttl: int, depth: int
     ) -> Iterator[_Entry]:
         """Yield the IP addresses. A name with a CNAME record may have no others, so a host name is the last resort."""
         host, found = "", False
@@ -325,12 +327,21 @@ class _Resolution:
         servers, ttl = self._healthy(CONSUL_SERVICE), self._settings.node_ttl
         if kind == SOA:
             _add(response.answer, [self._soa()])
-        for node in map(self._backend.node_of, servers[:_NAME_SERVERS_MAX]):
+        for node in map(self._backend.node_of, islice(servers, _NAME_SERVERS_MAX)):
             if (host := self._node_name(node)) is not None:
                 _add(
                     response.authority if kind == SOA else response.answer, [_Record(self._domain, NS, str(host), ttl)]
                 )
                 _add(response.additional, self._addresses(host, ANY, node.address, ttl, 0))
+
+
+def _shuffled(instances: Sequence[Instance], random: Random) -> Iterator[Instance]:
+    """Yield the instances in random order, with one step of the Fisher-Yates shuffle for each."""
+    left = list(instances)
+    while left:
+        at = random.randrange(len(left))
+        left[at], left[-1] = left[-1], left[at]
+        yield left.pop()
 
 
 def _is_rfc2782(labels: Sequence[str]) -> bool:
