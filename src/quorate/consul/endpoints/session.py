@@ -10,7 +10,7 @@ That entry is in the first shard, and the leaders of the other shards follow it.
 
 import json
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
@@ -214,7 +214,7 @@ class SessionEndpoints:
     def info(self, request: Request, rest: str) -> Pending:
         """Handle ``GET /v1/session/info/<id>``."""
         lease_id = known_lease_of(_require_id(rest))
-        return self._show(request, lambda lease: lease.id == lease_id)
+        return self._show(request, lambda leases: [leases[lease_id]] if lease_id in leases else [])
 
     def node(self, request: Request, rest: str) -> Pending:
         """Handle ``GET /v1/session/node/<name>``."""
@@ -227,13 +227,13 @@ class SessionEndpoints:
         def is_on_node(lease: StoredLease) -> bool:
             return encoded in lease.meta.lower() and str((session_meta(lease) or {}).get("Node")).lower() == name
 
-        return self._show(request, is_on_node)
+        return self._show(request, lambda leases: filter(is_on_node, leases.values()))
 
     def list(self, request: Request, rest: str) -> Pending:
         """Handle ``GET /v1/session/list``."""
-        return self._show(request, lambda lease: True)
+        return self._show(request, lambda leases: leases.values())
 
-    def _show(self, request: Request, predicate: Callable[[StoredLease], bool]) -> Pending:
+    def _show(self, request: Request, select: Callable[[dict[int, StoredLease]], Iterable[StoredLease]]) -> Pending:
         service = self._backend.first
         authorizer = request.authorizer
 
@@ -242,7 +242,7 @@ class SessionEndpoints:
 
         def reader() -> QueryResult:
             machine = service.machine
-            matching = sessions_of(filter(predicate, machine.leases.values()))
+            matching = sessions_of(select(machine.leases))
             found = list(filter(shown, matching)) if authorizer.restricted else matching
             index = max(machine.lease_revision, 1)
             return index, lambda: mark_filtered(
