@@ -113,3 +113,19 @@ def test_many_leases_expire_in_steps() -> None:
         machine.apply(b"".join(expiry.due(100 * _MS)))
         left.append(len(machine.leases))
     assert left == [1500, 500, 0]
+
+
+def test_new_leader_starts_many_timers_in_steps() -> None:
+    machine = KvStateMachine()
+    machine.apply(commands.pack_command(commands.GRANT_LEASE, commands.grant_lease_body(0, 100)) * 12_000)
+    expiry = ExpiryTracker(machine)
+    expiry.begin(0)
+    for now in (10 * _MS, 20 * _MS):
+        assert expiry.deadline() == 0, "timers are left to start"
+        expiry.start_timers(now)
+    left = []
+    for now in (99 * _MS, 100 * _MS, 110 * _MS, 120 * _MS):
+        while 0 <= expiry.deadline() <= now:
+            machine.apply(b"".join(expiry.due(now)))
+        left.append(len(machine.leases))
+    assert left == [12_000, 7000, 2000, 0]

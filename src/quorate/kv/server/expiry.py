@@ -13,6 +13,8 @@ from quorate.kv.store.state_machine import DELAY, LEASE, SESSION, KvStateMachine
 _MS: Final = 1_000_000
 _DUE_MAX: Final = 1000
 """The number of entries that one call of ``due`` handles, which bounds the work of one command."""
+_START_MAX: Final = 5000
+"""The number of timers that one call of ``start_timers`` starts."""
 
 
 class ExpiryTracker:
@@ -34,12 +36,11 @@ class ExpiryTracker:
         machine.timed = self._changed
 
     def begin(self, now: int) -> None:
-        """Start all timers, because this member has become the leader."""
+        """Restart all timers, because this member has become the leader. ``start_timers`` continues the work."""
         self.end()
         self._leading = True
         machine, changed = self._machine, self._changed
-        for lease in machine.leases.values():
-            changed((LEASE, lease.id), lease.ttl_ms)
+        self._begun = {(LEASE, id_): lease.ttl_ms for id_, lease in machine.leases.items() if lease.ttl_ms}
         for session in machine.sessions.values():
             changed((SESSION, session.id), session.ttl_ms)
         for key, ms in machine.delays.items():
@@ -63,11 +64,11 @@ class ExpiryTracker:
                 self._begun.pop(item, None)
 
     def start_timers(self, now: int) -> None:
-        """Start the timers of the entries that the last batches created."""
-        if self._begun:
-            begun, self._begun = self._begun, {}
-            for item, ms in begun.items():
-                self._set(item, now + ms * _MS)
+        """Start the timers of the entries that have none. If some are left, ``deadline`` is in the past."""
+        begun = self._begun
+        for _ in range(min(len(begun), _START_MAX)):
+            item, ms = begun.popitem()
+            self._set(item, now + ms * _MS)
 
     def _set(self, item: Timed, deadline: int) -> None:
         self._deadlines[item] = self._queued[item] = deadline
@@ -102,7 +103,9 @@ class ExpiryTracker:
         heapify(self._heap)
 
     def deadline(self) -> int:
-        """Return the earliest time at which an entry may expire, or -1 if there is none."""
+        """Return the earliest time at which an entry may expire or a timer must start, or -1 if there is none."""
+        if self._begun:
+            return 0
         return self._heap[0][0] if self._heap else -1
 
     def due(self, now: int) -> list[bytes]:
