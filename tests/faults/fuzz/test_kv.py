@@ -20,7 +20,7 @@ from tests.support import soaking
 from tests.support.kv_cluster import KEY, TIMEOUT_S, KvCluster, prove
 from tests.support.processes import wait_until
 
-from quorate.consul.kv.json import items_body, session_json, sessions_of
+from quorate.consul.kv.json import SessionCache, items_body
 from quorate.errors import RemoteProtocolError
 from quorate.kv.protocol import commands, validation, wire
 from quorate.kv.protocol.results import Result, unpack_result
@@ -235,8 +235,7 @@ def test_valid_commands_apply_deterministically_and_render() -> None:
                 assert other.digest() == one.digest(), seed
             shown = [(item, one.leases) for item in one.store.range(b"", b"", one.store.revision, 0)[0]]
             items_body(shown)
-            for lease in sessions_of(one.leases.values()):
-                session_json(lease)
+            SessionCache().sessions(one.leases.values(), one.leases)
     assert accepted >= {commands.CHANGE_ROWS, commands.STAGE, commands.RESTORE}
 
 

@@ -2,6 +2,7 @@
 
 import json
 from random import Random
+from unittest.mock import patch
 
 import pytest
 from hypothesis import given
@@ -11,6 +12,7 @@ from tests.support.virtual_servers import VirtualServers
 
 from quorate.consul.http import body_cache
 from quorate.consul.http.body_cache import BodyCache
+from quorate.consul.kv import json as kv_json
 from quorate.consul.kv.json import item_json, items_body
 from quorate.kv.protocol.items import StoredItem, StoredLease
 
@@ -76,6 +78,18 @@ def test_list_of_keys_is_shared_until_a_key_changes() -> None:
             assert [one["Key"] for one in json.loads(body(cluster, "kv/?recurse"))] == sorted(expected)
             assert json.loads(body(cluster, "kv/?keys")) == sorted(expected)
             assert json.loads(body(cluster, "kv/?keys&separator=/")) == sorted({one[:2] for one in expected})
+
+
+def test_list_of_sessions_encodes_only_the_new_ones() -> None:
+    with VirtualServers() as servers, patch.object(kv_json, "session_json", wraps=kv_json.session_json) as encode:
+        servers.put("catalog/register", {"Node": "a", "Address": "10.0.0.1"})
+        live: list[str] = []
+        for created in range(1, 10):
+            live.append(servers.put("session/create", {"Node": "a", "NodeChecks": []})["ID"])
+            if len(live) > 2:
+                servers.put(f"session/destroy/{live.pop(0)}")
+            assert [one["ID"] for one in json.loads(body(servers, "session/list"))] == sorted(live)
+            assert encode.call_count == created
 
 
 def test_keys_count_against_the_size_limit(monkeypatch: pytest.MonkeyPatch) -> None:

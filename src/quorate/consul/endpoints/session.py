@@ -21,16 +21,16 @@ from quorate.consul.errors import DECODE_FAILED, HttpError
 from quorate.consul.http.blocking_query import ComparingQuery, QueryResult
 from quorate.consul.http.go_json import Fields, decode
 from quorate.consul.http.parameters import NODE_HEADER
-from quorate.consul.http.responses import json_response, mark_filtered, respond_later
+from quorate.consul.http.responses import JSON, headers, json_response, mark_filtered, respond_later
 from quorate.consul.http.unsupported import check_scope_fields
 from quorate.consul.kv.backend import KvBackend
 from quorate.consul.kv.json import (
     BEHAVIORS,
+    SessionCache,
     known_lease_of,
     new_session_id,
     session_json,
     session_meta,
-    sessions_of,
 )
 from quorate.consul.kv.settings import TTL_MAX, ConsulSettings
 from quorate.kv.protocol import commands
@@ -57,6 +57,7 @@ class SessionEndpoints:
         self._warned = False
         self._backend = backend
         self._settings = settings
+        self._cache = SessionCache()
         if catalog is not None and len(backend.server.shards.services) > 1:
             backend.first.lease_waiters[self] = self._end_in_other_shards
             self._poll()
@@ -237,17 +238,15 @@ class SessionEndpoints:
         service = self._backend.first
         authorizer = request.authorizer
 
-        def shown(lease: StoredLease) -> bool:
-            return bool(authorizer.allows("session", str((session_meta(lease) or {}).get("Node"))))
-
         def reader() -> QueryResult:
             machine = service.machine
-            matching = sessions_of(select(machine.leases))
-            found = list(filter(shown, matching)) if authorizer.restricted else matching
+            matching = self._cache.sessions(select(machine.leases), machine.leases)
+            all_seen = not authorizer.restricted
+            found = [one.text for one in matching if all_seen or authorizer.allows("session", one.node)]
             index = max(machine.lease_revision, 1)
             return index, lambda: mark_filtered(
                 request,
-                json_response([session_json(lease) for lease in found], index, service.leaderless_ms),
+                Response(200, b"[%s]" % b",".join(found), JSON, headers(index, service.leaderless_ms)),
                 len(found) < len(matching),
             )
 

@@ -4,7 +4,8 @@ import json
 import re
 from base64 import b64encode
 from collections.abc import Iterable
-from typing import Any
+from operator import attrgetter
+from typing import Any, NamedTuple
 from uuid import UUID
 
 from quorate.common.environment import Environment
@@ -121,7 +122,35 @@ def session_json(lease: StoredLease) -> dict[str, Any]:
     }
 
 
-def sessions_of(leases: Iterable[StoredLease]) -> list[StoredLease]:
-    """Return the leases that are sessions, sorted by session ID."""
-    found = [(str(meta["ID"]), lease) for lease in leases if (meta := session_meta(lease)) is not None]
-    return [lease for _, lease in sorted(found, key=lambda pair: pair[0])]
+class EncodedSession(NamedTuple):
+    """A session's ID, its node, and its encoded ``session_json``."""
+
+    id: str
+    node: str
+    text: bytes
+
+
+class SessionCache:
+    """Encodes each session once, because a lease never changes."""
+
+    def __init__(self) -> None:
+        self._known: dict[tuple[int, int], EncodedSession | None] = {}
+        """By the lease's number and the revision of its grant. None marks a lease that is not a session."""
+
+    def sessions(self, selected: Iterable[StoredLease], leases: dict[int, StoredLease]) -> list[EncodedSession]:
+        """Return those of the ``selected`` leases that are sessions, sorted by ID. ``leases`` are all that exist."""
+        if len(self._known) > 2 * len(leases):
+            live = [(lease.id, lease.created) for lease in leases.values()]
+            self._known = {key: self._known[key] for key in live if key in self._known}
+        return sorted(filter(None, map(self._encoded, selected)), key=attrgetter("id"))
+
+    def _encoded(self, lease: StoredLease) -> EncodedSession | None:
+        key = lease.id, lease.created
+        if key not in self._known:
+            self._known[key] = None if session_meta(lease) is None else _encode_session(lease)
+        return self._known[key]
+
+
+def _encode_session(lease: StoredLease) -> EncodedSession:
+    entry = session_json(lease)
+    return EncodedSession(str(entry["ID"]), str(entry["Node"]), json.dumps(entry, separators=(",", ":")).encode())
