@@ -4,25 +4,34 @@
 #     podman build --target kafka -t quorate-kafka .            # replaces apache/kafka in a compose file
 #     podman build --target zookeeper -t quorate-zookeeper .    # replaces zookeeper
 #
-# BASE is an image with Python 3.11 or newer. PIP_INDEX_URL overrides pip's default package index.
+# BASE is an image with Python 3.11 or newer. PIP_INDEX_URL overrides pip's default package index. The
+# images run the full build, which takes minutes to compile; `--build-arg BUILD=default` takes seconds.
 
 ARG BASE=python:3.13-slim
 
+# Only this stage has a compiler and the build tools.
 FROM ${BASE} AS build
+RUN command -v gcc \
+    || if command -v apk; then apk add --no-cache gcc musl-dev; \
+    else apt-get update && apt-get install --yes --no-install-recommends gcc libc6-dev; fi
 ARG PIP_INDEX_URL
 ENV PIP_NO_CACHE_DIR=1 PIP_DISABLE_PIP_VERSION_CHECK=1
 WORKDIR /src
-COPY requirements/runtime.txt requirements/regex.txt requirements/build.txt requirements/
-RUN python3 -m venv /opt/quorate \
-    && /opt/quorate/bin/pip install -r requirements/build.txt -r requirements/runtime.txt
-RUN /opt/quorate/bin/pip install --only-binary :all: -r requirements/regex.txt \
+COPY requirements/runtime.txt requirements/regex.txt requirements/build.txt requirements/compile.txt requirements/
+RUN python3 -m venv /opt/tools \
+    && /opt/tools/bin/pip install -r requirements/build.txt -r requirements/compile.txt \
+    && python3 -m venv --without-pip /opt/quorate \
+    && /opt/tools/bin/pip --python /opt/quorate install -r requirements/runtime.txt
+RUN /opt/tools/bin/pip --python /opt/quorate install --only-binary :all: -r requirements/regex.txt \
     || echo "google-re2 has no wheel for this base image, so servers refuse regular expressions"
 COPY pyproject.toml setup.py README.md LICENSE ./
+COPY scripts/compile.py scripts/
 COPY src src
-# Remove the build tools, so that the final image does not contain them.
-RUN /opt/quorate/bin/pip install --no-deps --no-build-isolation . \
-    && /opt/quorate/bin/pip uninstall --yes setuptools pip \
-    && python3 -m compileall -q /opt/quorate/lib
+ARG BUILD=full
+RUN QUORATE_BUILD=$BUILD /opt/tools/bin/pip wheel --no-deps --no-build-isolation --wheel-dir dist . \
+    && /opt/tools/bin/pip --python /opt/quorate install --no-deps dist/*.whl \
+    && python3 -m compileall -q /opt/quorate/lib \
+    && /opt/quorate/bin/quorate --version | grep "($BUILD build)"
 
 FROM ${BASE} AS runtime
 COPY --from=build /opt/quorate /opt/quorate

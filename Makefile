@@ -1,56 +1,45 @@
 # make up          start three nodes of each service on this machine (ARGS="--nodes 1 --port-base 2181")
+# make compile     compile all hot modules, which takes minutes; `make up` and .venv/bin/quorate then run this full build
 # make demo        watch the seven mechanisms work and survive faults (ARGS="paxos --lang zh")
 # make test-unit   run the unit tests
 # make test        run the unit, simulation and integration tests (ARGS="tests/unit/kafka -k isr" selects others)
-# make test-all    run every tier but soak: also test-slow, test-compat, test-faults and test-mutation
+# make test-all    run every tier but soak: also test-slow, test-compiled, test-compat, test-faults and test-mutation
 # make test-databases  run the transaction tests on MySQL 8.4, MySQL 9 and PostgreSQL 18; `make soak` ends with it
 # make soak        run random seeds, chaos and fuzzing for an hour (MINUTES=10)
 # make coverage    list the lines, deletions and options that no real process reaches (ARGS=FILE adds to the last run)
 # make lint        check style, types, layers and conventions
 # make docs        build the documentation site in build/site, and check its links
 # make diagrams    redraw docs/images/mechanism-*.svg from simulation traces
-# make wheel       build dist/quorate_server-*.whl
+# make wheel       build dist/quorate_server-*.whl (QUORATE_BUILD=full, default or interpreted)
 # make bench       benchmark ZooKeeper against Apache's; `make bench-deps` installs what all benchmarks need
 # make clean       remove what was built, but keep ./data
-#
-# With COMPILED=1, the wheel and the tests use the hot modules compiled by mypyc. Compiling takes minutes.
 
 VENV := .venv
 BIN := $(VENV)/bin
 PIP := $(BIN)/python -m pip install --quiet --disable-pip-version-check --no-input
 ARGS ?=
 MINUTES ?= 60
-COMPILED ?=
 DATABASES ?= mysql-8.4 mysql-9,postgresql-18
 
-ifdef COMPILED
-# The contents of the compiled wheel precede the clone's sources on the path.
-PACKAGE := build/compiled
-WANTED := not soak and not patches
-PYTEST := PYTHONPATH="$(CURDIR)/$(PACKAGE)" $(BIN)/python -m pytest -o pythonpath=. -m "$(WANTED)"
-# Some other tests patch or trace functions, which compiled modules do not allow.
-TESTS := tests/compat/zookeeper/test_differential.py tests/simulation/zookeeper/test_seeds.py \
-	tests/integration/kv/test_client.py tests/unit/zookeeper tests/unit/consensus tests/unit/kv \
-	tests/unit/kafka tests/simulation/kafka/test_seeds.py tests/faults/fuzz/test_kafka.py \
-	tests/integration/kafka/test_clients.py tests/integration/kafka/test_security.py
-else
-WANTED := not soak
 PYTEST := $(BIN)/python -m pytest
-TESTS := -m "$(WANTED) and not compat and not slow" tests/integration tests/simulation tests/unit
-endif
+TESTS := -m "not soak and not compat and not slow" tests/integration tests/simulation tests/unit
+# The tests of every service, and what else runs their code in a user's installation.
+COMPILED_TESTS := $(addprefix tests/integration/,kafka zookeeper kv consul registry sentinel consensus node) \
+	$(addprefix tests/integration/transactions/,test_kv_participant.py test_zookeeper_log.py) \
+	tests/simulation/test_every_protocol.py
 # macOS has no nproc.
 CPUS := $(shell nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
 # The tests of one file share their servers, and they wait for them about half of the time.
 BY_FILE := -n $(shell echo $$((2 * $(CPUS)))) --dist loadfile --no-loadscope-reorder
 CPU_BOUND := -n $(CPUS) --dist worksteal
 SHORT = --quiet --tb=short --disable-warnings -o console_output_style=classic --report build/reports/$@.txt
-TIERS := test-unit test test-slow test-compat test-faults test-mutation test-databases
+TIERS := test-unit test test-slow test-compiled test-compat test-faults test-mutation test-databases
 TRANSACTIONS := $(foreach tier,integration compat faults faults/chaos,tests/$(tier)/transactions)
 
 # pytest caches its rewritten assertions, even if the environment tells Python not to write bytecode.
 $(TIERS) soak coverage: export PYTHONDONTWRITEBYTECODE =
 
-.PHONY: up demo $(TIERS) test-all soak coverage bytecode lint docs diagrams wheel bench bench-deps clean
+.PHONY: up compile demo $(TIERS) test-all soak coverage bytecode lint docs diagrams wheel bench bench-deps clean
 .NOTPARALLEL:
 
 up: bytecode
@@ -61,21 +50,26 @@ demo: bytecode
 
 # Start-up time counts, so compile the sources even if the environment tells Python not to write bytecode.
 bytecode: $(VENV)/runtime.stamp
+	@$(BIN)/python scripts/compile.py default
 	@$(BIN)/python -m compileall -q -j 0 src/quorate
 
+compile: $(VENV)/runtime.stamp
+	@$(BIN)/python scripts/compile.py full
+
 # Each tier installs only what it uses.
-$(TIERS) soak coverage: $(VENV)/test.stamp bytecode $(PACKAGE)
-test: $(if $(COMPILED),deps-compat,deps-test) $(VENV)/collected.stamp
+$(TIERS) soak coverage: $(VENV)/test.stamp bytecode
+test: deps-test $(VENV)/collected.stamp
 test-compat test-databases coverage: deps-compat
 test-slow: deps-test
+test-compiled: deps-test deps-compile compile
 test-faults: deps-faults
 test-mutation: deps-mutation
 soak: deps-compat deps-mutation
 deps-compat: $(VENV)/compat.stamp
 deps-mutation: $(VENV)/mutation.stamp
 
-.PHONY: deps-test deps-compat deps-faults deps-mutation
-deps-test deps-compat deps-faults deps-mutation: $(VENV)/test.stamp
+.PHONY: deps-test deps-compile deps-compat deps-faults deps-mutation
+deps-test deps-compile deps-compat deps-faults deps-mutation: $(VENV)/test.stamp
 	@scripts/test-deps $(@:deps-%=%)
 
 test-unit:
@@ -85,10 +79,13 @@ test:
 	@$(PYTEST) $(SHORT) $(BY_FILE) $(or $(ARGS),$(TESTS))
 
 test-slow:
-	@$(PYTEST) $(SHORT) $(BY_FILE) $(or $(ARGS),-m "$(WANTED) and slow and not compat" tests/integration tests/simulation)
+	@$(PYTEST) $(SHORT) $(BY_FILE) $(or $(ARGS),-m "not soak and slow and not compat" tests/integration tests/simulation)
+
+test-compiled:
+	@QUORATE_BUILD=full $(PYTEST) $(SHORT) $(BY_FILE) -m "not soak and not compat and not patches" $(or $(ARGS),$(COMPILED_TESTS))
 
 test-compat:
-	@$(PYTEST) $(SHORT) $(BY_FILE) $(or $(ARGS),-m "$(WANTED) and compat" tests/compat tests/integration)
+	@$(PYTEST) $(SHORT) $(BY_FILE) $(or $(ARGS),-m "not soak and compat" tests/compat tests/integration)
 
 test-faults:
 	@$(PYTEST) $(SHORT) $(BY_FILE) $(or $(ARGS),tests/faults)
@@ -96,7 +93,7 @@ test-faults:
 test-mutation:
 	@$(PYTEST) $(SHORT) $(CPU_BOUND) $(or $(ARGS),tests/mutation)
 
-test-all: test test-slow test-compat test-faults test-mutation
+test-all: test test-slow test-compiled test-compat test-faults test-mutation
 
 soak:
 	QUORATE_SOAK_MINUTES=$(MINUTES) $(PYTEST) -ra -m "soak or chaos" $(ARGS)
@@ -126,23 +123,10 @@ docs: $(VENV)/docs.stamp
 diagrams: $(VENV)/runtime.stamp
 	$(BIN)/python scripts/diagrams.py
 
-WHEEL = $(BIN)/python -m pip wheel --quiet --disable-pip-version-check --no-deps --no-build-isolation
-
 # setuptools would add the leftovers of an earlier build in build/lib to the wheel.
 wheel: $(VENV)/runtime.stamp
 	@rm -rf build/lib* build/bdist*
-ifdef COMPILED
-	$(PIP) --constraint requirements/lint.txt mypy
-	QUORATE_USE_MYPYC=1 $(WHEEL) --wheel-dir dist .
-else
-	$(WHEEL) --wheel-dir dist .
-endif
-
-build/compiled: setup.py pyproject.toml $(shell find src -name '*.py')
-	@rm -rf build/lib* build/bdist* build/wheel $@
-	$(PIP) --constraint requirements/lint.txt mypy
-	QUORATE_USE_MYPYC=1 $(WHEEL) --wheel-dir build/wheel .
-	$(PIP) --no-deps --target $@ build/wheel/*.whl
+	$(BIN)/python -m pip wheel --quiet --disable-pip-version-check --no-deps --no-build-isolation --wheel-dir dist .
 
 bench-deps: deps-compat bytecode
 	$(PIP) -r requirements/bench.txt
@@ -151,13 +135,14 @@ bench-deps: deps-compat bytecode
 bench: bench-deps
 	$(BIN)/python -m benchmarks.zookeeper $(ARGS)
 
-$(VENV)/runtime.stamp: requirements/runtime.txt requirements/regex.txt requirements/build.txt pyproject.toml setup.py scripts/valkey
+$(VENV)/runtime.stamp: $(patsubst %,requirements/%.txt,runtime regex build compile) pyproject.toml setup.py scripts/valkey
 	@echo "Installing Quorate and its dependencies into $(VENV)"
 	@scripts/venv $(VENV)
 	@$(PIP) -r requirements/build.txt
 	@$(PIP) -r requirements/runtime.txt
 	@$(PIP) --only-binary :all: -r requirements/regex.txt 2>/dev/null || echo "google-re2 has no wheel for this system, so servers refuse regular expressions"
-	@$(PIP) --no-deps --no-build-isolation --editable .
+	@$(PIP) --only-binary :all: --no-compile -r requirements/compile.txt || echo "mypyc has no wheel for this system"
+	@QUORATE_BUILD=interpreted $(PIP) --no-deps --no-build-isolation --editable .
 	@scripts/valkey $(VENV) --unless-there
 	@touch $@
 
@@ -175,5 +160,5 @@ $(VENV)/collected.stamp: $(VENV)/test.stamp
 	@touch $@
 
 clean:
-	rm -rf $(VENV) build dist .mypy_cache .pytest_cache .ruff_cache .import_linter_cache .hypothesis src/quorate.egg-info benchmarks/zookeeper/load
+	rm -rf $(VENV) build dist .mypy_cache .pytest_cache .ruff_cache .import_linter_cache .hypothesis src/quorate.egg-info src/quorate/_compiled benchmarks/zookeeper/load
 	find src tests benchmarks -name __pycache__ -prune -exec rm -rf {} +

@@ -1,4 +1,5 @@
-# Builds the plain wheel and the compiled wheels. For a tag, it attaches them to a draft release.
+# Builds a wheel with the full build for each platform, and a plain wheel for all others. For a tag, it attaches them to
+# a draft release.
 name: Release
 
 on:
@@ -15,7 +16,7 @@ jobs:
     timeout-minutes: 15
     steps:
       - uses: actions/checkout@v5
-      - run: make wheel
+      - run: QUORATE_BUILD=interpreted make wheel
       - name: Use every service of the wheel
         run: |
           .venv/bin/pip install --force-reinstall --no-deps dist/*.whl
@@ -29,7 +30,7 @@ jobs:
 
   # pyproject.toml has the settings of cibuildwheel.
   compiled:
-    name: compiled for Python ${{ matrix.python }} on ${{ matrix.os }}
+    name: full build for Python ${{ matrix.python }} on ${{ matrix.os }}
     runs-on: ${{ matrix.os }}
     timeout-minutes: 60
     strategy:

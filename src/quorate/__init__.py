@@ -25,6 +25,10 @@ A package imports only the packages listed below it (see docs/architecture.md)::
     runtime                 real sockets, files, TLS and processes
     net, security, common   shared code without I/O
     errors                  the exception hierarchy
+    builds                  the choice between compiled code and the sources
 """
+
+# Importing it installs the finder of compiled modules, which must precede all other imports of the package.
+from quorate import builds as builds
 
 __version__ = "0.1.0"

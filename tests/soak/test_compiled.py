@@ -1,4 +1,4 @@
-"""The compiled build produces the same simulation events as the pure Python build."""
+"""The full build produces the same simulation events as the interpreted sources."""
 
 import os
 import subprocess
@@ -8,8 +8,6 @@ from pathlib import Path
 import pytest
 from tests.support.processes import ROOT
 
-PURE = ROOT / "src"
-COMPILED = ROOT / "build" / "compiled"
 MODULES = {
     "zab": "quorate.zookeeper.server.server",
     "paxos": "quorate.kv.store.state_machine",
@@ -21,12 +19,12 @@ SEEDS = {"zab": 12, "paxos": 12, "shards": 12, "kafka": 40}
 """The number of seeds. Kafka's first twelve include the faulty peer and damaged disks, as its ``test_seeds`` checks."""
 
 
-def run(packages: Path, protocol: str, seed: int, trace: Path) -> str:
+def run(build: str, protocol: str, seed: int, trace: Path) -> str:
     """Run one seed and return its output. The events are written to ``trace``."""
     command = [sys.executable, "-m", "quorate", "simulate", protocol, "--seed", str(seed), "--trace-json", str(trace)]
     done = subprocess.run(
         command,
-        env={**os.environ, "PYTHONPATH": str(packages)},
+        env={**os.environ, "QUORATE_BUILD": build},
         cwd=trace.parent,
         capture_output=True,
         text=True,
@@ -39,14 +37,13 @@ def run(packages: Path, protocol: str, seed: int, trace: Path) -> str:
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("protocol", MODULES)
 def test_compiled_build_produces_same_events(protocol: str, tmp_path: Path) -> None:
-    subprocess.run(["make", str(COMPILED.relative_to(ROOT)), "COMPILED=1"], cwd=ROOT, check=True)
+    subprocess.run(["make", "compile"], cwd=ROOT, check=True)
     where = [sys.executable, "-c", f"import {MODULES[protocol]} as module; print(module.__file__)"]
-    found = subprocess.run(where, env={**os.environ, "PYTHONPATH": str(COMPILED)}, capture_output=True, text=True)
-    assert found.stdout.startswith(str(COMPILED))
+    found = subprocess.run(where, env={**os.environ, "QUORATE_BUILD": "full"}, capture_output=True, text=True)
     assert found.stdout.rstrip().endswith(".so")
     trace = tmp_path / "trace.json"
     for seed in range(1, SEEDS[protocol] + 1):
-        output = run(PURE, protocol, seed, trace)
+        output = run("interpreted", protocol, seed, trace)
         events = trace.read_bytes()
-        assert run(COMPILED, protocol, seed, trace) == output
+        assert run("full", protocol, seed, trace) == output
         assert trace.read_bytes() == events, f"seed {seed}"

@@ -21,6 +21,8 @@ import yaml
 from tests.support.namespaces import network_or_skip
 from tests.support.processes import PACKAGES, ROOT, ServerProcess, wait_until
 
+from quorate import builds
+
 TIMEOUT_S = 180.0
 _PATH = "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _SYSTEM = ("/usr", "/bin", "/sbin", "/lib", "/lib64", "/dev", "/proc")
@@ -53,7 +55,7 @@ class Container:
 
     def _create(self) -> None:
         folder, name, service = self._folder, self.name, self.service
-        self._environment = {"PATH": _PATH}
+        self._environment = {"PATH": _PATH, builds.VARIABLE: builds.running()}
         self._user, self._directory = "0:0", "/"
         python = (sys.prefix, sys.base_prefix, PACKAGES, *sys.path)
         self._mounts = {path: path for path in (*_SYSTEM, *sorted(filter(None, python))) if Path(path).is_dir()}

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
 
+from quorate import builds
 from quorate.common.environment import MILLISECOND, Listener
 from quorate.errors import ConfigError, UnavailableError, UsageError
 from quorate.kafka.config.server import ServerConfig
@@ -220,6 +221,9 @@ class KafkaProcess:
     def _ready(self) -> None:
         if not self._serves:
             self._serves = True
+            if builds.running() == "interpreted":
+                # pip hides what the installation says about a missing compiler.
+                log.info("the record loops run interpreted; an installation with a C compiler makes them faster")
             log.info("ready")
         self._env.report_role("controller" if self.node.metadata.leader == self._config.node_id else "broker")
 

@@ -17,6 +17,7 @@ from dns.exception import Timeout
 from dns.message import make_query
 from dns.query import udp
 from tests.support.processes import ROOT, free_ports, wait_until
+from tests.support.project import copy_project
 
 from quorate.common.extras import REQUIREMENTS
 
@@ -48,9 +49,7 @@ class Installation:
         self.home = folder / "home"
         self.conda = folder / "conda"
         shutil.copytree(PREFIX, self.conda, symlinks=True, copy_function=link_or_copy)
-        shutil.copytree(ROOT / "src", self.home / "clone/src", ignore=shutil.ignore_patterns("__pycache__", "*-info"))
-        for name in ("pyproject.toml", "setup.py", "README.md", "LICENSE"):
-            shutil.copy(ROOT / name, self.home / "clone")
+        copy_project(self.home / "clone")
         shutil.copy(Path(__file__).with_name("smoke.py"), self.home)
         for path in [self.home, *self.home.rglob("*")] if UNPRIVILEGED else ():
             os.chown(path, NOBODY, NOBODY)
@@ -99,6 +98,10 @@ def test_every_service_works(installed: Installation) -> None:
     )
     worked = installed.run("python", "smoke.py", PYTHONPATH=str(installed.home / "clients"))
     assert sorted(worked.split()) == ["consul", "eureka", "kafka", "kv", "sentinel", "zookeeper"]
+
+
+def test_without_a_compiler_the_sources_run(installed: Installation) -> None:
+    assert installed.run("quorate", "--version").endswith(" (interpreted build)\n")
 
 
 @pytest.mark.parametrize("name", ["zab", "kafka"])

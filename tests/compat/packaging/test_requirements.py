@@ -18,7 +18,9 @@ def requirements(monkeypatch: pytest.MonkeyPatch, libc: str = "glibc") -> list[R
         found.extend(map(Requirement, install_requires))
 
     with monkeypatch.context() as patch:
-        patch.setitem(sys.modules, "setuptools", SimpleNamespace(setup=setup, Extension=object))
+        patch.setitem(sys.modules, "setuptools", SimpleNamespace(setup=setup, Distribution=object))
+        patch.setitem(sys.modules, "setuptools.command.build_py", SimpleNamespace(build_py=object))
+        patch.setenv("QUORATE_BUILD", "interpreted")
         patch.setattr(sys, "platform", "linux")
         patch.setattr(platform, "libc_ver", lambda: (libc, ""))
         runpy.run_path(str(ROOT / "setup.py"))
@@ -52,4 +54,4 @@ def test_every_requirement_has_a_runtime_pin(monkeypatch: pytest.MonkeyPatch) ->
     """``make up`` and the Containerfile install only the pins."""
     pins = dict(line.split("==") for line in (ROOT / "requirements/runtime.txt").read_text().replace("_", "-").split())
     for requirement in requirements(monkeypatch, "musl"):
-        assert pins[requirement.name] in requirement.specifier
+        assert pins[requirement.name.replace("_", "-")] in requirement.specifier

@@ -19,7 +19,7 @@ def run(*words: str) -> tuple[int, str, str]:
 
 
 def test_version() -> None:
-    assert run("--version") == (0, f"quorate {quorate.__version__}\n", "")
+    assert run("--version") == (0, f"quorate {quorate.__version__} ({quorate.builds.running()} build)\n", "")
 
 
 def test_help_names_every_command() -> None:

@@ -1,11 +1,12 @@
 """The table of subcommands and their dispatch. A subcommand is imported only when it runs, to keep start-up fast."""
 
 import argparse
+import sys
 from collections.abc import Sequence
 from importlib import import_module
 from typing import NoReturn, Protocol
 
-from quorate import __version__
+from quorate import __version__, builds
 from quorate.errors import UsageError
 
 _COMMANDS = {
@@ -63,10 +64,20 @@ class _OneSentenceParser(argparse.ArgumentParser):
         return counts
 
 
+class _Version(argparse.Action):
+    """Prints the version. Unlike argparse's action, it finds out the build only if the option is used."""
+
+    def __call__(self, parser: argparse.ArgumentParser, *_: object, **__: object) -> NoReturn:
+        sys.stdout.write(f"quorate {__version__} ({builds.running()} build)\n")
+        parser.exit()
+
+
 def run(words: Sequence[str]) -> int:
     """Parse the arguments, run the subcommand, and return its exit status."""
     parser = _OneSentenceParser("quorate", description="Coordination services for distributed systems.")
-    parser.add_argument("--version", action="version", version=f"quorate {__version__}")
+    parser.add_argument(
+        "--version", action=_Version, nargs=0, dest=argparse.SUPPRESS, help="show version and build"
+    )
     commands = parser.add_subparsers(dest="command", metavar="COMMAND", required=True)
     name = next((word for word in words if not word.startswith("-")), "")
     command: Command | None = None

@@ -1,6 +1,6 @@
 """The explorer, an explicit-state model checker, and its state spaces over the production cores."""
 
-from quorate.common.mypyc import prefer_sources
+from quorate.builds import prefer_sources
 
 # The state spaces pickle the cores, so they need the uncompiled modules.
 prefer_sources("quorate.consensus.")

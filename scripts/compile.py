@@ -1,0 +1,359 @@
+"""Compile the modules of a build with mypyc. Only groups whose sources have changed are compiled again.
+
+Usage: python scripts/compile.py default|full [PACKAGE]
+
+The result goes into the folder of the package, by default src/quorate, where ``quorate.builds`` finds it. The default
+build is optional: if it cannot be compiled, this script says why and succeeds. docs/decisions/0026 has the reasons.
+"""
+
+import ast
+import functools
+import hashlib
+import importlib.util
+import marshal
+import os
+import runpy
+import shlex
+import shutil
+import subprocess
+import sys
+import sysconfig
+import tempfile
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from importlib.machinery import EXTENSION_SUFFIXES
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[1]
+SOURCES = ROOT / "src" / "quorate"
+TOOLS = ROOT / "requirements" / "compile.txt"
+
+# These modules are on the write path, but are not compiled:
+# - consensus/zab/election, election_links: they are idle while a leader serves, and the simulation subclasses the
+#   election.
+# - errors: uncompiled modules subclass its classes, which mypyc does not allow.
+# - runtime/net/stream, tls_stream: their classes extend asyncio's.
+# - runtime/disk/aio_fsync, open_files: they mostly make system calls, and tests replace those calls.
+# - consensus/paxos/group, peer: the simulation's checker intercepts their calls.
+# - consensus/paxos/host: the Kafka controller subclasses its class.
+# - consensus/paxos/messages: its comparisons use __slots__.
+# - kafka/protocol/compiler, messages: their time goes into the codecs that they generate at run time.
+# - kafka/protocol/errors: uncompiled modules subclass KafkaError.
+# - kafka/network/counters, kafka/metadata: they copy and compare objects by the names in __slots__.
+# - kafka/coordinator/transaction: compiling it gains nothing measurable.
+# - transactions: it consists of generators, which are no faster when compiled.
+#
+# The simulation patches kv, kafka and consensus/paxos only to plant bugs, which requires the sources.
+#
+# Each group is one library, in which calls are direct. The largest come first, so that all CPUs finish together.
+GROUPS = {
+    "zookeeper": """
+        common/histogram
+        common/jute
+        consensus/batching
+        consensus/contract
+        consensus/driver
+        consensus/zab/validation
+        consensus/zab/history
+        consensus/zab/leader
+        consensus/zab/learner
+        consensus/zab/messages
+        consensus/zab/peer
+        consensus/zab/quorum_links
+        consensus/zab/replica
+        consensus/zab/standalone
+        consensus/zab/wire
+        runtime/disk/file_operations
+        runtime/disk/file_disk
+        common/disk
+        zookeeper/protocol/acl
+        zookeeper/server/auth
+        zookeeper/protocol/requests
+        zookeeper/tree/outstanding_changes
+        zookeeper/server/connection
+        zookeeper/tree/digest
+        zookeeper/server/local_sessions
+        zookeeper/server/member
+        zookeeper/tree/data_node
+        zookeeper/protocol/paths
+        zookeeper/server/prep_request_processor
+        zookeeper/tree/permissions
+        zookeeper/tree/quota
+        zookeeper/server/reads
+        zookeeper/server/responses
+        zookeeper/server/request
+        zookeeper/server/server
+        zookeeper/server/session_tracker
+        zookeeper/persistence/snapshot
+        zookeeper/server/stats
+        zookeeper/persistence/store
+        zookeeper/server/timings
+        zookeeper/tree/data_tree
+        zookeeper/persistence/txn_log
+        zookeeper/protocol/txns
+        zookeeper/tree/watches
+    """,
+    "kafka": """
+        kafka/apis/fetch
+        kafka/apis/fetch_session
+        kafka/apis/produce
+        kafka/apis/produce_batching
+        kafka/coordinator/broker_client
+        kafka/coordinator/shards
+        kafka/coordinator/transaction_verification
+        kafka/coordinator/write_batcher
+        kafka/coordinator/writer
+        kafka/log/files/evidence
+        kafka/log/files/flusher
+        kafka/log/files/health
+        kafka/log/files/log_files
+        kafka/log/files/recovery_point
+        kafka/log/files/segments
+        kafka/log/files/tasks
+        kafka/log/files/writer
+        kafka/log/partition
+        kafka/log/producer_state
+        kafka/log/segment
+        kafka/log/tail_cache
+        kafka/log/validation
+        kafka/log/volume
+        kafka/network/dispatch
+        kafka/network/network_client
+        kafka/network/purgatory
+        kafka/network/request
+        kafka/network/socket_server
+        kafka/protocol/batches
+        kafka/protocol/bounds
+        kafka/protocol/fetch/request
+        kafka/protocol/fetch/response
+        kafka/protocol/frames
+        kafka/protocol/header
+        kafka/protocol/produce
+        kafka/protocol/replica_fetch
+        kafka/protocol/varints
+        kafka/replication/contract
+        kafka/replication/follower_session
+        kafka/replication/follower_state
+        kafka/replication/isr
+        kafka/replication/partition
+        kafka/replication/replica
+        kafka/replication/replica_fetcher
+    """,
+    "store": """
+        consensus/paxos/acceptor
+        consensus/paxos/validation
+        consensus/paxos/journal
+        consensus/paxos/leader
+        consensus/paxos/links
+        consensus/paxos/log
+        consensus/paxos/wire
+        kv/protocol/validation
+        kv/protocol/commands
+        kv/server/connections
+        kv/server/expiry
+        kv/server/server
+        kv/store/intents
+        kv/protocol/items
+        kv/store/state_machine
+        kv/store/mvcc
+        kv/protocol/results
+        kv/server/service
+        kv/server/fair_queue
+        kv/server/retention
+        kv/server/watches
+        kv/protocol/wire
+    """,
+    "registry": """
+        consul/catalog/backend
+        consul/catalog/query_params
+        consul/catalog/response_cache
+        consul/endpoints/health
+        consul/http/parameters
+        consul/http/responses
+        consul/http/router
+        net/http/connection
+        net/http/fast_parser
+        net/http/message
+        net/time_slicing
+        registry/health/deadlines
+        registry/state/catalog
+    """,
+    "groups": """
+        kafka/coordinator/group/classic/group
+        kafka/coordinator/group/classic/members
+        kafka/coordinator/group/classic/rebalance
+        kafka/coordinator/group/coordinator
+        kafka/coordinator/group/handlers/membership
+        kafka/coordinator/group/handlers/offset_commit
+        kafka/coordinator/group/offsets
+        kafka/coordinator/group/records
+        kafka/coordinator/group/shard
+    """,
+    "records": "kafka/protocol/record_loops",
+}
+
+BUILDS = {"default": ["records"], "full": list(GROUPS)}
+
+# The result must not depend on the packages that happen to be installed.
+MYPY_FLAGS = ["--config-file=", "--no-site-packages", "--ignore-missing-imports", "--follow-imports=silent"]
+# Without the first two, calls between compiled functions go through the PLT and are never inlined. mypyc makes warnings
+# errors, so a new warning of a new compiler would fail the build.
+C_FLAGS = ["-fvisibility=hidden", "-fno-plt", "-w"]
+OPTIMIZATION = dict.fromkeys(GROUPS, "1") | {"records": "2"}
+
+
+class CompileError(Exception):
+    """A build cannot be compiled."""
+
+
+def missing_compiler() -> str:
+    """Return what this machine lacks to compile C extensions, or ""."""
+    compiler = shlex.split(os.environ.get("CC") or sysconfig.get_config_var("CC") or "cc")[0]
+    if not shutil.which(compiler):
+        return f"the C compiler {compiler} is not installed"
+    if not Path(sysconfig.get_path("include"), "Python.h").exists():
+        return "Python's C headers are not installed (Debian has them in python3-dev)"
+    return ""
+
+
+def module_files(name: str) -> Iterator[Path]:
+    """Yield the files that importing a dotted name runs: those of its packages, and its own."""
+    top, *parts = name.split(".")
+    if top == "quorate":
+        for length in range(len(parts) + 1):
+            path = SOURCES.joinpath(*parts[:length])
+            yield from filter(Path.is_file, (path / "__init__.py", path.with_suffix(".py")))
+
+
+@functools.cache
+def imported_files(path: Path) -> set[Path]:
+    """Return the files of the package that a file imports anywhere. The package has no relative imports."""
+    names: set[str] = set()
+    for node in ast.walk(ast.parse(path.read_bytes(), path)):
+        if isinstance(node, ast.Import):
+            names.update(alias.name for alias in node.names)
+        elif isinstance(node, ast.ImportFrom):
+            names.update(f"{node.module}.{alias.name}" for alias in node.names)
+    return {file for name in names for file in module_files(name)}
+
+
+def modules(group: str) -> list[str]:
+    return [f"quorate.{path.replace('/', '.')}" for path in GROUPS[group].split()]
+
+
+def inputs(group: str) -> list[str]:
+    """Return the paths of a group's files and of all that they import, because mypyc uses their types and constants."""
+    found: set[Path] = set()
+    added = {file for name in modules(group) for file in module_files(name)}
+    while added:
+        found |= added
+        added = {file for path in added for file in imported_files(path)} - found
+    return sorted(str(path.relative_to(SOURCES)) for path in found)
+
+
+def compile_group(group: str, target: Path) -> None:
+    """Compile a group into a new folder. mypyc has global state, so each group needs its own process."""
+    from mypyc.build import mypycify
+    from setuptools import Distribution
+
+    paths = [f"src/quorate/{path}.py" for path in GROUPS[group].split()]
+    with tempfile.TemporaryDirectory() as work:
+        extensions = mypycify(
+            [*MYPY_FLAGS, f"--cache-dir={work}", *paths],
+            group_name=f"quorate.{group}",
+            opt_level=OPTIMIZATION[group],
+            debug_level="0",
+            target_dir=work,
+        )
+        for extension in extensions:
+            extension.extra_compile_args = [*extension.extra_compile_args, *C_FLAGS]
+        command = Distribution({"ext_modules": extensions}).get_command_obj("build_ext")
+        command.build_lib = command.build_temp = work
+        command.ensure_finalized()
+        command.run()
+        partial = target.with_suffix(f".{os.getpid()}")
+        partial.mkdir()
+        for extension in extensions:
+            shutil.copy(command.get_ext_fullpath(extension.name), partial / f"{extension.name}{EXTENSION_SUFFIXES[0]}")
+        partial.rename(target)
+
+
+def compile_groups(targets: dict[str, Path]) -> None:
+    """Compile each group into its folder, one per CPU at a time."""
+    if reason := missing_compiler():
+        raise CompileError(reason)
+    if not importlib.util.find_spec("mypyc"):
+        raise CompileError(f"the packages of {TOOLS.relative_to(ROOT)} are not installed")
+
+    def run(group: str) -> None:
+        print(f"Compiling {group} with mypyc", flush=True)
+        command = [sys.executable, __file__, "--group", group, str(targets[group])]
+        done = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+        if done.returncode:
+            raise CompileError(f"compiling {group} failed:\n{done.stdout.rstrip()}")
+
+    with ThreadPoolExecutor(os.cpu_count()) as pool:
+        list(pool.map(run, targets))
+
+
+def compile_build(build: str, package: Path) -> None:
+    """Compile what a build lacks, write its manifest and those of the smaller builds, and remove unused code."""
+    # Importing the package would need its folder on the path.
+    builds = runpy.run_path(str(SOURCES / "builds.py"))
+    folder: Path = package / builds["FOLDER"]
+    # Code from other versions of the tools may not load with this version of librt.
+    tools = folder / TOOLS.name
+    if tools.exists() and tools.read_bytes() != TOOLS.read_bytes():
+        print(f"{TOOLS.name} has changed, so all compiled code is removed. `make compile` compiles the full build.")
+        shutil.rmtree(folder)
+    if not tools.exists():
+        folder.mkdir(parents=True, exist_ok=True)
+        shutil.copyfile(TOOLS, tools)
+
+    # The hashes are taken first, so that an edit during the compilation makes the result stale.
+    hashes = {group: {path: builds["hash_source"](path) for path in inputs(group)} for group in BUILDS[build]}
+    # A folder's name covers all that determines its content, so a manifest can never refer to other code.
+    names = {}
+    for group, sources in hashes.items():
+        recipe = (modules(group), sources, MYPY_FLAGS, C_FLAGS, OPTIMIZATION[group])
+        names[group] = f"{group}-{hashlib.sha256(repr(recipe).encode()).hexdigest()[:16]}"
+    if missing := {group: folder / name for group, name in names.items() if not (folder / name).exists()}:
+        compile_groups(missing)
+
+    used: set[str] = set()
+    for each, groups in BUILDS.items():
+        if names.keys() >= set(groups):
+            files = {
+                module: f"{names[group]}/{module}{EXTENSION_SUFFIXES[0]}"
+                for group in groups
+                for module in (*modules(group), f"quorate.{group}__mypyc")
+            }
+            sources = {path: value for group in groups for path, value in hashes[group].items()}
+            written = folder / f".{os.getpid()}"
+            written.write_bytes(marshal.dumps((files, sources)))
+            written.replace(folder / f"{each}.manifest")
+        if manifest := builds["read_manifest"](folder, each):
+            used.update(map(os.path.dirname, manifest[0].values()))
+    if missing:
+        for path in folder.glob("*-*"):
+            if path.name not in used:
+                shutil.rmtree(path)
+
+
+def main() -> None:
+    match sys.argv[1:]:
+        case ["--group", group, target]:
+            compile_group(group, Path(target))
+        case [("default" | "full") as build, *package] if len(package) <= 1:
+            try:
+                compile_build(build, Path(package[0]).resolve() if package else SOURCES)
+            except CompileError as error:
+                if build == "full":
+                    sys.exit(f"The full build cannot be compiled, because {error}")
+                print(f"Kafka's record loops will run interpreted, which is slower, because {error}", file=sys.stderr)
+        case _:
+            sys.exit(__doc__)
+
+
+if __name__ == "__main__":
+    main()

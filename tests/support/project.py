@@ -1,0 +1,15 @@
+"""A copy of the files from which pip builds the package."""
+
+import shutil
+from pathlib import Path
+
+from tests.support.processes import ROOT
+
+_FILES = ("pyproject.toml", "setup.py", "README.md", "LICENSE", "requirements/compile.txt", "scripts/compile.py")
+
+
+def copy_project(folder: Path) -> None:
+    shutil.copytree(ROOT / "src", folder / "src", ignore=shutil.ignore_patterns("__pycache__", "*-info", "_compiled"))
+    for name in _FILES:
+        (folder / name).parent.mkdir(exist_ok=True)
+        shutil.copy(ROOT / name, folder / name)
