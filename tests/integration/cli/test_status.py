@@ -1,6 +1,7 @@
 """``quorate status`` and its probes, against fake servers with valid and invalid responses."""
 
 import argparse
+import json
 import socket
 import sys
 import threading
@@ -11,6 +12,7 @@ from pathlib import Path
 import pytest
 from tests.support.up import Up
 
+from quorate import builds
 from quorate.cli.commands import status
 from quorate.cluster.services.zookeeper import fields
 from quorate.cluster.status import MAX_REPLY_BYTES
@@ -67,7 +69,7 @@ def server(respond: Callable[[bytes], bytes | None]) -> Iterator[str]:
 
 def show(capsys: pytest.CaptureFixture[str], *members: str, timeout: float = 10.0) -> tuple[int, list[list[str]]]:
     result = status.run(argparse.Namespace(**PLAIN, members=list(members), wait=0.0, timeout=timeout))
-    rows = [line.split(None, 6) for line in capsys.readouterr().out.splitlines()]
+    rows = [line.split() for line in capsys.readouterr().out.splitlines()]
     assert rows[0][:6] == ["member", "role", "epoch", "zxid", "sessions", "watches"]
     return result, rows[1:]
 
@@ -76,13 +78,13 @@ def test_all_columns(capsys: pytest.CaptureFixture[str]) -> None:
     with server(lambda word: (MNTR if word == b"mntr" else SRVR).encode()) as address:
         assert show(capsys, address) == (
             0,
-            [[address, "follower", "3", "0x300000007", "4", "5", "0/1.5/12"]],
+            [[address, "follower", "3", "0x300000007", "4", "5", "0/1.5/12", "-"]],
         )
 
 
 def test_member_that_allows_only_srvr(capsys: pytest.CaptureFixture[str]) -> None:
     with server(lambda word: (REFUSED if word == b"mntr" else SRVR).encode()) as address:
-        assert show(capsys, address) == (0, [[address, "follower", "3", "0x300000007", "-", "-", "0/1.5/12"]])
+        assert show(capsys, address) == (0, [[address, "follower", "3", "0x300000007", "-", "-", "0/1.5/12", "-"]])
 
 
 def test_unavailable_members(capsys: pytest.CaptureFixture[str]) -> None:
@@ -186,6 +188,22 @@ def test_waits_for_data_folder_to_be_created(
         for up in started:
             up.end()
     assert [line.split()[0] for line in capsys.readouterr().out.splitlines()] == ["member", *addresses]
+
+
+def test_servers_report_their_own_build(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv(builds.VARIABLE, "interpreted")
+    folder = str(tmp_path / "data")
+    up = Up("--data-dir", folder, "--services", "zookeeper=1,kv=1,kafka=1")
+    try:
+        options = PLAIN | {"json": True}
+        assert status.run(argparse.Namespace(**options, members=[], data_dir=folder, wait=120.0, timeout=60.0)) == 0
+    finally:
+        up.end()
+    members = map(json.loads, capsys.readouterr().out.splitlines())
+    found = {member["service"]: member["details"]["build"] for member in members}
+    assert found == dict.fromkeys(("zookeeper", "kv", "kafka"), "interpreted")
 
 
 def test_waiting_message_is_printed_once_on_a_terminal(

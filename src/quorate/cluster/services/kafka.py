@@ -16,6 +16,7 @@ from quorate.cluster.services.table import (
     Progress,
     Service,
     StatusProbe,
+    build_after,
     jaas_module,
     properties_file,
 )
@@ -26,7 +27,7 @@ _METADATA = bytes((0, 0, 0, 14, 0, 3, 0, 1, 0, 0, 0, 1, 255, 255, 255, 255, 255,
 _QUORUM = b"\0\0\0\x27\0\x37\0\0\0\0\0\1\xff\xff\0\2\x13__cluster_metadata\2\0\0\0\0\0\0\0"
 """An encoded DescribeQuorum v0 request."""
 _VERSIONS = b"\0\0\0\x1d\0\x12\0\3\0\0\0\1\xff\xff\0\x0fquorate-status\x021\0"
-"""An encoded ApiVersions v3 request. Quorate's brokers report internal errors to a client with this software name."""
+"""An encoded ApiVersions v3 request. Quorate's brokers report their build and errors to this client software."""
 _HANDSHAKE = b"\0\0\0\x11\0\x11\0\1\0\0\0\1\xff\xff\0\5PLAIN"
 """An encoded SaslHandshake v1 request."""
 _AUTHENTICATE = b"\0\x24\0\0\0\0\0\1\xff\xff"
@@ -172,7 +173,8 @@ def _status(responses: Sequence[bytes]) -> tuple[str, ...] | None:
     except struct.error:
         return None
     role = "broker" if brokers else ""
-    return role, str(controller), str(brokers), str(topics), str(partitions), str(leaderless)
+    build = build_after(b"quorate_build_", responses[1])
+    return role, str(controller), str(brokers), str(topics), str(partitions), str(leaderless), build
 
 
 def _internal_errors(responses: Sequence[bytes]) -> int:
@@ -204,7 +206,7 @@ SERVICE = Service(
     ports={"client": 100, "controller": 110, "metrics": 70},
     endpoints={"kafka": "client"},
     page=_page,
-    columns=("controller", "brokers", "topics", "partitions", "without leader"),
+    columns=("controller", "brokers", "topics", "partitions", "without leader", "build"),
     probes=(StatusProbe(_METADATA, _is_complete, 9092), StatusProbe(_VERSIONS, _is_complete, 9092)),
     status=_status,
     internal_errors=_internal_errors,

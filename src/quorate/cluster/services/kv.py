@@ -122,7 +122,8 @@ def _status(responses: Sequence[bytes]) -> tuple[str, ...] | None:
         groups = found["shards"] if "shards" in found else found["groups"]
         leads = sum(bool(group["leading"]) for group in groups)
         role = "" if not all(group["leader"] for group in groups) else "leader" if leads else "follower"
-        return role, str(len(groups)), str(leads), str(sum(group["applied"] for group in groups))
+        applied = sum(group["applied"] for group in groups)
+        return role, str(len(groups)), str(leads), str(applied), str(found.get("build", "-"))
     except (ValueError, KeyError, TypeError):
         return None
 
@@ -144,7 +145,7 @@ SERVICE = Service(
     ports={"client": 40, "peer": 50, "http": 60},
     endpoints={"kv": "client", "consul": "http", "eureka": "http"},
     page=_page,
-    columns=("groups", "leads", "applied"),
+    columns=("groups", "leads", "applied", "build"),
     probes=(
         StatusProbe(_STATUS, _is_complete, 7002),
         StatusProbe(f"GET {_PATH} HTTP/1.0\r\n\r\n".encode(), until_closed, 8500),

@@ -5,6 +5,7 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
+from quorate.builds import BUILDS
 from quorate.common.properties import escape
 
 if TYPE_CHECKING:
@@ -240,6 +241,12 @@ def number_after(marker: bytes, responses: Sequence[bytes]) -> int:
     """Return the decimal number that follows ``marker`` in the responses, or 0."""
     found = re.search(re.escape(marker) + rb"[ :]*(\d+)", b"".join(responses))
     return int(found[1]) if found else 0
+
+
+def build_after(marker: bytes, response: bytes) -> str:
+    """Return the name of the build that follows the regular expression ``marker``, or "-"."""
+    found = re.search(b"%b(%b)" % (marker, "|".join(BUILDS).encode()), response)
+    return found[1].decode() if found else "-"
 
 
 def until_closed(_: bytes) -> bool:

@@ -16,6 +16,7 @@ from quorate.cluster.services.table import (
     Progress,
     Service,
     StatusProbe,
+    build_after,
     jaas_module,
     number_after,
     properties_file,
@@ -121,6 +122,7 @@ def _status(responses: Sequence[bytes]) -> tuple[str, ...] | None:
         str(sum(sessions)) if sessions else "-",
         monitor.get("zk_watch_count", "-"),
         server.get("Latency min/avg/max", "-"),
+        build_after(rb"-quorate-[^,-]+-", responses[1]),
     )
 
 
@@ -137,7 +139,7 @@ SERVICE = Service(
     ports={"client": 0, "quorum": 10, "election": 20, "admin": 30},
     endpoints={"zookeeper": "client"},
     page=_page,
-    columns=("epoch", "zxid", "sessions", "watches", "latency ms (min/avg/max)"),
+    columns=("epoch", "zxid", "sessions", "watches", "latency ms (min/avg/max)", "build"),
     probes=(StatusProbe(b"mntr", until_closed, 2181), StatusProbe(b"srvr", until_closed, 2181)),
     status=_status,
     internal_errors=partial(number_after, b"\nInternal errors:"),

@@ -8,6 +8,7 @@ import re
 from collections.abc import Callable, Hashable
 from typing import Any, Final
 
+from quorate import builds
 from quorate.common import internal_errors
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.metadata.image import MetadataImage
@@ -55,9 +56,11 @@ def _drop_repeated_partitions(message: Message) -> None:
 
 
 def _health(request: Request) -> list[Message]:
-    """Report internal errors as a feature, and only to ``quorate status``. The protocol has no field for health."""
-    errors = internal_errors.repeated() if request.connection.client_software[0] == "quorate-status" else 0
-    return [{"name": internal_errors.METRIC, "min_version": 0, "max_version": errors}] if errors else []
+    """Report the build and internal errors as features, only to ``quorate status``. No field of the protocol fits."""
+    if request.connection.client_software[0] != "quorate-status":
+        return []
+    levels = {f"quorate_build_{builds.running()}": 1, internal_errors.METRIC: internal_errors.repeated()}
+    return [{"name": name, "min_version": 0, "max_version": level} for name, level in levels.items() if level]
 
 
 class Dispatcher:

@@ -21,6 +21,7 @@ port serves only ``status``.
 import struct
 from collections.abc import Callable
 
+from quorate import builds
 from quorate.common import internal_errors
 from quorate.common.address import is_host_port
 from quorate.common.environment import MILLISECOND
@@ -100,7 +101,8 @@ class AdminApi:
                     ],
                 }
             )
-        return {"id": host.settings.sid, "groups": groups, "internal_errors": internal_errors.repeated()}
+        errors = internal_errors.repeated()
+        return {"id": host.settings.sid, "groups": groups, "internal_errors": errors, "build": builds.running()}
 
     def _snapshot(self, request: Request, number: int) -> Response | Pending:
         group = self._host.groups.get(number)

@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
+from quorate import builds
 from quorate.common import internal_errors
 from quorate.common.address import is_loopback
 from quorate.common.environment import Environment
@@ -120,6 +121,7 @@ class KvServer(Connections):
             "connections": len(self._connections),
             "shards": shards,
             "internal_errors": internal_errors.repeated(),
+            "build": builds.running(),
         }
 
 

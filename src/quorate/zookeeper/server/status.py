@@ -11,13 +11,13 @@ from collections.abc import Collection, Mapping, Sequence
 from enum import StrEnum
 from typing import NamedTuple, Protocol
 
-from quorate import __version__
+from quorate import __version__, builds
 from quorate.common.process_usage import ProcessUsage
 from quorate.zookeeper.server.stats import ConnectionStats, ServerStats
 
 # Clients parse this: kazoo reads the digits, and go-zookeeper the whole line, in the date format of 3.4 to 3.6.
-VERSION = f"3.10.0-quorate-{__version__}, built on 11/23/2026 00:00 UTC"
-"""The reported version: the ZooKeeper release that we are compatible with, followed by our own version."""
+VERSION = f"3.10.0-quorate-{__version__}-{builds.running()}, built on 11/23/2026 00:00 UTC"
+"""The reported version: the ZooKeeper release that we are compatible with, followed by our own version and build."""
 
 
 class Role(StrEnum):

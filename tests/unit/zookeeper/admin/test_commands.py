@@ -6,12 +6,12 @@ from typing import Any
 import pytest
 from tests.unit.zookeeper.admin.fake_member import FIRST, SECOND, WALL, Member
 
-from quorate import __version__
+from quorate import __version__, builds
 from quorate.net.http.message import Request, Response
 from quorate.zookeeper.admin.commands import COMMANDS, PRIVILEGED_METHODS, AdminCommands, run
 from quorate.zookeeper.server.status import Phase, Role
 
-VERSION = f"3.10.0-quorate-{__version__}, built on 11/23/2026 00:00 UTC"
+VERSION = f"3.10.0-quorate-{__version__}-{builds.running()}, built on 11/23/2026 00:00 UTC"
 SIZES = {"last_buffer_size": -1, "min_buffer_size": -1, "max_buffer_size": -1}
 
 

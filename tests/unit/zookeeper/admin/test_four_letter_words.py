@@ -7,7 +7,7 @@ import pytest
 from kazoo.client import ENVI_VERSION, ENVI_VERSION_KEY
 from tests.unit.zookeeper.admin.fake_member import Member
 
-from quorate import __version__
+from quorate import __version__, builds
 from quorate.zookeeper.admin.four_letter_words import execute, java_date
 from quorate.zookeeper.config.member_config import MemberConfig
 from quorate.zookeeper.protocol.constants import FOUR_LETTER_WORDS
@@ -16,7 +16,7 @@ from quorate.zookeeper.server.status import Phase, Role
 TESTDATA = Path(__file__).parent / "testdata"
 
 EVERY = frozenset([word.decode() for word in FOUR_LETTER_WORDS])
-VERSION = f"3.10.0-quorate-{__version__}, built on 11/23/2026 00:00 UTC"
+VERSION = f"3.10.0-quorate-{__version__}-{builds.running()}, built on 11/23/2026 00:00 UTC"
 NOT_SERVING = "This ZooKeeper instance is not currently serving requests\n"
 
 
