@@ -24,7 +24,8 @@ jobs:
       - name: Install the tools that scripts/test-deps expects
         run: |
           apt-get update
-          apt-get install --yes bzip2 ca-certificates curl default-jdk-headless git make maven python3-venv
+          apt-get install --yes bzip2 ca-certificates curl default-jdk-headless gcc git make maven python3-dev \
+            python3-venv
       - uses: actions/checkout@v5
       - uses: actions/setup-go@v6
         with:
