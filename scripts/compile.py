@@ -196,9 +196,15 @@ BUILDS = {"default": ["records"], "full": list(GROUPS)}
 
 # The result must not depend on the packages that happen to be installed.
 MYPY_FLAGS = ["--config-file=", "--no-site-packages", "--ignore-missing-imports", "--follow-imports=silent"]
-# Without the first two, calls between compiled functions go through the PLT and are never inlined. mypyc makes warnings
-# errors, so a new warning of a new compiler would fail the build.
-C_FLAGS = ["-fvisibility=hidden", "-fno-plt", "-w"]
+C_FLAGS = [
+    # Without these, calls between compiled functions go through the PLT and are never inlined.
+    "-fvisibility=hidden",
+    "-fno-plt",
+    # gcc's check rereads the file for each warning that it considers. That takes minutes for a group, even with -w.
+    "-Wno-misleading-indentation",
+    # mypyc makes warnings errors, so a new warning of a new compiler would fail the build.
+    "-w",
+]
 OPTIMIZATION = dict.fromkeys(GROUPS, "1") | {"records": "2"}
 
 
