@@ -115,3 +115,8 @@ def test_other_tools_discard_the_compiled_code(package: Path) -> None:
     (package.parents[1] / "requirements/compile.txt").write_text("librt==1\n")
     assert "all compiled code is removed" in compile_default(package, CC="absent")[0]
     assert report(package) == ("interpreted py\n", "")
+
+
+def test_the_record_loops_pass_their_tests_interpreted() -> None:
+    """``make test`` runs them compiled."""
+    python("-m", "pytest", "-q", ROOT / "tests/unit/kafka/protocol/test_record_loops.py", QUORATE_BUILD="interpreted")
