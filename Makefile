@@ -26,7 +26,7 @@ TESTS := -m "not soak and not compat and not slow" tests/integration tests/simul
 # The tests of every service, and what else runs their code in a user's installation.
 COMPILED_TESTS := $(addprefix tests/integration/,kafka zookeeper kv consul registry sentinel consensus node) \
 	$(addprefix tests/integration/transactions/,test_kv_participant.py test_zookeeper_log.py) \
-	tests/simulation/test_every_protocol.py
+	tests/simulation/test_every_protocol.py::test_fixed_seed_violates_no_invariant
 # macOS has no nproc.
 CPUS := $(shell nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
 # The tests of one file share their servers, and they wait for them about half of the time.

@@ -178,7 +178,7 @@ GROUPS = {
         registry/health/deadlines
         registry/state/catalog
     """,
-    "groups": """
+    "coordinator": """
         kafka/coordinator/group/classic/group
         kafka/coordinator/group/classic/members
         kafka/coordinator/group/classic/rebalance
@@ -205,6 +205,7 @@ C_FLAGS = [
     # mypyc makes warnings errors, so a new warning of a new compiler would fail the build.
     "-w",
 ]
+# Level 2 takes gcc nearly twice as long. Only the record loops spend most of their time in their own machine code.
 OPTIMIZATION = dict.fromkeys(GROUPS, "1") | {"records": "2"}
 
 
