@@ -116,6 +116,7 @@ def test_lagging_member_catches_up_by_snapshot(tmp_path: Path) -> None:
     run(work())
 
 
+@pytest.mark.patches
 def test_snapshot_is_retained_during_transfer(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -214,6 +215,7 @@ def test_members_are_added_replaced_and_removed(tmp_path: Path) -> None:
     run(work())
 
 
+@pytest.mark.patches
 def test_leadership_transfer(tmp_path: Path) -> None:
     async def work() -> None:
         hosts = Hosts(tmp_path, 3)

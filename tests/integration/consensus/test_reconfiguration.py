@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Coroutine
 from pathlib import Path
 
+import pytest
 from tests.integration.consensus.hosts import Hosts
 
 from quorate.consensus.paxos.members import PaxosMember
@@ -25,6 +26,7 @@ async def hand_over(hosts: Hosts, sid: int) -> None:
     assert results == [None]
 
 
+@pytest.mark.patches
 def test_member_is_added_by_leader_missing_from_its_configuration(tmp_path: Path) -> None:
     """The new member's configuration lists only the initial members, and the leader joined later."""
 
@@ -86,6 +88,7 @@ async def add(hosts: Hosts, member: PaxosMember, timeout_ms: int) -> QuorateErro
     return results[0]
 
 
+@pytest.mark.patches
 def test_failed_change_is_reported_and_can_be_retried(tmp_path: Path) -> None:
     async def work() -> None:
         hosts = Hosts(tmp_path, 3)
@@ -118,6 +121,7 @@ def test_failed_change_is_reported_and_can_be_retried(tmp_path: Path) -> None:
     run(work())
 
 
+@pytest.mark.patches
 def test_duplicate_change_waits_and_conflicting_change_fails(tmp_path: Path) -> None:
     """A client that timed out repeats its request, while other clients request different changes."""
 

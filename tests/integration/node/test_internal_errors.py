@@ -25,6 +25,8 @@ from quorate.kv.protocol import commands, wire
 CREATE, GET_DATA = 1, 4
 HOST = "127.0.0.1"
 
+pytestmark = pytest.mark.patches
+
 
 class Platform:
     def __init__(self, folder: Path) -> None:
