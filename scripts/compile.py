@@ -40,6 +40,7 @@ TOOLS = ROOT / "requirements" / "compile.txt"
 # - kafka/protocol/compiler, messages: their time goes into the codecs that they generate at run time.
 # - kafka/protocol/errors: uncompiled modules subclass KafkaError.
 # - kafka/network/counters, kafka/metadata: they copy and compare objects by the names in __slots__.
+# - consul/catalog/backend, consul/endpoints: compiled, their nested functions would leave a cycle for each request.
 # - kafka/coordinator/transaction: compiling it gains nothing measurable.
 # - transactions: it consists of generators, which are no faster when compiled.
 #
@@ -164,10 +165,8 @@ GROUPS = {
         kv/protocol/wire
     """,
     "registry": """
-        consul/catalog/backend
         consul/catalog/query_params
         consul/catalog/response_cache
-        consul/endpoints/health
         consul/http/parameters
         consul/http/responses
         consul/http/router

@@ -75,9 +75,7 @@ class _Version(argparse.Action):
 def run(words: Sequence[str]) -> int:
     """Parse the arguments, run the subcommand, and return its exit status."""
     parser = _OneSentenceParser("quorate", description="Coordination services for distributed systems.")
-    parser.add_argument(
-        "--version", action=_Version, nargs=0, dest=argparse.SUPPRESS, help="show version and build"
-    )
+    parser.add_argument("--version", action=_Version, nargs=0, dest=argparse.SUPPRESS, help="show version and build")
     commands = parser.add_subparsers(dest="command", metavar="COMMAND", required=True)
     name = next((word for word in words if not word.startswith("-")), "")
     command: Command | None = None

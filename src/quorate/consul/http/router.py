@@ -48,24 +48,26 @@ def after_barrier(
 ) -> Pending:
     """Respond with the result of ``call`` once ``wait`` has passed a read barrier. ``call`` may raise HttpError."""
     pending = Pending()
-
-    def passed(current: bool) -> None:
-        try:
-            found = call() if current else failure()
-        except HttpError as error:
-            found = error.response()
-        except Exception:
-            # A bug fails only this request.
-            log.exception("a request failed")
-            found = error_response(500)
-        if isinstance(found, Pending):
-            pending.cancelled = found.cancel
-            found.attach(pending.respond)
-        else:
-            pending.respond(found)
-
-    wait(passed)
+    wait(partial(_passed, pending, call, failure))
     return pending
+
+
+def _passed(
+    pending: Pending, call: Callable[[], Response | Pending], failure: Callable[[], Response], current: bool
+) -> None:
+    try:
+        found = call() if current else failure()
+    except HttpError as error:
+        found = error.response()
+    except Exception:
+        # A bug fails only this request.
+        log.exception("a request failed")
+        found = error_response(500)
+    if isinstance(found, Pending):
+        pending.cancelled = found.cancel
+        found.attach(pending.respond)
+    else:
+        pending.respond(found)
 
 
 def _cleaned(path: str) -> str:
