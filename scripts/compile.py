@@ -274,12 +274,15 @@ def compile_group(group: str, target: Path) -> None:
         partial.rename(target)
 
 
-def compile_groups(targets: dict[str, Path]) -> None:
-    """Compile each group into its folder, one per CPU at a time."""
+def check_tools() -> None:
     if reason := missing_compiler():
         raise CompileError(reason)
     if not importlib.util.find_spec("mypyc"):
         raise CompileError(f"the packages of {TOOLS.relative_to(ROOT)} are not installed")
+
+
+def compile_groups(targets: dict[str, Path]) -> None:
+    """Compile each group into its folder, one per CPU at a time."""
 
     def run(group: str) -> None:
         print(f"Compiling {group} with mypyc", flush=True)
@@ -302,9 +305,6 @@ def compile_build(build: str, package: Path) -> None:
     if tools.exists() and tools.read_bytes() != TOOLS.read_bytes():
         print(f"{TOOLS.name} has changed, so all compiled code is removed. `make compile` compiles the full build.")
         shutil.rmtree(folder)
-    if not tools.exists():
-        folder.mkdir(parents=True, exist_ok=True)
-        shutil.copyfile(TOOLS, tools)
 
     # The hashes are taken first, so that an edit during the compilation makes the result stale.
     hashes = {group: {path: builds["hash_source"](path) for path in inputs(group)} for group in BUILDS[build]}
@@ -314,6 +314,10 @@ def compile_build(build: str, package: Path) -> None:
         recipe = (modules(group), sources, MYPY_FLAGS, C_FLAGS, OPTIMIZATION[group])
         names[group] = f"{group}-{hashlib.sha256(repr(recipe).encode()).hexdigest()[:16]}"
     if missing := {group: folder / name for group, name in names.items() if not (folder / name).exists()}:
+        check_tools()
+        if not tools.exists():
+            folder.mkdir(parents=True, exist_ok=True)
+            shutil.copyfile(TOOLS, tools)
         compile_groups(missing)
 
     used: set[str] = set()
