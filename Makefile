@@ -11,7 +11,7 @@
 # make docs        build the documentation site in build/site, and check its links
 # make diagrams    redraw docs/images/mechanism-*.svg from simulation traces
 # make wheel       build dist/quorate_server-*.whl (QUORATE_BUILD=full, default or interpreted)
-# make bench       benchmark ZooKeeper against Apache's; `make bench-deps` installs what all benchmarks need
+# make bench       run the benchmarks and rewrite their pages (ARGS="zookeeper kv"); `make bench-deps` only prepares
 # make clean       remove what was built, but keep ./data
 
 VENV := .venv
@@ -131,9 +131,10 @@ wheel: $(VENV)/runtime.stamp
 bench-deps: deps-compat bytecode
 	$(PIP) -r requirements/bench.txt
 	scripts/debezium
+	$(BIN)/python -m benchmarks.programs
 
-bench: bench-deps
-	$(BIN)/python -m benchmarks.zookeeper $(ARGS)
+bench: bench-deps compile
+	$(BIN)/python -m benchmarks $(ARGS)
 
 $(VENV)/runtime.stamp: $(patsubst %,requirements/%.txt,runtime regex build compile) pyproject.toml setup.py scripts/valkey
 	@echo "Installing Quorate and its dependencies into $(VENV)"

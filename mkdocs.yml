@@ -86,6 +86,7 @@ nav:
           - transactions/limits.md
   - Operations:
       - operations.md
+      - capacity.md
       - containers.md
       - security.md
       - formats.md

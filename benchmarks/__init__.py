@@ -1,1 +1,6 @@
-"""Benchmarks that compare Quorate with the original systems, in the same run on the same machine."""
+"""Benchmarks of Quorate beside the originals. ``python -m benchmarks`` runs all that docs/benchmarks.md publishes."""
+
+import os
+
+# After `make compile`, a process would otherwise run the full build. ``comparison`` selects a build for each server.
+os.environ.setdefault("QUORATE_BUILD", "default")

@@ -58,16 +58,17 @@ def parse(parser: argparse.ArgumentParser) -> argparse.Namespace:
 def write(section: str, text: str, plot: Plot | None = None) -> None:
     """Replace the text between the markers of a section, and redraw its plot.
 
-    The first word of ``section`` names the page: "kafka load" is in docs/benchmarks/kafka.md.
-
     Raises:
-        ValueError: The page does not contain the markers.
+        ValueError: No page contains the markers.
     """
+    pages = [page for page in DOCS.rglob("*.md") if f"<!-- {section}: begin -->" in page.read_text()]
+    if len(pages) != 1:
+        raise ValueError(f"{DOCS}: {len(pages)} pages contain the section {section!r}, expected one")
     if plot is not None and plot.points:
         image = f"images/benchmark-{section.replace(' ', '-')}.svg"
         _draw(plot, DOCS / image)
         text = f"![{plot.y} over {plot.x}](../{image})\n\n{text}"
-    replace_section(DOCS / "benchmarks" / f"{section.split()[0]}.md", section, text)
+    replace_section(pages[0], section, text)
 
 
 def replace_section(page: Path, section: str, text: str) -> None:

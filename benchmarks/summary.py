@@ -1,10 +1,14 @@
-"""Regenerate the summary table and plot of docs/benchmarks.md from the recorded tables in docs/benchmarks/.
+"""Regenerate the summary of docs/benchmarks.md, and the tables of both READMEs, from the pages in docs/benchmarks/.
 
-Run ``python -m benchmarks.summary`` after a benchmark's ``--write``. It measures nothing.
+Run ``python -m benchmarks.summary`` after a benchmark's ``--write``. It measures nothing. A row that is missing from
+its page is left out, and makes the exit status 1.
 """
 
 import argparse
 import re
+import sys
+from collections.abc import Callable, Sequence
+from functools import partial
 from importlib.util import find_spec
 from typing import NamedTuple
 
@@ -16,193 +20,302 @@ SIMILAR = (0.8, 1.2)
 COLOURS = {"ahead": "#0072b2", "similar": "#999999", "behind": "#d55e00"}
 
 
-class Row(NamedTuple):
-    """One comparison. The two figures are kept as text, exactly as they were recorded."""
+class MissingRowError(Exception):
+    """A page has no such row."""
 
-    label: str
-    quorate: str
+
+class Result(NamedTuple):
+    """The figures of one comparison as they were recorded: one for each measured build, and the original's."""
+
+    ours: Sequence[str]
     original: str
-    ratio: float
-    higher_is_better: bool
+    ratios: Sequence[float]
 
-    @property
-    def advantage(self) -> float:
-        """The factor by which Quorate is better. It is below 1 if Quorate is worse."""
-        return self.ratio if self.higher_is_better else 1 / self.ratio
 
-    @property
-    def verdict(self) -> str:
-        if SIMILAR[0] <= self.ratio <= SIMILAR[1]:
+class Row(NamedTuple):
+    label: str
+    result: Result
+
+    def advantage(self, ratio: float) -> float:
+        """Return the factor by which Quorate is better. Only rates are better when higher."""
+        return ratio if "/s" in self.label or "per CPU-s" in self.label else 1 / ratio
+
+    def verdict(self, ratio: float) -> str:
+        if SIMILAR[0] <= ratio <= SIMILAR[1]:
             return "similar"
-        return "ahead" if self.advantage > 1 else "behind"
+        return "ahead" if self.advantage(ratio) > 1 else "behind"
 
 
-class Service(NamedTuple):
-    title: str
-    page: str
-    rows: list[Row]
-
-
-def cells(page: str, row: str, after: str = "") -> list[str]:
-    """Return the remaining cells of the first table row that starts with ``row`` and follows the text ``after``."""
-    path = report.DOCS / "benchmarks" / f"{page}.md"
-    match = re.search(rf"{re.escape(after)}(?s:.*?)^\| {re.escape(row)} \|(.*)\|$", path.read_text(), re.MULTILINE)
+def cells(section: str, row: str, after: str = "") -> list[str]:
+    """Return the remaining cells of the section's first table row that starts with ``row`` and follows ``after``."""
+    path = report.DOCS / "benchmarks" / f"{section.split()[0]}.md"
+    text = path.read_text().partition(f"<!-- {section}: begin -->")[2].partition(f"<!-- {section}: end -->")[0]
+    match = re.search(rf"{re.escape(after)}(?s:.*?)^\| {re.escape(row)} \|(.*)\|$", text, re.MULTILINE)
     if match is None:
-        raise SystemExit(f"{path}: expected a table row that starts with {row!r}")
+        raise MissingRowError(f"{path}: expected a row {row!r} in the section {section!r}")
     return [cell.strip() for cell in match[1].split("|")]
 
 
-def compare(label: str, quorate: str, original: str, ratio: str = "") -> Row:
-    """Build a row, using the recorded ratio if there is one. Only rates ("/s") are better when higher."""
-    ours, theirs = (cell.split()[0] for cell in (quorate, original))
-    quotient = float(ratio) if ratio else float(ours.replace(",", "")) / float(theirs.replace(",", ""))
-    return Row(label, ours, theirs, quotient, "/s" in label)
+def _number(text: str) -> float:
+    return float(text.replace(",", ""))
 
 
-def pair(cell: str) -> tuple[str, str]:
-    """Split a cell such as "pure / compiled / etcd" into its first and last figures."""
-    figures = cell.split(" / ")
-    return figures[0], figures[-1]
+def _compared(section: str, row: str, figures: Sequence[str], ratios: str) -> Result:
+    if len(figures) != 3 or ratios.count(" / ") != 1:
+        raise MissingRowError(f"{section}: {row!r} has {figures}, expected both builds and the original")
+    return Result(figures[:2], figures[2], [_number(ratio) for ratio in ratios.split(" / ")])
 
 
-def zookeeper() -> list[Row]:
-    def load(label: str, row: str) -> Row:
-        _, _, rate, ratio, *_ = cells("zookeeper", f"{row} 100 B, 16 × 10")
-        return compare(f"{label}, 160 in flight", *pair(rate), ratio)
-
-    def single(label: str, row: str) -> Row:
-        return compare(label, *cells("zookeeper", row))
-
-    return [
-        load("reads/s, standalone", "standalone: get"),
-        load("writes/s, standalone", "standalone: set"),
-        load("writes/s, three members", "three members: set"),
-        single("memory per member after load, MiB", "three members: memory after the load (MiB, largest member)"),
-        single("startup of three members, s", "three members: exec to first response (s)"),
-        single("leader failover, s", "kill -9 to the next acknowledged write (s)"),
-    ]
+def load(column: int, section: str, row: str) -> Result:
+    """Return a rate from a table of loads. Its ratios are in the next column."""
+    figures, ratios = cells(section, row)[column : column + 2]
+    return _compared(section, row, figures.split(" / "), ratios)
 
 
-def kafka() -> list[Row]:
-    def load(label: str, row: str) -> Row:
-        return compare(label, *pair(cells("kafka", f"1,024 B, {row}")[0]))
-
-    def single(label: str, row: str) -> Row:
-        return compare(label, *cells("kafka", row))
-
-    return [
-        load("produced 1 KiB records/s, 12 partitions, acks=all", "12 partitions, acks=all: ProducerPerformance"),
-        load("produced 1 KiB records/s, 1 partition, acks=1", "1 partition, acks=1: ProducerPerformance"),
-        load("consumed 1 KiB records/s, Java client", "12 partitions, acks=all: ConsumerPerformance"),
-        load("consumed 1 KiB records/s, confluent-kafka", "12 partitions, acks=all: confluent-kafka, reading"),
-        single("memory per broker after load, MiB", "memory, after the load (MiB, largest node)"),
-        single("startup of three brokers, s", "first acknowledged record (s)"),
-        single("leader failover, s", "kill -9 of the leader to the next acknowledged record (s)"),
-    ]
+per_cpu, per_second = partial(load, 0), partial(load, 2)
 
 
-def kv() -> list[Row]:
-    return [
-        compare("puts/s, 64 clients", *pair(cells("kv", "put | 64 | 1000")[0])),
-        compare("gets/s, 64 clients", *pair(cells("kv", "get | 64 | 1000")[0])),
-        compare("compare-and-sets/s, 8 clients on one key", *pair(cells("kv", "cas | 8 | 1")[0])),
-    ]
+def figure(section: str, row: str) -> Result:
+    """Return a row that has one column for each kind of server."""
+    *figures, ratios = cells(section, row)
+    return _compared(section, row, figures, ratios)
 
 
-def sentinel() -> list[Row]:
-    ours, theirs = (cells("sentinel", f"1000 ms | {kind}")[3] for kind in ("quorate", "redis"))
-    our_memory, our_cpu, their_memory, their_cpu = cells("sentinel", "100")
-    return [
-        compare("failover (down-after 1 s), ms", ours, theirs),
-        compare("memory with 100 masters, MB", our_memory, their_memory),
-        compare("CPU with 100 masters, % of a core", our_cpu, their_cpu),
-    ]
+def _quotient(ours: str, original: str) -> Result:
+    ours, original = ours.split()[0], original.split()[0]
+    return Result([ours], original, [_number(ours) / _number(original)])
 
 
-def registry(api: str) -> list[Row]:
-    rows = {
-        "service reads/s": "read a service of 10 instances: per second",
-        "registrations/s, 10,000 in bulk": "register 10,000: per second",
-        "total memory with 10,000 instances, MiB": "final memory: MiB",
-    }
-    if api == "Consul":
-        rows["notifying 1,000 watchers, ms"] = "1,000 watchers: ms to the last"
-    return [compare(label, *cells("registry", row, f"through {api}'s API")) for label, row in rows.items()]
+def sentinel_failover() -> Result:
+    return _quotient(*(cells("sentinel failover", f"1000 ms | {kind}")[3] for kind in ("quorate", "redis")))
 
 
-def transactions() -> list[Row]:
-    def slice_(label: str, table: str, column: int, ratio_column: int) -> Row:
-        ours, manual = (cells("transactions", row, table) for row in ("**Quorate**, local log", "manual, unsafe"))
-        return compare(label, ours[column], manual[column], ours[ratio_column])
-
-    return [
-        slice_("median latency, 1 worker, ms", "**1 worker, one process**", 0, 2),
-        slice_("transactions/s, 8 workers", "**8 workers, one process**", 3, 4),
-        slice_("median latency, 1 worker, flushes 4 ms slower, ms", "**Every flush 4 ms slower, 1 worker**", 0, 2),
-    ]
+def sentinel_footprint(column: int) -> Result:
+    return _quotient(*cells("sentinel footprint", "100")[column::2])
 
 
-def services() -> list[Service]:
-    return [
-        Service("ZooKeeper vs. Apache ZooKeeper", "zookeeper", zookeeper()),
-        Service("Kafka vs. Apache Kafka", "kafka", kafka()),
-        Service("Key-value store vs. etcd", "kv", kv()),
-        Service("Sentinel vs. Redis Sentinel", "sentinel", sentinel()),
-        Service("Registry vs. Consul", "registry", registry("Consul")),
-        Service("Registry vs. Eureka", "registry", registry("Eureka")),
-        Service("Two-phase commit (local log) vs. manual", "transactions", transactions()),
-    ]
+def transactions(table: str, column: int, ratio_column: int) -> Result:
+    ours, manual = (cells("transactions", row, table) for row in ("**Quorate**, local log", "manual, unsafe"))
+    return Result([ours[column]], manual[column], [float(ours[ratio_column])])
 
 
-def table(summary: list[Service]) -> str:
+Source = tuple[Callable[..., Result], *tuple[str | int, ...]]
+"""The function that reads a result, and its arguments."""
+
+_MEMORY = "memory with 10,000 instances (MiB)"
+_PRODUCING = "producing 100-byte records, 2,000 per batch{} (CPU µs per record)"
+_KAFKA_START: Source = (figure, "kafka start", "start to the first acknowledged record (s)")
+_KAFKA_MEMORY: Source = (figure, "kafka start", "memory at startup (MiB, largest node)")
+_KAFKA_FAILOVER: Source = (figure, "kafka start", "kill -9 of the leader to the next acknowledged record (s)")
+_KAFKA_SMALL: Source = (per_cpu, "kafka small", "64 producers")
+_ZOOKEEPER_WRITES: Source = (per_second, "zookeeper ensemble", "set, 16 × 10")
+
+SERVICES: dict[tuple[str, str], dict[str, Source]] = {
+    ("ZooKeeper vs. Apache ZooKeeper", "zookeeper"): {
+        "reads/s, standalone, 160 in flight": (per_second, "zookeeper standalone", "get, 16 × 10"),
+        "writes/s, standalone, 160 in flight": (per_second, "zookeeper standalone", "set, 16 × 10"),
+        "writes/s, standalone, 64 × 1 in flight": (per_second, "zookeeper standalone", "set, 64 × 1"),
+        "writes/s, three members, 160 in flight": _ZOOKEEPER_WRITES,
+        "writes per CPU-second, standalone, 160 in flight": (per_cpu, "zookeeper standalone", "set, 16 × 10"),
+        "writes per CPU-second, three members, 160 in flight": (per_cpu, "zookeeper ensemble", "set, 16 × 10"),
+        "memory per member after load, MiB": (
+            figure,
+            "zookeeper ensemble",
+            "memory after the loads (MiB, largest member)",
+        ),
+        "startup of three members, s": (figure, "zookeeper start", "start to the first response (s)"),
+        "leader failover, s": (figure, "zookeeper start", "kill -9 of the leader to the next acknowledged write (s)"),
+    },
+    ("Kafka vs. Apache Kafka", "kafka"): {
+        "small requests per CPU-second, 64 producers": _KAFKA_SMALL,
+        "transactions per CPU-second": (per_cpu, "kafka small", "16 producers, one transaction per record"),
+        "produced 1 KiB records/s, 12 partitions, acks=all": (
+            per_second,
+            "kafka large",
+            "1,024 B, 12 partitions, acks=all: Java producer",
+        ),
+        "produced 1 KiB records/s, 1 partition, acks=1": (
+            per_second,
+            "kafka large",
+            "1,024 B, 1 partition, acks=1: Java producer",
+        ),
+        "consumed 1 KiB records/s, Java client": (
+            per_second,
+            "kafka large",
+            "1,024 B, 12 partitions, acks=all: Java consumer",
+        ),
+        "consumed 1 KiB records/s, confluent-kafka": (
+            per_second,
+            "kafka large",
+            "1,024 B, 12 partitions, acks=all: confluent-kafka consumer",
+        ),
+        "a 100-byte record in a large batch, CPU µs": (figure, "kafka records", _PRODUCING.format("")),
+        "the same with three headers, CPU µs": (figure, "kafka records", _PRODUCING.format(", three headers")),
+        "old records read, MB per CPU-second": (
+            figure,
+            "kafka records",
+            "reading old batches of 16 KB (MB per CPU-second)",
+        ),
+        "compacting 1 million keys, CPU µs per record": (
+            figure,
+            "kafka compaction",
+            "compacting 1,000,000 keys (CPU µs per record)",
+        ),
+        "Metadata for 1,000 partitions, CPU ms": (figure, "kafka metadata", "Metadata for 1,000 partitions (CPU ms)"),
+        "a join to a group of 500, CPU ms": (
+            figure,
+            "kafka metadata",
+            "a join to 500 members with different subscriptions (CPU ms)",
+        ),
+        "memory per broker after load, MiB": (figure, "kafka large", "memory after the loads (MiB, largest node)"),
+        "startup of three brokers, s": _KAFKA_START,
+        "leader failover, s": _KAFKA_FAILOVER,
+    },
+    ("Key-value store vs. etcd", "kv"): {
+        "puts/s, 64 clients": (per_second, "kv loads", "put, 64 clients"),
+        "gets/s, 64 clients": (per_second, "kv loads", "get, 64 clients"),
+        "compare-and-sets/s, 8 clients on one key": (per_second, "kv loads", "cas, 8 clients, one key"),
+    },
+    ("Registry vs. Consul", "registry"): {
+        "service reads/s": (per_second, "registry consul", "read a service of 10 instances"),
+        "registrations/s, 10,000 in bulk": (per_second, "registry consul", "register 10,000"),
+        "memory with 10,000 instances, MiB": (figure, "registry consul", _MEMORY),
+        "notifying 1,000 watchers, ms": (
+            figure,
+            "registry consul",
+            "1,000 watchers: a change until the last is notified (ms)",
+        ),
+    },
+    ("Registry vs. Eureka", "registry"): {
+        "service reads/s": (per_second, "registry eureka", "read a service of 10 instances"),
+        "registrations/s, 10,000 in bulk": (per_second, "registry eureka", "register 10,000"),
+        "heartbeats/s": (per_second, "registry eureka", "heartbeats of 10,000"),
+        "memory with 10,000 instances, MiB": (figure, "registry eureka", _MEMORY),
+    },
+    ("Sentinel vs. Redis Sentinel", "sentinel"): {
+        "failover (down-after 1 s), ms": (sentinel_failover,),
+        "memory with 100 masters, MB": (sentinel_footprint, 0),
+        "CPU with 100 masters, % of a core": (sentinel_footprint, 1),
+    },
+    ("Two-phase commit (local log) vs. manual", "transactions"): {
+        "median latency, 1 worker, ms": (transactions, "**1 worker, one process**", 0, 2),
+        "transactions/s, 8 workers": (transactions, "**8 workers, one process**", 3, 4),
+        "median latency, 1 worker, flushes 4 ms slower, ms": (
+            transactions,
+            "**Every flush 4 ms slower, 1 worker**",
+            0,
+            2,
+        ),
+    },
+}
+"""The rows of the summary, by the service's title and page."""
+
+READMES = {
+    "README.md": "| Three nodes on two cores | Quorate | Quorate, full build | The original |",
+    "README.zh-CN.md": "| 双核机器上的三个节点 | Quorate | Quorate（完整编译） | 原版 |",
+}
+README_ROWS: list[tuple[Source, str, tuple[str, str]]] = [
+    (_KAFKA_START, " s", ("Kafka: start, until the first acknowledged record", "Kafka：从启动到第一条消息得到确认")),
+    (_KAFKA_MEMORY, " MiB", ("Kafka: memory per node after the start", "Kafka：启动后每个节点的内存")),
+    (
+        _KAFKA_FAILOVER,
+        " s",
+        ("Kafka: from killing a leader to the next acknowledged record", "Kafka：从杀掉 Leader 到下一条消息得到确认"),
+    ),
+    (_KAFKA_SMALL, "", ("Kafka: small requests per CPU-second", "Kafka：每 CPU 秒处理的小请求数")),
+    (_ZOOKEEPER_WRITES, "", ("ZooKeeper: writes per second", "ZooKeeper：每秒写入次数")),
+    (
+        (sentinel_failover,),
+        " ms",
+        (
+            "Sentinel: failover, with `down-after-milliseconds 1000`",
+            "哨兵：故障转移耗时（`down-after-milliseconds 1000`）",
+        ),
+    ),
+]
+"""The source, the unit, and the label in each README."""
+
+Summary = dict[tuple[str, str], list[Row]]
+
+
+def _figures(result: Result, unit: str = "") -> str:
+    """Return the cells of both builds and the original. A service without compiled modules has only one build."""
+    default, full, *_ = *(f"{one}{unit}" for one in result.ours), "–"
+    return f"{default} | {full} | {result.original}{unit}"
+
+
+def table(summary: Summary) -> str:
     lines = [
-        "| service | figure | Quorate | original | ratio | Quorate is |",
-        "| --- | --- | ---: | ---: | ---: | --- |",
+        "| service | figure | default build | full build | original | ratio | Quorate is |",
+        "| --- | --- | ---: | ---: | ---: | ---: | --- |",
     ]
-    for service in summary:
-        for index, row in enumerate(service.rows):
-            title = "" if index else f"[{service.title}](benchmarks/{service.page}.md)"
-            verdict = "**behind**" if row.verdict == "behind" else row.verdict
-            lines.append(f"| {title} | {row.label} | {row.quorate} | {row.original} | {row.ratio:.2f} | {verdict} |")
+    for (service, page), rows in summary.items():
+        for index, row in enumerate(rows):
+            title = "" if index else f"[{service}](benchmarks/{page}.md)"
+            ratios = " / ".join(f"{ratio:.2f}" for ratio in row.result.ratios)
+            verdicts = " / ".join(dict.fromkeys(map(row.verdict, row.result.ratios))).replace("behind", "**behind**")
+            lines.append(f"| {title} | {row.label} | {_figures(row.result)} | {ratios} | {verdicts} |")
     return "\n".join(lines)
 
 
-def draw(summary: list[Service]) -> None:
-    """Draw one bar per row on a logarithmic axis, so that twice as good and twice as bad are equally long."""
+def draw(summary: Summary) -> None:
+    """Draw one bar per build on a logarithmic axis, so that twice as good and twice as bad are equally long."""
     from matplotlib import rc_context
     from matplotlib.figure import Figure
 
+    heights = [len(rows) for rows in summary.values()]
     with rc_context(report.SVG_STYLE):
-        figure = Figure(figsize=(8, 7.5), layout="constrained")
-        heights = [len(service.rows) for service in summary]
-        panels = figure.subplots(len(summary), sharex=True, height_ratios=heights)
-        for axes, service in zip(panels, summary, strict=True):
-            for index, row in enumerate(service.rows):
-                bar = axes.barh(index, row.advantage - 1, left=1, height=0.7, color=COLOURS[row.verdict])
-                axes.bar_label(bar, [f"{row.quorate} vs. {row.original}"], padding=3)
-            axes.set_title(service.title, loc="left", fontsize=9, fontweight="bold", pad=3)
-            axes.set_yticks(range(len(service.rows)), [row.label for row in service.rows])
-            axes.set(xscale="log", xlim=(1 / 12, 120), ylim=(len(service.rows) - 0.5, -0.5))
+        image = Figure(figsize=(8, 2 + 0.24 * sum(heights)), layout="constrained")
+        panels = image.subplots(len(summary), sharex=True, height_ratios=heights, squeeze=False)[:, 0]
+        for axes, ((title, _), rows) in zip(panels, summary.items(), strict=True):
+            for index, row in enumerate(rows):
+                height = 0.8 / len(row.result.ratios)
+                for build, ratio in enumerate(row.result.ratios):
+                    top, colour = index - 0.4 + build * height, COLOURS[row.verdict(ratio)]
+                    axes.barh(top, row.advantage(ratio) - 1, 0.9 * height, left=1, align="edge", color=colour)
+            axes.set_title(title, loc="left", fontsize=9, fontweight="bold", pad=3)
+            axes.set_yticks(range(len(rows)), [row.label for row in rows])
+            axes.set(xscale="log", xlim=(1 / 6, 50), ylim=(len(rows) - 0.5, -0.5))
             axes.axvline(1, color="black", lw=0.8)
             axes.tick_params(which="both", length=0)
             axes.spines[:].set_visible(False)
             axes.grid(axis="x", alpha=0.3)
             axes.set_axisbelow(True)
         panels[-1].set_xticks([1 / 3, 1, 3, 10, 30], ["3× worse", "equal", "3× better", "10×", "30×"])
-        panels[-1].set_xlabel("Quorate relative to the original (log scale; grey: within 20 %)")
-        figure.savefig(report.DOCS / IMAGE, metadata=report.SVG_METADATA)
+        panels[-1].set_xlabel(
+            "Quorate relative to the original (grey: within 20 %)\nupper bar: default build; lower bar: full build"
+        )
+        image.savefig(report.DOCS / IMAGE, metadata=report.SVG_METADATA)
 
 
-def main() -> None:
+def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.summary", description=__doc__)
     parser.parse_args()
     if find_spec("matplotlib") is None:
         parser.error("the plot needs matplotlib: run `make bench-deps`")
-    summary = services()
+    missing: set[MissingRowError] = set()
+
+    def read(source: Source) -> Result | None:
+        try:
+            return source[0](*source[1:])
+        except MissingRowError as error:
+            print(error, file=sys.stderr)
+            missing.add(error)
+            return None
+
+    summary: Summary = {}
+    for service, sources in SERVICES.items():
+        if rows := [Row(label, result) for label, source in sources.items() if (result := read(source))]:
+            summary[service] = rows
     draw(summary)
     text = f"{table(summary)}\n\n![Quorate relative to the original, for each row of the table]({IMAGE})"
     report.replace_section(report.DOCS / "benchmarks.md", "summary", text)
+    shown = [(labels, _figures(result, unit)) for source, unit, labels in README_ROWS if (result := read(source))]
+    for language, (name, head) in enumerate(READMES.items()):
+        lines = [head, "| --- | ---: | ---: | ---: |", *(f"| {labels[language]} | {row} |" for labels, row in shown)]
+        report.replace_section(report.DOCS.parent / name, "summary", "\n".join(["", *lines, ""]))
+    return int(bool(missing))
 
 
 if __name__ == "__main__":
-    main()
+    sys.exit(main())

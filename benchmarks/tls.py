@@ -1,4 +1,4 @@
-"""Measure the server's CPU cost of TLS: ``python -m benchmarks.tls``. A run takes about two minutes.
+"""Measure the server's CPU cost of TLS: ``python -m benchmarks.tls``. A run takes about a minute.
 
 The same requests go to each server alternately in plaintext and over TLS 1.3. The result is the server's CPU time per
 request. The client keeps one request in flight on each of 16 connections.
@@ -20,7 +20,6 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
-import psutil
 import trustme
 from kafka import KafkaProducer
 from kafka.admin import KafkaAdminClient, NewTopic
@@ -28,6 +27,7 @@ from tests.support.processes import ServerProcess, free_ports, wait_until
 from tests.support.zookeeper_wire import create_body, path_watch_body, set_body
 
 from benchmarks import report
+from benchmarks.usage import cpu_seconds
 from quorate.common.jute import pack_buffer
 from quorate.kafka.protocol import Api, encode_request
 from quorate.kv.protocol import commands, wire
@@ -141,8 +141,7 @@ def cost(port: tuple[int, int], tls: ssl.SSLContext | None, handshake: bytes, re
         for connection in connections:
             connection.drain()
         size = connections[0].measure(request)
-        process = psutil.Process(pid)
-        before, count, end = sum(process.cpu_times()[:2]), 0, time.monotonic() + seconds
+        before, count, end = cpu_seconds([pid]), 0, time.monotonic() + seconds
         while time.monotonic() < end:
             encrypted_rounds = [
                 [connection.encrypt(request) for connection in connections] for _ in range(PRE_ENCRYPTED)
@@ -155,7 +154,7 @@ def cost(port: tuple[int, int], tls: ssl.SSLContext | None, handshake: bytes, re
                 for connection in reversed(connections):
                     connection.receive(size)
             count += CONNECTIONS * PRE_ENCRYPTED
-        return (sum(process.cpu_times()[:2]) - before) / count * 1e6
+        return (cpu_seconds([pid]) - before) / count * 1e6
 
 
 @contextmanager
@@ -291,7 +290,7 @@ def _unverified_context() -> ssl.SSLContext:
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.tls", description=__doc__)
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--seconds", type=float, default=1.0, help="duration per request type and round")
+    parser.add_argument("--seconds", type=float, default=0.4, help="duration per request type and round")
     parser.add_argument("--only", default="", help="measure only the ports whose names contain this text")
     arguments = report.parse(parser)
     for number in (signal.SIGINT, signal.SIGTERM):

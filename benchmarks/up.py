@@ -1,4 +1,4 @@
-"""Measure the start time and the idle cost of ``quorate up``, in about a minute.
+"""Measure the start time and the idle cost of ``quorate up``, in half a minute.
 
     python -m benchmarks.up [--write]
     python -m benchmarks.up --baseline DIR    # compare with another checkout, which runs with this Python
@@ -82,8 +82,8 @@ def _cell(values: list[float]) -> str:
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.up", description=(__doc__ or "").split("\n")[0])
-    parser.add_argument("--rounds", type=int, default=4, help="runs of each checkout")
-    parser.add_argument("--seconds", type=float, default=6.0, help="duration of each idle measurement")
+    parser.add_argument("--rounds", type=int, default=3, help="runs of each checkout")
+    parser.add_argument("--seconds", type=float, default=5.0, help="duration of each idle measurement")
     output = parser.add_mutually_exclusive_group()
     output.add_argument("--baseline", type=Path, metavar="DIR", help="another checkout of Quorate to compare with")
     output.add_argument("--write", action="store_true", help="write the results to docs/benchmarks/up.md")

@@ -54,7 +54,7 @@ async def _phases(measurement: Measurement, cluster: KvCluster, servers: dict[in
         await client.put(b"first", b"")
         follower = next(sid for sid in servers if not (cluster.status(sid) or {}).get("leading"))
         with measurement.phase("filling, with snapshots"):
-            await _write(client, [Write(PUT, key, bytes(100)) for key in keys])
+            await write_all(client, [Write(PUT, key, bytes(100)) for key in keys])
             await converged()
         measurement.record_memory()
         with measurement.restarting(servers[follower]):
@@ -63,7 +63,7 @@ async def _phases(measurement: Measurement, cluster: KvCluster, servers: dict[in
             await client.put(b"last", b"")
             await asyncio.gather(*[anext(client.watch(b"last", after=0)) for _ in range(_WATCHES)])
         servers[follower].kill()
-        await _write(client, [Write(PUT, key, bytes(101)) for key in keys])
+        await write_all(client, [Write(PUT, key, bytes(101)) for key in keys])
         with measurement.phase("a member catches up"):
             servers[follower].start()
             await converged()
@@ -71,14 +71,15 @@ async def _phases(measurement: Measurement, cluster: KvCluster, servers: dict[in
             await client.commit([], [Write(DELETE_RANGE, b"k", b"k%09d" % (size // 10))])
             await converged()
         with measurement.phase("deleting all, and compaction"):
-            await _write(client, [Write(DELETE, key) for key in keys])
+            await write_all(client, [Write(DELETE, key) for key in keys])
             last = (await client.commit([], [Write(DELETE, b"last")])).revision
             await client.compact(last)
             await converged()
             await asyncio.sleep(size / 100_000)  # The memory is reclaimed in the background.
 
 
-async def _write(client: Client, writes: Sequence[Write]) -> None:
+async def write_all(client: Client, writes: Sequence[Write]) -> None:
+    """Commit the writes in groups of 100, with a few commits in flight."""
     starts = iter(range(0, len(writes), _COMMIT))
 
     async def writer() -> None:

@@ -14,7 +14,7 @@ from tests.support.processes import wait_until
 from tests.support.registry_nodes import RegistryNode, RegistryNodes
 
 from benchmarks.growth.measurement import TIMEOUT_S, Measurement
-from benchmarks.registry.run import CONSUL_API, EUREKA_API
+from benchmarks.registry.parts import CONSUL_API, EUREKA_API
 
 UNIT = "instances"
 SIZES = (100, 1_000, 10_000)

@@ -27,10 +27,12 @@ TABLES = (
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.growth", description=(__doc__ or "").split("\n")[0])
-    parser.add_argument("tables", nargs="+", choices=TABLES)
+    parser.add_argument("tables", nargs="*", metavar="TABLE", help=f"any of {', '.join(TABLES)} (default: all)")
     parser.add_argument("--sizes", type=int, nargs="+", help="the sizes to measure (default: those of each table)")
     arguments = report.parse(parser)
-    for name in arguments.tables:
+    if unknown := [name for name in arguments.tables if name not in TABLES]:
+        parser.error(f"unknown table {unknown[0]}: expected any of {', '.join(TABLES)}")
+    for name in arguments.tables or TABLES:
         module = importlib.import_module(f"benchmarks.growth.{name}")
         machine = report.machine()
         measurements = [Measurement(size) for size in arguments.sizes or module.SIZES]

@@ -1,25 +1,21 @@
-"""The load of services that send one event per request, and the memory that their producers cost the broker.
-
-The generator (goload/) is built from the modules pinned in goload/go.mod.
-"""
+"""The load of services that send one event per request, and the memory that their producers cost the broker."""
 
 import json
 import subprocess
 import sys
-import tempfile
 import time
 from collections.abc import Iterator
-from pathlib import Path
+from contextlib import ExitStack
+from functools import partial
 from typing import NamedTuple
 
-from tests.support.kafka import APACHE
 from tests.support.kafka_wire import Wire
-from tests.support.processes import ROOT
 
-from benchmarks.kafka.parts import TIMEOUT, Clusters, ClusterUnderTest, Options, Sample, schedule
+from benchmarks.comparison import Figures, Sample
+from benchmarks.kafka.cluster import TIMEOUT, Bench, ClusterUnderTest
+from benchmarks.programs import program
 from quorate.kafka.protocol.batches import NO_PRODUCER, Record, build
 
-GENERATOR = ROOT / "build" / "kafka-goload"
 NARROW, WIDE = 12, 1500
 """The partition counts of the two topics."""
 CACHED_BATCHES = 5
@@ -35,58 +31,54 @@ class Load(NamedTuple):
     partitions: int = NARROW
 
 
+WRITE = Load("64 producers")
 READ = Load("64 producers, 2 consumers", consumers=2)
 TRANSACTIONS = Load("16 producers, one transaction per record", 16, transactions=True)
-READ_WIDE = Load(f"64 producers, 2 consumers, {WIDE:,} partitions", consumers=2, partitions=WIDE)
-NARROW_LOADS = (
-    Load("one record at a time", 1),
-    Load("64 producers"),
-    READ,
-    Load("64 producers, 8 consumers", consumers=8),
-    TRANSACTIONS,
-)
 
 
-def small(targets: Clusters, options: Options) -> Iterator[Sample]:
-    """Measure CPU time, throughput and latency with one 200-byte record per request.
+def small(bench: Bench) -> Iterator[Sample]:
+    """Measure CPU time, throughput and latency with one 200-byte record per request."""
+    yield from _compare(
+        bench, [Load("one record at a time", 1), WRITE, READ, TRANSACTIONS], {READ: 0.4, TRANSACTIONS: 0.25}
+    )
+    partitions = bench.comparison.size(WIDE)
+    wide = Load(f"{READ.name}, {partitions:,} partitions", consumers=2, partitions=partitions)
+    yield from _compare(bench, [wide], {wide: 0.05})
 
-    The wide topic is created last, so that its partitions cost the other loads nothing.
-    """
-    subprocess.run(["go", "build", "-o", GENERATOR, "."], cwd=Path(__file__).with_name("goload"), check=True)
-    for partitions, loads, warm_up_shares in (
-        (NARROW, NARROW_LOADS, {READ: 0.65, TRANSACTIONS: 0.35}),
-        (WIDE, (READ_WIDE,), {READ_WIDE: 1 / 6}),
-    ):
-        for kind, target in targets.items():
-            target.topic(f"small-{partitions}", partitions)
-            for load, share in warm_up_shares.items():
-                _measure(target, load, max(options.seconds, share * options.warm_up if kind == APACHE else 0))
+
+def _compare(bench: Bench, loads: list[Load], warm_up_shares: dict[Load, float]) -> Iterator[Sample]:
+    """Measure loads that have the same number of partitions."""
+    with ExitStack() as stack:
+        topics = {kind: stack.enter_context(one.topic(loads[0].partitions)) for kind, one in bench.shared.items()}
+
+        def run(kind: str, load: Load) -> Figures:
+            return measure(bench.shared[kind], topics[kind], load, bench.comparison.seconds)
+
+        for load, share in warm_up_shares.items():
+            bench.warm_up(partial(run, load=load), share)
         for load in loads:
-            for _, kind in schedule(targets, options):
-                yield Sample("small", load.name, kind, _measure(targets[kind], load, options.seconds))
-    for target in targets.values():
-        for partitions in (NARROW, WIDE):
-            target.remove(f"small-{partitions}")
+            for kind in bench.comparison.schedule():
+                yield Sample(kind, run(kind, load), load.name)
 
 
-def _measure(target: ClusterUnderTest, load: Load, seconds: float) -> dict[str, float]:
+def measure(target: ClusterUnderTest, topic: str, load: Load, seconds: float) -> Figures:
     flags = {
         "bootstrap": target.cluster.bootstrap,
-        "topic": f"small-{load.partitions}",
+        "topic": topic,
         "partitions": load.partitions,
         "producers": load.producers,
         "consumers": load.consumers,
         "transactions": load.transactions,
         "seconds": seconds,
     }
-    command = [str(GENERATOR), *(f"-{name}={value}" for name, value in flags.items())]
+    command = [program("kafka-load"), *(f"-{name}={value}" for name, value in flags.items())]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as generator:
         assert generator.stdout is not None
         try:
             generator.stdout.readline()
-            before = target.cpu()
+            cpu = target.stopwatch()
             line = generator.stdout.readline()
-            used = target.cpu() - before
+            used = cpu()
         finally:
             generator.kill()
     if not line:
@@ -96,46 +88,49 @@ def _measure(target: ClusterUnderTest, load: Load, seconds: float) -> dict[str, 
     if result["failed"] or result["consumed"] < 0.9 * records * load.consumers:
         print(f"# {load.name}: records failed, or the consumers fell behind: {result}", file=sys.stderr)
     return {
-        "per_second": records / seconds,
-        "cpu_us": used / records * 1e6,
+        "per_second": records / result["seconds"],
         "per_cpu": records / used,
         "p50_ms": result["p50_ms"],
         "p99_ms": result["p99_ms"],
     }
 
 
-def producers(targets: Clusters, options: Options) -> Iterator[Sample]:
+def latency(bench: Bench) -> Iterator[Sample]:
+    """Measure the end-to-end latency from producer to consumer, one record at a time."""
+    for kind in bench.comparison.schedule():
+        target = bench.shared[kind]
+        # On a new topic, the consumer cannot mistake an old record for the expected one.
+        with target.topic(1) as topic:
+            figures = target.worker("trip", topic, int(200 * bench.comparison.seconds), "100", "all")
+        yield Sample(kind, figures, "one record at a time, acks=all")
+
+
+def producers(bench: Bench) -> Iterator[Sample]:
     """Measure the resident memory per idempotent producer and partition, on a new cluster of one broker.
 
     Apache Kafka is left out, because its heap has a fixed size.
     """
-    count = int(250 * options.seconds)
-    for kind in targets:
-        if kind == APACHE:
-            continue
-        with tempfile.TemporaryDirectory(prefix="quorate-kafka-") as folder:
-            target = ClusterUnderTest(kind, Path(folder), options.baseline, size=1)
-            with target.cluster, Wire("127.0.0.1", target.cluster.nodes[0].port, TIMEOUT) as wire:
-                target.topic("state", _STATE_PARTITIONS)
+    count = bench.comparison.size(400)
+    with bench.fresh(bench.comparison.ours, 1) as targets:
+        for kind, target in targets.items():
+            topic = target.create(_STATE_PARTITIONS)
+            with target.connect() as wire:
                 for _ in range(count):  # This fills the buffers and caches, which do not depend on the producers.
-                    _write_everywhere(wire, NO_PRODUCER, -1)
+                    _write_everywhere(wire, topic, NO_PRODUCER, -1)
                 before = target.memory()
-                used = []
                 for sequence in range(CACHED_BATCHES):
                     for producer in range(count):
-                        _write_everywhere(wire, producer, sequence)
-                    used.append((target.memory() - before) * (1 << 20) / (count * _STATE_PARTITIONS))
-        name = "bytes per idempotent producer and partition"
-        figures = {f"{name}, after one batch": used[0], f"{name}, after {CACHED_BATCHES} batches": used[-1]}
-        yield Sample("producers", "", kind, figures)
+                        _write_everywhere(wire, topic, producer, sequence)
+            used = (target.memory() - before) * (1 << 20) / (count * _STATE_PARTITIONS)
+            yield Sample(kind, {"bytes per idempotent producer and partition": used})
 
 
-def _write_everywhere(wire: Wire, producer: int, sequence: int) -> None:
+def _write_everywhere(wire: Wire, topic: str, producer: int, sequence: int) -> None:
     """Write one record to every partition."""
     record = Record(None, b"x", time.time_ns() // 1_000_000)
     batch = build([record], producer_id=producer, producer_epoch=min(producer, 0), base_sequence=sequence)
     data = [{"index": number, "records": batch} for number in range(_STATE_PARTITIONS)]
-    topics = [{"name": "state", "partition_data": data}]
+    topics = [{"name": topic, "partition_data": data}]
     response = wire.request("Produce", 9, transactional_id=None, acks=-1, timeout_ms=TIMEOUT * 1000, topic_data=topics)
     if errors := {row["error_code"] for row in response["responses"][0]["partition_responses"]} - {0}:
         raise RuntimeError(f"Produce failed with the error codes {errors}")

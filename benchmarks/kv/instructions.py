@@ -2,7 +2,7 @@
 
 The members run in one process with an in-memory network and disks, so the machine's load does not affect the result.
 The count excludes system calls and the event loop, and includes a small amount of client work.
-``--package build/compiled`` measures the compiled build.
+With ``QUORATE_BUILD=full`` in the environment, it measures the full build.
 """
 
 import argparse

@@ -1,57 +1,47 @@
-"""Compare the key-value store, pure Python and compiled, with etcd. Each has three members and syncs every write.
+"""Compare both builds of the key-value store with etcd. Each has three members and syncs every write.
 
 One Go program (goload/) generates the load, with one operation in flight per client. It uses etcd's client for etcd and
 the native protocol for Quorate. Quorate's compare-and-set uses the Python client (load.py), which queues contending
-transactions. The generator and etcd are built from the modules pinned in goload/go.mod.
-``make build/compiled COMPILED=1`` builds the compiled store.
-
-``--write`` updates docs/benchmarks/kv.md. All child processes are stopped on exit or interrupt.
+transactions. All child processes are stopped on exit or interrupt.
 """
 
-import argparse
 import json
-import signal
-import statistics
 import subprocess
 import sys
 import tempfile
 import time
 import urllib.request
-from collections.abc import Callable
-from contextlib import ExitStack
+from collections.abc import Iterator
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
 
-import psutil
 from tests.support.kv_cluster import KvCluster
-from tests.support.processes import free_ports
+from tests.support.processes import ROOT, free_ports
 
-from benchmarks import report
+from benchmarks import usage
+from benchmarks.comparison import ORIGINAL, Comparison, Part, Sample, options
+from benchmarks.kv.snapshot import snapshot
+from benchmarks.programs import program
 
-ROOT = Path(__file__).resolve().parents[2]
-RESULTS = ROOT / "build" / "kv-benchmarks.json"
-GO_LOAD = ROOT / "build" / "goload"
-ETCD = ROOT / "build" / "etcd"
-PACKAGES = {"pure": ROOT / "src", "compiled": ROOT / "build" / "compiled"}
-THEIRS = "etcd"
 TIMEOUT = 30.0
+KEYS = 1000
+_RAMP_SECONDS = 0.3
+"""The unmeasured start of each load."""
 
 Load = tuple[str, int, int]
 """A load, as (workload, clients, keys)."""
 LOADS: list[Load] = [
-    *[("put", clients, 1000) for clients in (1, 8, 64, 256)],
-    *[("get", clients, 1000) for clients in (1, 64)],
-    ("mixed", 64, 1000),
-    *[("cas", 8, keys) for keys in (1, 1000)],
+    *[("put", clients, KEYS) for clients in (1, 64, 256)],
+    *[("get", clients, KEYS) for clients in (1, 64)],
+    ("cas", 8, 1),
 ]
-Samples = dict[Load, dict[str, list[dict[str, Any]]]]
-"""The samples, by load and store."""
 
 
 class Etcd:
     """An etcd cluster of three members."""
 
-    def __init__(self, program: Path, folder: Path) -> None:
+    def __init__(self, folder: Path) -> None:
         ports = free_ports(6)
         self.addresses = [f"127.0.0.1:{port}" for port in ports[:3]]
         peers = [f"http://127.0.0.1:{port}" for port in ports[3:]]
@@ -62,7 +52,7 @@ class Etcd:
                 self.processes.append(
                     subprocess.Popen(
                         [
-                            str(program), "--name", f"m{number}", "--data-dir", str(folder / str(number)),
+                            program("etcd"), "--name", f"m{number}", "--data-dir", str(folder / str(number)),
                             "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
                             "--listen-client-urls", f"http://{address}", "--advertise-client-urls", f"http://{address}",
                             "--initial-cluster", cluster, "--initial-cluster-state", "new",
@@ -74,7 +64,7 @@ class Etcd:
         while not self._healthy():
             if time.monotonic() > deadline:
                 self.close()
-                raise SystemExit("etcd did not become healthy before the timeout")
+                raise RuntimeError("etcd did not become healthy before the timeout")
             time.sleep(0.1)
 
     def _healthy(self) -> bool:
@@ -95,168 +85,65 @@ class Etcd:
             process.wait()
 
 
-def cpu_seconds(pids: list[int]) -> float:
-    """Return the total user and system CPU time of the processes."""
-    return sum(sum(psutil.Process(pid).cpu_times()[:2]) for pid in pids)
-
-
-def run_load(command: list[str], addresses: list[str], pids: list[int], load: Load, seconds: float) -> dict[str, Any]:
+def _run(cluster: Etcd | KvCluster, load: Load, seconds: float, *flags: str) -> dict[str, Any]:
+    """Return the generator's result, with the members' CPU seconds as ``cpu``."""
     work, clients, keys = load
-    options = ["-endpoints", ",".join(addresses), "-work", work, "-clients", str(clients), "-keys", str(keys)]
-    process = subprocess.Popen(
-        [*command, *options, "-seconds", str(seconds)],
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
-        text=True,
-        cwd=ROOT,
-    )
-    try:
+    if isinstance(cluster, Etcd):
+        command, pids = [program("kv-load"), "-store", "etcd"], cluster.pids
+    else:
+        command, pids = [program("kv-load"), "-store", "quorate"], [one.pid for one in cluster.processes.values()]
+        if work == "cas":
+            command = [sys.executable, "-m", "benchmarks.kv.load"]
+    command += ["-endpoints", ",".join(cluster.addresses), "-work", work, "-clients", str(clients), "-keys", str(keys)]
+    command += ["-warm", str(_RAMP_SECONDS), "-seconds", str(seconds), *flags]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, cwd=ROOT) as process:
         assert process.stderr is not None
         assert process.stdout is not None
-        marks = []
-        for line in process.stderr:
-            if line.strip() in ("counting", "counted"):
-                marks.append(cpu_seconds(pids))
-        out = process.stdout.read()
-        if process.wait() != 0 or len(marks) != 2:
-            raise SystemExit(f"{' '.join(command)}: the load failed: {line}")
-    finally:
-        if process.poll() is None:
+        try:
+            marks, line = [], ""
+            for line in process.stderr:
+                if line.strip() in ("counting", "counted"):
+                    marks.append(usage.cpu_seconds(pids))
+            out = process.stdout.read()
+            if process.wait() != 0 or len(marks) != 2:
+                raise RuntimeError(f"{' '.join(command)}: the load failed: {line}")
+        finally:
             process.kill()
-            process.wait()
-    result: dict[str, Any] = json.loads(out)
-    done = max(result["operations"], 1)
-    counts = result.pop("per_client")
-    return {
-        "per_second": result["operations"] / result["seconds"],
-        "p50_ms": result["p50_ms"],
-        "p99_ms": result["p99_ms"],
-        "cpu_us": (marks[1] - marks[0]) / done * 1e6,
-        "attempts": result["attempts"] / done,
-        "jain": sum(counts) ** 2 / (len(counts) * sum(count * count for count in counts) or 1),
-        "slowest": min(counts) * len(counts) / done,
-        "errors": result["errors"],
-    }
+    return {**json.loads(out), "cpu": marks[1] - marks[0]}
+
+
+def loads(comparison: Comparison) -> Iterator[Sample]:
+    """Measure throughput, latency and CPU time, and how fair a contended compare-and-set is."""
+    with ExitStack() as stack:
+        clusters: dict[str, Etcd | KvCluster] = {}
+        for kind in comparison.kinds:
+            folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="quorate-kv-")))
+            clusters[kind] = Etcd(folder) if kind == ORIGINAL else KvCluster(folder, prefix=comparison.prefix(kind))
+            stack.enter_context(closing(clusters[kind]))
+            _run(clusters[kind], ("put", 64, KEYS), comparison.seconds, "-fill")
+        for work, clients, keys in LOADS:
+            name = f"{work}, {clients} client{'s' * (clients > 1)}{', one key' * (keys == 1)}"
+            for kind in comparison.schedule():
+                result = _run(clusters[kind], (work, clients, keys), comparison.seconds)
+                done = result["operations"]
+                if result["errors"] or not done:
+                    print(f"# {name}: {result['errors']} operations failed, and {done} succeeded", file=sys.stderr)
+                figures = {"per_cpu": done / result["cpu"], "per_second": done / result["seconds"]}
+                figures |= {column: result[column] for column in ("p50_ms", "p99_ms")}
+                yield Sample(kind, figures, name, None if work == "cas" else (work, clients))
+                if work == "cas" and done:
+                    slowest = min(result["per_client"]) * clients / done
+                    yield Sample(kind, {"cas: attempts per success": result["attempts"] / done})
+                    yield Sample(kind, {"cas: the slowest client's throughput, relative to the mean": slowest})
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="python -m benchmarks.kv", description=__doc__)
-    parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--seconds", type=float, default=2.0, help="duration of each measurement")
-    parser.add_argument("--stores", default=",".join([*PACKAGES, THEIRS]), help="any of %(default)s")
-    parser.add_argument("--loads", default="put,get,mixed,cas", help="any of %(default)s")
-    parser.add_argument("--clients", type=int, default=0, help="run only the loads with this number of clients")
-    parser.add_argument("--etcd", type=Path, default=ETCD, help="the etcd executable (default: build it)")
-    arguments = report.parse(parser)
-    stores = arguments.stores.split(",")
-    if "compiled" in stores and not list(PACKAGES["compiled"].glob("quorate/kv/**/*.so")):
-        parser.error(f"{PACKAGES['compiled']} contains no compiled store: run `make build/compiled COMPILED=1`")
-    for number in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(number, signal.default_int_handler)
-    RESULTS.parent.mkdir(exist_ok=True)
-    _build(GO_LOAD, ".")
-    if THEIRS in stores and arguments.etcd == ETCD:
-        _build(ETCD, "go.etcd.io/etcd/server/v3")
-    samples: Samples = {
-        load: {store: [] for store in stores}
-        for load in LOADS
-        if load[0] in arguments.loads.split(",") and arguments.clients in (0, load[1])
-    }
-    machine = report.machine(_version(arguments.etcd)) if THEIRS in stores else report.machine()
-    with tempfile.TemporaryDirectory(dir=RESULTS.parent) as folder, ExitStack() as stack:
-        clusters: dict[str, Etcd | KvCluster] = {}
-        for store in stores:
-            directory = Path(folder) / store
-            directory.mkdir()
-            if store == THEIRS:
-                clusters[store] = Etcd(arguments.etcd, directory)
-            else:
-                clusters[store] = KvCluster(directory, prefix=["env", f"PYTHONPATH={PACKAGES[store]}"])
-            stack.callback(clusters[store].close)
-        for round_ in range(arguments.rounds):
-            for load, result in samples.items():
-                # Alternate the order, so that background load affects all stores equally.
-                for store in stores if round_ % 2 == 0 else reversed(stores):
-                    figures = _measure(store, clusters[store], load, arguments.seconds)
-                    result[store].append(figures)
-                    rounded = {name: round(value, 3) for name, value in figures.items()}
-                    print(f"# {store} {load} {rounded}", file=sys.stderr, flush=True)
-    measured = f"medians of {arguments.rounds} rounds of {arguments.seconds:g} s."
-    text = f"{machine}; {measured}\n\nEach cell: {' / '.join(stores)}. {_LEGEND}\n\n{_table(samples)}"
-    RESULTS.write_text(json.dumps([[*load, result] for load, result in samples.items()], indent=1))
-    print(text)
-    if arguments.write:
-        report.write("kv", text, _plot(samples))
-    return 0
+    comparison = Comparison(options("kv", __doc__, ("loads", "snapshot"), seconds=1.0))
+    program("kv-load")
+    etcd = Part(_etcd_version() if ORIGINAL in comparison.kinds else "", "clients")
+    return comparison.run("kv", {"loads": (loads, etcd), "snapshot": (snapshot, etcd)}, comparison)
 
 
-def _build(program: Path, package: str) -> None:
-    subprocess.run(["go", "build", "-o", str(program), package], cwd=Path(__file__).with_name("goload"), check=True)
-
-
-def _measure(store: str, cluster: Etcd | KvCluster, load: Load, seconds: float) -> dict[str, Any]:
-    command = [str(GO_LOAD), "-store", THEIRS if store == THEIRS else "quorate"]
-    if store != THEIRS and load[0] == "cas":
-        command = [sys.executable, "-m", "benchmarks.kv.load"]
-    pids = cluster.pids if isinstance(cluster, Etcd) else [process.pid for process in cluster.processes.values()]
-    return run_load(command, cluster.addresses, pids, load, seconds)
-
-
-_LEGEND = (
-    "CPU is the total of all three members per operation.\n"
-    "`× etcd` compares operations per CPU-second. For `cas`, `attempts` is the number of attempts per success.\n"
-    "`fairness` is Jain's index over the clients, followed by the slowest client's throughput relative to the mean."
-)
-
-
-def _table(samples: Samples) -> str:
-    lines = [
-        "| load | clients | keys | per second | median ms | p99 ms | CPU µs | × etcd | attempts | fairness |",
-        "| --- | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: |",
-    ]
-    for (work, clients, keys), stores in samples.items():
-        medians = {
-            store: {name: statistics.median(result[name] for result in runs) for name in runs[0]}
-            for store, runs in stores.items()
-        }
-
-        def cell(show: Callable[[dict[str, float]], str], medians: dict[str, dict[str, float]] = medians) -> str:
-            return " / ".join(map(show, medians.values()))
-
-        theirs = medians.get(THEIRS, {"cpu_us": 0.0})["cpu_us"]
-        ours = [result["cpu_us"] for store, result in medians.items() if store != THEIRS]
-        contended = work == "cas"
-        columns = [
-            work,
-            str(clients),
-            str(keys),
-            cell(lambda result: f"{result['per_second']:,.0f}"),
-            cell(lambda result: f"{result['p50_ms']:.2f}"),
-            cell(lambda result: f"{result['p99_ms']:.2f}"),
-            cell(lambda result: f"{result['cpu_us']:.0f}"),
-            " / ".join([f"{theirs / cost:.1f}" for cost in ours]) if theirs else "",
-            cell(lambda result: f"{result['attempts']:.2f}") if contended else "",
-            cell(lambda result: f"{result['jain']:.2f} ({result['slowest']:.2f})") if contended else "",
-        ]
-        lines.append(f"| {' | '.join(columns)} |")
-    return "\n".join(lines)
-
-
-def _plot(samples: Samples) -> report.Plot:
-    points = [
-        report.Point(work, store if store == THEIRS else f"Quorate, {store}", clients, result["per_second"])
-        for (work, clients, _), stores in samples.items()
-        if work in ("put", "get")
-        for store, runs in stores.items()
-        for result in runs
-    ]
-    return report.Plot("clients", "operations per second", points)
-
-
-def _version(etcd: Path) -> str:
-    output = subprocess.run([str(etcd), "--version"], capture_output=True, text=True, check=True).stdout
+def _etcd_version() -> str:
+    output = subprocess.run([program("etcd"), "--version"], capture_output=True, text=True, check=True).stdout
     return f"etcd {output.splitlines()[0].split()[-1]}"
-
-
-if __name__ == "__main__":
-    sys.exit(main())

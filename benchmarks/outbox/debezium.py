@@ -12,7 +12,7 @@ from tests.support.databases import Postgres
 from tests.support.kafka import LIBRARY, TIMEOUT_S
 from tests.support.processes import ROOT, ServerProcess, free_ports, wait_until
 
-from benchmarks.kafka.parts import BROKER_JVM_OPTIONS
+from benchmarks.kafka.cluster import BROKER_JVM_OPTIONS
 
 JVM_OPTIONS = ("-Xms256M", "-Xmx2G", *(option for option in BROKER_JVM_OPTIONS if not option.startswith("-Xm")))
 """The JVM options of Kafka Connect's start script."""

@@ -17,7 +17,7 @@ from tests.support.kafka import APACHE, TIMEOUT_S, Cluster
 from tests.support.kv_cluster import KvCluster
 from tests.support.processes import ROOT
 
-from benchmarks.kafka.parts import BROKER_JVM_OPTIONS
+from benchmarks.kafka.cluster import BROKER_JVM_OPTIONS
 from benchmarks.outbox.application import TABLES, TOPIC, Commit, Settings, Slice
 from benchmarks.outbox.consumer import Consumer
 from benchmarks.outbox.debezium import WORKERS, Connect

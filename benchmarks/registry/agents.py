@@ -1,29 +1,24 @@
 """Compare ``quorate consul agent`` with ``consul agent``: memory, registrations, and the detection of dead hosts.
 
-Both get the same flags, configuration and requests. ``--write`` updates docs/benchmarks/registry.md.
+Both get the same flags, configuration and requests.
 """
 
-import argparse
 import contextlib
-import json
-import signal
-import sys
 import tempfile
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import dns.message
 import dns.query
 import psutil
-from tests.support.consul import why_no_consul
 from tests.support.consul_agents import CONSUL, QUORATE, TIMEOUT_S, Agent, Agents
 from tests.support.processes import wait_until
 
-from benchmarks import report
-from benchmarks.registry.run import AGENT_REGISTRATION, CONSUL_API, RESULTS, SETTLE_SECONDS, Figures, calls, table
+from benchmarks.comparison import ORIGINAL, Comparison, Figures, Sample
+from benchmarks.registry.parts import AGENT_REGISTRATION, CONSUL_API, INSTANCES, SETTLE_SECONDS, calls
 from benchmarks.registry.servers import Server
 from benchmarks.registry.simulated import SimulatedAgents
 
@@ -36,7 +31,21 @@ REGISTRATIONS_PER_HOST: Final = 100
 """More would favour Quorate, because Consul's agent scans all its services on each registration."""
 DEATHS: Final = 10
 """The number of simulated agents that die. The deaths are spread over one heartbeat interval."""
+SIMULATED: Final = 200
+STEADY_LOADS: Final = 10
+"""A load at a low rate takes this many times ``--seconds``. By default, that is one check interval."""
 _MIB: Final = 2**20
+
+
+class AgentsOfKind(Agents):
+    """Starts Consul's agents, or those of one build."""
+
+    def __init__(self, folder: Path, comparison: Comparison, kind: str) -> None:
+        super().__init__(folder, CONSUL if kind == ORIGINAL else QUORATE)
+        self._prefix = comparison.prefix(kind)
+
+    def create(self, name: str, *arguments: str, **options: Any) -> Agent:
+        return super().create(name, *arguments, prefix=self._prefix, **options)
 
 
 def start_servers(agents: Agents, count: int, settings: Mapping[str, object] = {}) -> list[Agent]:
@@ -50,7 +59,7 @@ def start_servers(agents: Agents, count: int, settings: Mapping[str, object] = {
 
 def combined(targets: Sequence[Agent], counted: Sequence[Agent]) -> Server:
     """Return a registry whose requests go to ``targets``, and whose CPU time is that of ``counted``."""
-    return Server(",".join(one.http for one in targets), {one.name: one.pid for one in counted}, lambda: None)
+    return Server(",".join(one.http for one in targets), [one.pid for one in counted])
 
 
 def cpu_percent(agents: Sequence[Agent], work: Callable[[], None]) -> list[float]:
@@ -66,8 +75,7 @@ def memory(name: str, agent: Agent) -> Figures:
     return {f"{name}: RSS MiB": found.rss / _MIB, f"{name}: anonymous MiB": (found.rss - found.shared) / _MIB}
 
 
-def measure_memory(agents: Agents, arguments: argparse.Namespace) -> Figures:
-    servers = start_servers(agents, 3)
+def measure_memory(agents: Agents, servers: list[Agent], seconds: float) -> Figures:
     client = agents.client("client", *servers)
     check = {"HTTP": f"http://{servers[0].http}/v1/status/leader", "Interval": "10s", "Status": "passing"}
     for number in range(SERVICES):
@@ -75,13 +83,13 @@ def measure_memory(agents: Agents, arguments: argparse.Namespace) -> Figures:
 
     def query() -> None:
         started = time.monotonic()
-        for number in range(int(arguments.seconds * QUERIES_PER_SECOND)):
+        for number in range(int(seconds * QUERIES_PER_SECOND)):
             time.sleep(max(started + number / QUERIES_PER_SECOND - time.monotonic(), 0))
             name = f"s{number % SERVICES}"
             question = dns.message.make_query(f"{name}.service.consul", "SRV")
             answer = dns.query.udp(question, client.host, TIMEOUT_S, client.ports["dns"]).answer
             if not answer or not client.get(f"/v1/health/service/{name}?passing"):
-                raise SystemExit(f"{agents.kind}: expected a passing instance of {name}")
+                raise RuntimeError(f"{agents.kind}: expected a passing instance of {name}")
 
     (percent,) = cpu_percent([client], query)
     largest = max(servers, key=lambda server: psutil.Process(server.pid).memory_info().rss)
@@ -90,33 +98,24 @@ def measure_memory(agents: Agents, arguments: argparse.Namespace) -> Figures:
 
 def registrations(server: Server, name: str, request: tuple[str, ...], *options: object) -> Figures:
     time.sleep(SETTLE_SECONDS)
-    figures = calls(server, name, request, *options)
-    return {row: figures[row] for row in (f"{name}: CPU µs", f"{name}: per second")}
+    figures = calls(server, request, *options)
+    return {f"{name}: CPU µs": 1e6 / figures["per_cpu"], f"{name}: per second": figures["per_second"]}
 
 
-def measure_catalog(agents: Agents, count: int, instances: int) -> Figures:
-    servers = start_servers(agents, count)
-    name = f"register {instances:,} in the catalog, {count} server{'s' * (count > 1)}"
-    return registrations(combined(servers, servers), name, CONSUL_API.register, "--count", instances)
+def measure_catalog(servers: list[Agent], count: int) -> Figures:
+    name = f"register {count:,} in the catalog"
+    return registrations(combined(servers, servers), name, CONSUL_API.register, "--count", count)
 
 
-def measure_one_server(agents: Agents, arguments: argparse.Namespace) -> Figures:
-    return measure_catalog(agents, 1, arguments.instances)
-
-
-def measure_three_servers(agents: Agents, arguments: argparse.Namespace) -> Figures:
-    return measure_catalog(agents, 3, arguments.instances)
-
-
-def measure_clients(agents: Agents, arguments: argparse.Namespace) -> Figures:
-    servers = start_servers(agents, 3)
+def measure_clients(agents: Agents, servers: list[Agent], per_host: int) -> Figures:
     clients = [agents.client(f"client-{number}", *servers) for number in range(HOSTS)]
-    count = HOSTS * REGISTRATIONS_PER_HOST
-    name = f"register {count:,} through {HOSTS} clients, 3 servers"
+    count = HOSTS * per_host
+    before = passing(servers[0])
+    name = f"register {count:,} through {HOSTS} clients"
     everything = combined(clients, agents.all)
     figures = registrations(everything, name, AGENT_REGISTRATION, "--count", count, "--clients", HOSTS)
-    if (found := passing(servers[0])) != count + len(agents.all):
-        raise SystemExit(f"{agents.kind}: expected {count + len(agents.all)} passing checks, found {found}")
+    if (found := passing(servers[0])) != before + count:
+        raise RuntimeError(f"{agents.kind}: expected {before + count} passing checks, found {found}")
     with watch_failures(servers) as failures:
         died = {clients[0].name: time.monotonic()}
         clients[0].kill()
@@ -160,15 +159,12 @@ def detection_times(failures: list[dict[str, float]], died: dict[str, float]) ->
     return [max(seen[name] for seen in failures) - at for name, at in died.items()]
 
 
-def measure_simulated(agents: Agents, arguments: argparse.Namespace) -> Figures:
-    if agents.kind != QUORATE:
-        return {}
-    servers, count = start_servers(agents, 3), arguments.simulated
+def measure_simulated(servers: list[Agent], count: int, seconds: float) -> Figures:
     addresses = [(server.host, server.ports["serf_lan"]) for server in servers]
     with watch_failures(servers) as failures, SimulatedAgents(count, addresses, SERVICES) as simulated:
         wait_until(lambda: passing(servers[0]) == count * (SERVICES + 1) + len(servers), TIMEOUT_S, "all have joined")
         time.sleep(SETTLE_SECONDS)
-        idle = cpu_percent(servers, lambda: time.sleep(arguments.seconds))
+        idle = cpu_percent(servers, lambda: time.sleep(seconds))
         died = {}
         for name in simulated.names[:DEATHS]:
             died[name] = time.monotonic()
@@ -184,44 +180,21 @@ def measure_simulated(agents: Agents, arguments: argparse.Namespace) -> Figures:
     }
 
 
-PARTS: Final = {
-    "memory": measure_memory,
-    "one-server": measure_one_server,
-    "three-servers": measure_three_servers,
-    "clients": measure_clients,
-    "simulated": measure_simulated,
-}
+def compare(comparison: Comparison) -> Iterator[Sample]:
+    """Measure clusters of three servers, once for each kind."""
+    seconds = STEADY_LOADS * comparison.seconds
 
+    @contextlib.contextmanager
+    def cluster(kind: str) -> Iterator[tuple[Agents, list[Agent]]]:
+        with tempfile.TemporaryDirectory() as folder, AgentsOfKind(Path(folder), comparison, kind) as agents:
+            yield agents, start_servers(agents, 3)
 
-def main() -> int:
-    parser = argparse.ArgumentParser(prog="python -m benchmarks.registry.agents", description=__doc__)
-    parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--seconds", type=float, default=30.0, help="the duration of the steady loads")
-    parser.add_argument("--instances", type=int, default=10_000)
-    parser.add_argument("--simulated", type=int, default=200, help="the number of simulated agents")
-    parser.add_argument("--only", choices=PARTS, nargs="+", default=list(PARTS), help="measure only these parts")
-    parser.add_argument("--ours-only", action="store_true", help="measure only Quorate")
-    arguments = report.parse(parser)
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
-    if not arguments.ours_only and (problem := why_no_consul()):
-        raise SystemExit(problem)
-    RESULTS.parent.mkdir(exist_ok=True)
-    machine = f"{report.machine()}; medians of {arguments.rounds} rounds; steady loads of {arguments.seconds:g} s."
-    kinds = [QUORATE] if arguments.ours_only else [QUORATE, CONSUL]
-    samples: dict[str, list[Figures]] = {kind: [{} for _ in range(arguments.rounds)] for kind in kinds}
-    for round_ in range(arguments.rounds):
-        for part in arguments.only:
-            for kind in kinds:
-                with tempfile.TemporaryDirectory(dir=RESULTS.parent) as folder, Agents(Path(folder), kind) as agents:
-                    figures = PARTS[part](agents, arguments)
-                samples[kind][round_] |= figures
-                print(f"# {part}: {kind}", json.dumps(figures, ensure_ascii=False), file=sys.stderr, flush=True)
-    text = f"{machine}\n\n{table('agents', CONSUL, samples)}"
-    print(text)
-    if arguments.write:
-        report.write("registry agents", text)
-    return 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+    for kind in comparison.kinds:
+        with cluster(kind) as (agents, servers):
+            yield Sample(kind, measure_memory(agents, servers, seconds))
+            yield Sample(kind, measure_clients(agents, servers, comparison.size(REGISTRATIONS_PER_HOST)))
+        with cluster(kind) as (_, servers):
+            yield Sample(kind, measure_catalog(servers, comparison.size(INSTANCES)))
+    for kind in comparison.ours:
+        with cluster(kind) as (_, servers):
+            yield Sample(kind, measure_simulated(servers, comparison.size(SIMULATED), seconds / 2))

@@ -1,11 +1,7 @@
-"""Measure three servers of ``quorate consul agent``: registrations, reads, watches, tokens and a large snapshot.
-
-With ``--against``, the first three alternate with the same load on another checkout's ``src`` directory.
-"""
+"""Print the cost of many tokens and of a large snapshot, on three servers of ``quorate consul agent``."""
 
 import argparse
 import http.client
-import json
 import os
 import statistics
 import tempfile
@@ -19,16 +15,7 @@ from typing import Final
 from tests.support.consul_agents import QUORATE, Agent, Agents
 
 from benchmarks.registry.agents import combined, start_servers
-from benchmarks.registry.run import (
-    AGENT_REGISTRATION,
-    CONSUL_API,
-    RESULTS,
-    ROOT,
-    Figures,
-    calls,
-    measure_watchers,
-    register_web,
-)
+from benchmarks.registry.parts import calls
 
 _TOKEN: Final = "benchmark"
 _TOKEN_STEPS: Final = 5
@@ -37,40 +24,22 @@ _SNAPSHOT_TIMEOUT_S: Final = 900
 
 
 @contextmanager
-def cluster(source: Path, **settings: object) -> Iterator[list[Agent]]:
-    """Run three servers from the package in the directory ``source``."""
-    RESULTS.parent.mkdir(exist_ok=True)
-    with tempfile.TemporaryDirectory(dir=RESULTS.parent) as folder, Agents(Path(folder), QUORATE) as agents:
-        own = os.environ.get("PYTHONPATH", "")
-        os.environ["PYTHONPATH"] = str(source)
-        try:
-            servers = start_servers(agents, 3, {"limits": {"http_max_conns_per_client": 0}, **settings})
-        finally:
-            os.environ["PYTHONPATH"] = own
-        yield servers
-
-
-def measure_requests(source: Path, count: int) -> Figures:
-    with cluster(source) as servers:
-        every, first = combined(servers, servers), combined(servers[:1], servers)
-        register_web(first, CONSUL_API)
-        figures = calls(every, "read", ("GET", CONSUL_API.read), "--count", 2 * count)
-        figures |= measure_watchers(first, 1000)
-        figures |= calls(every, "register at the agents", AGENT_REGISTRATION, "--count", count // 4)
-        return figures | calls(every, "register in the catalog", CONSUL_API.register, "--count", count)
+def cluster(**settings: object) -> Iterator[list[Agent]]:
+    with tempfile.TemporaryDirectory() as folder, Agents(Path(folder), QUORATE) as agents:
+        yield start_servers(agents, 3, {"limits": {"http_max_conns_per_client": 0}, **settings})
 
 
 def measure_tokens(count: int) -> None:
     acl = {"enabled": True, "default_policy": "allow", "tokens": {"initial_management": _TOKEN}}
-    with cluster(ROOT / "src", acl=acl) as servers:
+    with cluster(acl=acl) as servers:
         request, step = ("PUT", f"/v1/acl/token?token={_TOKEN}", '{"Description":"t{n}"}'), count // _TOKEN_STEPS
         for total in range(step, count + 1, step):
-            cost = calls(combined(servers, servers), "token", request, "--count", step)["token: CPU µs"]
+            cost = 1e6 / calls(combined(servers, servers), request, "--count", step)["per_cpu"]
             print(f"tokens up to {total:,}: {cost:.0f} CPU µs each")
 
 
 def measure_snapshot(mib: int) -> None:
-    with cluster(ROOT / "src") as servers:
+    with cluster() as servers:
         for number in range((mib << 20) // _VALUE_BYTES):
             _send(servers[0], "PUT", f"/v1/kv/data/{number}", os.urandom(_VALUE_BYTES))
         file = _while_writing(servers, "save", lambda: _send(servers[0], "GET", "/v1/snapshot"))
@@ -122,17 +91,9 @@ def _send(server: Agent, method: str, target: str, body: bytes | None = None) ->
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.registry.cluster", description=__doc__)
-    parser.add_argument("--against", type=Path, help="the src directory of another checkout")
-    parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--instances", type=int, default=10_000)
     parser.add_argument("--tokens", type=int, default=100_000)
     parser.add_argument("--snapshot-mib", type=int, default=500)
     arguments = parser.parse_args()
-    sources = [ROOT / "src", *filter(None, [arguments.against])]
-    rounds = [[measure_requests(source, arguments.instances) for source in sources] for _ in range(arguments.rounds)]
-    for row in rounds[0][0] if rounds else ():
-        medians = [round(statistics.median(one[row] for one in runs), 1) for runs in zip(*rounds, strict=True)]
-        print(f"{row}: {json.dumps(medians)}")
     if arguments.tokens:
         measure_tokens(arguments.tokens)
     if arguments.snapshot_mib:

@@ -19,6 +19,7 @@ from typing import cast
 
 import uvloop
 
+_TIMEOUT_SECONDS = 60
 _BATCH = 200
 """The number of connections that are opened concurrently."""
 
@@ -119,7 +120,7 @@ async def calls(arguments: argparse.Namespace) -> dict[str, object]:
             if not in_flight:
                 finished.set()
             return
-        number = issued % arguments.keys if arguments.keys else issued
+        number = arguments.first + (issued % arguments.keys if arguments.keys else issued)
         issued += 1
         in_flight += 1
         started = now()
@@ -144,7 +145,10 @@ async def calls(arguments: argparse.Namespace) -> dict[str, object]:
         await asyncio.sleep(arguments.warm)
         mark("counting")
         started, counting = now(), True
-        await asyncio.sleep(arguments.seconds)
+        for _ in range(int(_TIMEOUT_SECONDS / arguments.seconds) + 1):
+            await asyncio.sleep(arguments.seconds)
+            if done:  # A cold JVM may need longer for its first response.
+                break
         finished.set()
     await finished.wait()
     seconds = now() - started
@@ -194,7 +198,7 @@ async def watches(arguments: argparse.Namespace) -> dict[str, object]:
             if not times:
                 break
             # Consul's agent may report the previous change in two steps.
-            await asyncio.wait_for(all_notified.wait(), 60)
+            await asyncio.wait_for(all_notified.wait(), _TIMEOUT_SECONDS)
         if number == 0:
             # The first round is for warm-up and for measuring the servers' memory.
             mark("waiting")
@@ -202,7 +206,7 @@ async def watches(arguments: argparse.Namespace) -> dict[str, object]:
         writer.on_response = written.set_result
         started = time.perf_counter()
         writer.send(change(number))
-        await asyncio.wait_for(all_notified.wait(), 60)
+        await asyncio.wait_for(all_notified.wait(), _TIMEOUT_SECONDS)
         await written
         if number:
             last.append((times[-1] - started) * 1000)
@@ -220,10 +224,11 @@ def main() -> None:
     parser.add_argument("--method", default="GET")
     parser.add_argument("--target", required=True)
     parser.add_argument("--body", default="")
+    parser.add_argument("--first", type=int, default=0, help="the number of the first request")
     parser.add_argument("--keys", type=int, default=0, help="request numbers wrap around at this value")
     parser.add_argument("--count", type=int, default=0, help="send this many requests instead of running for --seconds")
     parser.add_argument("--seconds", type=float, default=3)
-    parser.add_argument("--warm", type=float, default=1)
+    parser.add_argument("--warm", type=float, default=0.3)
     parser.add_argument("--watched", default="", help="the path to watch, with a query string")
     parser.add_argument("--changes", type=int, default=3)
     arguments = parser.parse_args()

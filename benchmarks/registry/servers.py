@@ -1,50 +1,57 @@
 """Starts the registries under test: one node of Quorate, Consul, and a Eureka server."""
 
 import resource
-from collections.abc import Callable
+import tempfile
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Final, NamedTuple
 
-import psutil
 from tests.support.consul_agents import Consul
 from tests.support.eureka import Eureka
 from tests.support.registry_nodes import RegistryNodes
 
-OURS: Final = "quorate"
-CONSUL: Final = "consul"
-EUREKA: Final = "eureka"
+from benchmarks import usage
+from benchmarks.comparison import ORIGINAL, Comparison
+
+CONSUL: Final = "Consul"
+EUREKA: Final = "Eureka"
 _RESERVED_FDS: Final = 50
 """The file descriptors that Consul needs in addition to its client connections."""
 
 
 class Server(NamedTuple):
+    """The addresses for requests, separated by commas, and the processes whose cost counts."""
+
     address: str
-    pids: dict[str, int]
-    """The process ids, by role."""
-    close: Callable[[], None]
+    pids: list[int]
 
     def cpu(self) -> float:
-        """Return the total user and system CPU seconds of all processes."""
-        return sum(sum(psutil.Process(pid).cpu_times()[:2]) for pid in self.pids.values())
+        return usage.cpu_seconds(self.pids)
 
-    def memory(self) -> int:
-        """Return the resident memory in bytes."""
-        total: int = sum(psutil.Process(pid).memory_info().rss for pid in self.pids.values())
-        return total
+    def memory(self) -> float:
+        """Return the total resident memory in MiB."""
+        return sum(map(usage.resident_mib, self.pids))
 
 
-def start(kind: str, folder: Path) -> Server:
-    folder.mkdir()
-    if kind == OURS:
-        nodes = RegistryNodes(folder)
-        nodes.__enter__()
-        return Server(nodes.http[0], {OURS: nodes.nodes[0].process.pid}, nodes.close)
-    if kind == CONSUL:
-        clients = resource.getrlimit(resource.RLIMIT_NOFILE)[0] - _RESERVED_FDS
-        consul = Consul(folder / "consul", settings={"limits": {"http_max_conns_per_client": clients}})
-        consul.__enter__()
-        return Server(consul.http, {CONSUL: consul.pid}, consul.close)
-    # By default Tomcat closes a connection after 100 requests.
-    eureka = Eureka(folder, ["--server.tomcat.max-keep-alive-requests=-1"], java_options=())
-    eureka.__enter__()
-    return Server(eureka.address, {EUREKA: eureka.pid}, eureka.close)
+@contextmanager
+def running(comparison: Comparison, original: str) -> Iterator[dict[str, Server]]:
+    """Run one node of each kind for the block. ``original`` is CONSUL or EUREKA."""
+    with ExitStack() as stack:
+        servers = {}
+        for kind in comparison.kinds:
+            folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="quorate-registry-")))
+            if kind != ORIGINAL:
+                nodes = stack.enter_context(RegistryNodes(folder, prefixes=[comparison.prefix(kind)]))
+                servers[kind] = Server(nodes.http[0], [nodes.nodes[0].process.pid])
+            elif original == CONSUL:
+                limits = {"http_max_conns_per_client": resource.getrlimit(resource.RLIMIT_NOFILE)[0] - _RESERVED_FDS}
+                consul = stack.enter_context(Consul(folder / "consul", settings={"limits": limits}))
+                servers[kind] = Server(consul.http, [consul.pid])
+            else:
+                # By default Tomcat closes a connection after 100 requests.
+                eureka = stack.enter_context(
+                    Eureka(folder, ["--server.tomcat.max-keep-alive-requests=-1"], java_options=())
+                )
+                servers[kind] = Server(eureka.address, [eureka.pid])
+        yield servers

@@ -15,7 +15,10 @@ import psutil
 from tests.support.processes import free_ports, wait_until
 from tests.support.redis import TIMEOUT_S, SentinelNode, client, program
 
-SECONDS = 20.0
+from benchmarks.usage import cpu_seconds
+
+SECONDS = 10.0
+"""One period of the INFO requests."""
 SETTLE_TIMEOUT = 2 * TIMEOUT_S
 
 
@@ -96,9 +99,9 @@ def _measure_usage(kind: str, masters: Masters, folder: Path) -> Usage:
         wait_until(settled, SETTLE_TIMEOUT, "the sentinel is connected to all masters")
         time.sleep(SECONDS / 4)
         process = psutil.Process(sentinel.process.pid)
-        before, started = sum(process.cpu_times()[:2]), time.monotonic()
+        before, started = cpu_seconds([process.pid]), time.monotonic()
         time.sleep(SECONDS)
-        used = sum(process.cpu_times()[:2]) - before
+        used = cpu_seconds([process.pid]) - before
         return Usage(process.memory_info().rss / 1e6, 100 * used / (time.monotonic() - started))
     finally:
         sentinel.kill()

@@ -1,6 +1,6 @@
 """Compare Quorate's sentinels with Redis Sentinel on this machine.
 
-    python -m benchmarks.sentinel failover --rounds 10
+    python -m benchmarks.sentinel failover
     python -m benchmarks.sentinel footprint
     python -m benchmarks.sentinel losses        (needs root, for network namespaces)
 
@@ -19,15 +19,15 @@ from benchmarks.sentinel import failover, footprint, losses
 
 KINDS = (OURS, REDIS)
 FAILOVER_KINDS = (OURS, STRICT, REDIS)
-DOWN_AFTER_MS = (200, 500, 1000)
-MASTERS = (1, 100, 1000)
+DOWN_AFTER_MS = (200, 1000)
+MASTERS = (100, 1000)
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.sentinel", description=(__doc__ or "").split("\n")[0])
     parser.add_argument("what", choices=("failover", "footprint", "losses"))
     parser.add_argument(
-        "--rounds", type=int, default=0, help="rounds per implementation and setting (default: 10; 3 for losses)"
+        "--rounds", type=int, default=0, help="rounds per implementation and setting (default: 4; 1 for losses)"
     )
     parser.add_argument(
         "--down-after", type=int, nargs="+", default=DOWN_AFTER_MS, help="values of down-after-milliseconds"
@@ -40,9 +40,9 @@ def main() -> int:
     with tempfile.TemporaryDirectory(prefix="quorate-sentinel-") as name:
         folder = Path(name)
         work: dict[str, Callable[[], tuple[str, report.Plot | None]]] = {
-            "failover": lambda: _failover(arguments.rounds or 10, arguments.down_after, folder),
+            "failover": lambda: _failover(arguments.rounds or 4, arguments.down_after, folder),
             "footprint": lambda: _footprint(arguments.masters, folder),
-            "losses": lambda: (losses.table(losses.measure(arguments.rounds or 3, folder)), None),
+            "losses": lambda: (losses.table(losses.measure(arguments.rounds or 1, folder)), None),
         }
         table, plot = work[arguments.what]()
     text = f"{table}\n\n{machine}."

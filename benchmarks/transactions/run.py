@@ -88,19 +88,17 @@ def main() -> int:
         help="worker counts (default: 1,8); an empty value skips the first part",
     )
     parser.add_argument("--seconds", type=float, default=0.7, help="duration of a slice")
-    parser.add_argument("--rounds", type=int, default=4)
+    parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument(
         "--slow-ms", type=float, default=4.0, help="delay per flush in the second part; 0 skips that part"
     )
     parser.add_argument(
         "--slow-workers",
         type=_counts,
-        default=[1, 8],
-        help="worker counts in the second part (default: 1,8); an empty value skips that part",
+        default=[1],
+        help="worker counts in the second part (default: 1); an empty value skips that part",
     )
-    parser.add_argument(
-        "--processes", type=int, default=4, help="also spread the workers over this many processes; 0 disables this"
-    )
+    parser.add_argument("--processes", type=int, default=0, help="also spread the workers over this many processes")
     parser.add_argument("--think-ms", type=float, default=0.0, help="pause between a worker's transactions")
     parser.add_argument("--binlog", action="store_true", help="enable MariaDB's binary log with sync_binlog=1")
     parser.add_argument("--modes", default="", help=f"modes to run: any of {', '.join((*THREADS, *ASYNC))}")
@@ -135,7 +133,8 @@ def main() -> int:
                 slowed = measure(servers, wanted, arguments.rounds, max(arguments.seconds, 1.0))
             slow.close()
             text += tables.slowed(slowed, counted, arguments.slow_ms, arguments.binlog)
-            points += tables.points(f"every flush {arguments.slow_ms:g} ms slower", slowed)
+            if len(slow_workers) > 1:
+                points += tables.points(f"every flush {arguments.slow_ms:g} ms slower", slowed)
     finally:
         remove_folders()
     print(f"# {time.monotonic() - started:.0f} s", file=sys.stderr)

@@ -1,13 +1,10 @@
-"""Builds the load generator (load.c), runs one process per measurement, and parses its results."""
+"""Runs one process of the load generator (load.c) per measurement, and parses its results."""
 
 import json
 import subprocess
 from collections.abc import Callable, Sequence
-from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[2]
-SOURCE = Path(__file__).with_name("load.c")
-PROGRAM = ROOT / "build" / "zookeeper-load"
+from benchmarks.programs import program
 
 TIMEOUT_SECONDS = 1800.0
 
@@ -15,15 +12,7 @@ Numbers = dict[str, float]
 
 
 class LoadError(Exception):
-    """The load generator failed to build or received a wrong reply. The message contains its error output."""
-
-
-def build() -> None:
-    """Compile load.c unless the executable in build/ is up to date. Raise LoadError on failure."""
-    PROGRAM.parent.mkdir(exist_ok=True)
-    if PROGRAM.exists() and PROGRAM.stat().st_mtime > SOURCE.stat().st_mtime:
-        return
-    _call(["cc", "-O2", "-Wall", "-o", str(PROGRAM), str(SOURCE)])
+    """The load generator failed, for example on a wrong reply. The message contains its error output."""
 
 
 class Generator:
@@ -55,7 +44,7 @@ class Generator:
 
     def idle(self, sessions: int, seconds: float, while_open: Callable[[], float]) -> tuple[Numbers, float]:
         """Open sessions and keep them alive. Also return the result of ``while_open``, called before they close."""
-        command = [str(PROGRAM), "idle", self.addresses, str(sessions), str(seconds), self.pids]
+        command = [program("zookeeper-load"), "idle", self.addresses, str(sessions), str(seconds), self.pids]
         with subprocess.Popen(
             command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
         ) as process:
@@ -71,7 +60,7 @@ class Generator:
         return _numbers(line), measured
 
     def _json(self, mode: str, *arguments: object) -> Numbers:
-        return _numbers(_call([str(PROGRAM), mode, self.addresses, *map(str, arguments), self.pids]))
+        return _numbers(_call([program("zookeeper-load"), mode, self.addresses, *map(str, arguments), self.pids]))
 
 
 def _numbers(line: str) -> Numbers:
@@ -83,8 +72,6 @@ def _call(command: list[str]) -> str:
         done = subprocess.run(
             command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False, timeout=TIMEOUT_SECONDS
         )
-    except FileNotFoundError as error:
-        raise LoadError(f"{command[0]} is not installed") from error
     except subprocess.TimeoutExpired as error:
         raise LoadError(f"{' '.join(command)}: timed out after {TIMEOUT_SECONDS:g} s") from error
     if done.returncode:

@@ -72,18 +72,11 @@ static Cpu cpu_now(void) {
     cpu.own = (double)(usage.ru_utime.tv_sec + usage.ru_stime.tv_sec) +
         (double)(usage.ru_utime.tv_usec + usage.ru_stime.tv_usec) / 1e6;
     for (int i = 0; i < pid_count; i++) {
-        char name[64], text[1024];
-        snprintf(name, sizeof name, "/proc/%d/stat", pids[i]);
-        FILE *file = fopen(name, "r");
-        if (!file) die("server process %d has exited", pids[i]);
-        size_t size = fread(text, 1, sizeof text - 1, file);
-        fclose(file);
-        text[size] = 0;
-        char *after = strrchr(text, ')');
-        unsigned long long user, system;
-        if (!after || sscanf(after + 2, "%*c %*d %*d %*d %*d %*d %*u %*u %*u %*u %*u %llu %llu", &user, &system) != 2)
-            die("%s: cannot be read", name);
-        cpu.servers += (double)(user + system) * tick;
+        clockid_t clock;
+        struct timespec used;
+        if (clock_getcpuclockid(pids[i], &clock) || clock_gettime(clock, &used))
+            die("server process %d has exited", pids[i]);
+        cpu.servers += (double)used.tv_sec + (double)used.tv_nsec / 1e9;
     }
     FILE *file = fopen("/proc/stat", "r");
     unsigned long long user, nice, system, idle, wait, irq, soft;
@@ -464,12 +457,12 @@ static void mode_run(char **argument) {
     uint64_t began = now_ns(), now = began;
     int64_t operations = 0;
     until = began + (uint64_t)(seconds * 1e9);
-    while (now < until) {
+    while (now < until || (!operations && now < until + 30000000000u)) { /* a cold JVM may need longer */
         operations += turn(1, 100);
         now = now_ns();
     }
     Cpu after = cpu_now();
-    if (!operations) die("no reply in %g s", seconds);
+    if (!operations) die("no reply in %g s", seconds + 30);
     for (int i = 0; i < connections; i++) all[i].left = all[i].next_kind; /* a create is still followed by its delete */
     for (int i = 0; i < connections; i++) { /* end the sessions, so that none expires during the next measurement */
         while (all[i].in_flight) turn(0, 100);

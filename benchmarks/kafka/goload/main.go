@@ -109,6 +109,12 @@ func send(client *kgo.Client, value []byte) error {
 	return err
 }
 
+func acknowledged() int {
+	mutex.Lock()
+	defer mutex.Unlock()
+	return len(latencies)
+}
+
 func main() {
 	flag.Parse()
 	for range *consumers {
@@ -126,7 +132,13 @@ func main() {
 
 	measuring.Store(true)
 	fmt.Println("begin")
+	began := time.Now()
 	time.Sleep(time.Duration(*seconds * float64(time.Second)))
+	// A cold JVM may need longer for its first responses.
+	for acknowledged() == 0 && time.Since(began) < startTimeout {
+		time.Sleep(settleTime)
+	}
+	elapsed := time.Since(began).Seconds()
 	measuring.Store(false)
 
 	mutex.Lock()
@@ -137,6 +149,7 @@ func main() {
 	percentile := func(n int) float64 { return latencies[len(latencies)*n/100].Seconds() * 1000 }
 	result := map[string]any{
 		"records":  len(latencies),
+		"seconds":  elapsed,
 		"consumed": consumed.Load(),
 		"failed":   failed.Load(),
 		"p50_ms":   percentile(50),

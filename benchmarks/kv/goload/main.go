@@ -1,7 +1,7 @@
 // The load generator of benchmarks/kv. It uses etcd's client or Quorate's native protocol, and prints one JSON object.
 //
 //	goload -store etcd|quorate -endpoints host:port,… -work put|get|cas|mixed
-//	       -clients 64 -keys 1000 -seconds 3 -warm 1 -value 100
+//	       -clients 64 -keys 1000 -seconds 3 -warm 1 -value 100 [-fill]
 //
 // Each client is a goroutine with one operation in flight. All clients share a few connections, as etcd recommends.
 // cas reads a key and writes it if it is unchanged, and retries until it succeeds.
@@ -53,6 +53,7 @@ func main() {
 	warm := flag.Float64("warm", 1, "seconds of warm-up")
 	size := flag.Int("value", 100, "value size in bytes")
 	connections := flag.Int("connections", 4, "connections that all clients share")
+	fill := flag.Bool("fill", false, "write every key first")
 	flag.Parse()
 
 	open := map[string]func([]string, int) (func(int) (store, error), error){
@@ -70,7 +71,7 @@ func main() {
 	if err != nil {
 		fail(err)
 	}
-	for key := 0; key < *keys; key++ {
+	for key := 0; *fill && key < *keys; key++ {
 		if err := first.put(name(key), value); err != nil {
 			fail(err)
 		}
