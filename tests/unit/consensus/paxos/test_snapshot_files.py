@@ -1,7 +1,7 @@
 """Snapshot files on a virtual disk: the installation of a download, and the cleanup at a restart."""
 
 from collections.abc import Callable
-from unittest.mock import Mock
+from unittest.mock import MagicMock, Mock
 
 import pytest
 
@@ -39,7 +39,7 @@ class Member:
         self.host.in_conflict.return_value = False
         self.peer.acceptor.log.decided = 0
         self.group = Group(self.host, GROUP, Limits(), "")
-        self.group.peer, self.group.service = self.peer, Mock()
+        self.group.peer, self.group.service = self.peer, MagicMock()
 
     def until(self, condition: Callable[[], bool]) -> None:
         while not condition():
