@@ -55,3 +55,11 @@ def test_every_requirement_has_a_runtime_pin(monkeypatch: pytest.MonkeyPatch) ->
     pins = dict(line.split("==") for line in (ROOT / "requirements/runtime.txt").read_text().replace("_", "-").split())
     for requirement in requirements(monkeypatch, "musl"):
         assert pins[requirement.name.replace("_", "-")] in requirement.specifier
+
+
+def test_the_build_context_has_all_that_the_containerfile_copies() -> None:
+    included = {line[1:] for line in (ROOT / ".dockerignore").read_text().splitlines() if line.startswith("!")}
+    for line in (ROOT / "Containerfile").read_text().splitlines():
+        if line.startswith("COPY ") and "--from" not in line:
+            for source in line.split()[1:-1]:
+                assert {source, source.partition("/")[0]} & included, f".dockerignore excludes {source}"
