@@ -7,18 +7,24 @@ to, such as the body of a request or a whole response.
 import asyncio
 import contextlib
 import gc
+import sys
 from collections.abc import Iterator
+from functools import partial
+from pathlib import Path
 from types import FunctionType, MethodType
 
 import dns.message
 from tests.support.consul_api import WEB, ConsulApi
 from tests.support.registry import Member, run_members
 from tests.support.virtual_consul import MEMBERS, VirtualConsul
+from tests.unit.zookeeper.persistence.data_dir import Session, apply, create
 
 from quorate.consul.dns.frontend import DnsFrontend
 from quorate.consul.dns.settings import DnsSettings
 from quorate.net.backlog import Backlog
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+from quorate.zookeeper.persistence.store import StoreSettings
+from quorate.zookeeper.tree.data_tree import DataTree
 
 
 @contextlib.contextmanager
@@ -79,3 +85,22 @@ def test_dns_query() -> None:
         assert len(responses) == 1
 
     asyncio.run(main())
+
+
+def test_replaced_zookeeper_trees(tmp_path: Path) -> None:
+    """The store keeps neither a tree whose snapshot it has cancelled, nor one that it has installed."""
+    trees = [apply(DataTree(), [create(zxid) for zxid in range(1, last)]) for last in (30, 40, 50)]
+    references = [sys.getrefcount(tree) for tree in trees]
+    gc.disable()
+    try:
+        with Session(tmp_path, StoreSettings(preallocate=0, snapshot_turn=256)) as session:
+            store = session.store
+            session.recover()
+            session.append(*map(create, range(1, 30)))
+            session.do(partial(store.take_snapshot, trees[0]), partial(store.install, trees[1], 39, []))
+            session.append(*map(create, range(40, 50)))
+            session.do(partial(store.take_snapshot, trees[2]))
+            session.settle()
+            assert [sys.getrefcount(tree) for tree in trees] == references
+    finally:
+        gc.enable()

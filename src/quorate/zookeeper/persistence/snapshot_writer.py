@@ -51,6 +51,8 @@ class SnapshotWriter:
     def cancel(self) -> None:
         """Stop writing. ``done`` is still called, and the file may be removed after that."""
         self.cancelled = True
+        # The chunks refer to the tree, and the writer is in a reference cycle with ``done``.
+        self._chunks = iter(())
         if not self._ended:
             self._ended = True
             self._disk.submit([], self._done)

@@ -18,6 +18,7 @@ Guarantees:
 import logging
 from collections import deque
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final
 
 from quorate.common.disk import Disk, Done, Operation, Remove, Rename, Sync
@@ -298,51 +299,51 @@ class Store:
 
         See snapshot_install.py.
         """
+        done = self._recording(lambda watermark: watermark.installed(zxid, entries, self._watermark_written), done)
+        self._run(partial(self._install, tree, zxid, entries), done)
+
+    def _install(self, tree: DataTree, zxid: int, entries: list[ZabEntry], finished: Done) -> None:
+        """Run the job of ``install``. The nested functions must not use ``tree``: compiled, they form a cycle."""
         last = entries[-1].zxid if entries else zxid
         compression = self._settings.compression
         installation = Installation(zxid, entries[0].zxid if entries else 0, compression)
-        done = self._recording(lambda watermark: watermark.installed(zxid, entries, self._watermark_written), done)
+        self._cancel_snapshot()
+        started_at = self._env.now()
+        temporary, _ = snapshot_paths(zxid, PREFIX, compression)
 
-        def start(finished: Done) -> None:
-            self._cancel_snapshot()
-            started_at = self._env.now()
-            temporary, _ = snapshot_paths(zxid, PREFIX, compression)
+        def written(error: StorageError | None) -> None:
+            if error is None and entries:
+                TxnLog(self._log_disk, zxid, 0, 0, PREFIX).append(entries, logged)
+            else:
+                logged(error)
 
-            def written(error: StorageError | None) -> None:
-                if error is None and entries:
-                    TxnLog(self._log_disk, zxid, 0, 0, PREFIX).append(entries, logged)
-                else:
-                    logged(error)
-
-            def logged(error: StorageError | None) -> None:
-                if error is None:
-                    # No write to the old log may reach the disk after the commit point.
-                    commit = installation.commit(self._data_disk, temporary)
-                    self._lower_watermark(zxid, lambda: self._steps([commit], committed), finished)
-                else:
-                    finished(error)
-
-            def committed(error: StorageError | None) -> None:
-                if error is not None:
-                    finished(error)
-                    return
-                self._txn_log.restart(last)
-                try:
-                    steps = installation.steps(self._log_disk, self._data_disk)
-                except QuorateError as problem:
-                    finished(_as_storage_error(problem))
-                else:
-                    self._steps(steps, installed)
-
-            def installed(error: StorageError | None) -> None:
-                if error is None:
-                    self._snapshot_done(zxid, started_at)
-                    self._reset_due()
+        def logged(error: StorageError | None) -> None:
+            if error is None:
+                # No write to the old log may reach the disk after the commit point.
+                commit = installation.commit(self._data_disk, temporary)
+                self._lower_watermark(zxid, lambda: self._steps([commit], committed), finished)
+            else:
                 finished(error)
 
-            self._writer_of(tree, temporary, 0, written).start()
+        def committed(error: StorageError | None) -> None:
+            if error is not None:
+                finished(error)
+                return
+            self._txn_log.restart(last)
+            try:
+                steps = installation.steps(self._log_disk, self._data_disk)
+            except QuorateError as problem:
+                finished(_as_storage_error(problem))
+            else:
+                self._steps(steps, installed)
 
-        self._run(start, done)
+        def installed(error: StorageError | None) -> None:
+            if error is None:
+                self._snapshot_done(zxid, started_at)
+                self._reset_due()
+            finished(error)
+
+        self._writer_of(tree, temporary, 0, written).start()
 
     # ---- snapshots of the live tree
 
@@ -495,12 +496,13 @@ class Store:
 
     def _begin(self, job: _Job) -> None:
         exclusive = self._exclusive = job.exclusive
+        done = job.done  # ``finished`` must not keep the job, whose ``start`` may hold a tree.
 
         def finished(error: StorageError | None) -> None:
             if error is not None and self._error is None:
                 self._error = error
             try:
-                job.done(error)
+                done(error)
             finally:
                 if exclusive:
                     self._exclusive = False
