@@ -271,7 +271,12 @@ def compile_group(group: str, target: Path) -> None:
         partial.mkdir()
         for extension in extensions:
             shutil.copy(command.get_ext_fullpath(extension.name), partial / f"{extension.name}{EXTENSION_SUFFIXES[0]}")
-        partial.rename(target)
+        try:
+            partial.rename(target)
+        except OSError:
+            if not target.exists():
+                raise
+            shutil.rmtree(partial)  # Another compilation was faster.
 
 
 def check_tools() -> None:
@@ -281,17 +286,21 @@ def check_tools() -> None:
         raise CompileError(f"the packages of {TOOLS.relative_to(ROOT)} are not installed")
 
 
-def compile_groups(targets: dict[str, Path]) -> None:
-    """Compile each group into its folder, one per CPU at a time."""
+def compile_groups(targets: dict[str, Path], sources: dict[str, bytes]) -> None:
+    """Compile each group into its folder, one per CPU at a time. ``sources`` has the files by their paths."""
 
     def run(group: str) -> None:
         print(f"Compiling {group} with mypyc", flush=True)
         command = [sys.executable, __file__, "--group", group, str(targets[group])]
-        done = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+        done = subprocess.run(command, cwd=copy, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
         if done.returncode:
             raise CompileError(f"compiling {group} failed:\n{done.stdout.rstrip()}")
 
-    with ThreadPoolExecutor(os.cpu_count()) as pool:
+    with tempfile.TemporaryDirectory() as copy, ThreadPoolExecutor(os.cpu_count()) as pool:
+        for path, source in sources.items():
+            file = Path(copy, SOURCES.relative_to(ROOT), path)
+            file.parent.mkdir(parents=True, exist_ok=True)
+            file.write_bytes(source)
         list(pool.map(run, targets))
 
 
@@ -306,8 +315,10 @@ def compile_build(build: str, package: Path) -> None:
         print(f"{TOOLS.name} has changed, so all compiled code is removed. `make compile` compiles the full build.")
         shutil.rmtree(folder)
 
-    # The hashes are taken first, so that an edit during the compilation makes the result stale.
-    hashes = {group: {path: builds["hash_source"](path) for path in inputs(group)} for group in BUILDS[build]}
+    # Each file is read once, so that an edit during the compilation cannot get into code that has the earlier hash.
+    paths = {group: inputs(group) for group in BUILDS[build]}
+    texts = {path: (SOURCES / path).read_bytes() for path in set().union(*paths.values())}
+    hashes = {group: {path: importlib.util.source_hash(texts[path]) for path in paths[group]} for group in paths}
     # A folder's name covers all that determines its content, so a manifest can never refer to other code.
     names = {}
     for group, sources in hashes.items():
@@ -318,7 +329,7 @@ def compile_build(build: str, package: Path) -> None:
         if not tools.exists():
             folder.mkdir(parents=True, exist_ok=True)
             shutil.copyfile(TOOLS, tools)
-        compile_groups(missing)
+        compile_groups(missing, texts)
 
     used: set[str] = set()
     for each, groups in BUILDS.items():
@@ -335,8 +346,10 @@ def compile_build(build: str, package: Path) -> None:
         if manifest := builds["read_manifest"](folder, each):
             used.update(map(os.path.dirname, manifest[0].values()))
     if missing:
+        # Code of another build may be from a compilation that is still running, and has no manifest yet.
+        others = GROUPS.keys() - names.keys()
         for path in folder.glob("*-*"):
-            if path.name not in used:
+            if path.name not in used and path.name.partition("-")[0] not in others:
                 shutil.rmtree(path)
 
 

@@ -33,8 +33,8 @@ def python(*arguments: str | Path, **variables: str) -> tuple[str, str]:
     return done.stdout, done.stderr
 
 
-def report(package: Path, **variables: str) -> tuple[str, str]:
-    return python("-c", REPORT, PYTHONPATH=str(package.parent), **variables)
+def report(package: Path, more: str = "", /, **variables: str) -> tuple[str, str]:
+    return python("-c", REPORT + more, PYTHONPATH=str(package.parent), **variables)
 
 
 @pytest.fixture(scope="module")
@@ -109,6 +109,38 @@ def test_current_code_is_not_compiled_again(package: Path) -> None:
 def test_the_default_build_is_optional(package: Path, source: str, compiler: str, reason: str) -> None:
     (package / LOOPS).write_text(f"STEP = 1\n{source}")
     assert f"will run interpreted, which is slower, because {reason}" in compile_default(package, CC=compiler)[1]
+
+
+def test_the_default_build_keeps_what_a_running_full_one_has_finished(package: Path) -> None:
+    """That is ``make up`` during ``make compile``, whose manifest is written last."""
+    folder = package / builds.FOLDER
+    (records,) = folder.glob("records-*")
+    for name in ("zookeeper-finished", "records-old"):
+        (folder / name).mkdir()
+    (package / LOOPS).write_text("STEP = 1\n")
+    compile_default(package)
+    assert report(package) == ("default so\n", "")
+    assert (folder / "zookeeper-finished").exists()
+    assert not records.exists()
+    assert not (folder / "records-old").exists()
+
+
+def test_an_edit_during_the_compilation_is_not_compiled_in(package: Path) -> None:
+    """It would stay in the compiled code after it is undone."""
+    (package / LOOPS).write_text("STEP = 1\n")
+    compile_with_edit = f"""
+import runpy, subprocess
+script = runpy.run_path({str(package.parents[1] / "scripts/compile.py")!r})
+run = subprocess.run
+def edit_and_run(*arguments, **options):
+    (script["SOURCES"] / {LOOPS!r}).write_text("STEP = 2")
+    return run(*arguments, **options)
+subprocess.run = edit_and_run
+script["compile_build"]("default", script["SOURCES"])
+"""
+    python("-c", compile_with_edit)
+    (package / LOOPS).write_text("STEP = 1\n")
+    assert report(package, "print(record_loops.STEP)") == ("default so\n1\n", "")
 
 
 def test_other_tools_discard_the_compiled_code(package: Path) -> None:
