@@ -1,5 +1,6 @@
 """The default build as pip compiles it, and the choice between compiled code and the sources."""
 
+import ast
 import marshal
 import os
 import runpy
@@ -141,6 +142,26 @@ script["compile_build"]("default", script["SOURCES"])
     python("-c", compile_with_edit)
     (package / LOOPS).write_text("STEP = 1\n")
     assert report(package, "print(record_loops.STEP)") == ("default so\n1\n", "")
+
+
+def test_nested_functions_form_no_cycles() -> None:
+    """Compiled, a nested function is in a cycle if it or a sibling refers to it (docs/decisions/0026)."""
+    found = set()
+    for path in " ".join(SCRIPT["GROUPS"].values()).split():
+        for outer in ast.walk(ast.parse((SCRIPT["SOURCES"] / f"{path}.py").read_bytes())):
+            if isinstance(outer, ast.FunctionDef):
+                inner = [node for node in ast.walk(outer) if isinstance(node, ast.FunctionDef | ast.Lambda)]
+                inner = [node for node in inner if node is not outer]
+                used = {node.id for each in inner for node in ast.walk(each) if isinstance(node, ast.Name)}
+                if any(isinstance(node, ast.FunctionDef) and node.name in used for node in outer.body):
+                    found.add(f"{path}:{outer.name}")
+    # Only a few of these are in progress at a time, and they keep nothing large.
+    assert found == {
+        "kafka/log/files/tasks:run_as_step",
+        "kafka/log/volume:read",
+        "zookeeper/persistence/store:_install",
+        "zookeeper/persistence/store:take_snapshot",
+    }
 
 
 def test_other_tools_discard_the_compiled_code(package: Path) -> None:

@@ -282,47 +282,46 @@ class RequestHandler(ClientConnection):
         def ready(fresh: bool) -> None:
             if not fresh:
                 self.respond(id_, wire.UNAVAILABLE)
-                return
-            if self._paused:
-                self._hold(send_response)
+            elif self._paused:
+                self._hold(partial(self._send_item, id_, service, key, revision))
             else:
-                send_response()
-
-        def send_response() -> None:
-            try:
-                store = service.machine.store
-                if revision and not self._readable(id_, service, revision):
-                    return
-                item = store.at(key, revision) if revision else store.current.get(key)
-                head = wire.U64.pack(store.revision)
-                locks = service.machine.locks
-                if locks.intents:
-                    intents = () if revision else locks.changing(key, None)
-                    self._respond_get(id_, head, item, intents)
-                elif item is None:
-                    self.respond(id_, wire.DONE, head + b"\0")
-                elif len(item.value) < LARGE:
-                    self.respond(id_, wire.DONE, b"".join((head, b"\1", *items.pieces_of(item))))
-                else:
-                    self._respond_pieces(id_, wire.DONE, (head, b"\1", *items.pieces_of(item)))
-            except Exception:
-                self._failed(id_)
+                self._send_item(id_, service, key, revision)
 
         service.read(ready, staleness)
+
+    def _send_item(self, id_: int, service: KvService, key: bytes, revision: int) -> None:
+        try:
+            store = service.machine.store
+            if revision and not self._readable(id_, service, revision):
+                return
+            item = store.at(key, revision) if revision else store.current.get(key)
+            head = wire.U64.pack(store.revision)
+            locks = service.machine.locks
+            if locks.intents:
+                intents = () if revision else locks.changing(key, None)
+                self._respond_get(id_, head, item, intents)
+            elif item is None:
+                self.respond(id_, wire.DONE, head + b"\0")
+            elif len(item.value) < LARGE:
+                self.respond(id_, wire.DONE, b"".join((head, b"\1", *items.pieces_of(item))))
+            else:
+                self._respond_pieces(id_, wire.DONE, (head, b"\1", *items.pieces_of(item)))
+        except Exception:
+            self._failed(id_)
 
     def _read(self, id_: int, service: KvService, send_response: Callable[[], None], staleness: int = 0) -> None:
         """Call ``send_response`` when the shard is fresh enough and the client is reading.
 
         The response may be large.
         """
-
-        def guarded() -> None:
-            try:
-                send_response()
-            except Exception:
-                self._failed(id_)
-
+        guarded = partial(self._guarded, id_, send_response)
         service.read(lambda fresh: self._hold(guarded) if fresh else self.respond(id_, wire.UNAVAILABLE), staleness)
+
+    def _guarded(self, id_: int, send_response: Callable[[], None]) -> None:
+        try:
+            send_response()
+        except Exception:
+            self._failed(id_)
 
     def _respond_get(self, id_: int, head: bytes, item: StoredItem | None, intents: Sequence[Intent]) -> None:
         """Respond to GET in a shard that has intents."""
@@ -501,20 +500,20 @@ class RequestHandler(ClientConnection):
         if service is None:
             return
 
-        def settled(finished: object) -> None:
-            if isinstance(finished, bool):
-                self.respond(id_, wire.DONE, bytes((finished,)))
-            else:
-                self.respond(id_, wire.UNAVAILABLE)
-
         def send_response() -> None:
             intent = service.machine.locks.intents.get(body[4:])
             if intent is None:
-                settled(True)
+                self._settled(id_, True)
             else:
-                self._server.settle([(service, intent)], settled)
+                self._server.settle([(service, intent)], partial(self._settled, id_))
 
         self._read(id_, service, send_response)
+
+    def _settled(self, id_: int, finished: object) -> None:
+        if isinstance(finished, bool):
+            self.respond(id_, wire.DONE, bytes((finished,)))
+        else:
+            self.respond(id_, wire.UNAVAILABLE)
 
     def _of_group(self, id_: int, group: int) -> KvService | None:
         """Return the shard of this group. If there is none, reject the request and return None."""
@@ -544,11 +543,8 @@ class RequestHandler(ClientConnection):
             self.respond(id_, wire.UNAVAILABLE)
             return
 
-        def ready() -> bool:
-            return self._connection is not None and not self._paused
-
         def deliver(revision: int, changes: Sequence[StoredItem]) -> bool:
-            if not ready():
+            if not self._takes_events():
                 return False
             if id_ in self._watches:
                 # Rotate the watches, so that another one goes first after a pause.
@@ -567,10 +563,13 @@ class RequestHandler(ClientConnection):
         if after < store.compacted:
             self.respond(id_, wire.COMPACTED, wire.U64.pack(store.compacted))
             return
-        watch = Watch(start, end, after, deliver, ended, ready)
+        watch = Watch(start, end, after, deliver, ended, self._takes_events)
         self._watches[id_] = (service, watch)
         self.respond(id_, wire.DONE, wire.U64.pack(store.revision))
         service.watch(watch)
+
+    def _takes_events(self) -> bool:
+        return self._connection is not None and not self._paused
 
     def _keep_alive(self, id_: int, body: bytes) -> None:
         if len(body) < 4 or (len(body) - 4) % 8:
