@@ -158,7 +158,6 @@ def test_nested_functions_form_no_cycles() -> None:
     # Only a few of these are in progress at a time, and they keep nothing large.
     assert found == {
         "kafka/log/files/tasks:run_as_step",
-        "kafka/log/volume:read",
         "zookeeper/persistence/store:_install",
         "zookeeper/persistence/store:take_snapshot",
     }

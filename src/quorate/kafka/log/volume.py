@@ -195,14 +195,7 @@ class Volume:
 
     def read(self, path: str, offset: int, length: int) -> Step:
         """Return a step whose result is the bytes read."""
-
-        def read(resume: Callable[[Any], None], file: File | StorageError) -> None:
-            if isinstance(file, StorageError):
-                resume(file)
-            else:
-                file.read(offset, length, resume)
-
-        return lambda resume: self.open(path)(partial(read, resume))
+        return lambda resume: self.open(path)(partial(_read, offset, length, resume))
 
     def gather(self, tasks: Iterable[Steps]) -> Step:
         """Return a step that runs the tasks concurrently. It ends after all of them, and fails with the first error.
@@ -265,6 +258,13 @@ class Volume:
         found = self.indexes.pop(key, None)
         if found is not None:
             self._cached -= len(found[0])
+
+
+def _read(offset: int, length: int, resume: Callable[[Any], None], file: File | StorageError) -> None:
+    if isinstance(file, StorageError):
+        resume(file)
+    else:
+        file.read(offset, length, resume)
 
 
 class Task:
