@@ -40,8 +40,7 @@ TOOLS = ROOT / "requirements" / "compile.txt"
 # - kafka/protocol/compiler, messages: their time goes into the codecs that they generate at run time.
 # - kafka/protocol/errors: uncompiled modules subclass KafkaError.
 # - kafka/network/counters, kafka/metadata: they copy and compare objects by the names in __slots__.
-# - consul/catalog/backend, consul/endpoints, kafka/coordinator/group: compiled, their nested functions would leave a
-#   reference cycle for each request.
+# - consul/catalog/backend, consul/endpoints: compiled, their nested functions would leave a cycle for each request.
 # - kafka/coordinator/transaction: compiling it gains nothing measurable.
 # - transactions: it consists of generators, which are no faster when compiled.
 #
@@ -177,6 +176,17 @@ GROUPS = {
         net/time_slicing
         registry/health/deadlines
         registry/state/catalog
+    """,
+    "coordinator": """
+        kafka/coordinator/group/classic/group
+        kafka/coordinator/group/classic/members
+        kafka/coordinator/group/classic/rebalance
+        kafka/coordinator/group/coordinator
+        kafka/coordinator/group/handlers/membership
+        kafka/coordinator/group/handlers/offset_commit
+        kafka/coordinator/group/offsets
+        kafka/coordinator/group/records
+        kafka/coordinator/group/shard
     """,
     "records": "kafka/protocol/record_loops",
 }

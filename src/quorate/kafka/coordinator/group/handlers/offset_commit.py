@@ -71,12 +71,7 @@ class OffsetCommitApis:
     def commit_in_transaction(self, request: Request) -> None:
         message, version = request.message, request.header.version
         offsets, send_response = self._read(request, self._env.wall_ms(), -1)
-
-        def respond(code: ErrorCode) -> None:
-            if code == ErrorCode.COORDINATOR_LOAD_IN_PROGRESS and version < 2:
-                code = ErrorCode.COORDINATOR_NOT_AVAILABLE
-            send_response(code)
-
+        respond = partial(_respond_to_transaction, send_response, version)
         if not offsets:
             respond(ErrorCode.NONE)
             return
@@ -176,6 +171,12 @@ class OffsetCommitApis:
             transactional=transactional,
         )
         shard.process_events(group)
+
+
+def _respond_to_transaction(send_response: Callable[[ErrorCode], None], version: int, code: ErrorCode) -> None:
+    if code == ErrorCode.COORDINATOR_LOAD_IN_PROGRESS and version < 2:
+        code = ErrorCode.COORDINATOR_NOT_AVAILABLE
+    send_response(code)
 
 
 def _verification_error(code: ErrorCode, version: int) -> ErrorCode:
