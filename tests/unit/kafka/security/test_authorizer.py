@@ -358,3 +358,9 @@ def test_regex_matches_only_topics_that_the_member_may_describe() -> None:
     clients = {user: logged_in(nodes, user, user[0]) for user in clients}
     topics("root")
     assert [topics("alice"), topics("root")] == ["", "tuvw"]
+
+
+def test_offset_fetch_without_groups_gets_an_empty_response() -> None:
+    nodes = SecuredNodes()
+    nodes.serve()
+    assert logged_in(nodes, "root", "r").request(Api.OFFSET_FETCH, 8, groups=[])["groups"] == []

@@ -50,7 +50,7 @@ def commit(transactional: bool) -> Rule:
 def fetch_offsets(request: Request, image: MetadataImage, handler: Handler) -> None:
     """Authorize OffsetFetch: DESCRIBE on each group and each topic."""
     message = request.message
-    several = bool(message.get("groups"))
+    several = request.header.version >= 8
     groups = message["groups"] if several else [message]
     builders: list[Callable[[Message | None], Message]] = []
     """For each group, a function that builds its entry from the handler's, or from None if the group was denied."""
