@@ -100,6 +100,12 @@ def test_byte_rate_must_be_an_integer(value: float) -> None:
     assert response["error_code"] == ErrorCode.INVALID_REQUEST
 
 
+def test_quota_entity_cannot_repeat_a_type_with_its_default() -> None:
+    entry = {"entity": [{"entity_type": "user", "entity_name": name} for name in ("a", None)], "ops": []}
+    (response,) = Metadata().execute(quotas_and_credentials.alter_quotas, {"entries": [entry]})["entries"]
+    assert response["error_code"] == ErrorCode.INVALID_REQUEST
+
+
 def test_very_long_throttle_time_fits_the_response() -> None:
     _, client = one_node("t")
     set_quota(client, "producer_byte_rate", 1, client_id="test")

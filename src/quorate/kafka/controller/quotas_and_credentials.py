@@ -49,6 +49,8 @@ def _alter_quotas(builder: ResultBuilder, entry: Message) -> None:
         reason = f"Invalid client quota entity, duplicate entity entry {next(iter(duplicates(types)))}"
     elif IP in types and len(types) > 1:
         reason = "Invalid quota entity combination, IP entity shouldnot be combined with User or ClientId"
+    if reason:
+        raise KafkaError(ErrorCode.INVALID_REQUEST, reason)
     allowed = _IP_QUOTAS if IP in types else _QUOTAS
     entity = tuple(sorted((part["entity_type"], part["entity_name"]) for part in entry["entity"]))
     current = builder.image.quotas.get(entity, {})
