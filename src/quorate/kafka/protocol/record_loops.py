@@ -1,6 +1,6 @@
 """The loops over encoded batches and records. Every installation that has a C compiler compiles them with mypyc.
 
-They work on positions, and create no object per record. ``log.validation`` and ``batches.records`` are the plain
+They work on positions, and decode no record into objects. ``log.validation`` and ``batches.records`` are the plain
 implementations of the same rules, and tests/unit/kafka/protocol/test_record_loops.py compares them with these.
 
 Compiled and interpreted code must give the same results. So a position or size is an ``i64`` that is compared with the
