@@ -17,9 +17,10 @@ from quorate.kafka.log.validation import ClientBatch
 from quorate.kafka.protocol import ErrorCode, KafkaError
 from quorate.kafka.protocol.batches import HEADER_SIZE, TRANSACTIONAL, Record, build, check_crc, read_batch
 from quorate.kafka.protocol.compression import COMPRESSION_STEP, GZIP, ZSTD
+from quorate.kafka.protocol.record_loops import STEP
 
 CODECS = range(5)
-MANY = b"".join(record(delta) for delta in range(5 * validation.STEP))
+MANY = b"".join(record(delta) for delta in range(5 * STEP))
 
 
 def stored(data: bytes | bytearray, trust_header: bool = False, **topic: object) -> bytes:
@@ -105,8 +106,8 @@ def test_every_accepted_batch_can_be_read() -> None:
 
 @pytest.mark.parametrize("headers", [False, True])
 def test_step_reads_a_bounded_number_of_items(headers: bool) -> None:
-    one = build([Record(None, None, START_MS, [("", None)] * 5 * validation.STEP)])[HEADER_SIZE:]
-    data = framed(one, 1, START_MS) if headers else framed(MANY, 5 * validation.STEP, START_MS)
+    one = build([Record(None, None, START_MS, [("", None)] * 5 * STEP)])[HEADER_SIZE:]
+    data = framed(one, 1, START_MS) if headers else framed(MANY, 5 * STEP, START_MS)
     batch = ClientBatch(data, LogConfig(), "t-0", START_MS)
     assert sum(1 for _ in iter(batch.step, False)) >= 4
 
