@@ -102,6 +102,8 @@ class KafkaPython(Member):
             partition_assignment_strategy=[RoundRobinPartitionAssignor],
         )
         try:
+            # Otherwise it can become the leader before it knows the partitions, and assign none.
+            assert consumer.partitions_for_topic(self.topic)
             while not self._stopping.is_set():
                 for tp, found in consumer.poll(100).items():
                     self.read += [(tp.partition, record.offset) for record in found]
