@@ -29,7 +29,7 @@ PARTS = {
 def main() -> int:
     parser = options("kafka", __doc__, PARTS, seconds=1.2)
     parser.add_argument(
-        "--warm-up", type=float, default=220, help="seconds of load for Apache's JIT compiler, shared among the parts"
+        "--warm-up", type=float, default=660, help="seconds of load for Apache's JIT compiler, shared among the parts"
     )
     comparison = Comparison(parser)
     if (ORIGINAL in comparison.kinds or "large" in comparison.arguments.parts) and (reason := why_no_apache()):
