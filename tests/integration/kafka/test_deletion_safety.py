@@ -294,7 +294,11 @@ def test_node_without_quorum_ignores_stale_retention_in_its_snapshot(three: Clus
 def test_logs_are_deleted_with_evidence_and_marked_stray_without(three: Cluster) -> None:
     node = three.node(3)
     data = node.folder / "data"
-    admin = AdminClient(client(three))
+
+    def delete(topic: str) -> None:
+        # librdkafka would keep waiting for the stopped node if that was the controller.
+        (row,) = send_request(three.node(1), "DeleteTopics", 4, timeout_ms=30_000, topic_names=[topic])["responses"]
+        assert row["error_code"] == 0
 
     def reassign(topic: str) -> None:
         rows = [{"name": topic, "partitions": [{"partition_index": 0, "replicas": [1, 2]}]}]
@@ -302,7 +306,7 @@ def test_logs_are_deleted_with_evidence_and_marked_stray_without(three: Cluster)
 
     for topic in ("deleted", "reassigned", "deleted-later", "reassigned-later", "no-id", "other-id"):
         create(three, topic, [1, 2, 3])
-    admin.delete_topics(["deleted"])["deleted"].result()
+    delete("deleted")
     reassign("reassigned")
     wait_until(
         lambda: not partition_dirs(data, "deleted") + partition_dirs(data, "reassigned"),
@@ -310,7 +314,7 @@ def test_logs_are_deleted_with_evidence_and_marked_stray_without(three: Cluster)
         "the logs are deleted",
     )
     node.stop()
-    admin.delete_topics(["deleted-later"])["deleted-later"].result()
+    delete("deleted-later")
     reassign("reassigned-later")
     corruption.delete(data / "no-id-0" / "partition.metadata")
     corruption.swap_in(data / "reassigned-later-0" / "partition.metadata", data / "other-id-0" / "partition.metadata")
