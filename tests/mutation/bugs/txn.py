@@ -14,6 +14,7 @@ from quorate.transactions.drivers.session import SqlError
 from quorate.transactions.errors import AbortedError, InDoubtError, ParticipantError, UnknownBranchError, VotedNoError
 from quorate.transactions.gtid import Gtid
 from quorate.transactions.logs.kv import KvLog, KvWrites
+from quorate.transactions.participants.mariadb import MariaDBParticipant
 from quorate.transactions.participants.postgres import (
     _VOTE_QUERY,
     PostgresBranch,
@@ -426,8 +427,16 @@ BUGS: Final = Catalog(
         "owner-not-waited-for",
         "A branch is ended while the server is still releasing its broken connection.",
         Patch(XaParticipant, "_owner_gone", _no_owner),
-        Patch(XaParticipant, "_end_elsewhere", _end_without_verification),
+        Patch(MariaDBParticipant, "_end_elsewhere", _end_without_verification),
         issue="MariaDB, xa.cc",
+        faults=("die", "reset"),
+        options={"mariadb": 2, "reset_rate": 0.1},
+    ),
+    _bug(
+        "free-lock-means-released",
+        "A branch is ended as soon as its user lock is free, before InnoDB has released it.",
+        Patch(MariaDBParticipant, "_end_elsewhere", XaParticipant._end_elsewhere),
+        issue="MariaDB, THD::free_connection",
         faults=("die", "reset"),
         options={"mariadb": 2, "reset_rate": 0.1},
     ),

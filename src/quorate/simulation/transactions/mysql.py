@@ -26,7 +26,7 @@ class SimMySQL(SimMariaDB):
         if txn.state == ACTIVE:
             self.end(txn, False)
         else:
-            self._released(txn)
+            txn.owner, txn.lock = 0, ""
 
     def execute(self, session: SimSession, statement: str) -> StatementResult:
         statement = _READ_ONLY_CHECK.sub("", statement)

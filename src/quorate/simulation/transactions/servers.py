@@ -551,14 +551,18 @@ class SimMariaDB(SimDatabase):
         if txn.state == ACTIVE:
             self.end(txn, False)
             return
-        # The branch is listed at once but released a little later. An XA COMMIT in this window can be lost.
+        # The branch is listed at once, then its user lock is freed, and then the branch is released. An XA COMMIT in
+        # this window can be lost.
         txn.releasing = True
-        self.scheduler.after(self.stream.around(20 * MILLISECOND), self._released, txn)
+        self.scheduler.after(self.stream.around(10 * MILLISECOND), self._unlocked, txn)
+
+    def _unlocked(self, txn: DatabaseTransaction) -> None:
+        txn.lock = ""
+        self.scheduler.after(self.stream.around(10 * MILLISECOND), self._released, txn)
 
     def _released(self, txn: DatabaseTransaction) -> None:
         txn.releasing = False
         txn.owner = 0
-        txn.lock = ""
 
     def execute(self, session: SimSession, statement: str) -> StatementResult:
         txn = self.transaction_of(session)

@@ -2,7 +2,9 @@
 
 While the connection that prepared a branch is open, no other can end the branch (XAER_NOTA). One that tries just after
 that connection broke may get OK, while the branch stays prepared, locked and unlisted until the server restarts. The
-protocol therefore waits for the owner's user lock, and reads the witness row after such a commit.
+protocol therefore waits for the owner's user lock. InnoDB releases the branch just after that lock is freed
+(``THD::free_connection``), which only a privileged user could observe. So the protocol waits a little longer, and reads
+the witness row after such a commit.
 
 Known defects: before 10.5.2, a prepared branch is rolled back when its connection is lost (MDEV-742). Galera Cluster
 has no XA. The following two cause a warning if the binary log is on: a crash between the log and the engine can leave
@@ -17,6 +19,8 @@ from collections.abc import Mapping, Sequence
 
 from quorate.transactions.drivers.session import UNCONFIRMED, Session, SqlError, StatementResult
 from quorate.transactions.errors import ConfigurationError, ConnectionBrokenError
+from quorate.transactions.gtid import Gtid
+from quorate.transactions.participants.pool import Pool
 from quorate.transactions.participants.xa import (
     ALONE_ROW,
     FENCE_ROW,
@@ -28,13 +32,15 @@ from quorate.transactions.participants.xa import (
     xid,
 )
 from quorate.transactions.participants.xa_setup import XaSetup
-from quorate.transactions.protocol.flow import Flow, sleep
+from quorate.transactions.protocol.flow import Flow, now, sleep
 from quorate.transactions.protocol.participant import Blocking, Branch, Prepared
 
 OLDEST = (10, 5, 2)
 _NOT_ALLOWED = "1227"
 _INNODB_SECONDS = 0.15
 """InnoDB's transaction tables repeat their result within 0.1 s (``CACHE_MIN_IDLE_TIME`` in its source)."""
+_RELEASE_SECONDS = 0.1
+"""The time that InnoDB gets to release a branch after its user lock is freed. An idle server needs microseconds."""
 _SEMI_SYNC = "@@rpl_semi_sync_master_enabled"
 _STATUS = (
     "(SELECT VARIABLE_VALUE FROM information_schema.GLOBAL_STATUS WHERE VARIABLE_NAME = 'RPL_SEMI_SYNC_MASTER_{}')"
@@ -69,6 +75,12 @@ class MariaDBParticipant(XaParticipant):
     _after_prepare = (f"IF {_SEMI_SYNC} AND @@rpl_semi_sync_master_wait_point = 'AFTER_COMMIT' THEN SELECT 1; END IF",)
     _setup_class = MariaDBSetup
 
+    def __init__(self, name: str, pool: Pool, database: str, ignore_tables: Sequence[str] = ()) -> None:
+        super().__init__(name, pool, database, ignore_tables)
+        self._listed_at = 0.0
+        self._ownerless: frozenset[Gtid] = frozenset()
+        """The transactions whose branches had no owner at ``_listed_at``, so that a sweep waits once for all."""
+
     def _script(self, *statements: str) -> str:
         return f"BEGIN NOT ATOMIC {'; '.join(statements)}; END"
 
@@ -101,6 +113,12 @@ class MariaDBParticipant(XaParticipant):
             f"DELETE FROM {self._table} WHERE until = 0 AND gtrid = {gtrid} AND branch = {name}; END IF"
         )
 
+    def _end_elsewhere(self, branch: Branch, verb: str) -> Flow[None]:
+        waited = max(0.0, (yield from now()) - self._listed_at) if branch.gtid in self._ownerless else 0.0
+        if waited < _RELEASE_SECONDS:
+            yield from sleep(_RELEASE_SECONDS - waited)
+        yield from super()._end_elsewhere(branch, verb)
+
     def _execute(self, session: Session, statement: str, what: str) -> Flow[StatementResult]:
         try:
             return (yield from super()._execute(session, statement, what))
@@ -131,6 +149,8 @@ class MariaDBParticipant(XaParticipant):
                 yield from self._execute_pooled(f"XA COMMIT {xid(branch)}", "complete one phase")
             else:
                 found.append(prepared)
+        self._listed_at = yield from now()
+        self._ownerless = frozenset(each.branch.gtid for each in found if each.branch is not None and not each.live)
         return found
 
     def _was_committing(self, branch: Branch) -> Flow[bool]:

@@ -1,8 +1,8 @@
 """The XA protocol that MariaDB and MySQL share, with the workarounds that make its results reliable.
 
 - A branch belongs to its connection until it is prepared, and on MariaDB until that connection closes. So each branch's
-  connection holds a user lock that is named after the branch. ``IS_USED_LOCK`` shows the owner, and the lock is
-  released only after the branch is detached. Before another connection ends a branch, it kills the owner and waits.
+  connection holds a user lock that is named after the branch. ``IS_USED_LOCK`` shows the owner. Before another
+  connection ends a branch, it kills the owner and waits.
 - XAER_NOTA does not say how a branch ended, and the servers keep no outcomes. So each branch inserts a *witness row*,
   which exists if the branch committed. A fence inserts the same row first, so that a late prepare fails.
 - Every branch is prepared, unless it was declared read-only. One that wrote nothing may hold locks that guard what the
@@ -396,7 +396,7 @@ class XaParticipant(DatabaseParticipant[XaBranch]):
         return None if found is None else int(found)
 
     def _owner_gone(self, branch: Branch) -> Flow[None]:
-        """Kill the branch's connection, and wait until the server has detached the branch from it."""
+        """Kill the branch's connection, and wait until the server has freed its user lock."""
         owner = yield from self._owner(branch)
         if owner is None:
             return
