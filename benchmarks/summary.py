@@ -107,6 +107,7 @@ _PRODUCING = "producing 100-byte records, 2,000 per batch{} (CPU µs per record)
 _KAFKA_START: Source = (figure, "kafka start", "start to the first acknowledged record (s)")
 _KAFKA_MEMORY: Source = (figure, "kafka start", "memory at startup (MiB, largest node)")
 _KAFKA_FAILOVER: Source = (figure, "kafka start", "kill -9 of the leader to the next acknowledged record (s)")
+_KAFKA_SMALL: Source = (per_cpu, "kafka small", "64 producers")
 _ZOOKEEPER_WRITES: Source = (per_second, "zookeeper ensemble", "set, 16 × 10")
 
 SERVICES: dict[tuple[str, str], dict[str, Source]] = {
@@ -126,7 +127,7 @@ SERVICES: dict[tuple[str, str], dict[str, Source]] = {
         "leader failover, s": (figure, "zookeeper start", "kill -9 of the leader to the next acknowledged write (s)"),
     },
     ("Kafka vs. Apache Kafka", "kafka"): {
-        "small requests per CPU-second, 64 producers": (per_cpu, "kafka small", "64 producers"),
+        "small requests per CPU-second, 64 producers": _KAFKA_SMALL,
         "transactions per CPU-second": (per_cpu, "kafka small", "16 producers, one transaction per record"),
         "produced 1 KiB records/s, 12 partitions, acks=all": (
             per_second,
@@ -221,6 +222,7 @@ README_ROWS: list[tuple[Source, str, tuple[str, str]]] = [
         " s",
         ("Kafka: from killing a leader to the next acknowledged record", "Kafka：从杀掉 Leader 到下一条消息得到确认"),
     ),
+    (_KAFKA_SMALL, "", ("Kafka: small requests per CPU-second", "Kafka：每 CPU 秒处理的小请求数")),
     (_ZOOKEEPER_WRITES, "", ("ZooKeeper: writes per second", "ZooKeeper：每秒写入次数")),
     (
         (sentinel_failover,),
