@@ -5,11 +5,11 @@ import os
 import socket
 import tempfile
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from hashlib import blake2b
 from typing import Final
 
-from quorate.common.address import split_host_port
+from quorate.common.address import join_host_port, split_host_port
 from quorate.consensus import watermark
 from quorate.consensus.paxos import journal, offline, snapshots
 from quorate.consensus.paxos.members import PEER
@@ -65,18 +65,23 @@ def _require_empty(folder: str, but: Iterable[str] = _NO_DATA) -> None:
         raise UsageError(f"{folder} holds {there[0]}: a backup is restored to an empty data folder")
 
 
+def first_running(members: Iterable[tuple[str, int]]) -> str:
+    """Return the first address that accepts a connection, as ``host:port``, or ""."""
+    for host, port in members:
+        with suppress(OSError):
+            socket.create_connection((host, port), _PROBE_SECONDS).close()
+            return join_host_port(host, port)
+    return ""
+
+
 def _require_stopped(members: Sequence[tuple[str, int]]) -> None:
     """Raise UsageError if any of the members is running.
 
     A running member and a restored one would form one cluster, and one of them would lose its data.
     """
-    for host, port in members:
-        try:
-            socket.create_connection((host, port), _PROBE_SECONDS).close()
-        except OSError:
-            continue
+    if address := first_running(members):
         raise UsageError(
-            f"a member runs at {host}:{port}: stop all members of the old cluster, and restore all of the new one "
+            f"a member runs at {address}: stop all members of the old cluster, and restore all of the new one "
             "before the first of them starts"
         )
 

@@ -1,5 +1,6 @@
 """A ZooKeeper member as a process: its disks, and its client, quorum, admin and metrics ports."""
 
+import asyncio
 import contextlib
 import logging
 import os
@@ -9,11 +10,13 @@ from collections.abc import Callable, Iterator
 from functools import partial
 
 from quorate.common import properties
-from quorate.common.environment import MILLISECOND, Listener
+from quorate.common.disk import Disk
+from quorate.common.environment import MILLISECOND
 from quorate.common.histogram import Histogram
 from quorate.consensus.watermark import Watermark
-from quorate.consensus.zab.configuration import WILDCARD
-from quorate.errors import UsageError
+from quorate.consensus.zab.configuration import WILDCARD, Address
+from quorate.consensus.zab.listeners import Listeners
+from quorate.errors import UnavailableError, UsageError
 from quorate.net.http.message import OversizeHandler, Router
 from quorate.net.http.origin_check import OriginCheck
 from quorate.net.http.server import HttpServer
@@ -39,6 +42,7 @@ from quorate.zookeeper.admin.metrics import MetricsEndpoint
 from quorate.zookeeper.admin.privileged_commands import PrivilegedCommands
 from quorate.zookeeper.config.dynamic_files import FALLBACK_ACTIVE, DynamicFiles
 from quorate.zookeeper.config.member_config import MemberConfig
+from quorate.zookeeper.persistence.member_list_file import MemberListFile
 from quorate.zookeeper.persistence.purge import Purger
 from quorate.zookeeper.persistence.store import Store, StoreSettings
 from quorate.zookeeper.persistence.term_file import TermFile
@@ -78,7 +82,7 @@ class MemberProcess:
     ) -> None:
         self._env = env
         self._config = config
-        self._listeners: list[Listener] = []
+        self._listeners: list[Listeners] = []
         self._tls: list[ContextBuilder] = []
         self._admin = env
         report_role = report_role or env.report_role
@@ -114,6 +118,8 @@ class MemberProcess:
             ports,
             self._dynamic_files() if config.reconfig_enabled and not config.standalone else None,
             None if embedded else HistoryGuard(env, TermFile(env, data_disk, settings.data_folder)),
+            member_list=None if embedded else MemberListFile(data_disk, settings.data_folder),
+            resolve=env.resolve,
         )
         report.attach(self.member)
         env.advancing.append(self.member.age)
@@ -131,10 +137,15 @@ class MemberProcess:
             if config.admin_enabled:
                 host, port = config.admin_address.bind_host, config.admin_address.port
                 router = origin_check.protect_monitoring(host, self._commands, commands.changes)
-                self._serve_http(self._admin, host, port, router, self._commands.check_oversize)
+                listeners = self._http_port(self._admin, router, self._commands.check_oversize)
+                if config.standalone:
+                    listeners.start([Address(host, port)])
+                else:  # Apache's member also goes on without it, so several on one host can have the default port.
+                    listeners.move([Address(host, port)], env.resolve)
             if config.metrics_address is not None:
                 host, port = config.metrics_address.bind_host, config.metrics_address.port
-                self._serve_http(env, host, port, origin_check.protect_monitoring(host, MetricsEndpoint(report)))
+                router = origin_check.protect_monitoring(host, MetricsEndpoint(report))
+                self._http_port(env, router).start([Address(host, port)])
         except BaseException:
             self.stop(lambda: None)
             raise
@@ -210,34 +221,22 @@ class MemberProcess:
         return disks
 
     def _dynamic_files(self) -> DynamicFiles:
-        """Open the directory of zoo.cfg, or use dataDir if that file cannot be replaced."""
-        config = self._config
-        folder, name = os.path.split(os.path.abspath(config.file))
-        folder = os.path.realpath(folder)
-        path = os.path.join(folder, name)
-        # A container often has it in a read-only volume, or mounted as a single file.
-        if not (os.path.isfile(path) and all(os.access(at, os.W_OK) for at in (path, folder))) or os.path.ismount(path):
-            log.warning(
-                "%s cannot be rewritten, so a reconfig is stored in %s, which Apache ZooKeeper does not read",
-                config.file,
-                os.path.join(config.data_dir, FALLBACK_ACTIVE),
-            )
-            return DynamicFiles(self._disks[0], config, None)
-        # The file may hold passwords, and other users may need to read it. So new files get its owner and permissions.
-        disk = FileDisk(folder, self._env.loop, sync=config.force_sync, like=os.stat(path))
-        self._disks.append(disk)
-        return DynamicFiles(disk, config, path)
+        files, disk = open_dynamic_files(self._config, self._disks[0], self._env.loop)
+        if disk is not None:
+            self._disks.append(disk)
+        return files
 
-    def _serve_http(
-        self, env: AsyncioEnvironment, host: str, port: int, router: Router, on_oversize: OversizeHandler | None = None
-    ) -> None:
+    def _http_port(
+        self, env: AsyncioEnvironment, router: Router, on_oversize: OversizeHandler | None = None
+    ) -> Listeners:
         idle = self._config.admin_idle_timeout
         server = HttpServer(env, router, on_oversize=on_oversize, idle_ms=idle if idle > 0 else _FOR_EVER_MS)
-        self._listeners.append(env.listen(host, port, server.accept))
+        self._listeners.append(Listeners(env, server.accept))
+        return self._listeners[-1]
 
     def _fail(self, reason: str) -> None:
         log.error("%s", reason)
-        self._env.end(1)
+        self._env.end(os.EX_TEMPFAIL if isinstance(self.member.unavailable, UnavailableError) else 1)
 
     def stop(self, stopped: Callable[[], None]) -> None:
         for listener in self._listeners:
@@ -254,6 +253,26 @@ class MemberProcess:
         for tls in self._tls:
             tls.close()
         stopped()
+
+
+def open_dynamic_files(
+    config: MemberConfig, data_disk: Disk, loop_: asyncio.AbstractEventLoop
+) -> tuple[DynamicFiles, FileDisk | None]:
+    """Open the directory of zoo.cfg, or use dataDir if that file cannot be replaced. The caller closes the new disk."""
+    folder, name = os.path.split(os.path.abspath(config.file))
+    folder = os.path.realpath(folder)
+    path = os.path.join(folder, name)
+    # A container often has it in a read-only volume, or mounted as a single file.
+    if not (os.path.isfile(path) and all(os.access(at, os.W_OK) for at in (path, folder))) or os.path.ismount(path):
+        log.warning(
+            "%s cannot be rewritten, so a reconfig is stored in %s, which Apache ZooKeeper does not read",
+            config.file,
+            os.path.join(config.data_dir, FALLBACK_ACTIVE),
+        )
+        return DynamicFiles(data_disk, config, None), None
+    # The file may hold passwords, and other users may need to read it. So new files get its owner and permissions.
+    disk = FileDisk(folder, loop_, sync=config.force_sync, like=os.stat(path))
+    return DynamicFiles(disk, config, path), disk
 
 
 def open_ports(config: MemberConfig) -> Iterator[OpenPort]:

@@ -7,6 +7,7 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
 
+from tests.compat.zookeeper.dynamic_ensemble import server_line, set_members
 from tests.support.dns import name_server
 from tests.support.ensembles import OURS, Ensemble
 from tests.support.processes import wait_until
@@ -137,3 +138,23 @@ def test_hanging_lookup_does_not_time_out_status_of_other_servers(tmp_path: Path
         status = [sys.executable, "-m", "quorate", "status", "--timeout", "2", ensemble.addresses, "hangs.test:2181"]
         shown = subprocess.run([*names.prefix, *status], capture_output=True, text=True, check=False)
         assert "standalone" in shown.stdout, shown.stdout
+
+
+def test_zookeeper_members_wait_for_their_own_names(tmp_path: Path) -> None:
+    """One lookup fails and one hangs, as while the pods of a StatefulSet start."""
+    settings = {"electionPortBindRetry": "0", "tickTime": "500"}
+    with (
+        name_server(tmp_path, timeout_s=1) as names,
+        closing(Ensemble([OURS] * 2, tmp_path, settings, prefixes=[names.prefix] * 2)) as ensemble,
+    ):
+        names.silent.add("zk2.test")
+        for member in ensemble.members:
+            set_members(member, [server_line(one, host=f"zk{one.sid}.test") for one in ensemble.members])
+            member.start()
+        for member in ensemble.members:
+            line = f"cannot listen on zk{member.sid}.test:{member.election_port}: the name does not resolve"
+            wait_until(lambda member=member, line=line: line in member.process.output(), 60, line)  # type: ignore[misc]
+        names.records |= {"zk1.test": "127.0.0.1", "zk2.test": "127.0.0.1"}
+        names.silent.clear()
+        for member in ensemble.members:
+            member.wait_serving()

@@ -6,7 +6,9 @@ from random import Random
 import pytest
 from tests.simulation.zookeeper.fault_free import quiet
 
-from quorate.consensus.zab.configuration import PeerType, ServerSpec
+from quorate.common.disk import Remove, Write
+from quorate.consensus.zab.configuration import Address, PeerType, ServerSpec
+from quorate.consensus.zab.messages import State
 from quorate.simulation.engine.run import Run
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 from quorate.simulation.zookeeper.member import CLIENT_PORT, address_of
@@ -34,6 +36,10 @@ class Ensemble:
     def until(self, condition: Callable[[], bool], timeout: int = 2 * SECOND) -> None:
         Run(self.world, {}).wait_until(condition, timeout, MILLISECOND, lambda: "timeout")
         assert not self.world.failure, self.world.failure
+
+    def run(self, duration: int) -> None:
+        end = self.world.scheduler.now + duration
+        self.until(lambda: self.world.scheduler.now >= end, 2 * duration)
 
     def send(self, joining: ServerSpec, leaving: str | None = None) -> list[Reply]:
         """Send a reconfig, and return the list that receives its reply."""
@@ -72,23 +78,69 @@ def test_former_voter_with_a_newer_accepted_epoch_joins_again() -> None:
     ensemble.until(lambda: world.converged(world.members))
 
 
-def test_member_without_its_quorum_port_does_not_win_every_election(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_member_without_its_quorum_port_does_not_win_every_election() -> None:
     ensemble = Ensemble()
     world, moved = ensemble.world, server_line(3, PeerType.PARTICIPANT, quorum_moved=True)
     member = world.member(3)
     assert member is not None
-    member.env.listen(*moved.quorum, member.server.accept)  # another service has the port
+    other_service = member.env.listen(*moved.quorum, member.server.accept)
     ensemble.send(moved)
     ensemble.until(lambda: member.myself == moved and world.converged(world.members))
-    reasons: list[str] = []
-    monkeypatch.setattr(world, "stopped", lambda process, reason: reasons.append(reason))
+    ensemble.run(21 * SECOND)  # It has led before, and is no candidate for initLimit.
     leader = world.leader()
     world.kill(leader, powered=True, reason="test")
     world.start(leader)
-    ensemble.until(lambda: bool(reasons), 15 * SECOND)
-    assert f"cannot listen on {moved.quorum}" in reasons[0]
-    world.kill(3, powered=True, reason="test")
-    ensemble.until(lambda: world.converged((1, 2)))
+    ensemble.until(lambda: member.role.state == State.LEADING, 15 * SECOND)
+    ensemble.until(lambda: world.converged((1, 2)), 15 * SECOND)
+    ensemble.until(lambda: world.converged(world.members), 30 * SECOND)
+    other_service.close()
+    ensemble.until(lambda: member.quorum_links.listeners.listening)
+
+
+def named(sid: int, host: str) -> ServerSpec:
+    line = server_line(sid, PeerType.PARTICIPANT)
+    return line._replace(quorum=Address(host, line.quorum.port), election=Address(host, line.election.port))
+
+
+@pytest.mark.parametrize("lookup", [0, SECOND], ids=["before the commit", "after the commit"])
+def test_respelled_address_of_the_leader_causes_no_election(lookup: int) -> None:
+    ensemble = Ensemble()
+    world, leader = ensemble.world, ensemble.leader
+    member = world.member(leader)
+    assert member is not None
+    role = member.role
+    world.names["zk"] = world.names["zk.example"] = lookup, ["fd00::1", address_of(leader)]
+    for host in ("zk", "zk.example", address_of(leader)):
+        replies = ensemble.send(named(leader, host))
+        ensemble.run(2 * SECOND)
+        assert ([reply.code for reply in replies], member.role) == ([Code.OK], role), "an election"
+        assert member.quorum_links.listeners.listening
+
+
+@pytest.mark.parametrize("lookup", [0, SECOND], ids=["before the commit", "after the commit"])
+def test_leader_whose_new_name_does_not_resolve_is_replaced(lookup: int) -> None:
+    ensemble = Ensemble()
+    world = ensemble.world
+    world.names["zk"] = lookup, []
+    ensemble.send(named(ensemble.leader, "zk"))
+    ensemble.until(lambda: world.leader() in ensemble.followers, lookup + SECOND)
+
+
+def test_member_does_not_start_with_only_its_own_line(monkeypatch: pytest.MonkeyPatch) -> None:
+    ensemble = Ensemble(terms=True)
+    world, name = ensemble.world, "zoo.cfg.dynamic.100000000"
+    ensemble.run(SECOND)
+    sid = next(sid for sid in ensemble.followers if world.disks[sid].files[-1].exists(name))
+    world.kill(sid, powered=True, reason="test")
+    member_files, line = world.disks[sid].files[-1], f"server.{sid}={server_line(sid, PeerType.PARTICIPANT)}"
+    for operation in (Remove(name), Write(name, 0, [line.encode()])):
+        member_files.execute(operation)
+    errors: list[str] = []
+    monkeypatch.setattr(world, "start_failed", lambda process, error: errors.append(str(error)))
+    monkeypatch.setattr(world.configurations, "stored", lambda *arguments: None)  # it knows the whole file
+    world.start(sid)
+    assert world.member(sid) is None, "the member has started, and is a quorum alone"
+    assert "quorate member force" in errors[0]
 
 
 def test_promotion_of_an_observer_survives_the_loss_of_the_leader() -> None:

@@ -52,7 +52,7 @@ def test_local_sessions_and_read_only_mode_keep_invariants() -> None:
     assert "read-only" in totals.probes
 
 
-def test_members_that_compare_histories_find_no_false_conflict() -> None:
+def test_members_that_compare_histories_and_lists_find_no_false_conflict() -> None:
     assert passed("zab", range(1, 13), terms=True).commits
 
 

@@ -3,9 +3,12 @@
 For the store, it contacts a member on this machine through the unix socket in its data directory. Each shard has its
 own Paxos group and leader, and a change is applied to one group after another. After a failure, running the same
 command again skips the completed groups and continues with the rest. ``cli.ensemble_members`` has ZooKeeper's part.
+
+``force`` is the exception: it acts on the files of a stopped ZooKeeper member.
 """
 
 import argparse
+import os
 
 from quorate.cli import connection, output
 from quorate.cluster import discovery
@@ -46,6 +49,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "lead", parents=[where], help="transfer the leadership of all groups to a member, for example before a restart"
     )
     lead.add_argument("id", type=int, metavar="ID")
+    force = actions.add_parser(
+        "force", help="let a stopped ZooKeeper member start without the lost members, whose lines you have deleted"
+    )
+    force.add_argument(
+        "config", metavar="ZOO.CFG", nargs="?", help="its configuration file (default: the ZOO_* variables)"
+    )
+    output.add_argument(force)
     key = actions.add_parser("key", help="create the key with which the members of a cluster authenticate each other")
     key.add_argument("key", metavar="FILE", help="the new file; copy it to every member's host (docs/kv.md)")
     key.add_argument(
@@ -60,6 +70,9 @@ def run(arguments: argparse.Namespace) -> int:
     if arguments.action == "key":
         cluster = arguments.for_coordinators
         make_key(arguments.key, [coordinators_key(key) for key in read_keys(cluster)] if cluster else ())
+        return 0
+    if arguments.action == "force":
+        _force(arguments)
         return 0
     for name in _STORE_ONLY if arguments.zookeeper else _ZOOKEEPER_ONLY:
         if getattr(arguments, name, None):
@@ -101,6 +114,18 @@ def run(arguments: argparse.Namespace) -> int:
             cluster.change(group, "PUT", f"groups/{group}/leader/{arguments.id}")
     _list(cluster, arguments.json)
     return 0
+
+
+def _force(arguments: argparse.Namespace) -> None:
+    from quorate.node.forced_members import force
+    from quorate.zookeeper.config import environment, parser
+
+    if arguments.config is None:
+        config = environment.parse(os.environ, parser.read_file, os.path.exists)
+    else:
+        config = environment.load(arguments.config)
+    summary = force(config)
+    output.print_result(arguments, summary, {"summary": summary})
 
 
 def _list(cluster: AdminClient, as_json: bool) -> None:

@@ -75,6 +75,10 @@ class ServerSpec(NamedTuple):
         return self.quorum, *[quorum for quorum, _ in self.alternatives]
 
     @property
+    def quorum_ports(self) -> frozenset[int]:
+        return frozenset([address.port for address in self.quorum_addresses])
+
+    @property
     def election_addresses(self) -> tuple[Address, ...]:
         return self.election, *[election for _, election in self.alternatives]
 

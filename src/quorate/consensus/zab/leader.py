@@ -131,6 +131,8 @@ class Leader:
         """The (token, last zxid) of the appends that are not durable yet."""
         self._durable_zxid = 0
         self._syncs: deque[tuple[int, Synced]] = deque()
+        self._moved_by = 0
+        """The version of the last configuration that is known to give this member another quorum address."""
         self._replaced: list[tuple[int, Configuration]] = []
         """The configurations that a reconfig has replaced, each with the last zxid that still needs its quorum."""
         self._init_deadline = now + self._settings.init_limit
@@ -444,6 +446,15 @@ class Leader:
         self._replica.set_pending(configuration)
         return zxid
 
+    def moved(self, version: int) -> None:
+        """Report that the configuration of ``version`` has other hosts for our quorum port, not just other spellings.
+
+        Only the driver can tell, and commits do not wait for its lookups. After the commit, an election follows.
+        """
+        self._moved_by = version
+        if self._replica.active.version >= version and not self.retired:
+            self.failed = _HANDED_OVER
+
     def in_sync(self, configuration: Configuration) -> bool:
         """Return whether we and our synchronised followers are a quorum of ``configuration``.
 
@@ -579,8 +590,8 @@ class Leader:
         """Return our own sid if we keep our vote and our addresses, else the voter that has acknowledged most."""
         sid = self._settings.sid
         old, new = self._replica.active.server(sid), configuration.server(sid)
-        moved = old is None or new is None or old.quorum_addresses != new.quorum_addresses
-        if sid in configuration.voters and not moved:
+        moved = old is None or new is None or old.quorum_ports != new.quorum_ports
+        if sid in configuration.voters and not moved and self._moved_by != configuration.version:
             return sid
         others = [other for other in configuration.voters if other != sid and other in acked]
         return max(others, key=lambda other: (acked[other], other), default=sid)

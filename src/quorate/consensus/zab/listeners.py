@@ -1,16 +1,18 @@
 """The listening sockets of one kind of port. A reconfig can move them, and a member can have several addresses."""
 
 from collections.abc import Callable, Iterable
+from functools import partial
 from logging import getLogger
 
 from quorate.common.environment import MILLISECOND, Environment, Handler, Listener, Timer
 from quorate.consensus.zab.configuration import Address
-from quorate.errors import UsageError
+from quorate.consensus.zab.names import Resolve, Resolved, no_dns, resolve_all
+from quorate.errors import UnavailableError, UsageError
 
 log = getLogger(__name__)
 
-RETRY = 500 * MILLISECOND
-"""The interval at which an unavailable address is tried again."""
+RETRY = 1000 * MILLISECOND
+"""The interval at which an unavailable address is tried again, as in Apache's QuorumCnxManager."""
 
 
 class Listeners:
@@ -24,51 +26,81 @@ class Listeners:
         self._accept = accept
         self._backlog = backlog
         self._members = members
+        self._resolve: Resolve = no_dns
+        self._addresses: list[Address] = []
         self._open: dict[Address, Listener] = {}
         self._missing: dict[Address, UsageError] = {}
         self._timer: Timer | None = None
+        self._attempts = 0
+        """The number of attempts so far, which identifies the result of an obsolete lookup."""
+        self._retries = 0
+        self._give_up: Callable[[UsageError], None] | None = None
 
     @property
-    def error(self) -> UsageError | None:
-        """The error of the first address, if there are addresses and none is available."""
-        return None if self._open else next(iter(self._missing.values()), None)
+    def listening(self) -> bool:
+        """Whether one of the current addresses is open."""
+        return any(address in self._open for address in self._addresses)
 
     def start(self, addresses: Iterable[Address]) -> None:
-        """Like ``move``, but raise UsageError if there are addresses and none is available."""
-        self._bind(addresses)
-        if self.error is not None:
-            raise self.error
-        self._retry_later(())
+        """Listen at once, or raise UsageError. It waits for the lookup of a name, so use it only before serving."""
+        self._addresses = list(dict.fromkeys(addresses))
+        for address in self._addresses:
+            self._listen(address)
 
-    def move(self, addresses: Iterable[Address]) -> None:
-        """Listen on exactly these addresses. An unavailable one is logged, and tried until it is free."""
-        reported = tuple(self._missing)
-        self._bind(addresses)
-        self._retry_later(reported)
+    def limit_retries(self, retries: int, give_up: Callable[[UsageError], None]) -> None:
+        """Call ``give_up`` if no address has ever been available after this many retries."""
+        self._retries, self._give_up = retries, give_up
+
+    def move(self, addresses: Iterable[Address], resolve: Resolve = no_dns) -> None:
+        """Listen on exactly these addresses. An unavailable one is logged, and tried again until it is available.
+
+        The former addresses stay open until the new names have been looked up.
+        """
+        distinct = list(dict.fromkeys(addresses))
+        if distinct != self._addresses:
+            self._addresses, self._resolve = distinct, resolve
+            self._attempt()
 
     def close(self) -> None:
-        self._bind(())
+        self.move(())
 
-    def _bind(self, addresses: Iterable[Address]) -> None:
-        distinct_addresses = list(dict.fromkeys(addresses))
+    def _attempt(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        for address in [address for address in self._open if address not in distinct_addresses]:
-            self._open.pop(address).close()
-        self._missing = {}
-        for address in distinct_addresses:
-            if address not in self._open:
-                try:
-                    self._open[address] = self._env.listen(
-                        address.host, address.port, self._accept, self._backlog, members=self._members
-                    )
-                except UsageError as error:
-                    self._missing[address] = error
+        self._attempts += 1
+        absent = [address for address in self._addresses if address not in self._open]
+        resolve_all(self._resolve, absent, partial(self._bind, self._attempts))
 
-    def _retry_later(self, reported: tuple[Address, ...]) -> None:
-        for address, error in self._missing.items():
-            if address not in reported:
-                log.error("%s; trying again until it is available", error)
+    def _bind(self, attempt: int, found: Resolved) -> None:
+        if attempt != self._attempts:
+            return
+        for address in [address for address in self._open if address not in self._addresses]:
+            self._open.pop(address).close()
+        reported, self._missing = self._missing, {}
+        for address in [address for address in self._addresses if address not in self._open]:
+            try:
+                if not found[address.host]:
+                    raise UnavailableError(f"cannot listen on {address}: the name does not resolve")
+                self._listen(address)
+            except UsageError as error:
+                self._missing[address] = error.with_traceback(None)
+                if address not in reported:
+                    log.error("%s; trying again every second", error)
+            else:
+                if address in reported:
+                    log.info("listening on %s", address)
         if self._missing:
-            self._timer = self._env.call_at(self._env.now() + RETRY, lambda: self.move([*self._open, *self._missing]))
+            self._retry_later()
+
+    def _listen(self, address: Address) -> None:
+        host, port = address
+        self._open[address] = self._env.listen(host, port, self._accept, self._backlog, members=self._members)
+        self._give_up = None
+
+    def _retry_later(self) -> None:
+        if self._give_up is not None and not self._retries:
+            self._give_up(next(iter(self._missing.values())))
+        else:
+            self._retries -= 1
+            self._timer = self._env.call_at(self._env.now() + RETRY, self._attempt)

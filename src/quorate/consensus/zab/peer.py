@@ -188,6 +188,13 @@ class Peer:
             raise LocalProtocolError("cannot reconfigure: this member is not the leader")
         return self.leader.reconfigure(payload, decoded, configuration)
 
+    def moved(self, now: int, version: int) -> None:
+        """Report that a configuration moves this member's quorum port to another host. See ``Leader.moved``."""
+        self._now = now
+        if self.leader is not None:
+            self.leader.moved(version)
+            self._settle()
+
     def open_writes(self) -> tuple[int, int]:
         """Return the number of proposals that wait for a drain, and the number of other uncommitted ones."""
         return self.leader.open_writes() if self.leader is not None and self.leader.established else (0, 0)

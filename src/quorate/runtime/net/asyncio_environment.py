@@ -257,13 +257,21 @@ class AsyncioEnvironment:
         except Exception:
             _log.exception("connection to %s:%d: its handler failed while closing", host, port)
 
+    def resolve(self, name: str, done: Callable[[list[str]], None]) -> None:
+        """Look up ``name`` without blocking. ``done`` gets its IP addresses, or none if the lookup fails."""
+
+        async def look_up() -> None:
+            self.loop.call_soon(done, (await resolver.resolve(name)).addresses)
+
+        self._start(look_up())
+
     def _start(self, work: "asyncio._CoroutineLike[None]") -> None:
         task = self.loop.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
     def close(self) -> None:
-        """Cancel the connection attempts that are in progress."""
+        """Cancel the lookups and connection attempts that are in progress."""
         for task in self._tasks:
             task.cancel()
 

@@ -103,7 +103,7 @@ def smaller(options: Mapping[str, Any]) -> list[tuple[str, dict[str, Any]]]:
     change("no persistent watches", lasting_watches=False)
     change("no read-only mode", read_only=False)
     change("no local sessions", **GLOBAL_SESSIONS)
-    change("no comparison of histories", terms=False)
+    change("no comparison of histories and member lists", terms=False)
     change("honest votes", blind=False)
     change("no quorum-only recovery", core_only=False)
     change("no wait for sessions to expire", expiry=False)

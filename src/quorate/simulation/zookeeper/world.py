@@ -7,6 +7,7 @@ through which the production driver acts.
 import logging
 import re
 from collections import deque
+from collections.abc import Callable
 from operator import attrgetter
 from typing import Any, Protocol, cast
 
@@ -54,6 +55,7 @@ from quorate.simulation.zookeeper.trace_format import FORMATTERS
 from quorate.verification.checkers.log_agreement import LogAgreement
 from quorate.zookeeper.admin.four_letter_words import execute
 from quorate.zookeeper.admin.member_status import MemberStatus
+from quorate.zookeeper.persistence.member_list_file import MemberListFile
 from quorate.zookeeper.persistence.purge import Purger
 from quorate.zookeeper.persistence.store import Store, StoreSettings
 from quorate.zookeeper.persistence.term_file import TermFile
@@ -112,6 +114,8 @@ class MemberIncarnation:
             self._failed,
             dynamic_files=dynamic_files,
             histories=HistoryGuard(env, TermFile(env, data_disk, "")) if world.options["terms"] else None,
+            member_list=MemberListFile(data_disk, "") if world.options["terms"] else None,
+            resolve=self._resolve,
         )
         report.attach(member)
         if world.options["blind"] and member.peer is not None:
@@ -129,6 +133,10 @@ class MemberIncarnation:
         self.purger = Purger(log_disk, data_disk, env, config.purge_snapshots_kept, config.purge_interval)
         member.start()
         self.purger.start()
+
+    def _resolve(self, name: str, done: Callable[[list[str]], None]) -> None:
+        delay, addresses = self.world.names.get(name, (0, []))
+        self.env.call_at(self.env.now() + delay, lambda: done(addresses))
 
     def _failed(self, reason: str) -> None:
         self.world.stopped(self, reason)
@@ -410,6 +418,8 @@ class World(Cluster[MemberIncarnation, MemberDisks]):
         """The ids of all machines, including those that are not in the configuration."""
         self.faults_active = True
         """Whether the fault phase is still running."""
+        self.names: dict[str, tuple[int, list[str]]] = {}
+        """The duration and the result of the lookup of each name. They apply to a member's own line, not to dials."""
         self.sniper: Sniper | None = None
         self.spec: SpecRecorder | None = None
         """If set, this records the members' steps for validation against the TLA+ specification."""

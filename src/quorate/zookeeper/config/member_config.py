@@ -33,6 +33,8 @@ class MemberConfig:
     """connectToLearnerMasterLimit. As in Apache, 0 means ``init_limit_ticks``."""
     ensemble: Configuration = field(default_factory=Configuration)
     """The active configuration at the start. A standalone server ignores it."""
+    ensemble_file: str = ""
+    """The dynamic file that holds ``ensemble``, or empty if ``file`` does."""
     pending: Configuration | None = None
     """The configuration of a reconfig that was not finished when the member stopped."""
     unlisted: ServerSpec | None = None
@@ -42,6 +44,8 @@ class MemberConfig:
     """Whether a member may have several quorum and election addresses."""
     standalone_enabled: bool = True
     quorum_listen_on_all_ips: bool = False
+    election_port_bind_retries: int = 3
+    """The retries of an unavailable election port, after which a starting member exits; 0 means no limit."""
 
     client_address: Address | None = None
     secure_address: Address | None = None

@@ -241,6 +241,7 @@ class _Parser:
 
     def parse_dynamic(self, path: str) -> None:
         """Parse the dynamic configuration file that a reconfig writes. Its suffix is the version."""
+        self.config.ensemble_file = path
         for setting in self.effective(file_settings(self.read(path), path)):
             self.at = setting
             if setting.key == "version":
@@ -376,6 +377,13 @@ class _Parser:
         """Parse a session timeout in milliseconds; -1 selects the default."""
         timeout = self.integer(value, -_INT_MAX)
         return timeout if timeout == -1 else self.at_least(timeout, 0)
+
+    def set_bind_retries(self, value: str) -> None:
+        number = decode_int(value)
+        if number is None or not 0 <= number <= _INT_MAX:
+            self.warn(f"{self.at.key} is {value!r}, expected a whole number from 0 to {_INT_MAX}; the default is used")
+        else:
+            self.config.election_port_bind_retries = number
 
     def set_admin_enabled(self, value: str) -> None:
         self.config.admin_enabled = self.config.admin_privileged = self.boolean(value)
@@ -552,7 +560,7 @@ class _Parser:
                 if not config.reconfig_enabled:
                     self.fail(f"the file has {stored} after a reconfig, expected reconfigEnabled=true")
                 self.note(f"the member list is out of date; {active_file} has {stored}, which is used")
-                config.unlisted, config.ensemble = config.myself, stored
+                config.unlisted, config.ensemble, config.ensemble_file = config.myself, stored, active_file
                 self.use_own_line()
             elif config.reconfig_enabled and stored.lines() == config.ensemble.lines():
                 config.ensemble = stored  # Until the first reconfig, an edited list takes precedence.
@@ -767,6 +775,7 @@ _SUPPORTED: dict[str, _Setter] = {
     "electionAlg": _Parser.set_election_algorithm,
     "standaloneEnabled": _field("standalone_enabled", _Parser.strict_boolean),
     "quorumListenOnAllIPs": _field("quorum_listen_on_all_ips", _Parser.strict_boolean),
+    "electionPortBindRetry": _Parser.set_bind_retries,
     "dynamicConfigFile": _deferred("dynamic_file", _text),
     "clientPort": _deferred("client_port", lambda parser, value: parser.port(value, 0)),
     "clientPortAddress": _deferred("client_host", _host),

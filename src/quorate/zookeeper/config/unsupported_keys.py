@@ -95,7 +95,6 @@ UNSUPPORTED: dict[str, Unsupported] = {
     "observer.election.DelayMs": Unsupported(WARN, "observers look for the leader at once"),
     "cnxTimeout": Unsupported(WARN, "an election connection attempt times out after 5000 ms", ("5000",)),
     "quorumCnxnTimeoutMs": Unsupported(WARN, "TCP reports dead election connections", ("-1",)),
-    "electionPortBindRetry": Unsupported(WARN, "the member does not start if the port is in use"),
     "tcpKeepAlive": Unsupported(WARN, "the protocol's own pings find dead peers", OFF),
     "clientTcpKeepAlive": Unsupported(WARN, "session timeouts find dead clients", OFF),
     "quorum.cnxn.threads.size": Unsupported(WARN, ONE_THREAD),

@@ -75,6 +75,8 @@ class Recovery:
         self._repairs: list[Operation] = [
             Remove(f"{FOLDER}/{name}") for name in names if name.startswith(TEMPORARY_PREFIX)
         ]
+        self.had_epochs = CURRENT_EPOCH in names
+        """False for a backup, a copied snapshot, or the directory of Apache's standalone server."""
         self._read_epochs()
         self.empty = tree is None and not tail.entries
         """True if there is no snapshot and no transaction, so that the member starts a new history."""

@@ -152,10 +152,11 @@ class Store:
         self._txns_due = 0
         self._bytes_due = 0
 
-    def recover(self) -> Recovered:
+    def recover(self, check: Callable[[Recovery], None] | None = None) -> Recovered:
         """Read the stored state, and queue the repairs ahead of all later writes.
 
-        Raises CorruptionError, UsageError or StorageError; the member must then not start.
+        ``check`` sees that state before any file is changed. It and this method raise CorruptionError, UsageError or
+        StorageError; the member must then not start.
         """
         settings = self._settings
         found = Recovery(
@@ -172,6 +173,8 @@ class Store:
                 recovered.accepted_epoch = watermark.accepted_epoch
                 repair = epoch_operations(ACCEPTED_EPOCH, watermark.accepted_epoch)
                 found.steps.append((self._data_disk, [*repair, Sync(FOLDER)]))
+        if check is not None:
+            check(found)
         self.snapshot_zxid = found.snapshot_zxid
         self._txn_log = TxnLog(self._log_disk, found.last_zxid, settings.preallocate, settings.log_size)
         self._reset_due()

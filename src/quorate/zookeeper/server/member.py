@@ -7,6 +7,7 @@ replies to their connections. So a whole batch costs one fsync, and one socket w
 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from logging import DEBUG, getLogger
 from typing import Final, NamedTuple, cast
 
@@ -19,6 +20,7 @@ from quorate.consensus.driver import Driver
 from quorate.consensus.zab import validation
 from quorate.consensus.zab.configuration import WILDCARD, Address, Configuration, ServerSpec, version_of
 from quorate.consensus.zab.election_links import ElectionLinks
+from quorate.consensus.zab.leader import Leader
 from quorate.consensus.zab.learner import LearnerPhase
 from quorate.consensus.zab.listeners import Listeners
 from quorate.consensus.zab.message_format import STATES, describe
@@ -38,6 +40,7 @@ from quorate.consensus.zab.messages import (
     Trunc,
     ZabEntry,
 )
+from quorate.consensus.zab.names import Resolve, Resolved, no_dns, resolve_all, same_sockets
 from quorate.consensus.zab.peer import Peer, ZabOutput
 from quorate.consensus.zab.quorum_links import QuorumLinks
 from quorate.consensus.zab.replica import (
@@ -58,16 +61,18 @@ from quorate.consensus.zab.replica import (
     ZabSettings,
 )
 from quorate.consensus.zab.standalone import Standalone
-from quorate.errors import RemoteProtocolError, StorageError
+from quorate.errors import RemoteProtocolError, StorageError, UsageError
 from quorate.zookeeper.config.dynamic_files import DynamicFiles
 from quorate.zookeeper.config.member_config import MemberConfig
 from quorate.zookeeper.config.request_settings import RequestSettings
+from quorate.zookeeper.persistence.member_list_file import MemberListFile, ServedList
+from quorate.zookeeper.persistence.recovery import Recovery
 from quorate.zookeeper.persistence.snapshot import SnapshotParser, snapshot_stream
 from quorate.zookeeper.persistence.store import Store
 from quorate.zookeeper.protocol.constants import Op
 from quorate.zookeeper.protocol.txns import reconfig_data, unpack_proposed
 from quorate.zookeeper.server.history_guard import HistoryGuard
-from quorate.zookeeper.server.membership import MembershipError, MembershipGuard, published_list
+from quorate.zookeeper.server.membership import MembershipError, MembershipGuard, check_not_smaller, published_list
 from quorate.zookeeper.server.read_only import ReadOnlyMode
 from quorate.zookeeper.server.reconfig import Reconfigurer
 from quorate.zookeeper.server.server import Server
@@ -109,6 +114,9 @@ class ZooKeeperMember(Driver):
         ports: Ports | None = None,
         dynamic_files: DynamicFiles | None = None,
         histories: HistoryGuard | None = None,
+        *,
+        member_list: MemberListFile | None = None,
+        resolve: Resolve = no_dns,
     ) -> None:
         """Recover the member's state from ``store``.
 
@@ -118,11 +126,13 @@ class ZooKeeperMember(Driver):
             store: The member's durable state.
             run_command: Runs a four-letter word. It takes the word, its argument, and whether it came on the TLS port.
             failed: Called with the reason when the member must stop, because its disk failed, the ensemble has a
-                different member list or history, or it was elected and has no quorum port.
+                different member list or history, or its election port stays unavailable.
             role_changed: Called when the member starts or stops serving.
             ports: The environments of the ports, or None if no port has TLS.
             dynamic_files: The files for changes of the configuration. An ensemble with reconfigEnabled requires them.
             histories: The guard against other histories. Without one, the member trusts zxids as Apache does.
+            member_list: The record of the last member list. Without one, the member trusts its configuration.
+            resolve: Looks up the names in this member's own line.
         """
         super().__init__(env, failed)
         self._ports = ports or Ports(env, None, env)
@@ -160,13 +170,18 @@ class ZooKeeperMember(Driver):
         )
         self.server.timings.standalone = config.standalone
         started_at = env.now()
-        recovered = store.recover()
+        self._member_list = member_list
+        recovered = store.recover(self._check_members)
         self.server.stats.dbinittime.record(env.now() - started_at)
         self.server.stats.startup_txns_loaded.record(len(recovered.tail))
         self.server.tree = recovered.tree
         base, tail = recovered.snapshot_zxid, recovered.tail
-        guard = MembershipGuard(config)
-        self._guard = None if config.reconfig_enabled else guard
+        self._guard = None if config.reconfig_enabled else MembershipGuard(config)
+        self._resolve = resolve
+        self._withdrawn_until = 0
+        """The time until which this member is no candidate while it lacks a quorum port."""
+        self.unavailable: UsageError | None = None
+        """The error of the election port, if the member has stopped because of it."""
         self._dynamic_files = dynamic_files
         self._histories = None if config.standalone else histories
         self._linked: frozenset[int] = frozenset()
@@ -179,7 +194,6 @@ class ZooKeeperMember(Driver):
         if config.standalone:
             self.core = Standalone(base, tail, config.commit_log_count)
         else:
-            guard.check_data_folder(config.data_dir, published_list(recovered.tree), tail)
             self.core = self.peer = Peer(
                 self._zab_settings(),
                 base,
@@ -222,6 +236,14 @@ class ZooKeeperMember(Driver):
         self.last_snapshot: tuple[int, int] | None = None
         """The zxid and wall-clock time (in seconds) of the newest snapshot that this process took."""
 
+    def _check_members(self, found: Recovery) -> None:
+        """Raise MembershipError unless the configured member list fits the data."""
+        config = self.config
+        if not config.standalone:
+            MembershipGuard(config).check_data_folder(config.data_dir, published_list(found.tree), found.tail)
+        if self._member_list is not None:
+            check_not_smaller(config, self._member_list.read(), found)
+
     def _zab_settings(self) -> ZabSettings:
         config = self.config
         return ZabSettings(
@@ -252,9 +274,15 @@ class ZooKeeperMember(Driver):
     # ---- start and stop
 
     def start(self) -> None:
-        """Listen and start the core. Raises UsageError if a port is unavailable."""
-        for listeners, addresses in self._listening():
+        """Listen and start the core. Raises UsageError if a client port is unavailable.
+
+        As in Apache, the member starts without the ports for other members, whose name may not resolve yet.
+        """
+        for listeners, addresses in self._client_ports():
             listeners.start(addresses)
+        if self.config.election_port_bind_retries:
+            self.election_links.listeners.limit_retries(self.config.election_port_bind_retries, self._give_up)
+        self._listen()
         if self.peer is not None and self._histories is not None:
             # Two members that have lost their disks must not overrule a third one just because they connected first.
             self.peer.election.awaits_all_until = self.env.now() + _STARTING
@@ -362,6 +390,11 @@ class ZooKeeperMember(Driver):
             self.quorum_links.send(channel, messages)
 
     def _send_votes(self, sid: int, messages: list[Message]) -> None:
+        if self.env.now() < self._withdrawn_until and not self.quorum_links.listeners.listening:
+            own = self.config.my_id
+            messages = [vote for vote in messages if isinstance(vote, Notification) and vote.vote.leader != own]
+            if not messages:
+                return
         if self._histories is not None:
             trailer = self._histories.vote_trailer()
             for message in messages:
@@ -398,12 +431,16 @@ class ZooKeeperMember(Driver):
 
     # ---- addresses
 
-    def _listening(self) -> list[tuple[Listeners, list[Address]]]:
-        """Return each kind of port with the addresses to bind."""
+    def _client_ports(self) -> list[tuple[Listeners, list[Address]]]:
+        """Return each kind of client port with the addresses to bind."""
         ports = [(self._plain_port, self.client_address)]
         if self._ports.secured is not None:
             ports.append((self._secure_port, self.secure_address))
-        found = [(listeners, [] if at is None else [Address(at.bind_host, at.port)]) for listeners, at in ports]
+        return [(listeners, [] if at is None else [Address(at.bind_host, at.port)]) for listeners, at in ports]
+
+    def _listen(self) -> None:
+        """Move all ports to their current addresses."""
+        found = self._client_ports()
         if self.peer is not None:
             assert self.myself is not None
             everywhere = self.config.quorum_listen_on_all_ips
@@ -412,7 +449,31 @@ class ZooKeeperMember(Driver):
                 (self.election_links.listeners, self.myself.election_addresses),
             ):
                 found.append((listeners, [Address(WILDCARD, at.port) if everywhere else at for at in addresses]))
-        return found
+        for listeners, bound in found:
+            listeners.move(bound, self._resolve)
+
+    def _give_up(self, error: UsageError) -> None:
+        self.unavailable = error
+        retries = self.config.election_port_bind_retries
+        self.failed(f"{error}; stopping after {retries} retries (electionPortBindRetry=0 removes that limit)")
+
+    def _compare_own_lines(self, active: Configuration, pending: Configuration) -> None:
+        """Find out whether a reconfig moves this leader's quorum port, or only spells its hosts differently."""
+        leader = None if self.peer is None else self.peer.leader
+        before, after = active.server(self.config.my_id), pending.server(self.config.my_id)
+        if leader is None or before is None or after is None or before.quorum_addresses == after.quorum_addresses:
+            return
+        compare = partial(self._own_lines_resolved, leader, before, after, pending.version)
+        resolve_all(self._resolve, before.quorum_addresses + after.quorum_addresses, compare)
+
+    def _own_lines_resolved(
+        self, leader: Leader, before: ServerSpec, after: ServerSpec, version: int, found: Resolved
+    ) -> None:
+        peer = self.peer
+        assert peer is not None
+        if peer.leader is leader and not same_sockets(before.quorum_addresses, after.quorum_addresses, found):
+            peer.moved(self.env.now(), version)
+            self.schedule()
 
     def _connect_members(self) -> None:
         """Keep election links to the members of the active and the pending configuration."""
@@ -439,11 +500,21 @@ class ZooKeeperMember(Driver):
             self.secure_address = listed.secure or self.secure_address
         self.myself = listed
         self.store.in_order(lambda finished: files.store(write.active, write.pending, listed, finished), done)
-        for listeners, addresses in self._listening():
-            listeners.move(addresses)
+        if write.pending is None:
+            self._record_members(write.active)
+        else:
+            self._compare_own_lines(write.active, write.pending)
+        self._listen()
         self._connect_members()
         if self._histories is not None:
             self._compare_histories(self._histories)  # a new voter joins the term
+
+    def _record_members(self, active: Configuration) -> None:
+        """Record the list in the background, once the configuration files and the epoch are durable."""
+        file = self._member_list
+        if file is not None:
+            served = ServedList(active, 0 if self.peer is None else self.peer.epoch)
+            self.store.settle(self._written(partial(file.store, served, self._written(lambda: None))))
 
     # ---- other histories
 
@@ -539,10 +610,10 @@ class ZooKeeperMember(Driver):
         if role.state == State.LOOKING:
             server.stats.looking_count += 1
             self._unavailable_since = now
-            error = self.quorum_links.listeners.error
-            if error is not None and self.role.state == State.LEADING and not self.role.serving:
+            if self.role.state == State.LEADING and not self.quorum_links.listeners.listening:
                 # It would win every further election too, and the ensemble would stay without a leader.
-                self.failed(f"{error}; this member was elected but cannot lead, so it stops")
+                log.warning("this member cannot lead without its quorum port, so it lets the others elect a leader")
+                self._withdrawn_until = now + self.config.init_limit_ticks * self.config.tick_time * MILLISECOND
         elif self.peer is not None:
             self._measure_role(role, now)
         self.role = role
@@ -560,6 +631,9 @@ class ZooKeeperMember(Driver):
         if self.peer is not None:
             server.tree.publish_config(self.configuration.text, self.configuration.version, self.env.wall_ms())
             log.info("%s, epoch %#x, leader %d: serving", STATES[role.state], role.epoch, role.leader)
+            self._record_members(self.configuration)
+        elif published_list(server.tree):  # from a copied snapshot, whose list must not count at the next start
+            self._record_members(Configuration())
         if role.state == State.LEADING:
             # As in Apache. Backups and migrations use the newest snapshot after a start, without a log.
             self.store.make_snapshot_due()

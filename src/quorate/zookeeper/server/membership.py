@@ -9,6 +9,11 @@ setting can. A member that kept voting with the old list could form a second quo
 3. Lists that operators edit by hand differ during a rolling restart. A member follows a leader with other voters only
    if every quorum of one list overlaps every quorum of the other.
 
+With or without reconfigEnabled, a list that has lost lines could elect a second leader without ever meeting a peer. So:
+
+4. A member does not start if its list is smaller than the one of its data, and no reconfig has made it so. Without
+   reconfigEnabled, a list may shrink as in rule 3, but not so far that the member needs no other one.
+
 Only ids, roles and weights are compared. Addresses are spelled differently from host to host (0.0.0.0, names, forwarded
 ports).
 
@@ -24,6 +29,8 @@ from quorate.consensus.zab.configuration import Configuration
 from quorate.consensus.zab.messages import LAST_COUNTER, ZabEntry
 from quorate.errors import RemoteProtocolError, UsageError
 from quorate.zookeeper.config.member_config import MemberConfig
+from quorate.zookeeper.persistence.member_list_file import ServedList
+from quorate.zookeeper.persistence.recovery import Recovery
 from quorate.zookeeper.protocol.constants import CONFIG_NODE
 from quorate.zookeeper.protocol.txns import reconfig_data
 from quorate.zookeeper.tree.data_tree import DataTree
@@ -73,6 +80,52 @@ def published_list(tree: DataTree) -> bytes:
 
 def _is_later_reconfig(version: int, than: int) -> bool:
     return version > than and version & LAST_COUNTER != 0
+
+
+def used_lists(served: ServedList | None, found: Recovery) -> list[Configuration]:
+    """Return the member lists that a data directory shows. The last one is the best evidence of its ensemble.
+
+    A snapshot and a log count only in a member's own directory, because Apache restores a backup by copying them.
+    """
+    texts = [published_list(found.tree), *[reconfig_data(entry.payload) for entry in found.tail]]
+    lists = [parse(text) for text in texts if text] if found.had_epochs else []
+    return [*filter(None, lists), *([] if served is None else [served.configuration])]
+
+
+def check_not_smaller(config: MemberConfig, served: ServedList | None, found: Recovery) -> None:
+    """Apply rule 4. Raises MembershipError."""
+    # A later epoch shows that an Apache server may have used the directory since, and with other lists.
+    current = served is not None and served.epoch >= found.current_epoch
+    larger = larger_list(config, used_lists(served, found), current)
+    if larger is not None:
+        own = "makes this a standalone server" if config.standalone else f"has {config.ensemble}"
+        raise MembershipError(
+            f"{config.ensemble_file or config.file} {own}, but the data folder {config.data_dir} belongs to an ensemble"
+            f" with {larger}; there could be two leaders, so this member stops; restore the missing lines, or run"
+            " `quorate member force` if those members are gone for good (see docs/zookeeper-membership.md)"
+        )
+
+
+def larger_list(config: MemberConfig, lists: Sequence[Configuration], current: bool) -> Configuration | None:
+    """Return the one of ``used_lists`` that rule 4 keeps the member from leaving, if any.
+
+    ``current`` says that the member has had no other list since the last one.
+    """
+    if not lists or not lists[-1].servers:
+        return None
+    last, own = lists[-1], config.pending or config.ensemble
+    if config.standalone:
+        return last if any(server.id != config.my_id for server in last.servers) else None
+    by_version = {used.version: used for used in lists if used.version and config.reconfig_enabled}
+    for listed in (config.ensemble, own):
+        used = by_version.get(listed.version, listed)
+        if set(listed.voters) <= set(used.voters) and not same_quorums(listed, used):
+            return used
+    if _is_later_reconfig(own.version, last.version):
+        return None
+    alone = own.is_quorum([config.my_id]) and not last.is_quorum([config.my_id])
+    separate = current and len(own.voters) < len(last.voters) and not quorums_overlap(own, last)
+    return last if alone or separate else None
 
 
 class MembershipGuard:

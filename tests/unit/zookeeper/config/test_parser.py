@@ -311,6 +311,12 @@ def test_client_address_of_the_server_line() -> None:
     assert config_error(text + "clientPort=2182", "1").startswith("zoo.cfg:4: server.1 names the client address")
 
 
+@pytest.mark.parametrize(("value", "retries", "warnings"), [("0", 0, 0), ("0x10", 16, 0), ("-1", 3, 1), ("x", 3, 1)])
+def test_election_port_bind_retry(value: str, retries: int, warnings: int) -> None:
+    config = read(f"electionPortBindRetry={value}")
+    assert (config.election_port_bind_retries, len(config.warnings)) == (retries, warnings)
+
+
 def test_one_server_or_none_is_standalone() -> None:
     assert read("").standalone
     assert read("").my_id == 1

@@ -6,13 +6,21 @@ import pytest
 from tests.unit.zookeeper.config_text import read
 
 from quorate.common.jute import INT, LONG, pack_buffer
+from quorate.consensus.zab import configuration
 from quorate.consensus.zab.messages import Activate, ZabEntry
 from quorate.consensus.zab.wire import COMMITANDACTIVATE, INFORMANDACTIVATE, PacketDecoder
 from quorate.errors import RemoteProtocolError
 from quorate.verification.explorer.zab_node import configuration_of
 from quorate.zookeeper.protocol.constants import CONFIG_NODE, Op
 from quorate.zookeeper.protocol.txns import Multi, SetData, Txn, unpack_proposed
-from quorate.zookeeper.server.membership import MembershipError, MembershipGuard, parse, published_list, quorums_overlap
+from quorate.zookeeper.server.membership import (
+    MembershipError,
+    MembershipGuard,
+    larger_list,
+    parse,
+    published_list,
+    quorums_overlap,
+)
 from quorate.zookeeper.tree.data_tree import DataTree
 
 INITIAL, RECONFIG, LATER = 0x100000000, 0x100000005, 0x200000001
@@ -103,6 +111,41 @@ def test_data_directory_requires_version_of_its_last_reconfig() -> None:
         guard().check_data_folder("/d", b"", tail)
     with pytest.raises(MembershipError, match="/d has voters 1, 2, 3, 4, 5 "):
         guard().check_data_folder("/d", text(FIVE, RECONFIG), [])
+
+
+DYNAMIC, ALONE = "reconfigEnabled=true\nstandaloneEnabled=false\n", "standaloneEnabled=false\n"
+HEAVY = "group.1=1:2:3\nweight.1=3\n"
+
+
+@pytest.mark.parametrize(
+    ("used", "settings", "listed", "refused"),
+    [
+        pytest.param(text(THREE), "", b"", True, id="no lines"),
+        pytest.param(text(THREE), "", text((1,)), True, id="standalone"),
+        pytest.param(text((1, 2)), ALONE, text((1,)), True, id="alone"),
+        pytest.param(text(THREE), "", text(THREE, 0, HEAVY), True, id="alone by weight"),
+        pytest.param(text(FIVE), "", text(THREE), True, id="two fewer"),
+        pytest.param(text(THREE, RECONFIG), DYNAMIC, text((1, 2), RECONFIG), True, id="same version"),
+        pytest.param(text(THREE, RECONFIG, HEAVY), DYNAMIC, text(THREE, RECONFIG), True, id="weights lost"),
+        pytest.param(text(FIVE), "", text(FOUR), False, id="one fewer"),
+        pytest.param(text(FIVE, RECONFIG), "", text(FOUR, RECONFIG), False, id="one fewer, reconfig turned off"),
+        pytest.param(text(THREE), "", text(FIVE), False, id="two more"),
+        pytest.param(text(THREE), "", text((1, 2, 4)), False, id="replaced"),
+        pytest.param(text(THREE, 0, HEAVY), "", text(THREE, 0, HEAVY), False, id="still heavy"),
+        pytest.param(text((1,)), "", b"", False, id="never had peers"),
+        pytest.param(text(FIVE, RECONFIG), DYNAMIC, text((1,), LATER), False, id="later reconfig"),
+    ],
+)
+def test_smaller_list(used: bytes, settings: str, listed: bytes, refused: bool) -> None:
+    config = read(f"dataDir=/data\ninitLimit=5\nsyncLimit=2\n{settings}{listed.decode()}", "1")
+    last = configuration.parse(used)
+    assert larger_list(config, [last], current=True) == (last if refused else None)
+
+
+def test_an_outdated_list_only_keeps_a_member_from_being_alone() -> None:
+    base, used = f"dataDir=/data\ninitLimit=5\nsyncLimit=2\n{ALONE}", [configuration.parse(text(FIVE))]
+    assert larger_list(read(base + text(THREE).decode(), "1"), used, current=False) is None
+    assert larger_list(read(base + text((1,)).decode(), "1"), used, current=False) == used[0]
 
 
 def test_a_list_that_a_client_has_written_does_not_prevent_a_start() -> None:
