@@ -67,6 +67,7 @@ nav:
   - Libraries:
       - Clusters in tests: testing.md
       - ZooKeeper client: zookeeper-client.md
+      - Confirmed Redis writes: sentinel-writes.md
       - Locks and fencing tokens: locks.md
       - Optimistic locking: optimistic.md
       - Transactions:
@@ -97,6 +98,7 @@ nav:
       - api/kv.md
       - api/registry.md
       - api/zookeeper.md
+      - api/sentinel.md
       - api/optimistic.md
       - api/transactions.md
   - Verification:

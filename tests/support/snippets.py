@@ -6,9 +6,10 @@ from typing import Any
 DOCS = Path(__file__).parents[2] / "docs"
 
 
-def snippet(page: str, mark: str) -> str:
-    """Return the only Python block of ``page`` that contains ``mark``."""
-    blocks = [block.partition("```")[0] for block in (DOCS / page).read_text(encoding="utf-8").split("```python\n")[1:]]
+def snippet(page: str, mark: str, language: str = "python") -> str:
+    """Return the only code block of ``page`` in this language that contains ``mark``."""
+    text = (DOCS / page).read_text(encoding="utf-8")
+    blocks = [block.partition("```")[0] for block in text.split(f"```{language}\n")[1:]]
     (found,) = [block for block in blocks if mark in block]
     return found
 
