@@ -6,8 +6,6 @@ writes they lose with redis-sentinel.
 """
 
 import os
-import shutil
-import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
@@ -17,28 +15,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.support.processes import QUICK_JAVA, ROOT, ServerProcess, wait_until
+from tests.compat.sentinel.clients.building import MAVEN, NPM, build
+from tests.support.processes import QUICK_JAVA, ServerProcess, wait_until
 from tests.support.redis import MASTER_NAME, OURS, REDIS, TIMEOUT_S, DataServer, Fleet, client, why_no
 
-PROGRAMS = Path(__file__).with_name("clients")
-BUILD = ROOT / "build"
 KIND = os.environ.get("QUORATE_TEST_SENTINEL", OURS)
 WRITES = 200
 """The number of writes that each client makes before, between and after the failovers."""
-
-
-def build(folder: str, command: list[str]) -> Path:
-    """Run ``command`` in a copy of the client's directory. Skip the test if the build fails."""
-    if shutil.which(command[0]) is None:
-        pytest.skip(f"{command[0]} is not installed")
-    target = BUILD / f"sentinel-{folder}"
-    shutil.copytree(PROGRAMS / folder, target, dirs_exist_ok=True)
-    ended = subprocess.run(
-        command, cwd=target, env={**os.environ, "GOBIN": str(target)}, capture_output=True, text=True, check=False
-    )
-    if ended.returncode:
-        pytest.skip(f"the {folder} client cannot be built here: {(ended.stderr or ended.stdout).strip()[-300:]}")
-    return target
 
 
 def go_redis() -> list[str]:
@@ -46,11 +29,11 @@ def go_redis() -> list[str]:
 
 
 def ioredis() -> list[str]:
-    return ["node", str(build("node", ["npm", "ci", "--no-audit", "--no-fund"]) / "writer.mjs")]
+    return ["node", str(build("node", NPM) / "writer.mjs")]
 
 
 def jedis() -> list[str]:
-    target = build("java", ["mvn", "-q", "-B", "dependency:copy-dependencies", "-DoutputDirectory=jars"])
+    target = build("java", MAVEN)
     return ["java", "-Xmx128m", *QUICK_JAVA, "-cp", f"{target}/jars/*", str(target / "Writer.java")]
 
 
@@ -100,7 +83,6 @@ def clients(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Clients]:
     """Yield all clients after both failovers."""
     if reason := why_no(REDIS):
         pytest.skip(reason)
-    BUILD.mkdir(exist_ok=True)
     folder = tmp_path_factory.mktemp("sentinel-clients")
 
     def command(make: Callable[[], list[str]]) -> list[str] | str:

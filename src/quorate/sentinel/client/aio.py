@@ -6,7 +6,7 @@ from typing import Any
 from redis.asyncio.client import Pipeline
 from redis.exceptions import ResponseError
 
-from quorate.sentinel.client.batch import Batch, OutcomeUnknownError, get_connection, outcome_unknown
+from quorate.sentinel.client.batch import Batch, OutcomeUnknownError, describe, get_connection, outcome_unknown
 
 
 async def execute_confirmed(
@@ -70,6 +70,6 @@ async def _exchange(pipeline: Pipeline, connection: Any, batch: Batch) -> list[A
     except BaseException as error:
         await connection.disconnect(nowait=True)  # Its next user must not read the remaining replies.
         if isinstance(error, Exception):
-            raise outcome_unknown(f"{type(error).__name__}: {error}") from error
+            raise outcome_unknown(describe(error)) from error
         raise
     return replies

@@ -39,6 +39,11 @@ def outcome_unknown(reason: str, acknowledged: int = 0) -> OutcomeUnknownError:
     return OutcomeUnknownError(f"the write may or may not take effect: {reason}", acknowledged)
 
 
+def describe(reply: object) -> str:
+    """Return a reply or an error as text. The ``repr`` of redis-py's errors lacks their message."""
+    return f"{type(reply).__name__}: {reply}" if isinstance(reply, Exception) else repr(reply)
+
+
 def get_connection(pool: Any) -> Any:
     """Call the pool's ``get_connection``, whose argument is required before redis-py 5.3, and deprecated since."""
     try:
@@ -73,8 +78,8 @@ class Batch:
     ) -> None:
         if not commands:
             raise ValueError("the pipeline is empty; queue the writes in it, because earlier ones cannot be confirmed")
-        if not isinstance(replicas, int) or replicas < 1:
-            raise ValueError(f"replicas is {replicas!r}; expected an integer of at least 1")
+        if replicas < 1:
+            raise ValueError(f"replicas is {replicas!r}; expected at least 1")
         if not 0 < timeout < math.inf:
             raise ValueError(f"timeout is {timeout!r}; expected a positive number of seconds")
         self._commands = [Request(arguments, arguments[0], options) for arguments, options in commands]
@@ -105,7 +110,7 @@ class Batch:
             _check_executed(results)
         for name, reply in (("PUBLISH", published), ("WAIT", acknowledged)):
             if not isinstance(reply, int):
-                raise outcome_unknown(f"{name} replied {reply!r}; expected a number")
+                raise outcome_unknown(f"{name} replied {describe(reply)}; expected a number")
         if acknowledged < self._replicas:
             reason = f"{acknowledged} of {self._replicas} replicas acknowledged it within {self._timeout:g} s"
             raise outcome_unknown(reason, acknowledged) from _first_error(results)
@@ -133,13 +138,13 @@ def _check_executed(replies: Sequence[Any]) -> None:
     begun, *queued, executed = replies
     if isinstance(begun, ResponseError):
         # The server has then run the commands one by one.
-        raise outcome_unknown(f"MULTI replied {begun!r}")
+        raise outcome_unknown(f"MULTI replied {describe(begun)}")
     if executed is None:
         raise WatchError("Watched variable changed.")
     if isinstance(executed, ExecAbortError):
         raise _first_error(queued) or executed
     if not isinstance(executed, list):
-        raise outcome_unknown(f"EXEC replied {executed!r}; expected a list")
+        raise outcome_unknown(f"EXEC replied {describe(executed)}; expected a list")
 
 
 def _first_error(replies: Sequence[Any]) -> ResponseError | None:

@@ -5,7 +5,7 @@ from typing import Any
 from redis.client import Pipeline
 from redis.exceptions import ResponseError
 
-from quorate.sentinel.client.batch import Batch, OutcomeUnknownError, get_connection, outcome_unknown
+from quorate.sentinel.client.batch import Batch, OutcomeUnknownError, describe, get_connection, outcome_unknown
 
 
 def execute_confirmed(
@@ -36,7 +36,7 @@ def execute_confirmed(
     """
     _check_type(pipeline)
     try:
-        transaction = pipeline.transaction or pipeline.explicit_transaction or pipeline.watching
+        transaction = any((pipeline.transaction, pipeline.explicit_transaction, pipeline.watching))
         batch = Batch(pipeline.command_stack, pipeline.response_callbacks, transaction, replicas, timeout)
         if pipeline.scripts:
             pipeline.load_scripts()  # type: ignore[no-untyped-call]
@@ -75,6 +75,6 @@ def _exchange(pipeline: Pipeline, connection: Any, batch: Batch) -> list[Any]:
     except BaseException as error:
         connection.disconnect()  # Its next user must not read the remaining replies.
         if isinstance(error, Exception):
-            raise outcome_unknown(f"{type(error).__name__}: {error}") from error
+            raise outcome_unknown(describe(error)) from error
         raise
     return replies
