@@ -1,15 +1,17 @@
 """Redis Sentinel: the sentinels agree that the master is down, elect one of them, and that one promotes a replica.
 
 Redis replicates asynchronously, so a failover keeps only the writes that had reached the replica. ``WAIT`` tells a
-client which these are.
+client which these are, if it follows the writes on their connection. ``execute_confirmed`` ensures that.
 """
 
 from collections.abc import Iterator
 from contextlib import contextmanager
 
 from redis import Redis, Sentinel
+from redis.client import Pipeline
 
 from quorate.demos.narration import TIMEOUT_S, Demo
+from quorate.sentinel.client import OutcomeUnknownError, execute_confirmed
 from quorate.testing import Cluster, SentinelService
 
 # These are the events of Redis Sentinel, from the sentinels' logs.
@@ -38,14 +40,21 @@ def deployment() -> Iterator[tuple[SentinelService, Redis]]:
             yield sentinels, client
 
 
-def write(client: Redis, first: int) -> None:
+def orders(client: Redis, first: int) -> Pipeline:
+    """Return a pipeline with a batch of writes."""
+    pipeline = client.pipeline(transaction=False)
     for number in range(first, first + BATCH):
-        client.sadd("orders", number)
+        pipeline.sadd("orders", number)
+    return pipeline
 
 
-def confirm(demo: Demo, client: Redis, replicas: int, timeout_s: float) -> bool:
-    """Return whether the writes of the client's connection reach this many replicas in time."""
-    reached = client.wait(replicas, int(timeout_s * 1000))
+def confirm(demo: Demo, writes: Pipeline, replicas: int, timeout_s: float) -> bool:
+    """Send the writes, and return whether they reach this many replicas in time."""
+    reached = replicas
+    try:
+        execute_confirmed(writes, replicas=replicas, timeout=timeout_s)
+    except OutcomeUnknownError as error:
+        reached = error.acknowledged
     demo.event("client", "WAIT: {reached} of {replicas} replicas have the writes", reached=reached, replicas=replicas)
     return reached == replicas
 
@@ -65,11 +74,11 @@ def run(demo: Demo) -> None:
     demo.part("Without waiting for the replicas: a failover loses the newest writes")
     demo.say("The master acknowledges each write at once, and sends it to its two replicas later.")
     with deployment() as (sentinels, client):
-        write(client, 0)
-        client.wait(2, int(TIMEOUT_S * 1000))  # These writes are old enough to be on the replicas.
+        # These writes are old enough to be on the replicas.
+        execute_confirmed(orders(client, 0), replicas=2, timeout=TIMEOUT_S)
         demo.event("client", "{count} writes are acknowledged", count=BATCH)
         break_replication(demo, sentinels, client)
-        write(client, BATCH)
+        orders(client, BATCH).execute()
         demo.event("client", "{count} more writes are acknowledged", count=BATCH)
         master = sentinels.master
         demo.fault(master, "the master is killed with SIGKILL")
@@ -79,7 +88,7 @@ def run(demo: Demo) -> None:
     demo.anomaly(found["present"] != found["count"], "{count} acknowledged, but only {present} present", **found)
 
     demo.part("The mechanism: sentinels watch the master, and the client waits for the replicas")
-    demo.say("The client counts a write as done only when WAIT reports it on both replicas.")
+    demo.say("The client counts a write as done only when WAIT, on the same connection, reports it on both replicas.")
     with deployment() as (sentinels, client):
         names = {server.address.replace(":", " "): server.name for server in sentinels.redis}
         for member, (host, port) in zip(sentinels, sentinels.hosts, strict=True):
@@ -88,14 +97,12 @@ def run(demo: Demo) -> None:
                 view = sentinel.info("sentinel")["master0"]
             known = {"master": names[view["address"].replace(":", " ")], "replicas": view["slaves"]}
             demo.event(member, "watches the master {master} and {replicas} replicas", **known)
-        write(client, 0)
-        confirmed = BATCH * confirm(demo, client, 2, TIMEOUT_S)
+        confirmed = BATCH * confirm(demo, orders(client, 0), 2, TIMEOUT_S)
 
         demo.part("A fault: the failover of part 1, now with WAIT")
         demo.say("The client now notices that its writes are unsafe, and repeats them after the failover.")
         break_replication(demo, sentinels, client)
-        write(client, BATCH)
-        confirmed += BATCH * confirm(demo, client, 2, 0.2)
+        confirmed += BATCH * confirm(demo, orders(client, BATCH), 2, 0.2)
         master = sentinels.master
         sentinels.delay(5)  # The logs have milliseconds. This keeps a request and its reply apart.
         with demo.following(
@@ -104,9 +111,8 @@ def run(demo: Demo) -> None:
             demo.fault(master, "the master is killed with SIGKILL")
             master.kill()
             demo.event(sentinels.master, "is the new master")
-        write(client, confirmed)
         demo.event("client", "repeats the {count} writes that were not confirmed", count=BATCH)
-        confirmed += BATCH * confirm(demo, client, 1, TIMEOUT_S)
+        confirmed += BATCH * confirm(demo, orders(client, confirmed), 1, TIMEOUT_S)
         present = client.scard("orders")
     text = "{count} confirmed by WAIT, {present} present on the new master"
     demo.check(present == confirmed == 2 * BATCH, text, count=confirmed, present=present)

@@ -18,6 +18,7 @@ from tests.support.redis import (
     why_no,
 )
 
+from quorate.sentinel.client import execute_confirmed
 from quorate.simulation.sentinel.persistence import SENTINEL_PASSWORD
 
 
@@ -50,9 +51,10 @@ def test_replica_joins_by_dual_channel_replication(tmp_path: Path) -> None:
     if reason := why_no(VALKEY):
         pytest.skip(reason)
     with Fleet(tmp_path, [STRICT], 1, VALKEY, settings={"dual-channel-replication-enabled": "yes"}) as fleet:
-        with fleet.ready().client(single_connection_client=True, socket_timeout=None) as connection:
-            connection.set("key", "value")
-            assert connection.wait(1, int(TIMEOUT_S * 1000)) == 1
+        with fleet.ready().client(socket_timeout=None) as connection:
+            pipeline = connection.pipeline()
+            pipeline.set("key", "value")
+            execute_confirmed(pipeline, timeout=TIMEOUT_S)
         master, replica = fleet.servers
         assert "dedicated RDB channel" in master.log()
         master.kill()

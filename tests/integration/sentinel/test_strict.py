@@ -8,6 +8,8 @@ import redis
 from tests.support.processes import ROOT, wait_until
 from tests.support.redis import MASTER_NAME, REDIS, REDIS_8, STRICT, TIMEOUT_S, VALKEY, DataServer, Fleet
 
+from quorate.sentinel.client import execute_confirmed
+
 pytestmark = pytest.mark.parametrize(
     "kind", [VALKEY, pytest.param(REDIS, marks=pytest.mark.compat), pytest.param(REDIS_8, marks=pytest.mark.soak)]
 )
@@ -42,9 +44,10 @@ def test_documented_users_keep_the_password_required(kind: str, tmp_path: Path) 
 def test_data_outlasts_a_restart_of_all_servers_until_the_operator_names_a_master(kind: str, tmp_path: Path) -> None:
     with strict(tmp_path, kind, {}) as fleet:
         (old, replica), (sentinel,) = fleet.servers, fleet.sentinels
-        with fleet.ready().client(single_connection_client=True, socket_timeout=None) as connection:
-            connection.set("key", "value")
-            assert connection.wait(1, int(TIMEOUT_S * 1000)) == 1
+        with fleet.ready().client(socket_timeout=None) as connection:
+            pipeline = connection.pipeline()
+            pipeline.set("key", "value")
+            execute_confirmed(pipeline, timeout=TIMEOUT_S)
             with pytest.raises(redis.exceptions.NoPermissionError):
                 connection.config_rewrite()  # It would save the password.
         replica.execute("SAVE")

@@ -6,7 +6,7 @@ It is a separate process, so that it can run in a network namespace::
     python -m tests.faults.chaos.sentinel.writer OUT PREFIX WAIT direct 10.0.0.1:6379
 
 ``OUT`` gets one line per acknowledged write, with its number and ``time.monotonic()``. If ``WAIT`` is positive, a write
-counts once WAIT reports that many replicas. After an error the outcome is unknown, and the next key follows. The
+counts once that many replicas confirm it. After an error the outcome is unknown, and the next key follows. The
 ``sentinel`` mode uses redis-py's ``Sentinel``. SIGTERM stops the process.
 """
 
@@ -23,7 +23,9 @@ from redis.retry import Retry
 from redis.sentinel import Sentinel
 from tests.support.redis import MASTER_NAME
 
-WAIT_MS = 500
+from quorate.sentinel.client import execute_confirmed
+
+WAIT_S = 0.5
 PAUSE = 0.004
 """The seconds to sleep after an error."""
 SETTINGS: dict[str, Any] = {"socket_timeout": 2.0, "socket_connect_timeout": 0.5, "protocol": 2}
@@ -42,11 +44,9 @@ def connect(how: str, where: str) -> "redis.Redis":
 def write(client: "redis.Redis", key: str, replicas: int) -> bool:
     if not replicas:
         return bool(client.set(key, "x"))
-    with client.pipeline(transaction=False) as both:
-        both.set(key, "x")
-        both.wait(replicas, WAIT_MS)
-        stored, copies = both.execute()
-    return bool(stored) and copies >= replicas
+    pipeline = client.pipeline(transaction=False)
+    pipeline.set(key, "x")
+    return bool(execute_confirmed(pipeline, replicas=replicas, timeout=WAIT_S)[0])
 
 
 def main(out: str, prefix: str, wait: str, how: str, where: str) -> None:
