@@ -1,8 +1,8 @@
 """A drop-in replacement for Redis Sentinel: it monitors Redis and Valkey masters, and fails them over.
 
-This package does no I/O. Time, timers, random numbers and connections come from ``common.environment``, and the state
+The sentinel does no I/O. Time, timers, random numbers and connections come from ``common.environment``, and the state
 file and scripts are callbacks. The same code therefore runs in ``node.sentinel`` and in the simulation. It can share a
-quorum with redis-sentinel and valkey-sentinel.
+quorum with redis-sentinel and valkey-sentinel. ``client`` is separate: it confirms writes in applications.
 
 Each subpackage imports only those before it: ``protocol`` (RESP and other text formats), ``config`` (sentinel.conf),
 ``monitor``, ``server`` (client connections) and ``commands`` (command handlers).
@@ -19,7 +19,7 @@ These modules of ``monitor`` turn a failure into a new master:
    and saves it before it replies. The winner needs a majority of all known sentinels, and at least ``quorum`` votes.
 5. ``failover`` promotes the replica that ``replicas.selection`` picks, and reconfigures the others, ``parallel-syncs``
    at a time. ``switchover`` handles a planned failover, which loses no write unless it must be forced. ``strict``
-   replaces steps 4 and 5 with a protocol that loses no write that WAIT acknowledged.
+   replaces steps 4 and 5 with a protocol that loses no confirmed write (docs/sentinel-writes.md).
 6. The new configuration carries the epoch of the election. Hellos spread it, the highest epoch wins everywhere, and
    ``topology`` switches the master (``+switch-master``).
 

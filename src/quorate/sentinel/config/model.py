@@ -55,7 +55,7 @@ class MasterConfig:
     """The master-reboot-down-after-period. With 0, a rebooted master keeps its role."""
 
     strict: bool = False
-    """True in strict mode (``sentinel consistency strict NAME``), which loses no write that WAIT acknowledged."""
+    """True in strict mode (``sentinel consistency strict NAME``), which loses no confirmed write."""
     forget_replicas_after_ms: int = 0
     """The downtime after which a replica that the master does not list is removed. 0 means never, as in Redis."""
     forget_sentinels_after_ms: int = 0

@@ -1,4 +1,7 @@
-"""Strict mode (``sentinel consistency strict NAME``): no write that ``WAIT 1`` acknowledged is ever lost silently.
+"""Strict mode (``sentinel consistency strict NAME``): no confirmed write is ever lost silently.
+
+A write is confirmed if it changed data, and a later ``WAIT`` on the same connection, outside ``MULTI`` and scripts,
+returned at least 1. ``quorate.sentinel.client`` sends writes in that way.
 
 The protocol is PacificA, as in Kafka's ISR. spec/InSyncSet.tla specifies it, and decision 42 explains it.
 
