@@ -1,6 +1,6 @@
-"""Forced failovers and the protection of data, on real servers. tests/simulation/sentinel has more cases of both."""
+"""Forced failovers, returning masters and ``protect-data``, on real servers. tests/simulation/sentinel has more."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
@@ -29,6 +29,12 @@ def fail_over(fleet: Fleet) -> DataServer:
 
 def logged(fleet: Fleet, text: str) -> None:
     wait_until(lambda: text in fleet.sentinels[0].log(), TIMEOUT_S, f"the sentinel logs {text}")
+
+
+def enable_aof(server: DataServer) -> None:
+    server.execute("CONFIG", "SET", "appendonly", "yes")
+    wait_until(lambda: server.info("persistence").get("aof_rewrite_in_progress") == 0, TIMEOUT_S, "the file is written")
+    server.config.write_text(f"{server.config.read_text()}appendonly yes\n")
 
 
 def test_master_with_paused_writes_hands_over(fleet: Fleet) -> None:
@@ -84,9 +90,7 @@ def test_replica_that_restarted_is_promoted_only_with_its_data(fleet: Fleet) -> 
 
 def test_replica_that_restarts_from_its_aof_before_its_first_info_is_promoted(fleet: Fleet) -> None:
     (old, replica), sentinel = fleet.servers, fleet.sentinels[0]
-    replica.execute("CONFIG", "SET", "appendonly", "yes")
-    wait_until(lambda: replica.info("persistence").get("aof_rewrite_in_progress") == 0, TIMEOUT_S, "it is written")
-    replica.config.write_text(f"{replica.config.read_text()}appendonly yes\n")
+    enable_aof(replica)
     wait_until(lambda: bool(old.info().get("slave0", {}).get("offset")), TIMEOUT_S, "the replica has acknowledged")
     replica.pause()
     sentinel.execute("SENTINEL", "RESET", MASTER_NAME)
@@ -97,22 +101,34 @@ def test_replica_that_restarts_from_its_aof_before_its_first_info_is_promoted(fl
     assert fail_over(fleet).execute("GET", "ours") == "1"
 
 
-def test_stranger_is_left_alone(fleet: Fleet, tmp_path: Path) -> None:
-    master, replica = fleet.servers
-    stranger = DataServer(tmp_path / "stranger", master.kind)
-    fleet.servers.append(stranger)
-    stranger.start()
-    stranger.execute("SET", "foreign", 1)
+@pytest.mark.parametrize("protected", [False, True])
+def test_empty_replica_replaces_a_dead_master_unless_the_data_is_protected(fleet: Fleet, protected: bool) -> None:
+    (old, replica), sentinel = fleet.servers, fleet.sentinels[0]
+    if protected:
+        sentinel.execute("SENTINEL", "FLUSHCONFIG")
+        sentinel.stop()
+        sentinel.config.write_text(f"{sentinel.config.read_text()}sentinel protect-data {MASTER_NAME} yes\n")
+        sentinel.start()
+        sentinel.execute("SENTINEL", "DEBUG", "INFO-PERIOD", 200, "TILT-PERIOD", 100)
+    old.kill()
     replica.kill()
-    stranger.execute("CONFIG", "SET", "port", replica.port)
-    stranger.port = replica.port
-    logged(fleet, "+stranger")
-    assert fleet.sentinels[0].replicas() == []
-    assert stranger.execute("GET", "foreign") == "1"
+    (replica.folder / "dump.rdb").unlink(missing_ok=True)
+    replica.start()
+    run_id = replica.info("server")["run_id"]
+    wait_until(lambda: sentinel.replicas()[0]["runid"] == run_id, TIMEOUT_S, "the sentinel sees the restart")
+    sentinel.execute("SENTINEL", "SET", MASTER_NAME, "down-after-milliseconds", 500, "failover-timeout", 5000)
+    if protected:
+        logged(fleet, "-failover-abort-no-good-slave")
+        assert replica.info()["role"] == "slave"
+        sentinel.execute("SENTINEL", "SET", MASTER_NAME, "protect-data", "no")
+    assert fleet.switched(old) is replica
 
 
-def test_returning_master_is_not_wiped_for_an_empty_one(fleet: Fleet) -> None:
+@pytest.mark.parametrize("protected", [False, True])
+def test_returning_master_follows_an_empty_one_unless_the_data_is_protected(fleet: Fleet, protected: bool) -> None:
     old = fleet.servers[0]
+    if protected:
+        fleet.sentinels[0].execute("SENTINEL", "SET", MASTER_NAME, "protect-data", "yes")
     old.execute("SAVE")
     old.kill()
     new = fail_over(fleet)
@@ -122,47 +138,59 @@ def test_returning_master_is_not_wiped_for_an_empty_one(fleet: Fleet) -> None:
     new.start()
     logged(fleet, "+reboot master")
     old.start()
-    logged(fleet, "+data-conflict")
-    assert old.execute("GET", "ours") == "1"
+    if protected:
+        logged(fleet, "+data-conflict")
+        assert old.execute("GET", "ours") == "1"
+    else:
+        wait_until(lambda: old.follows(new.address), TIMEOUT_S, "the old master follows")
 
 
-def test_returning_master_with_an_undiscovered_replica_is_demoted(fleet: Fleet, tmp_path: Path) -> None:
-    old, sentinel = fleet.servers[0], fleet.sentinels[0]
-    old.execute("CONFIG", "SET", "appendonly", "yes")
-    wait_until(lambda: old.info("persistence").get("aof_rewrite_in_progress") == 0, TIMEOUT_S, "the file is written")
-    old.config.write_text(f"{old.config.read_text()}appendonly yes\nrepl-diskless-sync-delay 600\n")
-    sentinel.pause()
-    late = DataServer(tmp_path / "late", old.kind, master=old.address)
+def restart_twice(fleet: Fleet, old: DataServer) -> None:
+    """Each start from a snapshot begins a history, so the second one has no replication id that the sentinel knows."""
+    old.start()
+    old.execute("SAVE")
+    old.kill()
+    old.start()
+
+
+def rename_configuration(fleet: Fleet, old: DataServer) -> None:
+    old.config = old.config.rename(old.folder / "renamed.conf")
+    old.process.command = old.command()
+    old.start()
+
+
+def attach_new_replica(fleet: Fleet, old: DataServer) -> None:
+    old.start()
+    late = DataServer(old.folder.with_name("late"), old.kind, master=old.address)
     fleet.servers.append(late)
     late.start()
-    wait_until(lambda: late.follows(old.address), TIMEOUT_S, "the late replica has the data")
+    wait_until(lambda: late.follows(old.address), TIMEOUT_S, "the new replica has the old master's data")
+
+
+@pytest.mark.parametrize("start", [restart_twice, rename_configuration, attach_new_replica])
+def test_old_master_with_unknown_replication_ids_is_demoted(
+    fleet: Fleet, start: Callable[[Fleet, DataServer], None]
+) -> None:
+    old, sentinel = fleet.servers[0], fleet.sentinels[0]
+    known = old.info()["master_replid"]
+    if start is restart_twice:
+        old.execute("SAVE")
+    else:
+        enable_aof(old)
     old.kill()
-    sentinel.resume()
     new = fail_over(fleet)
+    new.execute("SET", "later", 1)
+    sentinel.execute("SENTINEL", "SET", MASTER_NAME, "failover-timeout", 1000)  # A chained replica waits this long.
     sentinel.pause()
-    old.start()
-    wait_until(lambda: bool(old.info().get("connected_slaves")), TIMEOUT_S, "the late replica asks for a full sync")
+    start(fleet, old)
+    info = old.info()
+    assert info["role"] == "master"
+    assert known not in (info["master_replid"], info["master_replid2"])
+    assert old.execute("GET", "ours") == "1"
     sentinel.resume()
     wait_until(lambda: old.follows(new.address), TIMEOUT_S, "the old master follows")
-    assert "+stranger" not in sentinel.log()
-
-
-def test_stranger_with_its_own_replica_is_left_alone(fleet: Fleet, tmp_path: Path) -> None:
-    server, sentinel = fleet.servers[1], fleet.sentinels[0]
-    sentinel.pause()
-    server.kill()
-    server.config.write_text(server.config.read_text().partition("replicaof")[0])
-    (server.folder / "dump.rdb").unlink(missing_ok=True)
-    server.start()
-    server.execute("SET", "foreign", 1)
-    theirs = DataServer(tmp_path / "theirs", server.kind, master=server.address)
-    fleet.servers.append(theirs)
-    theirs.start()
-    wait_until(lambda: theirs.follows(server.address), TIMEOUT_S, "the stranger has a replica")
-    sentinel.resume()
-    logged(fleet, "it has its own replicas")
-    wait_until(lambda: "known-replica" not in sentinel.config.read_text(), TIMEOUT_S, "the address is not saved")
-    assert theirs.execute("GET", "foreign") == "1"
+    assert fleet.ready() is new
+    assert all(server.execute("GET", "later") == "1" for server in fleet.servers)
 
 
 def test_half_promoted_replica_outranks_one_that_lags(fleet: Fleet, tmp_path: Path) -> None:

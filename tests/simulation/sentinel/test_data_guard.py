@@ -1,4 +1,4 @@
-"""Sentinels do not promote a server without data, and do not destroy the data of strangers and returning masters."""
+"""Sentinels keep the data if they can recover with it. With ``protect-data``, they never recover without it."""
 
 import pytest
 from tests.simulation.sentinel.scenario import FIRST, Scenario
@@ -11,13 +11,20 @@ from quorate.simulation.sentinel.persistence import RedisDisk
 pytestmark = pytest.mark.slow
 
 SECOND_SERVER, THIRD_SERVER = FIRST + 1, FIRST + 2
-FOREIGN = {b"foreign": b"1"}
 
 
 def filled(replicas: int) -> Scenario:
     """Return a deployment with data and without writers."""
     scenario = Scenario(replicas=replicas, writers=0, down_after=2 * SECOND, failover_timeout=2 * SECOND)
     send(scenario, FIRST, "SET", "ours", 1)
+    return scenario
+
+
+def protected(replicas: int) -> Scenario:
+    """Return a ``filled`` deployment with ``protect-data``."""
+    scenario = filled(replicas)
+    for sentinel in scenario.world.sentinels:
+        assert scenario.execute(sentinel, "SENTINEL", "SET", "mymaster", "protect-data", "yes") == "OK"
     return scenario
 
 
@@ -32,14 +39,8 @@ def restart(scenario: Scenario, sid: int, disk: RedisDisk | None = None) -> None
     scenario.world.start(sid)
 
 
-def foreign_disk(master: tuple[str, int] | None = None, config_file: str = "redis.conf") -> RedisDisk:
-    disk = RedisDisk(master)
-    disk.data, disk.config_file = dict(FOREIGN), config_file
-    return disk
-
-
 def test_replica_in_its_first_sync_is_not_promoted(caplog: pytest.LogCaptureFixture) -> None:
-    scenario = filled(1)
+    scenario = protected(1)
     scenario.world.options["sync_delay"] = 60 * SECOND
     restart(scenario, SECOND_SERVER, RedisDisk(scenario.world.address(FIRST)))
     scenario.run_for(SECOND)
@@ -72,7 +73,7 @@ def test_demoted_master_is_restored_if_no_replica_has_its_data(keeps_data: bool)
 
 
 def test_demoted_master_is_not_restored_while_a_replica_that_may_have_the_data_is_down() -> None:
-    scenario = filled(2)
+    scenario = protected(2)
     scenario.run_for(SECOND)
     scenario.kill(THIRD_SERVER)
     demote_into_a_cycle(scenario, keeps_data=False)
@@ -188,7 +189,7 @@ def rediscover_a_silent_replica(scenario: Scenario) -> None:
 
 @pytest.mark.parametrize("master_returns", [False, True])
 def test_replica_that_restarts_with_its_data_before_its_first_info_is_promoted(master_returns: bool) -> None:
-    scenario = filled(1)
+    scenario = protected(1)
     world = scenario.world
     world.options["keeps_data"] = True
     rediscover_a_silent_replica(scenario)
@@ -202,7 +203,7 @@ def test_replica_that_restarts_with_its_data_before_its_first_info_is_promoted(m
 
 
 def test_replica_whose_sync_only_the_master_reports_is_promoted_after_a_restart() -> None:
-    scenario = filled(1)
+    scenario = protected(1)
     world = scenario.world
     world.options["keeps_data"] = True
     scenario.run_for(2 * SECOND)
@@ -220,7 +221,7 @@ def test_replica_whose_sync_only_the_master_reports_is_promoted_after_a_restart(
 
 
 def test_replica_that_restarts_empty_before_its_first_info_is_not_promoted() -> None:
-    scenario = filled(1)
+    scenario = protected(1)
     rediscover_a_silent_replica(scenario)
     scenario.world.options["keeps_data"] = False
     scenario.world.redis_disks[SECOND_SERVER] = RedisDisk(None)
@@ -231,7 +232,7 @@ def test_replica_that_restarts_empty_before_its_first_info_is_not_promoted() -> 
 
 
 def test_replica_that_restarts_empty_after_its_selection_is_not_promoted() -> None:
-    scenario = filled(1)
+    scenario = protected(1)
     scenario.kill(FIRST)
 
     def lose_replica(leader: int) -> None:
@@ -246,7 +247,7 @@ def test_replica_that_restarts_empty_after_its_selection_is_not_promoted() -> No
 
 @pytest.mark.parametrize("snapshot", [False, True])
 def test_servers_that_restart_with_their_data_are_promoted_and_demoted(snapshot: bool) -> None:
-    scenario = filled(1)
+    scenario = protected(1)
     scenario.run_for(2 * SECOND)
     for sid in (FIRST, SECOND_SERVER):
         scenario.kill(sid)
@@ -255,92 +256,19 @@ def test_servers_that_restart_with_their_data_are_promoted_and_demoted(snapshot:
     scenario.until_switched(FIRST)
     scenario.world.start(FIRST)
     scenario.until(lambda: not scenario.world.disagreement(), 5 * SECOND)
-    assert not events(scenario) & {"+stranger", "+data-conflict"}
+    assert "+data-conflict" not in events(scenario)
 
 
 def test_empty_server_at_a_known_address_becomes_a_replica() -> None:
     scenario = filled(1)
     disk = RedisDisk(None)
-    disk.config_file = "other.conf"
     restart(scenario, SECOND_SERVER, disk)
     scenario.until(lambda: b"ours" in disk.data, 25 * SECOND)
 
 
-@pytest.mark.parametrize(("evidence", "restarted"), [("file", 0), ("file", 1), ("snapshot", 0), ("writes", 0)])
-def test_stranger_is_neither_reconfigured_nor_promoted(evidence: str, restarted: int) -> None:
-    scenario = filled(2)
-    disk = foreign_disk(config_file="other.conf" if evidence == "file" else "redis.conf")
-    disk.position = ("f" * 40, 1 << 30) if evidence == "snapshot" else None
-    scenario.world.options["keeps_data"] = evidence != "writes"
-    restart(scenario, THIRD_SERVER, disk)
-    if evidence == "writes":
-        scenario.server(THIRD_SERVER)._beats = 3600  # It has run for an hour under another address.
-    send(scenario, THIRD_SERVER, "SET", "foreign", 1)
-    scenario.run_for(11 * SECOND)
-    assert "+stranger" in events(scenario)
-    for sentinel in scenario.world.sentinels * restarted:
-        restart(scenario, sentinel)
-    scenario.run_for(21 * SECOND * restarted)
-    listed = scenario.execute(1, "SENTINEL", "REPLICAS", "mymaster")
-    assert isinstance(listed, list)
-    assert len(listed) == 1
-    scenario.kill(FIRST)
-    scenario.until(lambda: "+failover-end" in events(scenario), 3 * SECOND)
-    scenario.run_for(100 * MILLISECOND)
-    assert (scenario.world.leader(), scenario.server(THIRD_SERVER).master, disk.data) == (SECOND_SERVER, None, FOREIGN)
-
-
-def test_stranger_that_the_operator_attaches_is_soon_promotable() -> None:
-    scenario = filled(1)
-    restart(scenario, SECOND_SERVER, foreign_disk(config_file="other.conf"))
-    scenario.until(lambda: "+stranger" in events(scenario))
-    scenario.run_for(SECOND)
-    send(scenario, SECOND_SERVER, "REPLICAOF", *scenario.world.address(FIRST))
-    scenario.run_for(2 * SECOND)
-    listed = scenario.execute(1, "SENTINEL", "REPLICAS", "mymaster")
-    assert isinstance(listed, list)
-    assert len(listed) == 1
-    scenario.kill(FIRST)
-    scenario.until(lambda: scenario.world.leader() == SECOND_SERVER, 3 * SECOND)
-
-
-def test_strict_mode_forgets_strangers() -> None:
-    scenario = filled(1)
-    restart(scenario, SECOND_SERVER, foreign_disk(config_file="other.conf"))
-    (replica,) = scenario.master(1).replicas.values()
-    scenario.until(lambda: bool(replica.stranger))
-    scenario.master(1).config.strict = True
-    scenario.until(lambda: not replica.stranger, 2 * SECOND)
-
-
-def test_strangers_with_their_own_replication_are_left_alone() -> None:
-    """Each of the two is a stranger to one sentinel, which does not know the other's address."""
-    scenario = filled(3)
-    their_master, their_replica = THIRD_SERVER, THIRD_SERVER + 1
-    for sentinel, sid in ((1, their_master), (2, their_replica)):
-        known = scenario.master(sentinel).replicas[f"10.0.0.{sid}:6379"]
-        scenario.monitor(sentinel).topology.remove_replica(known)
-    scenario.kill(3)
-    restart(scenario, their_master, foreign_disk())
-    restart(scenario, their_replica, foreign_disk(scenario.world.address(their_master)))
-    scenario.run_for(22 * SECOND)
-    assert all("+stranger" in scenario.event_names(sentinel) for sentinel in (1, 2))
-    assert [scenario.world.redis_disks[sid].data for sid in (their_master, their_replica)] == [FOREIGN, FOREIGN]
-
-
-def test_replica_of_a_stranger_is_a_stranger() -> None:
-    scenario = filled(2)
-    restart(scenario, SECOND_SERVER, foreign_disk(config_file="other.conf"))
-    restart(scenario, THIRD_SERVER, foreign_disk(scenario.world.address(SECOND_SERVER)))
-    scenario.run_for(12 * SECOND)
-    scenario.kill(FIRST)
-    scenario.run_for(5 * SECOND)
-    assert (scenario.world.leader(), scenario.world.redis_disks[THIRD_SERVER].data) == (FIRST, FOREIGN)
-
-
 @pytest.mark.parametrize(("written", "forgotten"), [(False, False), (True, False), (True, True)])
 def test_returning_master_keeps_its_data_if_the_new_one_restarted_empty(written: bool, forgotten: bool) -> None:
-    scenario = filled(1)
+    scenario = protected(1)
     scenario.kill(FIRST)
     scenario.until_switched(FIRST)
     scenario.world.options["keeps_data"] = not forgotten  # INFO does not tell how much an append-only file held.
@@ -362,7 +290,7 @@ def test_returning_master_keeps_its_data_if_the_new_one_restarted_empty(written:
 
 
 def test_returning_master_is_demoted_if_clients_have_emptied_the_new_one() -> None:
-    scenario = filled(1)
+    scenario = protected(1)
     scenario.kill(FIRST)
     scenario.until_switched(FIRST)
     scenario.world.redis_disks[SECOND_SERVER].data.clear()
@@ -373,7 +301,7 @@ def test_returning_master_is_demoted_if_clients_have_emptied_the_new_one() -> No
 
 def test_earlier_master_that_restarts_empty_and_receives_writes_is_demoted() -> None:
     """Its file is read-only and names no master, and a proxy sends writes to any server with the master role."""
-    scenario = filled(1)
+    scenario = protected(1)
     fail_over(scenario)
     scenario.until(lambda: scenario.world.leader() != FIRST and not scenario.world.disagreement())
     scenario.run_for(SECOND)
@@ -384,7 +312,7 @@ def test_earlier_master_that_restarts_empty_and_receives_writes_is_demoted() -> 
 
 
 def test_replica_that_restarts_empty_as_a_master_and_receives_writes_is_demoted() -> None:
-    scenario = filled(1)
+    scenario = protected(1)
     scenario.world.options["keeps_data"] = False
     restart(scenario, SECOND_SERVER, RedisDisk(None))
     send(scenario, SECOND_SERVER, "SET", "stray", 1)
@@ -393,7 +321,7 @@ def test_replica_that_restarts_empty_as_a_master_and_receives_writes_is_demoted(
 
 @pytest.mark.parametrize("append_only", [False, True])
 def test_server_that_restarts_empty_is_not_promoted_for_a_stray_write(append_only: bool) -> None:
-    scenario = filled(1)
+    scenario = protected(1)
     fail_over(scenario)
     scenario.until(lambda: scenario.world.leader() != FIRST and not scenario.world.disagreement())
     scenario.run_for(SECOND)
@@ -473,24 +401,8 @@ def test_master_that_returns_twice_from_a_snapshot_is_demoted() -> None:
     scenario.until(lambda: not scenario.world.disagreement(), 21 * SECOND)
 
 
-def test_snapshot_from_a_restarted_server_is_not_foreign() -> None:
-    """A restart from an append-only file has begun that history, and the current master has never had it."""
-    scenario = filled(2)
-    scenario.kill(FIRST)
-    scenario.until_switched(FIRST)
-    other = SECOND_SERVER + THIRD_SERVER - scenario.world.leader()
-    scenario.world.options["sync_delay"] = 15 * SECOND
-    scenario.world.start(FIRST)
-    disk = RedisDisk(None)
-    disk.data, disk.position = {b"ours": b"1"}, (scenario.server(FIRST).backlog.id, 1 << 10)
-    scenario.run_for(3 * SECOND)
-    restart(scenario, other, disk)
-    scenario.run_for(2 * SECOND)
-    assert "+stranger" not in events(scenario)
-
-
 def test_replica_that_restarts_empty_and_then_loads_a_backup_is_promoted() -> None:
-    scenario = filled(1)
+    scenario = protected(1)
     scenario.kill(FIRST)
     restart(scenario, SECOND_SERVER, RedisDisk(scenario.world.address(FIRST)))
     scenario.run_for(4 * SECOND)
@@ -500,3 +412,97 @@ def test_replica_that_restarts_empty_and_then_loads_a_backup_is_promoted() -> No
     backup.data = {b"ours": b"1"}
     restart(scenario, SECOND_SERVER, backup)
     scenario.until(lambda: scenario.world.leader() == SECOND_SERVER)
+
+
+def test_failover_continues_without_the_data_once_protection_is_off(caplog: pytest.LogCaptureFixture) -> None:
+    scenario = protected(1)
+    scenario.kill(FIRST)
+    restart(scenario, SECOND_SERVER, RedisDisk(scenario.world.address(FIRST)))
+    scenario.run_for(20 * SECOND)
+    assert scenario.world.leader() == FIRST
+    for sentinel in scenario.world.sentinels:
+        scenario.execute(sentinel, "SENTINEL", "SET", "mymaster", "protect-data", "no")
+    scenario.until(lambda: scenario.world.leader() == SECOND_SERVER, 2 * SECOND)
+    assert "is promoted although it has not finished its first sync" in caplog.text
+
+
+# ---- Without protect-data
+
+
+def test_empty_replica_is_promoted_if_it_is_the_only_one() -> None:
+    scenario = filled(1)
+    scenario.kill(FIRST)
+    restart(scenario, SECOND_SERVER, RedisDisk(scenario.world.address(FIRST)))
+    scenario.until(lambda: scenario.world.leader() == SECOND_SERVER, 3 * SECOND)
+    scenario.world.start(FIRST)
+    scenario.until(lambda: not scenario.world.disagreement(), 5 * SECOND)
+
+
+@pytest.mark.parametrize("state", ["current", "loading", "long disconnected"])
+def test_replica_with_data_outranks_an_empty_one_of_better_priority(state: str) -> None:
+    scenario = filled(2)
+    world = scenario.world
+    if state == "long disconnected":
+        send(scenario, THIRD_SERVER, "REPLICAOF", "10.0.0.99", 6379)
+        scenario.server(THIRD_SERVER).denied = {b"SLAVEOF"}
+        scenario.run_for(25 * SECOND)
+        scenario.server(THIRD_SERVER).denied = set()
+    scenario.kill(FIRST)
+    restart(scenario, SECOND_SERVER, RedisDisk(world.address(FIRST)))
+    scenario.server(SECOND_SERVER).priority = 1
+    if state == "loading":
+        world.options["loading"] = 10 * SECOND
+        restart(scenario, THIRD_SERVER)
+    scenario.until_switched(FIRST)
+    assert b"ours" in world.redis_disks[SECOND_SERVER].data
+
+
+@pytest.mark.parametrize("master_returns", [False, True])
+def test_empty_replica_that_starts_first_waits_for_twice_the_failover_timeout(master_returns: bool) -> None:
+    scenario = Scenario(replicas=1, writers=0, down_after=2 * SECOND, failover_timeout=10 * SECOND)
+    world = scenario.world
+    send(scenario, FIRST, "SET", "ours", 1)
+    for sid in world.servers:
+        scenario.kill(sid)
+    scenario.run_for(6 * SECOND)
+    restart(scenario, SECOND_SERVER, RedisDisk(world.address(FIRST)))
+    scenario.run_for(14 * SECOND)
+    assert world.leader() == FIRST
+    if master_returns:
+        world.start(FIRST)
+        scenario.until(lambda: b"ours" in world.redis_disks[SECOND_SERVER].data)
+    else:
+        scenario.until(lambda: world.leader() == SECOND_SERVER, 3500 * MILLISECOND)
+
+
+def test_working_master_is_not_given_up_for_an_empty_replica() -> None:
+    scenario = filled(1)
+    scenario.world.options["sync_delay"] = 60 * SECOND
+    restart(scenario, SECOND_SERVER, RedisDisk(scenario.world.address(FIRST)))
+    scenario.run_for(SECOND)
+    assert str(scenario.execute(1, "SENTINEL", "FAILOVER", "mymaster")).startswith("NOGOODSLAVE")
+
+
+def test_demoted_master_with_data_outranks_an_empty_replica_while_another_is_down() -> None:
+    scenario = filled(2)
+    scenario.kill(THIRD_SERVER)
+    demote_into_a_cycle(scenario, keeps_data=True)
+    scenario.until(lambda: b"ours" in scenario.world.redis_disks[SECOND_SERVER].data, 35 * SECOND)
+
+
+def test_returning_master_is_demoted_although_the_new_one_restarted_empty() -> None:
+    scenario = filled(1)
+    scenario.kill(FIRST)
+    scenario.until_switched(FIRST)
+    restart(scenario, SECOND_SERVER, RedisDisk(None))
+    scenario.run_for(SECOND)
+    scenario.world.start(FIRST)
+    scenario.until(lambda: not scenario.world.disagreement(), 5 * SECOND)
+
+
+def test_replica_that_restarts_as_a_master_from_an_unknown_snapshot_is_demoted_in_time() -> None:
+    scenario = filled(1)
+    disk = RedisDisk(None)
+    disk.data, disk.position = {b"old": b"1"}, ("f" * 40, 1 << 30)
+    restart(scenario, SECOND_SERVER, disk)
+    scenario.until(lambda: b"ours" in disk.data, 9500 * MILLISECOND)  # redis-sentinel needs 10 s or more.

@@ -105,6 +105,33 @@ def test_no_failover_without_a_good_replica() -> None:
 
 
 @pytest.mark.slow
+def test_failover_is_repeated_as_soon_as_a_replica_returns() -> None:
+    scenario = Scenario(replicas=1, writers=0, down_after=2 * SECOND, failover_timeout=60 * SECOND)
+    scenario.kill(FIRST + 1)
+    scenario.kill(FIRST)
+    scenario.run_for(40 * SECOND)
+    scenario.world.start(FIRST + 1)
+    scenario.until(lambda: scenario.world.leader() != FIRST, 3 * SECOND)
+
+
+@pytest.mark.slow
+def test_leader_that_hangs_blocks_the_others_for_twice_the_failover_timeout_at_most() -> None:
+    scenario = Scenario(writers=0, down_after=2 * SECOND, failover_timeout=2 * SECOND)
+    world = scenario.world
+
+    def hang(sid: int) -> None:
+        # The selection waits for the replica that hangs, so the other sentinels learn of this leader.
+        world.scheduler.after(150 * MILLISECOND, world.machines[sid].pause, scenario.now + 600 * SECOND)
+
+    world.event_triggers["+odown"] = lambda _sid: world.machines[FIRST + 1].pause(scenario.now + SECOND)
+    world.event_triggers["+elected-leader"] = hang
+    scenario.kill(FIRST)
+    scenario.run_for(4 * SECOND)
+    assert world.leader() == FIRST
+    scenario.until(lambda: world.leader() != FIRST, 4 * SECOND)
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2, 8))
 def test_one_failure_causes_one_failover(seed: int) -> None:
     scenario = Scenario(seed, sentinels=5, quorum=3, down_after=200 * MILLISECOND) if seed % 2 else Scenario(seed)

@@ -95,6 +95,10 @@ def _set(monitor: Monitor, master: Master, option: str, values: Sequence[str]) -
         config.renamed_commands.pop(old.lower(), None)
         if old.lower() != new.lower():
             config.renamed_commands[old.lower()] = new
+    elif name == "protect-data":
+        if value.lower() not in ("yes", "no"):
+            raise CommandError(f"ERR Invalid argument '{value}' for SENTINEL SET '{option}'")
+        config.protect_data = value.lower() == "yes"
     elif name == "consistency" and value.lower() in ("strict", "default"):
         monitor.set_consistency(master, value.lower() == "strict")
     else:

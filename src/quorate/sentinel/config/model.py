@@ -56,6 +56,8 @@ class MasterConfig:
 
     strict: bool = False
     """True in strict mode (``sentinel consistency strict NAME``), which loses no confirmed write."""
+    protect_data: bool = False
+    """True if the sentinel waits for the operator rather than recover in a way that may destroy all data."""
     forget_replicas_after_ms: int = 0
     """The downtime after which a replica that the master does not list is removed. 0 means never, as in Redis."""
     forget_sentinels_after_ms: int = 0

@@ -195,6 +195,7 @@ _PER_MASTER: dict[str, tuple[str, _Reader]] = {
     "auth-pass": ("auth_pass", str),
     "auth-user": ("auth_user", str),
     "master-reboot-down-after-period": ("reboot_down_after_ms", _number),
+    "protect-data": ("protect_data", parse_bool),
     "forget-replicas-after-milliseconds": ("forget_replicas_after_ms", _number),
     "forget-sentinels-after-milliseconds": ("forget_sentinels_after_ms", _number),
     "config-epoch": ("config_epoch", _epoch),
@@ -260,6 +261,7 @@ def master_directives(master: MasterConfig) -> Iterator[SentinelDirective]:
         if value:
             yield one(name, value)
     yield one("master-reboot-down-after-period", master.reboot_down_after_ms, 0)
+    yield one("protect-data", master.protect_data, False)
     yield one("forget-replicas-after-milliseconds", master.forget_replicas_after_ms, 0)
     yield one("forget-sentinels-after-milliseconds", master.forget_sentinels_after_ms, 0)
     mode = "strict" if master.strict else "default"

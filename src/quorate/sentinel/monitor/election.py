@@ -11,8 +11,8 @@ protocol:
 * **Candidates take turns.** They start one slot apart, in an order derived from the run ids and the master's name. The
   first one usually has its votes before the second one starts.
 * **Candidates check first.** The replies to ODOWN queries (``objective_down``) show whether another sentinel is a
-  candidate or a leader. While one is, this sentinel neither stands nor votes for a third. It also increments the epoch
-  only if enough sentinels are reachable to win.
+  candidate or a leader. While one is, this sentinel neither stands nor votes for a third, for at most twice the
+  failover-timeout. It also increments the epoch only if enough sentinels are reachable to win.
 * **Split votes are retried** after a random delay of less than a second. Each one doubles the slot, because a vote
   takes longer when sentinels are short of CPU. A candidate that has not won yields to one with a newer epoch.
 * **A new master is protected.** Right after a switch, this sentinel does not vote against a new master that replies to
@@ -151,9 +151,14 @@ class Election:
     def _blocked_until(self, now: int) -> int:
         """Return the time until which another sentinel's failover blocks this one's. The caller must then recheck."""
         for sentinel in self._master.sentinels.values():
-            if sentinel.leading_epoch > self._master.config_epoch and sentinel.link.usable:
+            if sentinel.leading_epoch > self._master.config_epoch and self._may_finish(sentinel, now):
                 return now + RECHECK_INTERVAL
         return self._vote_binds_until(now)
+
+    def _may_finish(self, leader: Sentinel, now: int) -> bool:
+        """Return whether to keep waiting for a leader. One that hangs or is in TILT mode keeps its connections."""
+        timeout = 2 * self._master.config.failover_timeout_ms * MILLISECOND
+        return leader.link.usable and now - leader.leading_at < timeout
 
     def _vote_binds_until(self, now: int) -> int:
         """Return the time until which the last vote prevents a candidacy and a vote for another sentinel."""
@@ -163,7 +168,7 @@ class Election:
         chosen = master.sentinels.get(master.leader)
         if chosen is None or not chosen.link.usable or chosen.flags & S_DOWN:
             return master.voted_at + VOTE_GRACE
-        if chosen.leading_epoch >= master.leader_epoch:
+        if chosen.leading_epoch >= master.leader_epoch and self._may_finish(chosen, now):
             return now + RECHECK_INTERVAL
         if chosen.link.is_quorate:
             return master.voted_at + VOTE_GRACE

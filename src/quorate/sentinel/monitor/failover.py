@@ -11,7 +11,7 @@ Differences from Redis Sentinel:
 * The new master is announced at most ``ANNOUNCE_WITHIN`` after the promotion, even if a replica is still synchronizing.
   A Redis Sentinel leader waits for the last replica, although all other sentinels have already switched.
 * A failed attempt (no good replica, or no promotion) is retried after 1, 2, 4 … s instead of twice the
-  failover-timeout.
+  failover-timeout, and as soon as a replica qualifies.
 """
 
 from collections.abc import Callable
@@ -41,7 +41,7 @@ from quorate.sentinel.monitor.instances import (
     InstanceLink,
     RedisReplica,
 )
-from quorate.sentinel.monitor.replicas.data_guard import deadlocked, promotable, report_unsynced, would_lose_data
+from quorate.sentinel.monitor.replicas.data_guard import deadlocked, has_synced, report_unsynced, spared
 from quorate.sentinel.monitor.replicas.selection import candidates
 from quorate.sentinel.monitor.resolver import Endpoint
 from quorate.sentinel.monitor.services import CRASH_AFTER_ELECTION, CRASH_AFTER_PROMOTION, Services
@@ -58,6 +58,8 @@ ANNOUNCE_WITHIN = 50 * MILLISECOND
 MANUAL_PROMOTION_TIMEOUT = 8000 * MILLISECOND
 """The time from the selection to the promotion in SENTINEL FAILOVER, during which the old master may refuse writes."""
 RETRY_FIRST_MS = 1000
+FIRST_ATTEMPT_WINDOW = 2000 * MILLISECOND
+"""The time after ODOWN in which Redis Sentinel makes its first selection."""
 
 
 class Failover:
@@ -77,6 +79,8 @@ class Failover:
         self._topology = topology
         self._simulated_failure = services.simulated_failure
         self._switchover = Switchover(state, services, topology.heartbeat, self.promote, self._reselect, self.abort)
+        self.lacks_replica = False
+        """True if the last attempt found no replica to promote."""
 
     def poll(self, replica: RedisReplica, action: Callable[[], None]) -> None:
         """Schedule an INFO for ``replica``, with exponential backoff, and ``action`` at the same time."""
@@ -126,23 +130,47 @@ class Failover:
                 waiting += 1
         on_info(True)
 
+    def eligible(self) -> list[RedisReplica]:
+        """Return the candidates that may be promoted now, best first.
+
+        One without the data is not promoted sooner than by Redis Sentinel, which retries after twice the
+        failover-timeout. When all servers restart, an empty one is ready first, and would wipe the others.
+        """
+        master, now = self._master, self._env.now()
+        found = candidates(master, self._parameters, now)
+        second_attempt_at = master.s_down_at + 2 * master.config.failover_timeout_ms * MILLISECOND
+        if master.flags & FORCE_FAILOVER or now >= second_attempt_at:
+            return found
+        first_attempt_at = master.o_down_at + FIRST_ATTEMPT_WINDOW
+        return [replica for replica in found if has_synced(replica) or replica.link.connected_since(first_attempt_at)]
+
     def _select(self) -> None:
         master = self._master
-        found = candidates(master, self._parameters, self._env.now())
+        found = self.eligible()
         best = self._switchover.prefer(found) if self._switchover.possible() else found[0] if found else None
-        if (best is None or self._master_outranks(best)) and deadlocked(master, self._resolver):
+        self.lacks_replica = best is None
+        if self._should_restore_master(best):
             self._restore_master()
             self.abort("-failover-abort-no-good-slave")
         elif master.flags & FORCE_FAILOVER and not self._switchover.possible():
             self._switchover.give_up("it is down")
         elif best is None:
-            if not master.attempts:
+            if master.config.protect_data and not master.attempts:
                 report_unsynced(master)
             self.abort("-failover-abort-no-good-slave")
         elif not master.flags & FORCE_FAILOVER and self._master_may_be_restored(best):
             self.abort("-failover-abort-no-good-slave")
         else:
             self.choose(best)
+
+    def _should_restore_master(self, best: RedisReplica | None) -> bool:
+        """Return whether the master has the replica role, and is a better choice than ``best``."""
+        master = self._master
+        unsynced = best is not None and not has_synced(best)
+        responded = master.info_at >= master.failover_start_at
+        if unsynced and responded and master.role_reported == SLAVE and master.report.has_keys:
+            return True
+        return (best is None or unsynced or self._master_outranks(best)) and deadlocked(master, self._resolver)
 
     def _master_responds(self) -> bool:
         return self._env.now() - self._master.link.last_ok_at <= 5 * self._parameters.ping_period * MILLISECOND
@@ -226,9 +254,16 @@ class Failover:
             if not self._expired(replica):
                 self._state.step_at(self._env.now() + POLL_MIN * MILLISECOND, self.promote)
             return
-        if not promotable(replica):
-            self.abort("-failover-abort-no-good-slave")
-            return
+        if not has_synced(replica):
+            if master.handover or replica not in self.eligible():
+                self.abort("-failover-abort-no-good-slave")
+                return
+            log.warning(
+                "%s is promoted although it has not finished its first sync with %s: no replica with the data is "
+                "available, and protect-data is off",
+                replica.address,
+                master.name,
+            )
         link.hold()
         master.promotion_ordered = True
         replicaof.follow(self._config, replica, None)
@@ -332,7 +367,7 @@ class Failover:
         link = replica.link
         strict = master.config.strict
         if not strict and (self._spared(replica) or not link.connected_since(replica.info_at)):
-            return False  # On a new connection, only INFO shows which server has the address.
+            return False  # On a new connection, only INFO shows whether the server has restarted.
         link.hold()
         sent = not replica.flags & S_DOWN if strict else replicaof.follow(self._config, replica, master.current)
         if sent:
@@ -346,7 +381,7 @@ class Failover:
 
     def _spared(self, replica: RedisReplica) -> bool:
         """Return whether the server must keep its data. ``info_handler`` reports it."""
-        return bool(replica.stranger) or would_lose_data(replica, self._master.promoted or self._master)
+        return spared(replica, self._master.promoted or self._master)
 
     def _skip_slow_replicas(self, now: int) -> None:
         """Skip replicas that ignore SLAVEOF, so that they do not block the others.

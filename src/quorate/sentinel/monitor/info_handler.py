@@ -36,8 +36,7 @@ from quorate.sentinel.monitor.instances import (
     Master,
     RedisReplica,
 )
-from quorate.sentinel.monitor.replicas.data_guard import DataGuard, promotable
-from quorate.sentinel.monitor.replicas.probe import InfoProbe
+from quorate.sentinel.monitor.replicas.data_guard import DataGuard, has_synced
 from quorate.sentinel.monitor.resolver import Endpoint
 from quorate.sentinel.monitor.services import Services
 from quorate.sentinel.monitor.state_machine import MasterStateMachine
@@ -71,7 +70,7 @@ class InfoHandler:
         self._heartbeat = topology.heartbeat
         self._topology = topology
         self._machines = machines
-        self._guard = DataGuard(services.events, services.persistence, services.resolver, partial(InfoProbe, services))
+        self._guard = DataGuard(services.events, services.resolver)
 
     def received(self, instance: Instance, data: bytes, info_sent_at: int) -> None:
         """Process an INFO reply."""
@@ -91,12 +90,9 @@ class InfoHandler:
             _update(instance, info, now)
             if info.link_down:
                 # SENTINEL FAILOVER is refused until this sentinel sees the end of a first sync.
-                syncing = not promotable(instance) and not instance.master.flags & S_DOWN
+                syncing = not has_synced(instance) and not instance.master.flags & S_DOWN
                 self._heartbeat.request_info_in(instance, LOADING_INFO_PERIOD if syncing else INFO_PERIOD_FAST)
-            if instance.stranger:
-                # If the operator attaches it, only an INFO from before the master's failure can show that.
-                self._heartbeat.request_info_in(instance, INFO_PERIOD_FAST)
-            elif instance.address == instance.master.former_address:
+            if instance.address == instance.master.former_address:
                 # These replicas followed the old master, and the failover did not know of them.
                 self._track_replicas(instance.master, info)
         if info.role and info.role != instance.role_reported:
@@ -110,7 +106,7 @@ class InfoHandler:
             return
         if info.loading:
             self._heartbeat.request_info_in(instance, LOADING_INFO_PERIOD)  # A loading server rejects SLAVEOF.
-        elif isinstance(instance, RedisReplica) and not instance.stranger:
+        elif isinstance(instance, RedisReplica):
             if info.role == MASTER:
                 self._claims_to_be_master(instance, now)
             elif info.role == SLAVE:
@@ -166,7 +162,7 @@ class InfoHandler:
                 self._machines[master].replica_promoted(replica)
             return
         replica.has_master_data = False
-        if master.config.strict or not self._master_looks_sane(master, now) or not self._guard.may_reconfigure(replica):
+        if master.config.strict or not self._may_repair(replica, now):
             return
         wait = CONVERT_AFTER * self._parameters.publish_period * MILLISECOND
         waited = now - replica.role_reported_at > wait and _up_for(replica, now) > wait
@@ -209,9 +205,7 @@ class InfoHandler:
             self._machines[master].replica_reported(replica)
         elif master.config.strict:
             return  # Only the leader of a strict master gives orders.
-        elif not replica.follows(master.address, self._resolver) and self._master_looks_sane(master, now):
-            if not self._guard.may_reconfigure(replica):
-                return
+        elif not replica.follows(master.address, self._resolver) and self._may_repair(replica, now):
             wait = master.config.failover_timeout_ms * MILLISECOND
             waited = now - replica.conf_changed_at > wait and _up_for(replica, now) > wait
             left_behind = self._missed_failover(master, replica, now) or self._left_fenced(replica, now)
@@ -222,6 +216,11 @@ class InfoHandler:
                     self._events.emit_for(NOTICE, "+fix-slave-config", replica)
             elif left_behind:
                 self._heartbeat.request_info_in(replica, 200)
+
+    def _may_repair(self, replica: RedisReplica, now: int) -> bool:
+        """Return whether a server with a wrong role or master may be repaired. It is polled often until it is."""
+        self._heartbeat.request_info_in(replica, INFO_PERIOD_FAST)
+        return self._master_looks_sane(replica.master, now) and self._guard.may_reconfigure(replica)
 
     def _missed_failover(self, master: Master, replica: RedisReplica, now: int) -> bool:
         """Return whether the replica follows the old master because it was disconnected during the failover.

@@ -105,7 +105,7 @@ class Instance:
         self.report = NO_REPORT
         """The fields of the last INFO."""
         self.member_report = NO_REPORT
-        """The last INFO from this address that showed a server of this master, and not a possible stranger."""
+        """The last INFO from this address that showed a server with this master's replication history."""
         self.info_at = 0
         """The time at which the last INFO reply arrived."""
         self.info_sent_at = 0
@@ -124,11 +124,6 @@ class Instance:
         """The first offset of the new history (second_repl_offset)."""
         self.version = ""
         """The server name and version from INFO, such as ``redis 7.0.15``."""
-
-    @property
-    def carries_hellos(self) -> bool:
-        """False if the instance may be a stranger, whose sentinels must not mix with ours."""
-        return True
 
     @property
     def master_config(self) -> MasterConfig:
@@ -186,8 +181,6 @@ class RedisReplica(Instance):
         "reconf_sent_at",
         "restarted_empty",
         "source_replid",
-        "stranger",
-        "was_master",
         "was_synced",
     )
 
@@ -220,10 +213,6 @@ class RedisReplica(Instance):
         """True if the master has listed the replica with a finished sync before this process saw it with the data."""
         self.source_replid = ""
         """The replication id with which the replica was last seen attached to the master."""
-        self.stranger = ""
-        """The run id of the server at this address if it belongs to another deployment (``data_guard``)."""
-        self.was_master = False
-        """True if this process has known the server as a master."""
         self.restarted_empty = ""
         """The run id of the server if it restarted without data, and has not synchronized since."""
         self.has_lost_data = False
@@ -234,10 +223,6 @@ class RedisReplica(Instance):
     @property
     def master_config(self) -> MasterConfig:
         return self.master.config
-
-    @property
-    def carries_hellos(self) -> bool:
-        return not self.stranger and self.link.connected_since(self.info_at)
 
     def follows(self, address: Endpoint, resolver: HostResolver) -> bool:
         """Return whether the last INFO of this replica named ``address`` as its master."""
@@ -257,6 +242,7 @@ class Sentinel(Instance):
         "hello_at",
         "leader",
         "leader_epoch",
+        "leading_at",
         "leading_epoch",
         "master",
         "master_down_reply_at",
@@ -278,6 +264,8 @@ class Sentinel(Instance):
         """The last epoch in which it replied to our vote request."""
         self.leading_epoch = 0
         """The epoch in which it reports being the leader or a candidate, or 0. Only Quorate sentinels report this."""
+        self.leading_at = 0
+        """The time at which it first reported that epoch."""
         self.config_epoch = 0
         """The highest config epoch among its hellos that confirmed our address of the master."""
 
@@ -307,7 +295,6 @@ class Master(Instance):
         "leader",
         "leader_epoch",
         "lost_votes",
-        "other_histories",
         "promoted",
         "promotion_ordered",
         "reboot_at",
@@ -365,8 +352,6 @@ class Master(Instance):
         """The way in which the old master stops its writes in a switchover. ``switchover`` defines the values."""
         self.histories: tuple[str, ...] = ()
         """The latest replication ids that this master and its predecessors have had."""
-        self.other_histories: tuple[str, ...] = ()
-        """The latest unrelated replication ids of servers that were not strangers, as after a restart."""
         self.coordinated = False
         """True if the failover in progress is COORDINATED: it loses no write, or is aborted."""
         self.forced = False

@@ -167,8 +167,10 @@ class OdownDetector:
             sentinel.leader_epoch = leader_epoch
         if epoch:
             sentinel.replied_epoch = epoch
-        else:
-            sentinel.leading_epoch = leader_epoch if voted == sentinel.runid else 0
+        elif voted != sentinel.runid:
+            sentinel.leading_epoch = 0
+        elif sentinel.leading_epoch != leader_epoch:
+            sentinel.leading_epoch, sentinel.leading_at = leader_epoch, self._env.now()
         self.update()
         if epoch and epoch == master.failover_epoch:
             self._listener.vote_received()

@@ -138,10 +138,13 @@ class MasterStateMachine:
     def objectively_down(self) -> None:
         if self._master.switched:
             self._failover.finish()  # The new master failed before all replicas followed it.
-        if self.strict is None:
-            self._election.schedule()
-        else:
+        if self.strict is not None:
             self.strict.wake()
+            return
+        if self._failover.lacks_replica and self._failover.eligible():
+            self._failover.lacks_replica, self._master.retry_at = False, 0
+            self._election.stop()
+        self._election.schedule()
 
     def vote_received(self) -> None:
         self._election.count()

@@ -240,7 +240,7 @@ class Topology:
         old_master = self._attach_replica(master, old_address, old_link)
         old_master.flags = 0 if finished else RECONF_DONE
         old_master.has_master_data = False
-        old_master.member_report, old_master.was_master = old_report, True
+        old_master.member_report = old_report
         for replica in master.replicas.values():
             self._events.emit_for(NOTICE, "+slave", replica)
         self._persistence.changed(master)

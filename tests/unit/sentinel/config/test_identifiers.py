@@ -149,6 +149,15 @@ def test_the_largest_numbers_of_the_commands_can_be_read_again(tmp_path: Path) -
     assert reloaded(tmp_path, bench).masters == bench.config.masters
 
 
+def test_protect_data_is_saved_and_takes_only_yes_or_no(tmp_path: Path) -> None:
+    bench = Bench()
+    for value, expected in (("YES", True), ("no", False)):
+        assert execute(bench, "sentinel", "set", "m", "protect-data", value) == "OK"
+        assert reloaded(tmp_path, bench).masters["m"].protect_data is expected
+    reply = execute(bench, "sentinel", "set", "m", "protect-data", "1")
+    assert reply == ReplyError("ERR Invalid argument '1' for SENTINEL SET 'protect-data'")
+
+
 def test_the_current_epoch_covers_the_last_vote(tmp_path: Path) -> None:
     config = loaded(tmp_path, f"{MONITOR}\nsentinel leader-epoch m 9\nsentinel current-epoch 3")
     assert config is not None

@@ -1,22 +1,19 @@
-"""The rules that keep a sentinel from destroying data, which Redis Sentinel lacks.
+"""The evidence about which server has the master's data, and the rules that use it (docs/decisions/0049).
 
-A server that is pointed at a master loses everything that this master does not have. Therefore:
+A server that is pointed at a master loses everything that this master does not have. By default, the evidence only
+selects among the ways to recover, so a sentinel acts wherever Redis Sentinel does. With ``protect-data``, it refuses:
 
-* A replica that has not finished its first sync is never promoted.
-* A **stranger**, a server of another deployment at a known address, is neither promoted nor reconfigured.
+* A replica that has not finished its first sync is never promoted (``selection``).
 * A server with data is not pointed at a master that has lost that data.
 
-All evidence comes from INFO and is kept in memory. A stranger's address is not saved, so a restarted sentinel does not
-contact it. A restart from an append-only file changes the run id and the replication id, so an unknown id alone proves
-nothing. A server is a stranger only if a restart cannot explain it.
+All evidence comes from INFO and is kept in memory. A restart can change the run id and both replication ids, so unknown
+ids do not prove that a server has other data.
 """
 
-from collections.abc import Callable
 from logging import getLogger
 
 from quorate.sentinel.monitor.events import WARNING, Events
 from quorate.sentinel.monitor.instances import NO_REPORT, S_DOWN, SLAVE, Instance, Master, RedisReplica
-from quorate.sentinel.monitor.persistence import Persistence
 from quorate.sentinel.monitor.replicaof import FENCE_ADDRESS
 from quorate.sentinel.monitor.resolver import HostResolver
 from quorate.sentinel.protocol.info_parser import NO_OFFSET, ParsedInfo
@@ -25,19 +22,12 @@ log = getLogger(__name__)
 
 HISTORIES_MAX = 64
 """The number of replication ids that are remembered per master."""
-STRAY_WRITES_S = 60
-"""The uptime up to which a server that started empty as a master counts as a restarted replica with stray writes."""
-PROBES_MAX = 16
-"""The most unknown replicas that are probed. A server with more is a stranger."""
-
-Probe = Callable[[Master, tuple[str, int], Callable[[ParsedInfo], None]], object]
-"""Starts an ``InfoProbe``."""
 
 
-def promotable(replica: RedisReplica) -> bool:
+def has_synced(replica: RedisReplica) -> bool:
     """Return whether the server has a complete copy of the master's data, however old."""
     info = replica.report
-    if replica.stranger or info.loading:
+    if info.loading:
         return False
     if info.link_up:
         return True
@@ -52,11 +42,11 @@ def deadlocked(master: Master, resolver: HostResolver) -> bool:
 
     A replica that does not respond may have more.
     """
-    replicas = [replica for replica in master.replicas.values() if not replica.stranger]
+    replicas = list(master.replicas.values())
     if not replicas:
         return False  # They may be undiscovered, as after SENTINEL RESET: a master in this state lists none.
     others = [replica for replica in replicas if not _supersedes(master, replica)]
-    if any(replica.flags & S_DOWN for replica in replicas) or any(map(promotable, others)):
+    if any(replica.flags & S_DOWN for replica in replicas) or any(map(has_synced, others)):
         return False
     if master.report.started_empty and any(one.report.has_keys and not one.restarted_empty for one in others):
         return False  # The origin of those keys is unknown, but they may be the only copy.
@@ -85,13 +75,12 @@ def _supersedes(master: Master, replica: RedisReplica) -> bool:
 
 
 def report_unsynced(master: Master) -> None:
-    """Log the replicas that a failover has passed over because they lack the data, and how to continue."""
+    """Log the replicas that ``protect-data`` excludes from a failover, and how to continue."""
     for replica in master.replicas.values():
-        if replica.info_at and not replica.stranger and not replica.report.loading and not promotable(replica):
+        if replica.info_at and not replica.report.loading and not has_synced(replica):
             log.warning(
-                "%s is not promoted: it has not finished its first sync with %s. Restore the master. To continue "
-                "without the data, run REPLICAOF NO ONE on this server, then SENTINEL REMOVE and SENTINEL MONITOR "
-                "with its address on every sentinel",
+                "%s is not promoted: it has not finished its first sync with %s. Restore the master, or set "
+                "protect-data to no on every sentinel to continue without the data",
                 replica.address,
                 master.name,
             )
@@ -112,6 +101,11 @@ def would_lose_data(replica: RedisReplica, target: Instance) -> bool:
     return not watched and (target.report.started_empty if restarted else not target.report.has_keys)
 
 
+def spared(replica: RedisReplica, target: Instance) -> bool:
+    """Return whether ``protect-data`` forbids pointing the server at ``target``."""
+    return replica.master.config.protect_data and would_lose_data(replica, target)
+
+
 def _related(info: ParsedInfo, master: Master) -> bool:
     return any(replid in master.histories for replid in info.histories)
 
@@ -124,20 +118,14 @@ def _extended(histories: tuple[str, ...], info: ParsedInfo) -> tuple[str, ...]:
 class DataGuard:
     """Tracks where each server's data comes from, and reports the servers that are left alone."""
 
-    def __init__(self, events: Events, persistence: Persistence, resolver: HostResolver, probe: Probe) -> None:
+    def __init__(self, events: Events, resolver: HostResolver) -> None:
         self._events = events
-        self._persistence = persistence
         self._resolver = resolver
-        self._probe = probe
 
     def record(self, server: Instance) -> None:
         """Process the INFO that has just arrived from ``server``."""
         info = server.report
-        if server.master_config.strict:
-            if isinstance(server, RedisReplica):
-                self._mark(server, "")  # Strict mode has no strangers, and it may have been turned on just now.
-            return
-        if info.loading:
+        if server.master_config.strict or info.loading:
             return
         if isinstance(server, RedisReplica):
             self._record_replica(server, info)
@@ -166,85 +154,14 @@ class DataGuard:
             if info.replid == master.replid:
                 replica.has_lost_data = False
         if attached or same_process or related:
-            self._accept(replica, info)
-            return
-        if (before is not NO_REPORT or replica.was_synced) and info.started_empty:
+            replica.member_report, replica.joining = info, False
+        elif (before is not NO_REPORT or replica.was_synced) and info.started_empty:
             replica.restarted_empty = info.runid
-        if not info.has_keys or not master.histories:
-            self._mark(replica, "")
-        elif replica.stranger != info.runid:
-            evidence = self._evidence(replica, info)
-            others = info.role != SLAVE and info.replicas and not any(self._known(master, *at) for at in info.replicas)
-            self._mark(replica, info.runid if evidence or others else "")
-            if evidence:
-                self._report(replica, evidence)
-            elif others:
-                self._probe_replicas(replica, info, info.replicas)
-        if not replica.stranger:
-            master.other_histories = _extended(master.other_histories, info)
-
-    def _accept(self, replica: RedisReplica, info: ParsedInfo) -> None:
-        replica.member_report, replica.joining = info, False
-        replica.was_master |= info.role != SLAVE
-        self._mark(replica, "")
-
-    def _mark(self, replica: RedisReplica, stranger: str) -> None:
-        if replica.stranger != stranger:
-            replica.stranger = stranger
-            self._persistence.changed(replica.master)
-
-    def _report(self, replica: RedisReplica, evidence: str) -> None:
-        self._events.emit_for(WARNING, "+stranger", replica)
-        log.warning(
-            "%s is not a server of %s: it has unrelated data, and %s. It is left alone. Run SENTINEL RESET to "
-            "forget it, or REPLICAOF on it to discard its data",
-            replica.address,
-            replica.master.name,
-            evidence,
-        )
-
-    def _probe_replicas(self, server: RedisReplica, info: ParsedInfo, left: list[tuple[str, int]]) -> None:
-        """Accept a server if all its unknown replicas, of which ``left`` remain to be probed, have our data.
-
-        They attached to an old master after its last INFO, and keep its replication id until their full sync ends.
-        """
-
-        def on_info(reply: ParsedInfo) -> None:
-            if server.stranger != info.runid or server.link.ended:
-                return
-            if not _related(reply, server.master) or len(left) > PROBES_MAX:
-                self._report(server, "it has its own replicas")
-            elif left[1:]:
-                self._probe_replicas(server, info, left[1:])
-            else:
-                self._accept(server, info)
-
-        self._probe(server.master, left[0], on_info)
-
-    def _evidence(self, replica: RedisReplica, info: ParsedInfo) -> str | None:
-        """Return why a server with unrelated data cannot be the restarted ``replica``, or None."""
-        master, before = replica.master, replica.member_report
-        if info.role == SLAVE:
-            foreign = info.link_up and not self._known(master, info.master_host, info.master_port)
-            return f"it replicates {info.master_host}:{info.master_port}" if foreign else None
-        if before is NO_REPORT:
-            return None
-        if info.config_file != before.config_file:
-            return "it has another configuration file"
-        if info.from_snapshot and len(info.histories) > 1 and info.replid2 not in master.other_histories:
-            return "it started from another master's snapshot"
-        # A server whose file names no master restarts as a master, and stale clients or proxies write to it.
-        established = info.started_empty and not replica.was_master and info.uptime_s > STRAY_WRITES_S
-        return "clients write to it" if established else None
-
-    def _known(self, master: Master, host: str, port: int) -> bool:
-        members = (master, *[replica for replica in master.replicas.values() if not replica.stranger])
-        return any(self._resolver.same(one.address, host, port) for one in members)
 
     def may_reconfigure(self, replica: RedisReplica) -> bool:
         """Return whether the server may be pointed at its master. A refusal is reported once."""
         master = replica.master
-        conflict = would_lose_data(replica, master)
+        conflict = spared(replica, master)
         if conflict and not replica.has_conflict:
             self._events.emit_for(WARNING, "+data-conflict", replica)
             log.warning(

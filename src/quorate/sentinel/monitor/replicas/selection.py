@@ -7,7 +7,11 @@ A replica is excluded if:
 3. its last INFO is older than five ping-periods if the master is down, or three info-periods otherwise;
 4. it lost its master more than ten times down-after-milliseconds before the master entered SDOWN or, unlike in Redis,
    reported the replica role. Such a master enters SDOWN only after two more info-periods;
-5. it is loading, has not finished its first sync, or is a stranger (``data_guard``). Redis Sentinel lacks this rule.
+5. it is loading, or has not finished its first sync (``data_guard``).
+
+Redis Sentinel lacks rule 5, so that rule must not prevent a recovery. If the master is down and only rule 5 excludes
+the last replicas, one that only rule 4 excludes is selected, or else one without the data. This does not apply with
+``protect-data``, or while a replica is loading, which soon ends.
 
 Replicas that have never been seen with the master's data, such as a returning old master, rank last. The further order
 is that of Redis Sentinel: lowest priority number, highest offset, smallest run id. The offset of a server with the
@@ -21,7 +25,7 @@ also has that offset if the best replica is not in that stream at all, as after 
 from quorate.common.environment import MILLISECOND
 from quorate.sentinel.config.debug_parameters import DebugParameters
 from quorate.sentinel.monitor.instances import O_DOWN, S_DOWN, SLAVE, Master, RedisReplica
-from quorate.sentinel.monitor.replicas.data_guard import promotable
+from quorate.sentinel.monitor.replicas.data_guard import has_synced
 
 
 def candidates(master: Master, parameters: DebugParameters, now: int) -> list[RedisReplica]:
@@ -30,7 +34,7 @@ def candidates(master: Master, parameters: DebugParameters, now: int) -> list[Re
     failed_at = min(master.s_down_at, master.role_reported_at) if master.role_reported == SLAVE else master.s_down_at
     separated_ms = 10 * master.down_after_ms + ((now - failed_at) // MILLISECOND if down else 0)
     info_age = (5 * parameters.ping_period if down else 3 * parameters.info_period) * MILLISECOND
-    found = [
+    usable = [
         replica
         for replica in master.replicas.values()
         if not replica.flags & (S_DOWN | O_DOWN)
@@ -39,9 +43,12 @@ def candidates(master: Master, parameters: DebugParameters, now: int) -> list[Re
         and replica.priority
         and replica.info_at
         and now - replica.info_at <= info_age
-        and replica.master_link_down_ms <= separated_ms
-        and promotable(replica)
     ]
+    recent = [replica for replica in usable if replica.master_link_down_ms <= separated_ms]
+    found = list(filter(has_synced, recent))
+    if recent and not found and down and not master.config.protect_data and not master.config.strict:
+        loading = any(replica.report.loading for replica in usable)
+        found = [] if loading else list(filter(has_synced, usable)) or recent
     best = min((replica for replica in found if replica.role_reported == SLAVE), key=_preference, default=None)
     return sorted(found, key=lambda replica: _preference(replica, best))
 
