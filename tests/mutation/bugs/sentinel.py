@@ -14,6 +14,7 @@ from quorate.sentinel.monitor.hello_handler import HelloHandler
 from quorate.sentinel.monitor.info_handler import InfoHandler
 from quorate.sentinel.monitor.instances import MASTER, Master, RedisReplica
 from quorate.sentinel.monitor.persistence import Persistence, SaveCallback
+from quorate.sentinel.monitor.replicas import data_guard
 from quorate.sentinel.monitor.strict import orders
 from quorate.sentinel.monitor.strict.in_sync_set import InSyncSet, SetMember
 from quorate.sentinel.monitor.strict.leader import Leader, NoSuccessor
@@ -23,12 +24,13 @@ from quorate.sentinel.monitor.switchover import Switchover
 from quorate.sentinel.monitor.tilt import Tilt
 from quorate.sentinel.protocol.info_parser import ParsedInfo
 from quorate.simulation.engine.scheduler import SECOND
-from quorate.simulation.sentinel.options import REPLICA_GONE
+from quorate.simulation.sentinel.options import REPLICA_GONE, REPLICAS_EMPTY, RESTARTS_TWICE, SUCCESSOR_EMPTY
 from quorate.simulation.sentinel.run import SIMULATION
 
 _record = persistence.record
 _heard = HelloHandler.process
 _claims = InfoHandler._claims_to_be_master
+_eligible = Failover.eligible
 _beat = Tilt.beat
 _count = Election.count
 _successor = Leader._successor
@@ -83,6 +85,16 @@ def _one_vote_is_enough(self: Election) -> int:
 def _only_the_promoted(self: InfoHandler, replica: RedisReplica, now: int) -> None:
     if replica is replica.master.promoted:
         _claims(self, replica, now)
+
+
+def _only_with_known_history(self: InfoHandler, replica: RedisReplica, now: int) -> None:
+    info = replica.report
+    if len(info.histories) < 2 or data_guard._related(info, replica.master):
+        _claims(self, replica, now)
+
+
+def _only_synced(self: Failover) -> list[RedisReplica]:
+    return list(filter(data_guard.has_synced, _eligible(self)))
 
 
 def _same_password(self: Leader) -> str:
@@ -198,6 +210,11 @@ def _strict(*enabled: str, **options: Any) -> dict[str, Any]:
     }
 
 
+def _ending(default_ending: int) -> dict[str, Any]:
+    """Return the options of a short run whose only fault is its ending."""
+    return {"again": True, "default_ending": default_ending, "keeps_data": True, "enabled": [], "duration": 5 * SECOND}
+
+
 _CRASHES: Final = ("crash", "power", "blackout", "isolated")
 _SHORT_TIMEOUTS: Final = {"down_after": 200 * MILLISECOND, "duration": 20 * SECOND, "faults": 15}
 
@@ -274,6 +291,24 @@ BUGS: Final = Catalog(
         "A returning old master is not demoted.",
         Patch(InfoHandler, "_claims_to_be_master", _only_the_promoted),
         options={"again": True},
+    ),
+    _bug(
+        "unknown-history-stays",
+        "An old master that has restarted twice is taken for another deployment's server, and stays writable.",
+        Patch(InfoHandler, "_claims_to_be_master", _only_with_known_history),
+        options=_ending(RESTARTS_TWICE),
+    ),
+    _bug(
+        "data-conflict-by-default",
+        "Without protect-data, an old master stays writable because its successor has restarted empty.",
+        Patch(data_guard, "spared", data_guard.would_lose_data),
+        options=_ending(SUCCESSOR_EMPTY),
+    ),
+    _bug(
+        "empty-never-promoted",
+        "Without protect-data, there is no failover because all replicas have restarted empty.",
+        Patch(Failover, "eligible", _only_synced),
+        options=_ending(REPLICAS_EMPTY),
     ),
     _bug(
         "replicas-stay",

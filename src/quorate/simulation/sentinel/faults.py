@@ -1,8 +1,9 @@
 """The faults that are specific to Sentinel.
 
 They include manual failovers, manual REPLICAOF commands, lagging replicas, isolated masters that clients still reach,
-DNS failures, and messages from unrelated senders. Strict mode also faces servers that restart from an older state,
-sentinels that lose their file, orders that arrive late, and replicas that are gone for long.
+servers that restart from an older state, DNS failures, and messages from unrelated senders. The default mode also faces
+repeated restarts and replaced hosts. Strict mode faces sentinels that lose their file, orders that arrive late, and
+replicas that are gone for long.
 """
 
 from typing import Any
@@ -11,6 +12,7 @@ from quorate.simulation.engine import nemesis
 from quorate.simulation.engine.byzantine import FaultyPeer
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
 from quorate.simulation.sentinel import byzantine, redis
+from quorate.simulation.sentinel.persistence import RedisDisk
 from quorate.simulation.sentinel.world import MASTER, World, address_of
 
 _CHANNEL = "__sentinel__:hello"
@@ -62,45 +64,6 @@ class Nemesis(nemesis.Nemesis):
         first, second = (stall, request) if variant < 2 else (request, stall)
         first()
         world.scheduler.after(delay, lambda: second() if self._active else None)
-
-    def discard_conflicting_data(self) -> None:
-        """Act as the operator whom a sentinel asks to decide about a server's data: point it at the master.
-
-        The operator waits during a failover. A report may be out of date, and that server may just have been promoted.
-        """
-        world = self._world
-        monitors = list(filter(None, map(world.monitor, world.sentinels)))
-        if any(monitor.masters[MASTER].failover_state for monitor in monitors):
-            return
-        for monitor in monitors:
-            for replica in monitor.masters[MASTER].replicas.values():
-                sid = int(replica.address.ip.rpartition(".")[2]) if replica.has_conflict else 0
-                server = world.server(sid)
-                if server is not None and sid != world.leader() and server.master != world.address(world.leader()):
-                    self._send(sid, "REPLICAOF", *world.address(world.leader()))
-
-    def demote_apparent_strangers(self) -> None:
-        """Act as the operator of an old master that has restarted and whose replica is undiscovered.
-
-        INFO cannot tell that pair from another deployment's, so docs/sentinel.md leaves the decision to the operator.
-        Only the sentinels that know of the failover count: the others still take that server for the master.
-        """
-        world = self._world
-        switched = [sid for sid in world.sentinels if (one := world.monitor(sid)) and one.masters[MASTER].config_epoch]
-        known = world.invariants.known_replicas(switched or world.sentinels)
-        unknown = [world.server(sid) for sid in world.servers if f"{address_of(sid)}:{redis.PORT}" not in known]
-        followed = [server.master for server in unknown if server is not None and server.link and server.link.up]
-        monitors = list(filter(None, map(world.monitor, world.sentinels)))
-        if any(monitor.masters[MASTER].failover_state for monitor in monitors):
-            return
-        replicas = [replica for monitor in monitors for replica in monitor.masters[MASTER].replicas.values()]
-        accepted = {replica.address.ip for replica in replicas if not replica.stranger}
-        for sid in world.servers:
-            server = world.server(sid)
-            if server is None or server.master is not None or sid == world.leader() or address_of(sid) in accepted:
-                continue
-            if world.address(sid) in followed:
-                self._send(sid, "REPLICAOF", *world.address(world.leader()))
 
     def _draw_lagging(self, stream: RandomStream) -> list[int]:
         duration, down = stream.log_uniform(50 * MILLISECOND, 5 * SECOND), self._downtime(stream)
@@ -180,17 +143,13 @@ class Nemesis(nemesis.Nemesis):
 
         The sentinels must know it first, or it would be lost.
         """
-        monitors = [self._world.monitor(sid) for sid in self._world.sentinels]
-        name = f"{address_of(replica)}:{redis.PORT}"
-        if master != replica and all(monitor and name in monitor.masters[MASTER].replicas for monitor in monitors):
+        if master != replica and self._is_known(replica):
             if not master and (server := self._world.server(replica)):
                 self._world.strict.promoted_by_hand.add(server.run_id)
             self._send(replica, "REPLICAOF", *((address_of(master), redis.PORT) if master else ("NO", "ONE")))
 
-    def _draw_rollback(self, stream: RandomStream) -> list[int] | None:
+    def _draw_rollback(self, stream: RandomStream) -> list[int]:
         world = self._world
-        if not world.options["strict"]:
-            return None
         sid = world.leader() if stream.chance(0.6) else stream.choice(world.servers)
         down = stream.log_uniform(MILLISECOND, 2 * world.options["down_after"])
         return [sid, down, stream.choice((1, 1, 2, 5, 1000)), int(stream.chance(0.5))]
@@ -199,6 +158,46 @@ class Nemesis(nemesis.Nemesis):
         """Restart a server with its data of ``age`` seconds ago, mostly before it is marked down."""
         self._power(sid, down)
         self._world.redis_disks[sid].roll_back(age, bool(snapshot))
+
+    def _draw_restarts(self, stream: RandomStream) -> list[int] | None:
+        world = self._world
+        if world.options["strict"]:
+            return None
+        sid = world.leader() if stream.chance(0.6) else stream.choice(world.servers)
+        return [sid, self._downtime(stream), stream.log_uniform(MILLISECOND, 2 * SECOND), stream.between(1, 3)]
+
+    def _restarts(self, sid: int, down: int, uptime: int, count: int) -> None:
+        """Restart a server ``count`` times from a fresh snapshot, as an upgrade and a configuration tool do."""
+        self._world.shut_down(sid)
+        self._restart_after(sid, down)
+        if count > 1:
+            self._world.scheduler.after(down + uptime, self._restarts_again, sid, uptime, count - 1)
+
+    def _restarts_again(self, sid: int, uptime: int, count: int) -> None:
+        if self._active:
+            self._restarts(sid, MILLISECOND, uptime, count)
+
+    def _draw_replacement(self, stream: RandomStream) -> list[int] | None:
+        world = self._world
+        if world.options["strict"]:
+            return None
+        return [stream.choice(world.servers), self._downtime(stream), int(stream.chance(0.5))]
+
+    def _replacement(self, sid: int, down: int, as_replica: int) -> None:
+        """Replace a server's host by an empty one, whose file names the current master or none.
+
+        The sentinels must know it first, or it would be lost.
+        """
+        world = self._world
+        if sid == world.leader() or self._is_known(sid):
+            self._power(sid, down)
+            follows = as_replica and sid != world.leader()
+            world.redis_disks[sid] = RedisDisk(world.address(world.leader()) if follows else None)
+
+    def _is_known(self, replica: int) -> bool:
+        monitors = [self._world.monitor(sid) for sid in self._world.sentinels]
+        name = f"{address_of(replica)}:{redis.PORT}"
+        return all(monitor and name in monitor.masters[MASTER].replicas for monitor in monitors)
 
     def _draw_amnesia(self, stream: RandomStream) -> list[int] | None:
         world = self._world

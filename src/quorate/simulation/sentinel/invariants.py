@@ -4,7 +4,6 @@ Each epoch has at most one leader, one master address and one vote per sentinel.
 it has announced, even after a crash.
 """
 
-from collections.abc import Iterable
 from typing import Protocol
 
 from quorate.sentinel.config.model import SentinelConfig
@@ -64,9 +63,9 @@ class SentinelInvariants:
         self._votes: dict[tuple[int, int], str] = {}
         self._world = world
 
-    def known_replicas(self, sentinels: Iterable[int]) -> set[str]:
-        """Return ``ip:port`` of the replicas that any of ``sentinels`` has discovered."""
-        return {replica for sid in sentinels for replica in self.discovered[sid]}
+    def known_replicas(self) -> set[str]:
+        """Return ``ip:port`` of the replicas that any sentinel has discovered."""
+        return {replica for replicas in self.discovered.values() for replica in replicas}
 
     def started(self, sid: int, config: SentinelConfig) -> None:
         announced, master = self.announced[sid], config.masters[self._world.master_name]

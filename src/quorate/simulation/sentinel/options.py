@@ -23,11 +23,16 @@ FAULTS: Final = (
     "late_order",
     "absence",
     "unseen",
+    "restarts",
+    "replacement",
 )
 CALM: Final = ["switchover"]
 """The faults of a calm run, in which no write may be lost, with or without WAIT."""
 CRASH, QUICK_RESTART, REPLICA_GONE = range(3)
 """The ``ending`` of a strict run with ``again``: the master crashes, restarts empty, or crashes after a replica."""
+RETURNS, RESTARTS_TWICE, REPLICAS_EMPTY, SUCCESSOR_EMPTY = range(4)
+"""The ``default_ending`` of any other run with ``again``, in which the master crashes. It just returns, or it restarts
+twice from a snapshot, or its replicas restart empty as it crashes, or its successor does before it returns."""
 
 
 def draw(seed: int) -> dict[str, Any]:
@@ -63,6 +68,7 @@ def draw(seed: int) -> dict[str, Any]:
         "sync_loading": 0,
         "cold": False,
         "ending": CRASH,
+        "default_ending": RandomStream(seed, "default ending").between(RETURNS, SUCCESSOR_EMPTY),
         "hostnames": False,
         "enabled": CALM if stream.chance(0.1) else nemesis.enabled(seed, FAULTS),
         "schedule": None,
@@ -93,6 +99,7 @@ def smaller(options: Mapping[str, Any]) -> list[tuple[str, dict[str, Any]]]:
     change("no host names", hostnames=False)
     change("fewer writes", think=200 * MILLISECOND)
     change("no more failure in the end", again=False)
+    change("a plain crash in the end", default_ending=RETURNS)
     change("no faults before the set has formed", cold=False)
     change("equal priorities", priorities=False)
     change("a long backlog", backlog=1 << 20)

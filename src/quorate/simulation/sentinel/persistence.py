@@ -31,7 +31,6 @@ class RedisDisk:
 
     def __init__(self, master: tuple[str, int] | None, users: Mapping[str, str] = OPEN_USERS) -> None:
         self.master = master
-        self.config_file = "redis.conf"
         self.users = {name.encode(): User(rules) for name, rules in users.items()}
         self.settings = {
             b"masteruser": b"",

@@ -286,6 +286,11 @@ class RedisServer:
         self.env.listen(self.env.machine.address, self.port, lambda: RedisConnection(self))
         self._tick()
 
+    def save_snapshot(self) -> None:
+        """Record the replication id and offset with the data, as an RDB file does."""
+        has_position = self.backlog.active and (self.master is None or self.resumable)
+        self.disk.position = (self.backlog.id, self.backlog.offset) if has_position else None
+
     def _tick(self) -> None:
         """Run the periodic tasks. This runs every second."""
         now = self.env.now()
@@ -645,8 +650,7 @@ class RedisServer:
     def _on_info(self, session: RedisConnection, *sections: bytes) -> Value:
         backlog, offset = self.backlog, self.backlog.offset
         lines = [f"redis_version:{self.version}", f"run_id:{self.run_id}"]
-        lines.append(f"uptime_in_seconds:{self._beats}")
-        lines += [f"config_file:{self.disk.config_file}", f"loading:{int(self.loading)}"]
+        lines.append(f"loading:{int(self.loading)}")
         lines += [f"rdb_last_load_keys_loaded:{self.keys_loaded}", f"aof_enabled:{int(self._append_only)}"]
         if self.master is None:
             lines.append("role:master")

@@ -22,8 +22,8 @@ _INITIAL_SYNC = 5 * SECOND
 """The time for the replicas to synchronize. A sentinel only discovers replicas that are connected to the master."""
 _DISCOVERY = 3 * SECOND
 """The time for the sentinels to discover each other, and to see that all replicas are healthy."""
-_OPERATOR_DELAY = 30 * SECOND
-"""The time in which the sentinels must recognize a restarted server by themselves, if they can."""
+_DEMOTION = 11 * SECOND
+"""The time in which Redis Sentinel makes a returning master a replica, once that has loaded its data."""
 _QUIET_PERIOD = 5 * SECOND
 """The time after a failover in which no second one may happen."""
 
@@ -95,16 +95,9 @@ class Run(run.Run[World]):
 
     def _until(self, wrong: Callable[[], str | None], what: str) -> None:
         """Wait until ``wrong``, which describes what is still wrong, returns None."""
-        scheduler = self.world.scheduler
-        noticed_at = scheduler.now + _OPERATOR_DELAY
-
-        def settled() -> bool:
-            self.nemesis.discard_conflicting_data()
-            if scheduler.now > noticed_at:
-                self.nemesis.demote_apparent_strangers()
-            return not wrong()
-
-        self.wait_until(settled, self.world.recovery_timeout(), 20 * MILLISECOND, lambda: f"{what}: {wrong()}")
+        self.wait_until(
+            lambda: not wrong(), self.world.recovery_timeout(), 20 * MILLISECOND, lambda: f"{what}: {wrong()}"
+        )
 
     def _kill_master_again(self) -> None:
         """Crash the master while all other processes are healthy and known to be."""
@@ -113,16 +106,23 @@ class Run(run.Run[World]):
         self._until(world.disagreement, "the sentinels no longer agree")
         master, epochs = world.leader(), len(world.invariants.addresses)
         dead, ending = [master], self.options["ending"] if self.options["strict"] else swarm.CRASH
+        default_ending = swarm.RETURNS if self.options["strict"] else self.options["default_ending"]
         if ending == swarm.REPLICA_GONE and len(world.servers) > 2:
             self._phase("a replica dies")
             dead.append([sid for sid in world.servers if sid != master][world.seed % 2])
             world.kill(dead[1], powered=False)
             self._until(self._outside_set, "a dead replica stays in the set")
         self._phase("the master dies")
+        if default_ending == swarm.RESTARTS_TWICE:
+            world.shut_down(master)
         world.kill(master, powered=True)
         if ending == swarm.QUICK_RESTART:
             world.redis_disks[master].data = {}
             world.start(master)
+        if default_ending == swarm.REPLICAS_EMPTY:
+            for sid in world.servers:
+                if sid != master:
+                    self._restart_empty(sid)
         self._until(
             lambda: "no other master" if world.leader() == master else world.disagreement(*dead),
             "there is no failover",
@@ -133,9 +133,33 @@ class Run(run.Run[World]):
                 f"double failover: {len(world.invariants.addresses) - epochs} for one crash: "
                 f"{world.invariants.addresses}"
             )
+        if default_ending == swarm.SUCCESSOR_EMPTY:
+            self._restart_empty(world.leader())
         for sid in dead:
             world.start(sid)
+        if default_ending == swarm.RESTARTS_TWICE:
+            world.shut_down(master)  # No sentinel has seen the first start, so both replication ids are unknown.
+            world.start(master)
+        if not self.options["strict"]:
+            self._await_demotion(master)
         self._until(world.disagreement, "the old master does not become a replica")
+
+    def _restart_empty(self, sid: int) -> None:
+        world = self.world
+        world.kill(sid, powered=False)
+        world.redis_disks[sid].data = {}
+        world.start(sid)
+
+    def _await_demotion(self, sid: int) -> None:
+        """Check that a second master stops accepting writes no later than with Redis Sentinel."""
+        world = self.world
+
+        def demoted() -> bool:
+            server = world.server(sid)
+            return sid == world.leader() or (server is not None and server.master is not None)
+
+        timeout = _DEMOTION + self.options["loading"]
+        self.wait_until(demoted, timeout, 20 * MILLISECOND, lambda: f"the old master {sid} stays a writable master")
 
     def _check_writes(self) -> None:
         """Check that no write that WAIT acknowledged is lost. In a calm run, check all acknowledged writes."""

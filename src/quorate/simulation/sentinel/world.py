@@ -226,6 +226,13 @@ class World(Cluster[SentinelIncarnation | ServerIncarnation, Volumes]):
             self.writers.append(writer)
             writer.start()
 
+    def shut_down(self, sid: int) -> None:
+        """Stop a server with SHUTDOWN SAVE. Its next start loads that snapshot."""
+        server = self.server(sid)
+        if server is not None:
+            self.kill(sid, powered=True)
+            server.save_snapshot()
+
     def address(self, sid: int) -> tuple[str, int]:
         return address_of(sid), PORT if sid in self.sentinels else redis.PORT
 
@@ -280,7 +287,7 @@ class World(Cluster[SentinelIncarnation | ServerIncarnation, Volumes]):
         leader = self.leader()
         # Without a failover, the master eventually reports all its replicas.
         known = (
-            self.invariants.known_replicas(self.sentinels)
+            self.invariants.known_replicas()
             if len(self.invariants.addresses) > 1
             else {f"{address_of(sid)}:{redis.PORT}" for sid in self.servers}
         )
