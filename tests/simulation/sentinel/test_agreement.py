@@ -30,6 +30,9 @@ class Voter:
     def leader_changed(self) -> None:
         self.group.terms += self.agreement.leading
 
+    def note(self) -> bytes:
+        return b""
+
 
 class Group(Scenario):
     def __init__(self, seed: int = 1, members: Iterable[int] | None = None, **changes: object) -> None:
@@ -215,9 +218,9 @@ def test_a_minority_founds_no_group_and_the_others_are_reported() -> None:
     group = Group(members=[1, 2], sentinels=5)
     group.run_for(4 * SECOND)
     assert not group.voters[1].group + group.voters[2].group
-    reply = str(group.execute(1, "SENTINEL", "CKQUORUM", MASTER))
-    assert reply.startswith("NOQUORUM 5 usable Sentinels. Strict mode has no leader: a new group needs 3 sentinels")
-    assert "sentinel 10.0.0.4:26379 is not in strict mode" in reply
+    problem = str(group.voters[1].problem())
+    assert problem.startswith("a new group needs 3 sentinels")
+    assert "sentinel 10.0.0.4:26379 is not in strict mode" in problem
     for sid in (3, 4, 5):
         group.join(sid)
         group.settled()

@@ -145,11 +145,15 @@ def _sentinel(server: SentinelServer) -> Lines:
     if errors := internal_errors.repeated():
         lines[internal_errors.METRIC] = errors
     for number, master in enumerate(monitor.masters.values()):
-        status = "odown" if master.flags & O_DOWN else "sdown" if master.flags & S_DOWN else "ok"
+        status, more = "ok", ""
+        if master.config.strict:
+            health = monitor.health(master)
+            status, more = "nofailover" if health.obstacle else "ok", f",in_sync={';'.join(health.in_sync)}"
+        status = "odown" if master.flags & O_DOWN else "sdown" if master.flags & S_DOWN else status
         host = master.address.announced_host(server.config)
         lines[f"master{number}"] = (
             f"name={master.name},status={status},address={host}:{master.address.port},"
-            f"slaves={len(master.replicas)},sentinels={len(master.sentinels) + 1}"
+            f"slaves={len(master.replicas)},sentinels={len(master.sentinels) + 1}{more}"
         )
     return lines
 

@@ -6,6 +6,7 @@ These handlers check the syntax of the arguments, and the monitor checks their m
 import re
 
 from quorate.sentinel.commands import replies, sentinel_set
+from quorate.sentinel.monitor.health import NO_LEADER, NO_QUORUM, quorum_obstacle, usable_sentinels
 from quorate.sentinel.monitor.instances import Instance, Master, age_ms
 from quorate.sentinel.monitor.monitor import NOT_STRICT
 from quorate.sentinel.monitor.services import CRASH_AFTER_ELECTION, CRASH_AFTER_PROMOTION
@@ -89,19 +90,26 @@ def info_cache(client: Client, arguments: list[bytes]) -> CommandResult:
 
 
 def check_quorum(client: Client, arguments: list[bytes]) -> CommandResult:
+    """Handle SENTINEL CKQUORUM. In the default mode, it checks only the number of sentinels, as in Redis."""
     found = named_master(client, arguments[0])
-    usable, quorum, majority = client.server.monitor.check_quorum(found)
-    agreement = client.server.monitor.agreements.by_master.get(found)
-    if quorum and majority and agreement is not None and not agreement.leader:
-        return ReplyError(f"NOQUORUM {usable} usable Sentinels. Strict mode has no leader: {agreement.problem()}")
-    if quorum and majority:
-        return f"OK {usable} usable Sentinels. Quorum and failover authorization can be reached"
-    text = f"NOQUORUM {usable} usable Sentinels. "
-    if not quorum:
-        text += "Not enough available Sentinels to reach the specified quorum for this master"
-    if not majority:
-        text += ". " * (not quorum) + "Not enough available Sentinels to reach the majority and authorize a failover"
-    return ReplyError(text)
+    usable = f"{usable_sentinels(found)} usable Sentinels."
+    if missing := quorum_obstacle(found):
+        return ReplyError(f"NOQUORUM {usable} {missing.reason}")
+    text = f"OK {usable} Quorum and failover authorization can be reached"
+    if not found.config.strict:
+        return text
+    state = client.server.monitor.health(found)
+    in_sync = f"In-sync set: {' '.join(state.in_sync) or 'none'}"
+    if state.obstacle is None:
+        return f"{text}. {in_sync}"
+    code = "NOQUORUM" if state.obstacle.cause in (NO_QUORUM, NO_LEADER) else "NOFAILOVER"
+    return ReplyError(f"{code} {usable} No failover is possible: {state.obstacle.reason}. {in_sync}")
+
+
+def health(client: Client, arguments: list[bytes]) -> CommandResult:
+    """Handle SENTINEL HEALTH, for the named masters or for all."""
+    found = [named_master(client, name) for name in dict.fromkeys(arguments)] or client.server.monitor.masters.values()
+    return [client.server.monitor.health(one).reply() for one in found]
 
 
 def pending_scripts(client: Client, arguments: list[bytes]) -> CommandResult:
@@ -274,6 +282,7 @@ HANDLERS = {
     "sentinel|flushconfig": flush_config,
     "sentinel|get-master-addr-by-name": master_address,
     "sentinel|get-primary-addr-by-name": master_address,
+    "sentinel|health": health,
     "sentinel|help": show_help,
     "sentinel|info-cache": info_cache,
     "sentinel|is-master-down-by-addr": is_master_down,

@@ -15,13 +15,12 @@ from quorate.sentinel.config.model import STRICT_USER, MasterConfig, SentinelCon
 from quorate.sentinel.monitor.agreement.transport import Agreements
 from quorate.sentinel.monitor.events import WARNING, master_of
 from quorate.sentinel.monitor.eviction import Eviction
+from quorate.sentinel.monitor.health import assess
 from quorate.sentinel.monitor.heartbeat import OPENS_PER_TURN, Heartbeat
 from quorate.sentinel.monitor.hello_handler import HelloHandler
 from quorate.sentinel.monitor.info_handler import InfoHandler
 from quorate.sentinel.monitor.instances import (
     NO_FAILOVER,
-    O_DOWN,
-    S_DOWN,
     Instance,
     InstanceLink,
     Master,
@@ -32,6 +31,7 @@ from quorate.sentinel.monitor.state_machine import MasterStateMachine
 from quorate.sentinel.monitor.strict.mode import StrictMode
 from quorate.sentinel.monitor.topology import Topology
 from quorate.sentinel.protocol.glob import GlobPattern
+from quorate.sentinel.protocol.master_health import MasterHealth
 from quorate.sentinel.protocol.resp import CommandError, Completion, ReplyError
 
 NOT_SAVED = ReplyError("ERR Failed to save config file. Check server logs.")
@@ -172,15 +172,9 @@ class Monitor:
         master = self.masters.get(name)
         return None if master is None else master.current
 
-    def check_quorum(self, master: Master) -> tuple[int, bool, bool]:
-        """Return the result of SENTINEL CKQUORUM.
-
-        Returns:
-            The number of usable sentinels including this one, whether they reach the quorum, and whether they are a
-            majority.
-        """
-        usable = 1 + sum([1 for sentinel in master.sentinels.values() if not sentinel.flags & (S_DOWN | O_DOWN)])
-        return usable, usable >= master.config.quorum, usable > (len(master.sentinels) + 1) // 2
+    def health(self, master: Master) -> MasterHealth:
+        """Return whether a failover is possible now, and the state of the servers."""
+        return assess(master, self._services, self.strict(master))
 
     def debug_parameters(self) -> dict[str, int]:
         """Return the timers of SENTINEL DEBUG by upper-case name, in Redis Sentinel's order."""

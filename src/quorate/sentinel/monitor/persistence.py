@@ -45,6 +45,8 @@ class Persistence:
         self._timer: Timer | None = None
         self.save_time = 0
         """The duration of the last save, in nanoseconds."""
+        self.failed = False
+        """True if the last save failed."""
 
     def changed(self, master: Master | None = None) -> None:
         """Record a change of the saved state, and schedule a save."""
@@ -93,7 +95,7 @@ class Persistence:
         self._write(saved)
 
     def _done(self, covered: int, error: StorageError | None) -> None:
-        self._saving = False
+        self._saving, self.failed = False, error is not None
         if error is not None:
             log.warning("the configuration could not be saved: %s", error)
         else:

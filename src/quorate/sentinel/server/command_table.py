@@ -1,8 +1,8 @@
 """The table of a sentinel's commands, which dispatch, COMMAND, ACL and HELP all use.
 
 Names, arities, flags and categories are those of redis-sentinel 7.0.15: 15 commands, or 72 with subcommands. A few
-newer commands are supported but not ``listed``, because clients and tests count the entries. The complexities and
-summaries are our own text.
+newer commands are supported but not ``listed``, because clients and tests count the entries; only HELP shows them. The
+complexities and summaries are our own text.
 """
 
 import re
@@ -206,7 +206,7 @@ sentinel|debug                       -2  admin                        -         
     parameter_value+(parameter value)
     Get or set the timers, in milliseconds
 sentinel|failover                    -3  admin                        -                2.8.4   -
-    master-name
+    master-name !coordinated?
     Force a failover without the agreement of other sentinels
 sentinel|flushconfig                 2   admin                        -                2.8.4   1
     -
@@ -262,6 +262,9 @@ sentinel|slaves                      3   admin                        -         
 sentinel|add-replica'                5   admin                        -                7.0.0   N
     master-name ip port<integer>
     Tell this sentinel of a new replica of a strict master
+sentinel|health'                     -2  admin                        -                7.0.0   N
+    master-name?+
+    Show whether a failover is possible now and why not, the in-sync set, and the servers that are down
 sentinel|recover'                    5   admin                        -                7.0.0   N
     master-name ip port<integer>
     Make a server the strict master, even if it lacks acknowledged writes
@@ -426,9 +429,8 @@ class Command:
         """Return the reply to HELP: for each subcommand, its syntax and an indented summary."""
         lines: list[Value] = [f"{self.name.upper()} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"]
         for one in sorted(self.subcommands.values(), key=lambda one: (one.name.endswith("|help"), one.name)):
-            if one.listed:
-                form = [one.name.partition("|")[2].upper(), *(argument.usage() for argument in one.arguments)]
-                lines += [" ".join(form), "    " + one.summary]
+            form = [one.name.partition("|")[2].upper(), *(argument.usage() for argument in one.arguments)]
+            lines += [" ".join(form), "    " + one.summary]
         return lines
 
 

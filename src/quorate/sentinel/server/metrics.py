@@ -7,6 +7,7 @@ from quorate.common import internal_errors
 from quorate.common.metrics import CONTENT_TYPE, Family, encode, labelled, process_families
 from quorate.common.process_usage import ProcessUsage
 from quorate.net.http.message import Request, Response, method_not_allowed, not_found
+from quorate.sentinel.monitor.health import usable_sentinels
 from quorate.sentinel.monitor.instances import O_DOWN, S_DOWN, Master
 from quorate.sentinel.server.connection import SentinelServer
 
@@ -61,9 +62,14 @@ class Metrics:
         yield each("replicas", "Replicas known", (len(master.replicas) for master in masters))
         yield each("replicas_usable", "Replicas that are not down", map(_usable_replicas, masters))
         yield each("sentinels", "Sentinels known, this one included", (len(master.sentinels) + 1 for master in masters))
-        yield each(
-            "sentinels_usable", "Sentinels that are not down, this one included", map(_usable_sentinels, masters)
-        )
+        yield each("sentinels_usable", "Sentinels that are not down, this one included", map(usable_sentinels, masters))
+        health = list(map(self._server.monitor.health, masters))
+        yield each("failover_possible", "1 if a failover is possible now", (not one.obstacle for one in health))
+        causes = [({"master": one.name, "cause": one.obstacle.cause}, 1.0) for one in health if one.obstacle]
+        yield _family("master_failover_obstacle", "The reason why no failover is possible", "gauge", causes)
+        yield each("servers_down", "Servers that are down or disconnected", (len(one.down) for one in health))
+        members = [({"master": one.name, "address": at}, 1.0) for one in health for at in dict.fromkeys(one.in_sync)]
+        yield _family("master_in_sync", "The members of a strict master's in-sync set", "gauge", members)
         leaders = [
             ({"master": master.name}, float(bool(agreement.leader)))
             for master, agreement in self._server.monitor.agreements.by_master.items()
@@ -87,10 +93,6 @@ class Metrics:
 
 def _usable_replicas(master: Master) -> int:
     return sum(not replica.flags & S_DOWN for replica in master.replicas.values())
-
-
-def _usable_sentinels(master: Master) -> int:
-    return 1 + sum(not sentinel.flags & S_DOWN for sentinel in master.sentinels.values())
 
 
 def _one(name: str, text: str, kind: str, value: float) -> Family:

@@ -36,8 +36,8 @@ def test_help_and_docs_come_from_the_table() -> None:
     for container in ("acl", "client", "command", "sentinel"):
         (lines,) = client.execute(f"{container} help")
         assert isinstance(lines, list)
-        listed = [one for one in COMMANDS[container].subcommands.values() if one.listed]
-        assert len(lines) == 1 + 2 * len(listed)
+        shown = {str(line).split()[0].lower() for line in lines[1::2]}
+        assert shown == {name.partition("|")[2] for name in HANDLERS if name.startswith(f"{container}|")}
     client.execute("hello 3")
     (docs,) = client.execute("command docs sentinel|set")
     assert isinstance(docs, dict)

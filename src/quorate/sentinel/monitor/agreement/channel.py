@@ -15,8 +15,10 @@ LEADS = 1
 """The flag of a sender that is the Paxos leader of its group."""
 ESTABLISHED = 2
 """The flag of a leader whose group has enough voters to agree on values."""
+NOTE_MAX = 1024
+"""The size in bytes after which a note is cut off."""
 
-_HEADER = Struct(">QQBQQQ")
+_HEADER = Struct(">QQBQQQH")
 
 
 class Status(NamedTuple):
@@ -25,6 +27,8 @@ class Status(NamedTuple):
     group: int = 0
     token: int = 0
     flags: int = 0
+    note: bytes = b""
+    """A text for the agreement's listener on the other side."""
 
 
 def random_id(env: Environment) -> int:
@@ -58,7 +62,8 @@ class Channel:
     def pack(self, status: Status, body: bytes = b"") -> bytes:
         """Return a packet. Only an open session may carry a body."""
         self._sent += bool(body)
-        return _HEADER.pack(*status, self._nonce, self._peer_nonce, self._sent) + body
+        group, token, flags, note = status
+        return _HEADER.pack(group, token, flags, self._nonce, self._peer_nonce, self._sent, len(note)) + note + body
 
     def receive(self, packet: bytes) -> bytes | None:
         """Return the body of a packet, which may be empty, or None if the packet belongs to no open session.
@@ -67,8 +72,10 @@ class Channel:
         """
         if len(packet) < _HEADER.size:
             raise RemoteProtocolError(f"a packet of {len(packet)} bytes is shorter than its header")
-        group, token, flags, nonce, echo, count = _HEADER.unpack_from(packet)
-        body = packet[_HEADER.size :]
+        group, token, flags, nonce, echo, count, size = _HEADER.unpack_from(packet)
+        if size > min(NOTE_MAX, len(packet) - _HEADER.size):
+            raise RemoteProtocolError(f"a packet of {len(packet)} bytes has a note of {size} bytes")
+        note, body = packet[_HEADER.size : _HEADER.size + size], packet[_HEADER.size + size :]
         if self.open and nonce != self._peer_nonce:
             self.reset()
         self._peer_nonce = nonce
@@ -79,7 +86,7 @@ class Channel:
         if count != self._received or (self.open and (group != status.group or token != status.token)):
             self.reset()
             return None
-        if not self.open or flags != status.flags:
-            self.status = Status(group, token, flags)
+        if not self.open or flags != status.flags or note != status.note:
+            self.status = Status(group, token, flags, note)
         self.open, self.error = True, None
         return body

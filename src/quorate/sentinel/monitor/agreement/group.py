@@ -7,7 +7,7 @@ from typing import Protocol
 from quorate.common.environment import MILLISECOND
 from quorate.errors import RemoteProtocolError, StorageError, UsageError
 from quorate.sentinel.config.agreement_state import COMMAND, VALUE_MAX, AgreementState, Snapshot
-from quorate.sentinel.monitor.agreement.channel import ESTABLISHED, LEADS, Channel, Status, random_id
+from quorate.sentinel.monitor.agreement.channel import ESTABLISHED, LEADS, NOTE_MAX, Channel, Status, random_id
 from quorate.sentinel.monitor.agreement.replica import Replica, voter_of
 from quorate.sentinel.monitor.agreement.voters import VoterRules
 from quorate.sentinel.monitor.instances import Master
@@ -31,6 +31,9 @@ class AgreementListener(Protocol):
 
     def leader_changed(self) -> None:
         """Handle a change of ``leading`` or ``leader``. Between two terms, ``leading`` is False once."""
+
+    def note(self) -> bytes:
+        """Return the text for ``Channel.status`` at the other sentinels. The next heartbeats carry it."""
 
 
 class Transport(Protocol):
@@ -201,6 +204,9 @@ class Agreement:
         else:
             self._leader_seen_at = self._env.now()
         self._report()
+
+    def update_note(self) -> None:
+        self._status = self._status._replace(note=self._listener.note()[:NOTE_MAX])
 
     def _voters_complete(self, replica: Replica) -> bool:
         """Return whether the voters are exactly this member and those that are connected to it."""
@@ -391,7 +397,7 @@ class Agreement:
                 leader = next((one.peer_id for one in leaders if one.status.flags & ESTABLISHED), "")
             flags = LEADS * replica.role.ready | ESTABLISHED * leading
         if flags != self._status.flags:
-            self._status = self._status._replace(flags=flags)
+            self._status = self._status._replace(flags=flags, note=b"")  # A note belongs to one role.
             for channel in self.channels.values():
                 if channel.open:
                     self._send(self, channel.peer_id, channel.pack(self._status))

@@ -92,6 +92,7 @@ class Agreements:
             self._schedule_poll()
         for agreement in self.by_master.values():
             agreement.poll()
+            agreement.update_note()
 
     def tick_at(self, deadline: int, agreement: Agreement) -> None:
         if deadline not in self._due:

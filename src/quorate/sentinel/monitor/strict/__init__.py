@@ -12,5 +12,6 @@ The protocol is PacificA, as in Kafka's ISR. spec/InSyncSet.tla specifies it, an
 * One sentinel, the ``leader``, gives all ``orders``. Its ``session`` with a server first writes the epoch there and
   closes the connections of earlier leaders, so that their orders never run.
 
-``mode`` connects the leader to the agreement, the commands and the events.
+``mode`` connects the leader to the agreement, the commands and the events. ``health`` says whether a failover is
+possible.
 """

@@ -14,11 +14,13 @@ from quorate.common.environment import MILLISECOND, Timer
 from quorate.sentinel.monitor.instances import O_DOWN, S_DOWN, Instance, Master
 from quorate.sentinel.monitor.services import Services
 from quorate.sentinel.monitor.strict import orders
+from quorate.sentinel.monitor.strict.health import set_obstacle
 from quorate.sentinel.monitor.strict.in_sync_set import REPLICAS_MAX, InSyncSet, SetMember
 from quorate.sentinel.monitor.strict.servers import Servers
 from quorate.sentinel.monitor.strict.session import Session
 from quorate.sentinel.monitor.switchover import PAUSE_MAX_MS
 from quorate.sentinel.protocol.info_parser import NO_OFFSET, ParsedInfo
+from quorate.sentinel.protocol.master_health import Obstacle
 from quorate.sentinel.protocol.rdb_versions import can_load_rdb
 from quorate.sentinel.protocol.resp import CommandError, Completion, ReplyError
 
@@ -115,6 +117,11 @@ class Leader:
         if self._timer is not None:
             self._timer.cancel()
         self._timer, self._timer_at = self._env.call_at(at, self._step), at
+
+    def obstacle(self) -> Obstacle | None:
+        """Return why the servers would allow no failover now, or None."""
+        successor = self._successor()
+        return set_obstacle(self._view, self._servers, successor.reason if isinstance(successor, NoSuccessor) else "")
 
     def _step(self) -> None:
         self._timer = None

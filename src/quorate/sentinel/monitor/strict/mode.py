@@ -14,11 +14,13 @@ from quorate.sentinel.monitor.instances import Instance, Master, RedisReplica
 from quorate.sentinel.monitor.replicaof import log_divergence
 from quorate.sentinel.monitor.resolver import Endpoint
 from quorate.sentinel.monitor.services import Services
+from quorate.sentinel.monitor.strict.health import Findings
 from quorate.sentinel.monitor.strict.in_sync_set import InSyncSet
 from quorate.sentinel.monitor.strict.leader import RECOVERY_TIMEOUT, Leader
 from quorate.sentinel.monitor.strict.session import TIMEOUT_MAX_MS, Pipeline
 from quorate.sentinel.monitor.topology import Topology
 from quorate.sentinel.protocol.info_parser import ParsedInfo
+from quorate.sentinel.protocol.master_health import Obstacle
 from quorate.sentinel.protocol.resp import Completion, ReplyError, Value, command
 
 log = getLogger(__name__)
@@ -30,7 +32,7 @@ NO_REPLY = ReplyError("NOQUORUM The leading sentinel did not reply, so the outco
 
 
 class StrictMode:
-    """The ``AgreementListener`` and ``LeaderListener`` of one master."""
+    """The ``AgreementListener``, ``LeaderListener`` and ``StrictHealth`` of one master."""
 
     def __init__(
         self, master: Master, failover: Failover, services: Services, topology: Topology, agreements: Agreements
@@ -48,6 +50,7 @@ class StrictMode:
         self._agreements = agreements
         self._leader: Leader | None = None
         self._reported: dict[str, int] = {}
+        self._findings = Findings(master, services)
         self._agreement = agreements.join(master, self)
         self.in_sync = self._decode()
         """The last agreed value that this sentinel knows."""
@@ -62,7 +65,18 @@ class StrictMode:
         if self._leader is not None:
             self._leader.wake()
 
+    # ---- StrictHealth
+
+    def obstacle(self) -> Obstacle | None:
+        return self._findings.obstacle(self._agreement, self._leader.obstacle if self._leader else None)
+
+    def in_sync_addresses(self) -> tuple[str, ...]:
+        return tuple(map(str, self.in_sync.members))
+
     # ---- AgreementListener
+
+    def note(self) -> bytes:
+        return self._findings.note(self._agreement, self._leader.obstacle if self._leader else None)
 
     def value_changed(self) -> None:
         old, self.in_sync = self.in_sync, self._decode()
@@ -113,10 +127,12 @@ class StrictMode:
 
     def propose(self, value: InSyncSet, done: Callable[[], None]) -> None:
         leader = self._leader
+        self._findings.proposed_at = self._env.now()
 
         def finished(committed: bool) -> None:
             if self._leader is not leader:
                 return
+            self._findings.proposed_at = 0
             if committed:
                 done()
             else:
@@ -130,6 +146,7 @@ class StrictMode:
 
     def report(self, problem: str) -> None:
         now = self._env.now()
+        self._findings.reported(problem)
         self._reported = {text: at for text, at in self._reported.items() if now - at < REPORT_INTERVAL}
         if problem not in self._reported:
             self._reported[problem] = now

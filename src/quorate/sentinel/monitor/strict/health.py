@@ -1,0 +1,106 @@
+"""Whether a failover of a strict master is possible now.
+
+Only the leader can tell, because only it has checked and claimed the servers. Each sentinel attaches a note to its
+packets for the other voters. The leader's note is its finding, which the others repeat. Their notes say whether they
+can take part in a failover.
+"""
+
+from collections.abc import Callable
+
+from quorate.common.environment import MILLISECOND
+from quorate.sentinel.monitor import health
+from quorate.sentinel.monitor.agreement.group import Agreement
+from quorate.sentinel.monitor.agreement.voters import NOT_MONITORING
+from quorate.sentinel.monitor.instances import S_DOWN, Master
+from quorate.sentinel.monitor.services import Services
+from quorate.sentinel.monitor.strict.in_sync_set import InSyncSet
+from quorate.sentinel.monitor.strict.servers import Servers
+from quorate.sentinel.protocol.master_health import Obstacle
+
+POSSIBLE = b"possible"
+"""The note of a leader that has found no obstacle. An empty note is not enough: a new leader starts with one."""
+PROBLEM_LIFETIME = 3000 * MILLISECOND
+"""The time for which a reported problem counts as current. The leader repeats a lasting one about once a second."""
+
+SetCheck = Callable[[], Obstacle | None]
+"""The leader's check of the in-sync set."""
+
+
+def set_obstacle(view: InSyncSet, servers: Servers, no_successor: str) -> Obstacle | None:
+    """Check the in-sync set. ``no_successor`` is the reason why a failover would choose no replica, or empty."""
+    if view.master is None:
+        return Obstacle(health.NO_SET, "there is no in-sync set")
+    record, session = servers.record(view.master), servers.at(view.master.host, view.master.port)
+    gone = servers.restarted(view.master) or (record is not None and bool(record.flags & S_DOWN))
+    if not gone and session is not None and session.refused and servers.of(view.master) is None:
+        return Obstacle(health.UNUSABLE_MASTER, "the leader has no control of the master")
+    if not no_successor:
+        return None
+    reason = no_successor if view.replicas else "the in-sync set has no replica"
+    return Obstacle(health.NO_REPLICA, f"the master is lost, and {reason}; see SENTINEL RECOVER" if gone else reason)
+
+
+class Findings:
+    """Combines this sentinel's findings with those of the other voters."""
+
+    def __init__(self, master: Master, services: Services) -> None:
+        self._master = master
+        self._services = services
+        self._env = services.env
+        self._problems: dict[str, int] = {}
+        """The time of the last report of each problem."""
+        self.proposed_at = 0
+        """The time since which the leader has waited for a commit, or 0."""
+
+    def reported(self, problem: str) -> None:
+        """Remember a problem with a server, which may explain an obstacle."""
+        self._problems = {text: self._problems[text] for text in self._current_problems()}
+        self._problems[problem] = self._env.now()
+
+    def _current_problems(self) -> list[str]:
+        return [text for text, at in self._problems.items() if self._env.now() - at < PROBLEM_LIFETIME]
+
+    def obstacle(self, agreement: Agreement, check: SetCheck | None) -> Obstacle | None:
+        """Return the leader's finding. ``check`` is None unless this sentinel is the leader."""
+        if check is not None:
+            return self._sentinel_obstacle(agreement) or self._server_obstacle(check)
+        if not agreement.leader:
+            return Obstacle(health.NO_LEADER, f"the voters have no leader: {agreement.problem()}")
+        channel = agreement.channels.get(agreement.leader)
+        note = b"" if channel is None else channel.status.note
+        if not note:
+            return Obstacle(health.NO_LEADER, "the new leader has not checked the servers yet")
+        cause, _, reason = note.decode("utf-8", "replace").partition(" ")
+        return None if note == POSSIBLE else Obstacle(cause, reason)
+
+    def note(self, agreement: Agreement, check: SetCheck | None) -> bytes:
+        """Return the note for the other voters."""
+        found = self.obstacle(agreement, check) if check else health.process_obstacle(self._services, "a voter")
+        if found is None:
+            return POSSIBLE if check else b""
+        return " ".join(found).encode("utf-8", "replace")
+
+    def _sentinel_obstacle(self, agreement: Agreement) -> Obstacle | None:
+        master = self._master
+        if obstacle := health.quorum_obstacle(master) or health.process_obstacle(self._services, "the leader"):
+            return obstacle
+        unable = [
+            f"sentinel {sentinel.address} {NOT_MONITORING if channel.error else 'is in TILT mode or cannot save'}"
+            for sentinel in master.sentinels.values()
+            if (channel := agreement.channels.get(sentinel.runid)) is not None and not sentinel.flags & S_DOWN
+            if channel.error == NOT_MONITORING or (channel.status.note and not channel.status.flags)
+        ]
+        able = health.usable_sentinels(master) - len(unable)
+        if able < master.config.quorum or 2 * able <= len(master.sentinels) + 1:
+            return Obstacle(health.NO_QUORUM, f"too few sentinels can take part: {'; '.join(unable)}")
+        if self.proposed_at and self._env.now() - self.proposed_at > health.DELAY_MAX:
+            return Obstacle(health.STORAGE, "the voters do not commit the leader's proposal; check their disks")
+        return None
+
+    def _server_obstacle(self, check: SetCheck) -> Obstacle | None:
+        obstacle = check()
+        if obstacle is None:
+            return health.overdue_obstacle(self._master, self._env.now())
+        # The report of an aborted failover repeats the reason.
+        details = [text for text in self._current_problems() if not text.startswith("the master is not replaced")]
+        return obstacle._replace(reason=f"{obstacle.reason} ({min(details)})") if details else obstacle

@@ -1,0 +1,71 @@
+"""One entry of the reply to SENTINEL HEALTH, for the sentinel that sends it and the tools that show it."""
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from quorate.sentinel.protocol.resp import Value
+
+
+class Obstacle(NamedTuple):
+    """The reason why no failover is possible."""
+
+    cause: str
+    """One word for programs, such as ``no-replica``. docs/sentinel.md lists them."""
+    reason: str
+    """The text for the operator."""
+
+
+class MasterHealth(NamedTuple):
+    """One sentinel's assessment of a master. Servers are given as ``host:port``."""
+
+    name: str
+    strict: bool
+    obstacle: Obstacle | None
+    """None if the master would be replaced if it failed now."""
+    in_sync: tuple[str, ...]
+    """The in-sync set of a strict master, with the master first."""
+    down: tuple[str, ...]
+    """The servers that are down or disconnected."""
+
+    def problems(self) -> list[str]:
+        """Describe everything that is wrong."""
+        found = [f"no failover is possible: {self.obstacle.reason}"] if self.obstacle else []
+        return found + [f"the server {server} is down" for server in self.down]
+
+    def reply(self) -> Value:
+        cause, reason = _bulks(self.obstacle or ("", ""))
+        return {
+            b"name": _bulks([self.name])[0],
+            b"consistency": b"strict" if self.strict else b"default",
+            b"failover": b"impossible" if self.obstacle else b"possible",
+            b"cause": cause,
+            b"reason": reason,
+            b"in-sync": _bulks(self.in_sync),
+            b"down": _bulks(self.down),
+        }
+
+
+def parse_health(reply: Value) -> list[MasterHealth]:
+    """Parse a reply in RESP2. An error, such as that of a redis-sentinel, has no entries."""
+    found = []
+    for entry in map(_array, _array(reply)):
+        fields = dict(zip(map(_text, entry[::2]), entry[1::2], strict=False))
+        name, consistency, failover, cause, reason = [
+            _text(fields.get(key)) for key in ("name", "consistency", "failover", "cause", "reason")
+        ]
+        in_sync, down = [tuple(map(_text, _array(fields.get(key)))) for key in ("in-sync", "down")]
+        obstacle = None if failover == "possible" else Obstacle(cause, reason)
+        found.append(MasterHealth(name, consistency == "strict", obstacle, in_sync, down))
+    return found
+
+
+def _bulks(texts: Iterable[str]) -> list[Value]:
+    return [text.encode("utf-8", "surrogateescape") for text in texts]
+
+
+def _array(value: Value) -> list[Value]:
+    return value if isinstance(value, list) else []
+
+
+def _text(value: Value) -> str:
+    return value.decode("utf-8", "surrogateescape") if isinstance(value, bytes) else ""
