@@ -79,6 +79,29 @@ tests:
               summary: "one cannot reach a majority of the sentinels of m"
               action: "Failover is not possible. Start the sentinels, or run `SENTINEL RESET` to forget removed ones."
 
+  - name: a master that loses one replica, and then the other
+    interval: 30s
+    input_series:
+      - {series: 'quorate_sentinel_master_servers_down{job="sentinel", instance="one", master="m"}', values: "1x10 2x9"}
+      - {series: 'quorate_sentinel_master_failover_possible{job="sentinel", instance="one", master="m"}', values: "0x20"}
+      - {series: 'quorate_sentinel_master_failover_possible{job="sentinel", instance="two", master="m"}', values: "1x10 0x9"}
+    alert_rule_test:
+      - {eval_time: 5m, alertname: FailoverImpossible}
+      - eval_time: 5m
+        alertname: RedisServerDown
+        exp_alerts:
+          - exp_labels: {severity: warning, job: sentinel, master: m}
+            exp_annotations:
+              summary: "1 servers of the master m are down"
+              action: "`SENTINEL HEALTH` lists them. Start them, or run `SENTINEL RESET` to forget removed ones."
+      - eval_time: 8m
+        alertname: FailoverImpossible
+        exp_alerts:
+          - exp_labels: {severity: critical, job: sentinel, master: m}
+            exp_annotations:
+              summary: "the master m would not be replaced if it failed"
+              action: "`SENTINEL HEALTH` or `quorate status` gives the reason. See 'Health checks' in docs/sentinel.md."
+
   - name: a Kafka cluster that loses brokers
     interval: 30s
     input_series:

@@ -108,13 +108,20 @@ groups:
         annotations:
           summary: "the sentinels cannot fail over the master {{ $labels.master }}"
           action: "A failover requires a majority of the sentinels and an up-to-date replica."
-      - alert: MasterWithoutReplica
-        expr: max by (job, master) (quorate_sentinel_master_replicas_usable) == 0
+      - alert: FailoverImpossible
+        expr: max by (job, master) (quorate_sentinel_master_failover_possible) == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "the master {{ $labels.master }} would not be replaced if it failed"
+          action: "`SENTINEL HEALTH` or `quorate status` gives the reason. See 'Health checks' in docs/sentinel.md."
+      - alert: RedisServerDown
+        expr: min by (job, master) (quorate_sentinel_master_servers_down) > 0
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "the master {{ $labels.master }} has no replica that can be promoted"
-          action: "Start a replica."
+          summary: "{{ $value }} servers of the master {{ $labels.master }} are down"
+          action: "`SENTINEL HEALTH` lists them. Start them, or run `SENTINEL RESET` to forget removed ones."
       - alert: SentinelsMissing
         expr: quorate_sentinel_master_sentinels_usable <= quorate_sentinel_master_sentinels / 2
         for: 1m

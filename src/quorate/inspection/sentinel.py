@@ -13,8 +13,11 @@ from quorate.inspection.addresses import split_addresses
 from quorate.inspection.errors import AccessDeniedError, InspectionError, NotFoundError, UnreachableError
 from quorate.sentinel.protocol import resp
 from quorate.sentinel.protocol.info_parser import parse_number
+from quorate.sentinel.protocol.master_health import MasterHealth, Obstacle, parse_health
 
 _DOWN: Final = frozenset(("s_down", "o_down", "disconnected"))
+_ASSESSED_MAX: Final = 200
+"""The number of masters whose replicas are read from a sentinel that lacks SENTINEL HEALTH."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,6 +84,23 @@ class SentinelInspector:
         source, (master, replicas, sentinels) = await self._call(*commands)
         return MasterGroup(_instance(master), _instances(replicas), _instances(sentinels), source)
 
+    async def health(self, *names: str) -> Sequence[MasterHealth]:
+        """Return the health of the named masters, or of all.
+
+        For a redis-sentinel, or a user that may not run SENTINEL HEALTH, it follows from the instances that are down.
+        """
+        try:
+            return parse_health((await self._call(("SENTINEL", "HEALTH", *names)))[1][0])
+        except UnreachableError:
+            raise
+        except InspectionError:
+            masters = [one for one in await self.masters() if not names or one.name in names]
+        masters = sorted(masters, key=lambda one: not one.down)[:_ASSESSED_MAX]
+        _, found = await self._call(
+            *[("SENTINEL", what, one.name) for one in masters for what in ("REPLICAS", "SENTINELS")]
+        )
+        return list(map(_derived_health, masters, map(_instances, found[::2]), map(_instances, found[1::2])))
+
     async def _call(self, *commands: tuple[str, ...]) -> tuple[str, list[resp.Value]]:
         failure = ""
         for host, port in list(self._addresses):
@@ -112,6 +132,18 @@ class SentinelInspector:
             return replies[: len(commands)]
         finally:
             writer.transport.abort()
+
+
+def _derived_health(
+    master: MonitoredInstance, replicas: Sequence[MonitoredInstance], sentinels: Sequence[MonitoredInstance]
+) -> MasterHealth:
+    obstacle, usable = None, 1 + sum(not one.down for one in sentinels)
+    if usable < master.number("quorum") or 2 * usable <= len(sentinels) + 1:
+        obstacle = Obstacle("no-quorum", "too few sentinels are up")
+    elif all(one.down or not one.number("slave-priority") for one in replicas):
+        obstacle = Obstacle("no-replica", "no replica is up and has a priority above 0")
+    down = tuple(one.address for one in (master, *replicas) if one.down)
+    return MasterHealth(master.name, False, obstacle, (), down)
 
 
 def _error_of(reply: resp.ReplyError) -> type[InspectionError]:

@@ -102,8 +102,8 @@ def test_elected_master_survives_restart(tmp_path: Path) -> None:
             return found[0], int(found[1])
 
         done = subprocess.run(
-            [sys.executable, "-m", "quorate", "status", *services["sentinel"], *services["redis"]],
-            capture_output=True, text=True, timeout=TIMEOUT_S,
+            [sys.executable, "-m", "quorate", "status", "--wait", "120", *services["sentinel"], *services["redis"]],
+            capture_output=True, text=True, timeout=120 + TIMEOUT_S,
         )  # fmt: skip
         assert done.returncode == 0
         assert re.findall(r"^\S+ +(sentinel|master|replica) ", done.stdout, re.MULTILINE) == [

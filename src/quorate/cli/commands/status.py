@@ -8,6 +8,7 @@ import argparse
 import selectors
 import sys
 import time
+from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -16,7 +17,7 @@ from quorate.cluster import discovery
 from quorate.cluster.security import secured_probes
 from quorate.cluster.services import SERVICES, Service
 from quorate.cluster.status import Prober
-from quorate.common.text_table import table
+from quorate.common.text_table import printable, table
 from quorate.consensus.zab.configuration import parse_address
 from quorate.errors import UsageError
 
@@ -46,14 +47,19 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="SECONDS",
         type=float,
         default=0.0,
-        help="retry for up to this long, until all members are serving",
+        help="retry for up to this long, until all members are serving and a failover is possible",
+    )
+    parser.add_argument(
+        "--ignore-masters",
+        action="store_true",
+        help="succeed even if a sentinel reports a Redis server as down, or a failover as impossible",
     )
     output.add_argument(parser)
     tls.add_arguments(parser)
 
 
 def run(arguments: argparse.Namespace) -> int:
-    """Return 0 if all members are serving, or 1 if one is not, is unreachable, or has repeated internal errors."""
+    """Return 0 if all members are serving, or 1 if one is not, is failing, or reports a problem of a Redis master."""
     if not 0 < arguments.timeout <= 3600:
         raise UsageError("the timeout must be a positive number of seconds")
     until = time.monotonic() + arguments.wait
@@ -71,12 +77,15 @@ def run(arguments: argparse.Namespace) -> int:
             time.sleep(_PAUSE)
             continue
         _probe_all(members, arguments.timeout, context)
-        all_serve = all(member.role for member in members)
-        if all_serve or time.monotonic() >= until:
+        # A cluster that was started with one Redis server is not meant to fail over.
+        standalone = not explicit_members and sum(member.service.name == "redis" for member in members) < 2
+        lenient = arguments.ignore_masters or standalone
+        pending = [member for member in members if not member.role or (member.problems and not lenient)]
+        if not pending or time.monotonic() >= until:
             break
         if not notified and sys.stderr.isatty():
             notified = True
-            missing = ", ".join(member.shown for member in members if not member.role)
+            missing = ", ".join(member.shown for member in pending)
             sys.stderr.write(f"quorate: waiting up to {arguments.wait:g} s for {missing}\n")
         time.sleep(_PAUSE)
     if arguments.json:
@@ -84,15 +93,16 @@ def run(arguments: argparse.Namespace) -> int:
             output.print_json(member.fields())
     else:
         _print_tables(members)
-    return 0 if all_serve and not any(member.failing for member in members) else 1
+    return 1 if pending or any(member.failing for member in members) else 0
 
 
 def _print_tables(members: "list[_Member]") -> None:
     tables = []
     for service in SERVICES.values():
-        rows = [(member.shown, *member.row()) for member in members if member.service.name == service.name]
-        if rows:
-            tables.append(table([("member", "role", *service.columns), *rows]))
+        if own := [member for member in members if member.service.name == service.name]:
+            rows = [(member.shown, *member.row()) for member in own]
+            problems = dict.fromkeys(f"{printable(problem)}\n" for member in own for problem in member.problems)
+            tables.append(table([("member", "role", *service.columns), *rows]) + "".join(problems))
     sys.stdout.write("\n".join(tables))
 
 
@@ -158,6 +168,11 @@ class _Member:
     def failing(self) -> str:
         return self.service.failing(self.responses[self.service.name])
 
+    @property
+    def problems(self) -> Sequence[str]:
+        """The problems of the servers that the member monitors."""
+        return self.service.monitored_problems(self.responses[self.service.name]) if self.role else ()
+
     def fields(self) -> dict[str, object]:
         """Return the JSON form. ``details`` has the table's other columns, as text."""
         return {
@@ -165,7 +180,9 @@ class _Member:
             "service": self.service.name if self.found or len(self.kinds) == 1 else None,
             "serving": bool(self.role),
             "role": self.role or None,
-            "problem": (self.failing or None) if self.role else self.row()[0],
+            "problem": ("; ".join(filter(None, (self.failing, *self.problems))) or None)
+            if self.role
+            else self.row()[0],
             "details": dict(zip(self.service.columns, self.found[1:], strict=True)) if self.role else {},
         }
 

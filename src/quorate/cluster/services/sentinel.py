@@ -8,6 +8,7 @@ import os
 import re
 from collections.abc import Mapping, Sequence
 from functools import partial
+from typing import TYPE_CHECKING
 
 from quorate.cluster.services.table import (
     AUTHORITY,
@@ -24,6 +25,10 @@ from quorate.cluster.services.table import (
     directives_file,
     number_after,
 )
+
+if TYPE_CHECKING:
+    from quorate.sentinel.protocol.master_health import MasterHealth
+    from quorate.sentinel.protocol.resp import Value
 
 MASTER = "mymaster"
 """The master name that Redis's documentation uses."""
@@ -160,19 +165,49 @@ def is_complete(response: bytes) -> bool:
     return bool(separator) and (not head[1:].isdigit() or len(rest) >= int(head[1:]) + 2)
 
 
+def _replies(response: bytes) -> "list[Value]":
+    from quorate.sentinel.protocol.resp import ProtocolError, ReplyParser
+
+    try:
+        return ReplyParser().feed(response)
+    except ProtocolError:
+        return [None, None]  # This is another service, so no more is expected.
+
+
+def _has_both_replies(response: bytes) -> bool:
+    return response.startswith(b"-") or len(_replies(response)) > 1
+
+
+def _health(response: bytes) -> "list[MasterHealth]":
+    """Return the entries of SENTINEL HEALTH, which is the last reply. A redis-sentinel has none."""
+    from quorate.sentinel.protocol.master_health import parse_health
+
+    return [one for reply in _replies(response)[1:] for one in parse_health(reply)]
+
+
 def _status(responses: Sequence[bytes]) -> tuple[str, ...] | None:
     text = responses[0].decode("utf-8", "replace")
     if "sentinel_masters:" not in text:
         return None
-    watched = _MASTER_INFO_LINE.findall(text)
+    watched, health = _MASTER_INFO_LINE.findall(text), _health(responses[0])
     named = [f"{name}={address}" + ("" if state == "ok" else f"({state})") for name, state, address, _, _ in watched]
     masters = ",".join(named) if 0 < len(named) <= _MAX_MASTER_NAMES else str(len(named))
+    sets = [one.in_sync for one in health if one.strict]
     return (
         "sentinel",
         masters,
         str(sum(int(replicas) for *_, replicas, _ in watched)),
         str(max((int(sentinels) for *_, sentinels in watched), default=1)),
+        "-" if not health else "impossible" if any(one.obstacle for one in health) else "possible",
+        "-" if not sets else (",".join(sets[0]) or "none") if len(sets) == 1 else str(sum(map(len, sets))),
     )
+
+
+def _problems(responses: Sequence[bytes]) -> list[str]:
+    if health := _health(responses[0]):
+        return [f"{one.name}: {problem}" for one in health for problem in one.problems()]
+    watched = _MASTER_INFO_LINE.findall(responses[0].decode("utf-8", "replace"))
+    return [f"{name}: the status is {state}" for name, state, *_ in watched if state != "ok"]
 
 
 def _page(ports: Mapping[str, int]) -> str:
@@ -196,9 +231,11 @@ SERVICE = Service(
     ports={"client": 80},
     endpoints={"sentinel": "client"},
     page=_page,
-    columns=("masters", "replicas", "sentinels"),
-    probes=(StatusProbe(b"INFO sentinel\r\n", is_complete, 26379),),
+    columns=("masters", "replicas", "sentinels", "failover", "in-sync"),
+    # One probe has both requests, so that a sentinel is never shown without its health.
+    probes=(StatusProbe(b"INFO sentinel\r\nSENTINEL HEALTH\r\n", _has_both_replies, 26379),),
     status=_status,
+    monitored_problems=_problems,
     internal_errors=partial(number_after, b"\nquorate_internal_errors:"),
     credentials=credentials,
     login=LOGIN,

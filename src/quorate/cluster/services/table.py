@@ -195,6 +195,8 @@ class Service(NamedTuple):
     """Extracts the member's ``common.internal_errors.repeated()`` from the responses to ``probes``."""
     lacks_quorum: Callable[[Sequence[bytes]], bool] = lambda responses: False
     """Tells from the responses to ``probes`` whether a member that has a role serves without a quorum."""
+    monitored_problems: Callable[[Sequence[bytes]], Sequence[str]] = lambda responses: ()
+    """Describes, from the responses to ``probes``, what is wrong with the servers that a serving member monitors."""
     managed: str = ""
     """A regular expression for the keys that ``--set`` refuses, because the supervisor depends on their values."""
     credentials: Callable[[MemberLayout], Mapping[str, str]] = lambda layout: {}

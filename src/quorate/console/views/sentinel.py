@@ -1,20 +1,32 @@
 """The views of the masters that the sentinels monitor."""
 
+import asyncio
+
 from quorate.console.query import Query
 from quorate.console.sources import Sources, require
-from quorate.console.views import Context, Summary, counted, health
+from quorate.console.views import Context, Summary, counted
 
 
 async def summary(sources: Sources) -> Summary:
-    found = await require(sources.sentinel).masters()
+    sentinel = require(sources.sentinel)
+    found, assessed = await asyncio.gather(sentinel.masters(), sentinel.health())
+    state = "healthy", "good"
+    down, blocked = sum(len(one.down) for one in assessed), sum(bool(one.obstacle) for one in assessed)
+    if down or blocked:
+        texts = [f"{counted(down, 'server')} down"] * bool(down) + ["no failover"] * bool(blocked)
+        state = ", ".join(texts), "bad" if (down and blocked) or any(one.down for one in found) else "warn"
     replicas = counted(sum(one.number("num-slaves") for one in found), "replica")
-    return Summary(*health(sum(one.down for one in found), "down"), len(found), "master", replicas)
+    return Summary(*state, len(found), "master", replicas)
 
 
 async def masters(sources: Sources, query: Query) -> Context:
-    return {"page": query.page(await require(sources.sentinel).masters(), lambda one: one.name)}
+    sentinel = require(sources.sentinel)
+    page = query.page(await sentinel.masters(), lambda one: one.name)
+    assessed = await sentinel.health(*[one.name for one in page.rows]) if page.rows else ()
+    return {"page": page, "health": {one.name: one for one in assessed}}
 
 
 async def master(sources: Sources, query: Query) -> Context:
-    name = query.required("name")
-    return {"title": name, "group": await require(sources.sentinel).group(name)}
+    name, sentinel = query.required("name"), require(sources.sentinel)
+    group = await sentinel.group(name)
+    return {"title": name, "group": group, "health": next(iter(await sentinel.health(name)), None)}
