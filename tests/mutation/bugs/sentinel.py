@@ -7,6 +7,7 @@ from tests.mutation.bugs import Bug, Catalog, Patch
 
 from quorate.common.environment import MILLISECOND
 from quorate.sentinel.monitor import persistence
+from quorate.sentinel.monitor.agreement.group import Agreement
 from quorate.sentinel.monitor.election import Election
 from quorate.sentinel.monitor.epochs import Epochs
 from quorate.sentinel.monitor.failover import Failover
@@ -16,6 +17,7 @@ from quorate.sentinel.monitor.instances import MASTER, Master, RedisReplica
 from quorate.sentinel.monitor.persistence import Persistence, SaveCallback
 from quorate.sentinel.monitor.replicas import data_guard
 from quorate.sentinel.monitor.strict import orders
+from quorate.sentinel.monitor.strict.health import Findings
 from quorate.sentinel.monitor.strict.in_sync_set import InSyncSet, SetMember
 from quorate.sentinel.monitor.strict.leader import Leader, NoSuccessor
 from quorate.sentinel.monitor.strict.servers import Servers
@@ -23,8 +25,15 @@ from quorate.sentinel.monitor.strict.session import Session
 from quorate.sentinel.monitor.switchover import Switchover
 from quorate.sentinel.monitor.tilt import Tilt
 from quorate.sentinel.protocol.info_parser import ParsedInfo
+from quorate.sentinel.protocol.master_health import Obstacle
 from quorate.simulation.engine.scheduler import SECOND
-from quorate.simulation.sentinel.options import REPLICA_GONE, REPLICAS_EMPTY, RESTARTS_TWICE, SUCCESSOR_EMPTY
+from quorate.simulation.sentinel.options import (
+    REPLICA_GONE,
+    REPLICAS_EMPTY,
+    RESTARTS_TWICE,
+    STATE_LOST,
+    SUCCESSOR_EMPTY,
+)
 from quorate.simulation.sentinel.run import SIMULATION
 
 _record = persistence.record
@@ -146,6 +155,10 @@ def _only_if_lost(self: Leader, member: SetMember) -> bool:
     return self._servers.lost(member)
 
 
+def _a_leader_is_enough(self: Findings, agreement: Agreement, check: object) -> Obstacle | None:
+    return None if agreement.leader else Obstacle("no-leader", "the voters have no leader")
+
+
 def _promote_without_waiting(self: Failover) -> None:
     """Treat the promoted replica as a master before it reports that role."""
     master = self._master
@@ -187,7 +200,7 @@ def _never(*arguments: Any) -> bool:
 
 def _bug(name: str, description: str, *patches: Patch, options: dict[str, Any] | None = None, **more: Any) -> Bug:
     """Define a bug, which is in the default mode unless ``options`` say otherwise."""
-    options = {"strict": False, **(options or {})}
+    options = {"strict": False, "damage": 0, **(options or {})}
     return Bug(SIMULATION, name, description, *patches, without=("liar",), options=options, **more)
 
 
@@ -378,6 +391,14 @@ BUGS: Final = Catalog(
         "A replica that is gone stays in the in-sync set, and blocks the failover.",
         Patch(Leader, "_should_leave", _only_if_lost),
         options=_strict(again=True, ending=REPLICA_GONE, duration=5 * SECOND, down_after=3 * SECOND, think=SECOND),
+    ),
+    _bug(
+        "strict-green-without-set",
+        "The health checks pass whenever the voters have a leader, even if they have lost the in-sync set.",
+        Patch(Findings, "obstacle", _a_leader_is_enough),
+        options=_strict(
+            damage=STATE_LOST, duration=SECOND, down_after=3 * SECOND, think=SECOND, link_timeout=3 * SECOND
+        ),
     ),
     _bug(
         "promotion-not-awaited",

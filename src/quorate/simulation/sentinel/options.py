@@ -33,6 +33,8 @@ CRASH, QUICK_RESTART, REPLICA_GONE = range(3)
 RETURNS, RESTARTS_TWICE, REPLICAS_EMPTY, SUCCESSOR_EMPTY = range(4)
 """The ``default_ending`` of any other run with ``again``, in which the master crashes. It just returns, or it restarts
 twice from a snapshot, or its replicas restart empty as it crashes, or its successor does before it returns."""
+REPLICAS_DIE, SENTINELS_DIE, STATE_LOST, WRONG_USERS, ALL_RESTART = DAMAGES = range(1, 6)
+"""The ``damage`` after which the health checks are tested, unless it is 0. The last three are for strict mode."""
 
 
 def draw(seed: int) -> dict[str, Any]:
@@ -77,6 +79,8 @@ def draw(seed: int) -> dict[str, Any]:
         drawn["sync_loading"] = stream.choice((0, 0, 50, 1000)) * MILLISECOND
         drawn["cold"] = stream.chance(0.15) and drawn["enabled"] != CALM
         drawn["ending"] = stream.choice((CRASH, QUICK_RESTART, REPLICA_GONE))
+    health = RandomStream(seed, "damage")
+    drawn["damage"] = health.choice(DAMAGES if drawn["strict"] else DAMAGES[:2]) if health.chance(0.3) else 0
     return drawn
 
 
@@ -100,6 +104,7 @@ def smaller(options: Mapping[str, Any]) -> list[tuple[str, dict[str, Any]]]:
     change("fewer writes", think=200 * MILLISECOND)
     change("no more failure in the end", again=False)
     change("a plain crash in the end", default_ending=RETURNS)
+    change("no test of the health checks", damage=0)
     change("no faults before the set has formed", cold=False)
     change("equal priorities", priorities=False)
     change("a long backlog", backlog=1 << 20)

@@ -1,7 +1,7 @@
 """One run from one seed.
 
-It has up to four phases: random faults; recovery, in which all must agree on one master; a crash of that master, which
-must cause exactly one failover; and a check of the acknowledged writes.
+It has up to five phases: random faults; recovery, in which all must agree on one master; a crash of that master, which
+must cause exactly one failover; a check of the acknowledged writes; and a test of the health checks.
 """
 
 from collections.abc import Callable
@@ -13,6 +13,7 @@ from quorate.simulation.engine.result import Result
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 from quorate.simulation.sentinel import options as swarm
 from quorate.simulation.sentinel.faults import Nemesis
+from quorate.simulation.sentinel.health_check import HealthCheck
 from quorate.simulation.sentinel.recovery import Operator
 from quorate.simulation.sentinel.world import World
 
@@ -63,6 +64,9 @@ class Run(run.Run[World]):
         self._until(lambda: world.disagreement() or world.data_mismatch(), "the data of the servers does not converge")
         if not world.failure:
             self._check_writes()
+        if not world.failure and self.options["damage"]:
+            self._phase("the health checks are tested")
+            HealthCheck(self).execute(self.options["damage"])
         machines = [*world.machines.values(), *world.client_machines]
         return self.result(
             self.nemesis.schedule, sum(writer.count for writer in world.writers), [machine.name for machine in machines]
