@@ -145,9 +145,12 @@ class _Member:
         self.responses = {service.name: [b""] * len(service.probes) for service in self.kinds}
         self.reason = ""
         self.found: tuple[str, ...] = ()
+        self.awaited: set[tuple[str, int]] = set()
+        """The service name and the index of each probe that has not ended."""
 
     def on_response(self, service: Service, index: int, response: bytes, reason: str) -> None:
         self.responses[service.name][index] = response
+        self.awaited.discard((service.name, index))
         if service is self.likely[0][0]:
             self.reason = reason or self.reason
         found = service.status(self.responses[service.name])
@@ -159,6 +162,11 @@ class _Member:
         if self.found:
             responses = self.responses[self.service.name]
             self.likely = [(self.service, index) for index, response in enumerate(responses) if response]
+
+    @property
+    def complete(self) -> bool:
+        """True once the service is known and its probes have ended. The server may never answer those of others."""
+        return bool(self.found) and all(name != self.service.name for name, _ in self.awaited)
 
     @property
     def role(self) -> str:
@@ -225,9 +233,10 @@ def _send_probes(
         prober = _prober(selector, context, secured)
         for member, probes in pair:
             for service, index in probes:
+                member.awaited.add((service.name, index))
                 on_response = partial(member.on_response, service, index)
                 prober.probe(member.host, member.port, service.probes[index], timeout, on_response)
-        while prober.pending:
+        while prober.pending and not all(member.complete for member, _ in pair):
             prober.turn()
         prober.close()
 
