@@ -28,7 +28,7 @@ class StrictHealth(Protocol):
 def assess(master: Master, services: Services, strict: StrictHealth | None) -> MasterHealth:
     """Return this sentinel's assessment. ``strict`` is None in the default mode."""
     obstacle = quorum_obstacle(master) or (_default_obstacle(master, services) if strict is None else strict.obstacle())
-    servers = (master, *[replica for replica in master.replicas.values() if not replica.stranger])
+    servers = (master, *master.replicas.values())
     down = tuple([str(server.address) for server in servers if server.flags & S_DOWN or not server.link.usable])
     in_sync = () if strict is None else strict.in_sync_addresses()
     return MasterHealth(master.name, strict is not None, obstacle, in_sync, down)
@@ -73,6 +73,4 @@ def _default_obstacle(master: Master, services: Services) -> Obstacle | None:
         return Obstacle(NO_REPLICA, "no replica is known")
     if not candidates(master, services.parameters, now):
         return Obstacle(NO_REPLICA, "each replica is down, lacks current data or has the priority 0")
-    if master.retry_at - now > DELAY_MAX:
-        return Obstacle(DELAYED, "a failover was aborted, and this sentinel waits before it tries another one")
     return overdue_obstacle(master, now)
