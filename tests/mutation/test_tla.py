@@ -305,10 +305,23 @@ def test_in_sync_set_keeps_acknowledged_writes(tmp_path: Path, bounds: str) -> N
     assert outcome.distinct > 1000
 
 
+@pytest.mark.parametrize(
+    "bounds",
+    [
+        "2 1 1 1 2",
+        *[pytest.param(bounds, marks=pytest.mark.soak) for bounds in ("3 1 1 1 2", "2 1 2 2 2", "2 2 1 1 2")],
+    ],
+)
+def test_ceilings_and_restored_servers_keep_acknowledged_writes(tmp_path: Path, bounds: str) -> None:
+    outcome = explore_in_sync_set(tmp_path, f"{ALL_TASKS} ceiling restore", bounds)
+    assert outcome.violated == ""
+    assert outcome.distinct > 1000
+
+
 IN_SYNC_SET_BUGS = {
-    "a failover fences only some replicas": ("failover", "3 1 1 0 1", "l.view.replicas = DOMAIN l.fenced", "TRUE"),
+    "a failover fences only some replicas": ("failover", "3 1 1 0 1", "l.view.replicas = Bounded(l)", "TRUE"),
     "a leader ignores a higher epoch": ("failover", "3 2 1 0 1", "redis[s].epoch <= e", "TRUE"),
-    "a failover ignores the floor": ("failover", "3 1 1 0 2", "l.fenced[m], l.view.floor)", "l.fenced[m], 0)"),
+    "a failover ignores the floor": ("failover", "3 1 1 0 2", "l.fenced[m], l.view.floor.offset)", "l.fenced[m], 0)"),
     "a restarted server stays a member": ("failover", "3 1 1 1 1", ".claimed /\\ Alive(m)", ".claimed"),
     "a replica leaves with its link": (
         "leave failover",
@@ -317,11 +330,11 @@ IN_SYNC_SET_BUGS = {
         "redis",
     ),
     "a replica leaves with the password": ("leave failover", "3 1 1 0 2", ", ![e].password = NewPassword(e)]", "]"),
-    "a replica leaves without a floor": ("leave failover", "3 1 1 0 2", ", !.floor = offset]", "]"),
+    "a replica leaves without a floor": ("leave failover", "3 1 1 0 2", ", !.floor = cut]", "]"),
     "a failover promotes a lower offset": (
         "failover",
         "3 1 1 0 1",
-        "~Reached(n, l.fenced[n], l.fenced[m].offset + 1)",
+        "Bound(l, n).offset <= l.fenced[m].offset",
         "TRUE",
     ),
     "a handover does not wait": (
@@ -351,6 +364,14 @@ IN_SYNC_SET_BUGS = {
         "TRUE",
     ),
     "offsets of another history count": ("join failover", "3 1 2 0 3", "position.id # m.foreign /\\ ", ""),
+    "a replica with a ceiling gets the password": (
+        "leave ceiling failover",
+        "3 1 1 0 2",
+        " /\\ m \\notin DOMAIN l.view.ceilings\n",
+        "\n",
+    ),
+    "an old snapshot is restored": ("leave restore", "2 1 1 1 2", " /\\ own.offset >= bound.offset", ""),
+    "another history is restored": ("leave restore", "2 1 2 1 2", " /\\ own.id = bound.id", ""),
 }
 """The tasks, the bounds and the replacement of each bug. The first four also run outside ``make soak``."""
 

@@ -18,10 +18,11 @@ from quorate.sentinel.monitor.persistence import Persistence, SaveCallback
 from quorate.sentinel.monitor.replicas import data_guard
 from quorate.sentinel.monitor.strict import orders
 from quorate.sentinel.monitor.strict.health import Findings
-from quorate.sentinel.monitor.strict.in_sync_set import InSyncSet, SetMember
-from quorate.sentinel.monitor.strict.leader import Leader, NoSuccessor
+from quorate.sentinel.monitor.strict.in_sync_set import InSyncSet, Position, SetMember
+from quorate.sentinel.monitor.strict.leader import Leader
 from quorate.sentinel.monitor.strict.servers import Servers
 from quorate.sentinel.monitor.strict.session import Session
+from quorate.sentinel.monitor.strict.succession import NoSuccessor, Successor
 from quorate.sentinel.monitor.switchover import Switchover
 from quorate.sentinel.monitor.tilt import Tilt
 from quorate.sentinel.protocol.info_parser import ParsedInfo
@@ -29,8 +30,10 @@ from quorate.sentinel.protocol.master_health import Obstacle
 from quorate.simulation.engine.scheduler import SECOND
 from quorate.simulation.sentinel.options import (
     REPLICA_GONE,
+    REPLICA_LOADING,
     REPLICAS_EMPTY,
     RESTARTS_TWICE,
+    ROLLING_RESTART,
     STATE_LOST,
     SUCCESSOR_EMPTY,
 )
@@ -45,6 +48,7 @@ _count = Election.count
 _successor = Leader._successor
 _commit = Leader._commit
 _claim = orders.claim
+_reached_by = Position.reached_by
 
 
 def _reply_before_saved(self: Persistence, done: SaveCallback) -> None:
@@ -115,27 +119,35 @@ def _without_fences(self: Leader) -> None:
     if isinstance(successor, NoSuccessor):
         self._abort("-failover-abort-no-good-slave")
     else:
-        self._succeed(successor[0], self._view.without(successor[0]), successor[1].info.offset)
+        self._promote(successor)
 
 
-def _among_the_reachable(self: Leader) -> tuple[SetMember, Session] | NoSuccessor:
+def _among_the_reachable(self: Leader, final: bool = False) -> Successor | NoSuccessor:
     view = self._view
     self._view = view._replace(replicas=tuple(filter(self._servers.replica, view.replicas)))
-    found = _successor(self)
+    found = _successor(self, final)
     self._view = view
     return found
 
 
-def _by_priority(self: Leader) -> tuple[SetMember, Session] | NoSuccessor:
-    found = _successor(self)
-    if isinstance(found, NoSuccessor):
+def _by_priority(self: Leader, final: bool = False) -> Successor | NoSuccessor:
+    found = _successor(self, final)
+    replicas = [(session, member) for member in self._view.replicas if (session := self._servers.replica(member))]
+    if isinstance(found, NoSuccessor) or not replicas:
         return found
-    replicas = [(member, session) for member in self._view.replicas if (session := self._servers.replica(member))]
-    return min(replicas, key=lambda one: one[1].info.priority)
+    return Successor(*min(replicas, key=lambda one: one[0].info.priority), found.floor)
+
+
+def _at_any_offset(self: Position, info: ParsedInfo) -> int | None:
+    return _reached_by(self._replace(offset=0), info)
+
+
+def _nowhere(self: Position, info: ParsedInfo) -> int | None:
+    return None
 
 
 def _without_floor(self: Leader, value: InSyncSet, then: Callable[[], None] | None = None) -> None:
-    _commit(self, value._replace(floor=0), then)
+    _commit(self, value._replace(floor=Position()), then)
 
 
 def _in_any_history(self: SetMember, info: ParsedInfo, offset: int) -> bool:
@@ -147,11 +159,11 @@ def _by_address(self: Servers, member: SetMember) -> Session | None:
     return session if session is not None and session.claimed else None
 
 
-def _closes_no_connection(group: str, epoch: int, runid: str) -> orders.Order:
-    return tuple([words for words in _claim(group, epoch, runid) if words[0] != "CLIENT"])
+def _closes_no_connection(value: orders.Claim, runid: str) -> orders.Order:
+    return tuple([words for words in _claim(value, runid) if words[0] != "CLIENT"])
 
 
-def _only_if_lost(self: Leader, member: SetMember) -> bool:
+def _only_if_lost(self: Leader, member: SetMember, master: Session) -> bool:
     return self._servers.lost(member)
 
 
@@ -391,6 +403,38 @@ BUGS: Final = Catalog(
         "A replica that is gone stays in the in-sync set, and blocks the failover.",
         Patch(Leader, "_should_leave", _only_if_lost),
         options=_strict(again=True, ending=REPLICA_GONE, duration=5 * SECOND, down_after=3 * SECOND, think=SECOND),
+    ),
+    _bug(
+        "strict-waits-for-load",
+        "A failover waits until a replica has loaded its snapshot, although another one is complete.",
+        Patch(Leader, "_has_last_snapshot", _never),
+        options=_strict(again=True, ending=REPLICA_LOADING, duration=SECOND, down_after=3 * SECOND, think=SECOND),
+    ),
+    _bug(
+        "strict-loader-not-frozen",
+        "A replica that a failover leaves behind finishes its load, and acknowledges the old master's writes.",
+        Patch(orders, "FREEZE", (*orders.WITHHOLD, *orders.UNPAUSE)),
+        options=_strict("long_load", residents=True, think=20 * MILLISECOND, faults=10),
+    ),
+    _bug(
+        "strict-restart-is-final",
+        "A server that has restarted cannot become the master, so a rolling restart needs SENTINEL RECOVER.",
+        Patch(Position, "reached_by", _nowhere),
+        options=_strict(
+            again=True,
+            ending=ROLLING_RESTART,
+            keeps_data=True,
+            replicas=1,
+            duration=SECOND,
+            down_after=3 * SECOND,
+            think=SECOND,
+        ),
+    ),
+    _bug(
+        "strict-old-snapshot",
+        "A server that has restarted from an old snapshot becomes the master.",
+        Patch(Position, "reached_by", _at_any_offset),
+        options=_strict("upgrade", "rollback", keeps_data=True, replicas=1),
     ),
     _bug(
         "strict-green-without-set",

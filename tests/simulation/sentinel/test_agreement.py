@@ -138,7 +138,7 @@ def test_compare_and_set() -> None:
     first, second = group.propose(leader, b"x" * VALUE_MAX, 1), group.propose(leader, b"rival", 1)
     group.until(lambda: second)
     assert first + second == [True, False]
-    with pytest.raises(UsageError, match="expected at most 8192"):
+    with pytest.raises(UsageError, match="expected at most 10240"):
         group.voters[leader].propose(2, bytes(VALUE_MAX + 1), print)
     group.settled()
     assert {(one.version, len(one.value)) for one in group.voters.values()} == {(2, VALUE_MAX)}

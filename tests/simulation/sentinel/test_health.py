@@ -112,10 +112,10 @@ def too_few_sentinels_lose_the_master(scenario: Strict) -> None:
 @pytest.mark.parametrize(
     ("damage", "cause", "text"),
     [
-        (replicas_die, "no-replica", "is not available"),
+        (replicas_die, "no-replica", "no replica"),
         (replicas_are_not_set_up, "no-replica", "has no replica (10.0.0.12:6379 cannot be used: it is not set up"),
         (master_is_taken, "unusable-master", "other sentinels have managed it"),
-        (all_servers_restart_empty, "no-replica", "see SENTINEL RECOVER"),
+        (all_servers_restart_empty, "no-replica", "SENTINEL RECOVER"),
         (majority_dies, "no-quorum", "Not enough available Sentinels"),
         (followers_are_paused, "no-quorum", "is in TILT mode"),
         (too_few_sentinels_lose_the_master, "delayed", "has not been replaced"),

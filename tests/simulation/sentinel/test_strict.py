@@ -3,8 +3,9 @@
 import pytest
 from tests.simulation.sentinel.scenario import FIRST, Scenario
 
+from quorate.sentinel.config.agreement_state import VALUE_MAX
 from quorate.sentinel.monitor.instances import O_DOWN
-from quorate.sentinel.monitor.strict.in_sync_set import InSyncSet, SetMember
+from quorate.sentinel.monitor.strict.in_sync_set import REPLICAS_MAX, InSyncSet, Position, SetMember
 from quorate.sentinel.protocol.resp import ReplyError
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 from quorate.simulation.sentinel.acl import User
@@ -200,7 +201,7 @@ def test_recover_does_not_take_the_placeholder_offset_of_a_restarted_replica_for
     scenario.until_refused("has lost its data")
     replies = scenario.recover(scenario.leading(), FIRST + 1)
     scenario.until(lambda: replies)
-    assert (replies, scenario.in_sync().floor) == ([None], 0)
+    assert (replies, scenario.in_sync().floor.offset) == ([None], 0)
 
 
 def test_old_master_confirms_no_write_after_recover_has_replied() -> None:
@@ -403,13 +404,30 @@ def test_replication_password_stays_out_of_logs_events_and_files(caplog: pytest.
 
 
 def test_agreed_value_round_trip() -> None:
-    value = InSyncSet(7, SetMember("a" * 40, "10.0.0.1", 6379), (SetMember("b" * 40, "redis-2", 6379, "c" * 40),), 99)
+    replica = SetMember("b" * 40, "redis-2", 6379, "c" * 40, Position(120, "d" * 40), True)
+    value = InSyncSet(7, SetMember("a" * 40, "10.0.0.1", 6379), (replica,), Position(99, "d" * 40))
     assert InSyncSet.decode(value.encode()) == value
+
+
+def test_largest_agreed_value_fits() -> None:
+    position = Position((1 << 63) - 1, "d" * 40)
+    member = SetMember("b" * 40, "h" * 255, 65535, "c" * 40, position)
+    assert len(InSyncSet(position.offset, member, (member,) * REPLICAS_MAX, position).encode()) <= VALUE_MAX
 
 
 @pytest.mark.parametrize(
     "data",
-    [b"{", b"7", b"[1,null,[]]", b"[-1,null,[],0]", b"[1,0,[],0]", b'[1,["a","b\\nc",1],[],0]', b"[1,null,[7],0]"],
+    [
+        b"{",
+        b"7",
+        b"[1,null,[]]",
+        b"[-1,null,[],[]]",
+        b"[1,0,[],[]]",
+        b'[1,["a","b\\nc",1],[],[]]',
+        b"[1,null,[7],[]]",
+        b"[1,null,[],0]",
+        b'[1,null,[["a","b",1,"",[-1,""]]],[]]',
+    ],
 )
 def test_malformed_agreed_value_is_rejected(data: bytes) -> None:
     with pytest.raises(ValueError):  # noqa: PT011 - the texts are those of several parsers

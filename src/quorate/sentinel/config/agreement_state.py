@@ -10,7 +10,7 @@ from quorate.consensus.paxos.members import Members
 from quorate.consensus.paxos.messages import Entries, Kind
 from quorate.errors import RemoteProtocolError
 
-VALUE_MAX = 8192
+VALUE_MAX = 10_240
 """The size limit of the agreed value, in bytes."""
 COMMAND = Struct(">QQ")
 """The start of a log command: the expected version, and a random number that names the proposal. The value follows."""

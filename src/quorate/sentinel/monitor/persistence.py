@@ -18,6 +18,8 @@ log = getLogger(__name__)
 
 SAVE_DELAY = 50 * MILLISECOND
 """The time for which changes are batched if no caller waits for them."""
+OVERDUE_AFTER = 10_000 * MILLISECOND
+"""The time after which a save that has not ended is reported. Its callers keep waiting: it may still succeed."""
 
 SaveCallback = Callable[[StorageError | None], None]
 """Receives None once a file is durable, or else the error. A sentinel keeps running after a failed save."""
@@ -46,7 +48,7 @@ class Persistence:
         self.save_time = 0
         """The duration of the last save, in nanoseconds."""
         self.failed = False
-        """True if the last save failed."""
+        """True if the last save failed, or the current one is overdue."""
 
     def changed(self, master: Master | None = None) -> None:
         """Record a change of the saved state, and schedule a save."""
@@ -87,6 +89,7 @@ class Persistence:
         self._saving = True
         covered = self._changes
         started_at = self._env.now()
+        self._timer = self._env.call_at(started_at + OVERDUE_AFTER, self._overdue)
 
         def saved(error: StorageError | None) -> None:
             self.save_time = self._env.now() - started_at
@@ -94,7 +97,12 @@ class Persistence:
 
         self._write(saved)
 
+    def _overdue(self) -> None:
+        self.failed = True
+        log.warning("the configuration is still being saved; until the disk responds, this sentinel does not vote")
+
     def _done(self, covered: int, error: StorageError | None) -> None:
+        self.stop()
         self._saving, self.failed = False, error is not None
         if error is not None:
             log.warning("the configuration could not be saved: %s", error)

@@ -40,7 +40,9 @@ class ParsedInfo:
         self.priority = parse_number(get("slave_priority", "100"))
         self.offset = parse_number(get("slave_repl_offset" if self.role == "slave" else "master_repl_offset", "0"))
         """The replication offset."""
-        self.intact = self.offset == parse_number(get("master_repl_offset", "0"))
+        self.history_offset = parse_number(get("master_repl_offset", "0"))
+        """The highest offset that the server has had under its replication id."""
+        self.intact = self.offset == self.history_offset
         """False for a replica that has no data for its replication id, as after a full resync that failed."""
         self.replid = get("master_replid", "")
         """The replication id of the history that the offset refers to."""
@@ -61,6 +63,14 @@ class ParsedInfo:
         """False only if the server reports that this process has received no replication data."""
         self.announced = get("replica_announced", "1") != "0"
         self.loading = get("loading", "0") != "0"
+        self.async_loading = get("async_loading", "0") != "0"
+        """True if a replica loads a snapshot while it serves its old data. It then rejects SLAVEOF too."""
+        self.syncing = get("master_sync_in_progress", "0") != "0"
+        self.backlog_size = parse_number(get("repl_backlog_size", "0"))
+        self.backlog_bytes = parse_number(get("repl_backlog_histlen", "0"))
+        maxmemory = parse_number(get("maxmemory", "0"))
+        self.free_memory = maxmemory - parse_number(get("used_memory", "0")) if maxmemory else None
+        """The bytes that are left below maxmemory, or None if there is no limit."""
         self.failing_over = get("master_failover_state", "no-failover") != "no-failover"
         """True if the server's own FAILOVER command is unfinished. The server then rejects SLAVEOF."""
         name = "valkey" if "valkey_version" in fields else "redis"

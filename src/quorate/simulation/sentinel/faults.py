@@ -2,10 +2,11 @@
 
 They include manual failovers, manual REPLICAOF commands, lagging replicas, isolated masters that clients still reach,
 servers that restart from an older state, DNS failures, and messages from unrelated senders. The default mode also faces
-repeated restarts and replaced hosts. Strict mode faces sentinels that lose their file, orders that arrive late, and
-replicas that are gone for long.
+repeated restarts and replaced hosts. Strict mode faces sentinels that lose their file, orders that arrive late,
+replicas that are gone or load for long, and restarts of all servers in turn.
 """
 
+from functools import partial
 from typing import Any
 
 from quorate.simulation.engine import nemesis
@@ -283,6 +284,47 @@ class Nemesis(nemesis.Nemesis):
     def _unseen(self, master: int, duration: int, resets: int) -> None:
         """Partition the master from the sentinels only, so that its replicas acknowledge writes during the failover."""
         self._partition([master], list(self._world.sentinels), 1, duration, resets)
+
+    def _draw_long_load(self, stream: RandomStream) -> list[int] | None:
+        world = self._world
+        if not world.options["strict"]:
+            return None
+        times = [world.options["down_after"] * stream.between(2, 40) // 10 for _ in range(2)]
+        return [world.leader(), self._replica(stream), stream.between(0, 1), *times, stream.between(0, 1)]
+
+    def _long_load(self, master: int, replica: int, restarts: int, before: int, after: int, crashes: int) -> None:
+        """Give a replica a full resync, because it restarts empty or lacks its position, and let the master fail.
+
+        The load lasts for ``before`` and ``after`` that. The master crashes, or only the sentinels cannot reach it.
+        """
+        world = self._world
+        disk, server = world.redis_disks[replica], world.server(replica)
+        disk.slow = True
+        if restarts:
+            self._rollback(replica, MILLISECOND, 1000, 0)
+        elif server is not None and server.link is not None and server.link.up:
+            server.resumable = False
+            server.env.call_soon(partial(server.link.closed, "its buffer has overflowed"))
+        fault = ["crash", master, after] if crashes else ["unseen", master, 3 * after, 0]
+        world.scheduler.after(before, self._replay, [0, *fault])
+        world.scheduler.after(before + after, setattr, disk, "slow", False)
+
+    def _draw_upgrade(self, stream: RandomStream) -> list[Any] | None:
+        world = self._world
+        if not world.options["strict"]:
+            return None
+        order = sorted(world.servers, key=lambda _: stream.between(0, 1000))
+        return [order, [stream.choice((0, 0, 0, 1, 2)) for _ in order], stream.log_uniform(MILLISECOND, SECOND)]
+
+    def _upgrade(self, order: list[int], ages: list[int], down: int) -> None:
+        """Restart the servers in turn, each from a snapshot that is ``ages`` seconds old."""
+        if not order or not self._active:
+            return
+        if ages[0]:
+            self._rollback(order[0], down, ages[0], 1)
+        else:
+            self._restarts(order[0], down, 0, 1)
+        self._world.scheduler.after(down + 1, self._upgrade, order[1:], ages[1:], down)
 
     def _draw_resolver(self, stream: RandomStream) -> list[int] | None:
         if not self._world.options["hostnames"]:

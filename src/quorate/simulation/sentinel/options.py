@@ -25,11 +25,14 @@ FAULTS: Final = (
     "unseen",
     "restarts",
     "replacement",
+    "long_load",
+    "upgrade",
 )
 CALM: Final = ["switchover"]
 """The faults of a calm run, in which no write may be lost, with or without WAIT."""
-CRASH, QUICK_RESTART, REPLICA_GONE = range(3)
-"""The ``ending`` of a strict run with ``again``: the master crashes, restarts empty, or crashes after a replica."""
+CRASH, QUICK_RESTART, REPLICA_GONE, REPLICA_LOADING, ROLLING_RESTART = ENDINGS = range(5)
+"""The ``ending`` of a strict run with ``again``. The master crashes, or restarts empty, or crashes after a replica has
+died, or while one loads a snapshot. Or all servers restart in turn."""
 RETURNS, RESTARTS_TWICE, REPLICAS_EMPTY, SUCCESSOR_EMPTY = range(4)
 """The ``default_ending`` of any other run with ``again``, in which the master crashes. It just returns, or it restarts
 twice from a snapshot, or its replicas restart empty as it crashes, or its successor does before it returns."""
@@ -78,7 +81,7 @@ def draw(seed: int) -> dict[str, Any]:
     if drawn["strict"]:
         drawn["sync_loading"] = stream.choice((0, 0, 50, 1000)) * MILLISECOND
         drawn["cold"] = stream.chance(0.15) and drawn["enabled"] != CALM
-        drawn["ending"] = stream.choice((CRASH, QUICK_RESTART, REPLICA_GONE))
+        drawn["ending"] = stream.choice(ENDINGS)
     health = RandomStream(seed, "damage")
     drawn["damage"] = health.choice(DAMAGES if drawn["strict"] else DAMAGES[:2]) if health.chance(0.3) else 0
     return drawn

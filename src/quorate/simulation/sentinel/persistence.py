@@ -42,6 +42,8 @@ class RedisDisk:
         self.data: dict[bytes, bytes] = {}
         self.position: tuple[str, int] | None = None
         """The replication id and offset that the next start restores. Only a snapshot (RDB file) has them."""
+        self.slow = False
+        """While this is True, the load of a master's snapshot does not end."""
         self._checkpoints: list[Checkpoint] = []
 
     def checkpoint(self, position: tuple[str, int] | None) -> None:

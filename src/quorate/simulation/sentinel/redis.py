@@ -22,6 +22,7 @@ from quorate.simulation.sentinel.replication import RedisHandler, ReplicationBac
 PORT: Final = 6379
 _CONNECT_MS: Final = 5000
 _PING_BEATS: Final = 10
+_LOAD_STEP: Final = 100 * MILLISECOND
 _NOTHING: Final = "\0no reply"
 _WRITES: Final = frozenset((b"SET", b"PUBLISH"))
 _WHILE_LOADING: Final = frozenset((b"INFO", b"CLIENT", b"SUBSCRIBE", b"CONFIG", b"MULTI", b"EXEC", b"AUTH", b"ACL"))
@@ -113,6 +114,8 @@ class MasterLink(RedisHandler):
         self._snapshot = ("", 0)
         """The replication id and offset of the expected snapshot."""
         self._stream = RequestParser()
+        self._unapplied: deque[list[bytes]] = deque()
+        """The commands of the stream that wait for the end of a pause."""
         self._last_data_at = server.env.now()
         assert server.master is not None
         server.env.connect(*server.master, self, _CONNECT_MS)
@@ -138,6 +141,7 @@ class MasterLink(RedisHandler):
     def tick(self) -> None:
         """Check the timeout and acknowledge the offset. This runs every second."""
         if self._loading:
+            self.write(b"\n")  # This keeps the master from closing the link.
             return
         if self._server.env.now() - self._last_data_at > self._server.options["link_timeout"] + SECOND:
             self.closed("timed out")
@@ -159,10 +163,14 @@ class MasterLink(RedisHandler):
                 return
             self._buffer = rest[size:]
             self._on_sync_reply(line.decode().split(), rest[:size])
-        requests, self._buffer = self._stream.feed(self._buffer), b""
-        for request in requests:
-            if not self.over:
-                self._server.replicated(request)
+        self._unapplied += self._stream.feed(self._buffer)
+        self._buffer = b""
+        self.apply()
+
+    def apply(self) -> None:
+        """Apply the stream up to the first write that CLIENT PAUSE holds back."""
+        while self._unapplied and not self.over and not (self._server.paused and self._unapplied[0][0] in _WRITES):
+            self._server.replicated(self._unapplied.popleft())
 
     def _on_sync_reply(self, words: list[str], snapshot: bytes) -> None:
         server, backlog = self._server, self._server.backlog
@@ -198,12 +206,15 @@ class MasterLink(RedisHandler):
                 self._begin()
 
         def resume() -> None:
+            if server.disk.slow:
+                server.env.call_at(server.env.now() + _LOAD_STEP, resume)
+                return
             server.loading = False
             loaded()
             self.received(b"")
 
         server.drop_replicas()
-        if duration:
+        if duration or server.disk.slow:
             self._loading, server.loading, server.resumable = True, True, False
             server.env.call_at(server.env.now() + duration, resume)
         else:
@@ -219,6 +230,8 @@ class MasterLink(RedisHandler):
             self._server.link_lost(self)
 
     def close(self) -> None:
+        if self._unapplied and self._server.paused:
+            self._server.resumable = False  # Redis does not keep the state of a master connection that is blocked.
         self.over, self.up = True, False
         super().close()
 
@@ -243,7 +256,14 @@ class RedisServer:
         """True if the server has some master's history, so that it can try a partial resync."""
         self.master = disk.master
         self.users = deepcopy(disk.users)
-        self.settings = dict(disk.settings)
+        self.settings = {
+            b"repl-backlog-size": b"%d" % options["backlog"],
+            b"client-output-buffer-limit": b"normal 0 0 0 slave %d 0 0" % (4 * options["backlog"]),
+            b"repl-timeout": b"%d" % (options["link_timeout"] // SECOND),
+            **disk.settings,
+        }
+        self.full_syncs = 0
+        """The number of snapshots that this process has sent."""
         self.loading = options["loading"] > 0
         """True while the server loads its data, after a start or in a full resync."""
         self.link: MasterLink | None = None
@@ -279,6 +299,10 @@ class RedisServer:
                 self.backlog.branch()
         disk.position = None
         self.keys_loaded = len(disk.data)
+
+    @property
+    def paused(self) -> bool:
+        return bool(self._paused_until)
 
     def begin(self) -> None:
         if self.loading:
@@ -524,6 +548,7 @@ class RedisServer:
             if changes.keys() - self.settings.keys():
                 return ReplyError("ERR Unknown option or number of arguments for CONFIG SET")
             self.settings.update(changes)
+            self.backlog.capacity = int(self.settings[b"repl-backlog-size"])
         elif what == b"REWRITE":
             disk = self.disk
             disk.master, disk.users, disk.settings = self.master, deepcopy(self.users), dict(self.settings)
@@ -560,6 +585,8 @@ class RedisServer:
         self._paused_until, self._paused_all = 0, False
         for session in self.sessions:
             self.env.call_soon(session.process_requests)
+        if self.link is not None:
+            self.env.call_soon(self.link.apply)
 
     def _on_replicaof(self, session: RedisConnection, host: bytes, port: bytes) -> Value:
         if self._target is not None:
@@ -608,6 +635,7 @@ class RedisServer:
         session.online = True
         session.last_request_at = self.env.now()
         session.write(begin + data)
+        self.full_syncs += 1
 
     # ---- FAILOVER TO host port TIMEOUT ms, and FAILOVER ABORT
 
@@ -671,6 +699,7 @@ class RedisServer:
             lines.append(f"slave{number}:ip={ip},port={port},state=online,offset={acknowledged},lag=0")
         lines += [f"master_failover_state:{'no-failover' if self._target is None else 'failover-in-progress'}"]
         lines += [f"master_replid:{backlog.id}", f"master_replid2:{backlog.id2}", f"master_repl_offset:{offset}"]
+        lines.append(f"repl_backlog_size:{backlog.capacity}")
         lines.append(f"second_repl_offset:{backlog.until2 + 1 if backlog.until2 >= 0 else -1}")
         lines += ["# Keyspace", f"db0:keys={len(self.disk.data)}"] if self.disk.data else ["# Keyspace"]
         return "\r\n".join(lines).encode() + b"\r\n"

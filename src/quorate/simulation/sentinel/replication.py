@@ -42,7 +42,7 @@ class ReplicationBacklog:
 
     def __init__(self, random: Random, backlog: int) -> None:
         self._random = random
-        self._capacity = backlog
+        self.capacity = backlog
         self._buffer = bytearray()
         self.active = False
         """False until the server has had a replica or a master. Until then, writes do not advance the offset."""
@@ -65,8 +65,8 @@ class ReplicationBacklog:
             return
         self.offset += len(data)
         self._buffer += data
-        if len(self._buffer) > 2 * self._capacity:
-            del self._buffer[: -self._capacity]
+        if len(self._buffer) > 2 * self.capacity:
+            del self._buffer[: -self.capacity]
 
     def branch(self, id_: str = "") -> None:
         """Continue the stream under a new replication id."""
@@ -76,6 +76,6 @@ class ReplicationBacklog:
         """Return the bytes after ``offset`` of the stream ``id_``, or None if a partial resync is impossible."""
         missing = self.offset - offset
         known = id_ == self.id or (id_ == self.id2 and offset <= self.until2)
-        if not self.active or not known or not 0 <= missing <= min(len(self._buffer), self._capacity):
+        if not self.active or not known or not 0 <= missing <= min(len(self._buffer), self.capacity):
             return None
         return bytes(self._buffer[len(self._buffer) - missing :])

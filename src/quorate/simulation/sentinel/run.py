@@ -10,7 +10,7 @@ from typing import Any
 from quorate.simulation.engine import run
 from quorate.simulation.engine import trace as kinds
 from quorate.simulation.engine.result import Result
-from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
+from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
 from quorate.simulation.sentinel import options as swarm
 from quorate.simulation.sentinel.faults import Nemesis
 from quorate.simulation.sentinel.health_check import HealthCheck
@@ -57,7 +57,8 @@ class Run(run.Run[World]):
         self._operator.stop()
         self.recovery = world.scheduler.now - healed
         if not world.failure and self.options["again"]:
-            self._kill_master_again()
+            rolling = self.options["strict"] and self.options["ending"] == swarm.ROLLING_RESTART
+            (self._restart_in_turn if rolling else self._kill_master_again)()
         self._phase("writers end")
         for writer in world.writers:
             writer.stop()
@@ -116,6 +117,7 @@ class Run(run.Run[World]):
             dead.append([sid for sid in world.servers if sid != master][world.seed % 2])
             world.kill(dead[1], powered=False)
             self._until(self._outside_set, "a dead replica stays in the set")
+        loading = self._begin_long_load(master) if ending == swarm.REPLICA_LOADING and len(world.servers) > 2 else []
         self._phase("the master dies")
         if default_ending == swarm.RESTARTS_TWICE:
             world.shut_down(master)
@@ -128,9 +130,11 @@ class Run(run.Run[World]):
                 if sid != master:
                     self._restart_empty(sid)
         self._until(
-            lambda: "no other master" if world.leader() == master else world.disagreement(*dead),
+            lambda: "no other master" if world.leader() == master else world.disagreement(*dead, *loading),
             "there is no failover",
         )
+        for sid in loading:
+            world.redis_disks[sid].slow = False
         self.run_until(world.scheduler.now + _QUIET_PERIOD)
         if not world.failure and len(world.invariants.addresses) != epochs + 1:
             world.report_violation(
@@ -147,6 +151,39 @@ class Run(run.Run[World]):
         if not self.options["strict"]:
             self._await_demotion(master)
         self._until(world.disagreement, "the old master does not become a replica")
+
+    def _begin_long_load(self, master: int) -> list[int]:
+        """Restart a replica empty, and return it once it has been loading for as long as a failure takes to detect."""
+        world = self.world
+        self._phase("a replica loads a snapshot")
+        sid = [sid for sid in world.servers if sid != master][world.seed % 2]
+        world.redis_disks[sid].slow = True
+        self._restart_empty(sid)
+        self.run_until(world.scheduler.now + self.options["loading"] + 1)
+        self._until(lambda: None if (one := world.server(sid)) and one.loading else "it does not load", "a new replica")
+        self.run_until(world.scheduler.now + self.options["down_after"] + self._reaction_time())
+        return [sid]
+
+    def _reaction_time(self) -> int:
+        """Return a time in which the leader can commit a few changes of the in-sync set."""
+        return int(50 * MILLISECOND + 60 * self.options["delay"] + 20 * self.options["disk_latency"])
+
+    def _restart_in_turn(self) -> None:
+        """Restart all servers as docs/sentinel.md says. No operator helps, and no confirmed write may be lost.
+
+        A server with a snapshot is restarted as soon as the previous one responds. Others wait until it is attached.
+        """
+        world, stream = self.world, RandomStream(self.world.seed, "rolling restart")
+        self.run_until(world.scheduler.now + _DISCOVERY)
+        self._phase("all servers restart in turn")
+        for turn, sid in enumerate(sorted(world.servers, key=lambda _: stream.between(0, 1000))):
+            if not turn or not self.options["keeps_data"]:
+                self._until(lambda: world.disagreement() or self._outside_set(), "a restarted server is not attached")
+            world.shut_down(sid)
+            self.run_until(world.scheduler.now + self._reaction_time())
+            world.start(sid)
+            self.run_until(world.scheduler.now + self.options["loading"] + 1)
+        self._until(lambda: world.disagreement() or self._outside_set(), "a rolling restart needs an operator")
 
     def _restart_empty(self, sid: int) -> None:
         world = self.world

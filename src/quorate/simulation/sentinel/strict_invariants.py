@@ -7,8 +7,8 @@ a write that WAIT acknowledged. So may a REPLICAOF NO ONE by hand, if that serve
 from typing import Final, Protocol
 
 from quorate.sentinel.monitor.agreement.group import Agreement
-from quorate.sentinel.monitor.strict.in_sync_set import InSyncSet, SetMember
-from quorate.sentinel.monitor.strict.orders import EPOCH_SETTING, parse_claim
+from quorate.sentinel.monitor.strict.in_sync_set import InSyncSet, Position, SetMember
+from quorate.sentinel.monitor.strict.orders import EPOCH_SETTING, Claim, parse_claim
 from quorate.simulation.sentinel.redis import RedisConnection, RedisServer
 
 _DEPOSED: Final = -1
@@ -49,7 +49,7 @@ class StrictInvariants:
         """The run ids of all members so far."""
         self._deposed: set[str] = set()
         """The members from before an override that have not joined again. They may still replicate to each other."""
-        self._claims: dict[RedisConnection, tuple[str, int]] = {}
+        self._claims: dict[RedisConnection, Claim] = {}
         """The group and epoch of each connection on which a leader has claimed a server."""
         self._data: dict[RedisServer, dict[bytes, bytes]] = {}
         """The data of each server. A full resync replaces the dictionary."""
@@ -107,11 +107,12 @@ class StrictInvariants:
     def check_links(self) -> None:
         """Check that every replication link leads from a member to the agreed master.
 
-        So WAIT counts no other replica, and a master that has restarted cannot overwrite the data of the members.
+        So WAIT counts no other replica, and a master that has restarted cannot overwrite the data of the members. A
+        replica that a failover has frozen may keep its link, because it applies no write.
         """
         if self.agreed.master is None:
             return
-        servers, members = self._world.running_servers(), {member.runid for member in self.agreed.members}
+        servers, members = self._world.running_servers(), {member.runid: member for member in self.agreed.members}
         for host, replica in servers.items():
             if replica.master is None or replica.link is None or not replica.link.up:
                 continue
@@ -120,7 +121,10 @@ class StrictInvariants:
             if upstream is None or upstream.run_id in self._deposed or not upstream.streams_to(host):
                 continue
             if replica.run_id not in members:
-                self._world.report_violation(f"in-sync set: {host} is no member, but replicates {source}")
+                if not replica.paused:
+                    self._world.report_violation(f"in-sync set: {host} is no member, but replicates {source}")
+            elif members[replica.run_id].cut_off:
+                self._world.report_violation(f"in-sync set: {host} is cut off, but replicates {source}")
             elif upstream is not self.server_of(self.agreed.master):
                 self._world.report_violation(f"in-sync set: {host} replicates {source}, which is not the agreed master")
 
@@ -131,10 +135,10 @@ class StrictInvariants:
         for request in requests:
             if request[1:3] == [b"SET", _EPOCH_SETTING]:
                 self._claims[session] = parse_claim(request[3].decode(), server.run_id)
-        group, epoch = self._claims.get(session, ("", 0))
-        current = parse_claim(server.settings[_EPOCH_SETTING].decode(), server.run_id)
-        if group == current[0] and epoch < current[1]:
-            self._world.report_violation(f"epochs: an order of epoch {epoch} runs on a server in epoch {current[1]}")
+        own = self._claims.get(session, Claim())
+        last = parse_claim(server.settings[_EPOCH_SETTING].decode(), server.run_id)
+        if own.group == last.group and own.epoch < last.epoch:
+            self._world.report_violation(f"epochs: an order of epoch {own.epoch} runs in the epoch {last.epoch}")
 
     def server_stepped(self, server: RedisServer) -> None:
         """Check that no full resync takes an acknowledged write from a member. This runs after each event."""
@@ -168,14 +172,31 @@ class StrictInvariants:
     # ---- Availability
 
     def needs_recovery(self) -> bool:
-        """Return whether the master is lost for good, and no replica can be shown to have all acknowledged writes."""
-        value = self.agreed
-        if value.master is None or self.server_of(value.master) is not None:
+        """Return whether the master is lost for good, and no server can be shown to have all acknowledged writes."""
+        value, servers = self.agreed, self._world.running_servers().values()
+        if value.master is None or self.server_of(value.master) is not None or any(one.loading for one in servers):
             return False
-        complete = False
+        bounds, offsets = [value.floor], []
         for member in value.replicas:
             server = self.server_of(member)
             if server is None or server.master is None:
-                return True
-            complete |= server.backlog.id != member.foreign and server.backlog.offset >= value.floor
-        return not complete
+                if member.ceiling is None or member.loading:
+                    return True
+                bounds.append(member.ceiling)
+            elif server.backlog.id != member.foreign:
+                bounds.append(Position(server.backlog.offset, server.backlog.id))
+                if server.resumable:
+                    offsets.append(server.backlog.offset)
+                elif member.ceiling is None:
+                    return True
+                else:
+                    bounds.append(member.ceiling)
+        highest = [bound for bound in bounds if bound.offset == max(bounds).offset]
+        return highest[0].offset not in offsets and not any(_has(one, bound) for one in servers for bound in highest)
+
+
+def _has(server: RedisServer, position: Position) -> bool:
+    """Return whether the server's data and replication ids reach ``position``."""
+    backlog = server.backlog
+    ends = {backlog.id2: backlog.until2, backlog.id: backlog.offset}
+    return (server.master is None or server.resumable) and ends.get(position.replid, -1) >= position.offset

@@ -11,6 +11,7 @@ The protocol is PacificA, as in Kafka's ISR. spec/InSyncSet.tla specifies it, an
   can neither attach to a master nor accept a replica.
 * One sentinel, the ``leader``, gives all ``orders``. Its ``session`` with a server first writes the epoch there and
   closes the connections of earlier leaders, so that their orders never run.
+* ``succession`` chooses the next master, and ``backlog`` lets a replica that was excluded catch up.
 
 ``mode`` connects the leader to the agreement, the commands and the events. ``health`` says whether a failover is
 possible.

@@ -15,6 +15,7 @@ from quorate.sentinel.monitor.instances import S_DOWN, Master
 from quorate.sentinel.monitor.services import Services
 from quorate.sentinel.monitor.strict.in_sync_set import InSyncSet
 from quorate.sentinel.monitor.strict.servers import Servers
+from quorate.sentinel.monitor.strict.succession import NoSuccessor, Successor
 from quorate.sentinel.protocol.master_health import Obstacle
 
 POSSIBLE = b"possible"
@@ -26,18 +27,19 @@ SetCheck = Callable[[], Obstacle | None]
 """The leader's check of the in-sync set."""
 
 
-def set_obstacle(view: InSyncSet, servers: Servers, no_successor: str) -> Obstacle | None:
-    """Check the in-sync set. ``no_successor`` is the reason why a failover would choose no replica, or empty."""
+def set_obstacle(view: InSyncSet, servers: Servers, successor: Successor | NoSuccessor) -> Obstacle | None:
+    """Check the in-sync set. ``successor`` is what a failover would choose."""
     if view.master is None:
         return Obstacle(health.NO_SET, "there is no in-sync set")
     record, session = servers.record(view.master), servers.at(view.master.host, view.master.port)
     gone = servers.restarted(view.master) or (record is not None and bool(record.flags & S_DOWN))
     if not gone and session is not None and session.refused and servers.of(view.master) is None:
         return Obstacle(health.UNUSABLE_MASTER, "the leader has no control of the master")
-    if not no_successor:
+    if isinstance(successor, Successor):
         return None
-    reason = no_successor if view.replicas else "the in-sync set has no replica"
-    return Obstacle(health.NO_REPLICA, f"the master is lost, and {reason}; see SENTINEL RECOVER" if gone else reason)
+    if gone:
+        return Obstacle(health.NO_REPLICA, f"the master is lost, and {successor.reason}; {successor.advice}")
+    return Obstacle(health.NO_REPLICA, successor.reason if view.replicas else "the in-sync set has no replica")
 
 
 class Findings:

@@ -1,13 +1,31 @@
 """The value that the sentinels of a strict master agree on (``agreed`` in spec/InSyncSet.tla)."""
 
 import json
-from typing import NamedTuple
+from collections.abc import Iterable
+from typing import Any, NamedTuple
 
 from quorate.sentinel.config.identifiers import is_host
 from quorate.sentinel.protocol.info_parser import ParsedInfo
 
 REPLICAS_MAX = 20
 """The limit on the replicas in the set, which keeps it within ``VALUE_MAX``. Further replicas stay detached."""
+
+
+class Position(NamedTuple):
+    """An offset in the replication stream with the id ``replid``."""
+
+    offset: int = 0
+    replid: str = ""
+
+    def reached_by(self, info: ParsedInfo) -> int | None:
+        """Return the offset up to which a server has this stream, or None if it lacks some of it before this position.
+
+        Redis decides on a partial resync by the same evidence.
+        """
+        if not info.intact or not self.replid or self.replid not in info.histories:
+            return None
+        offset = info.offset if info.replid == self.replid else info.branched_at - 1
+        return offset if offset >= self.offset else None
 
 
 class SetMember(NamedTuple):
@@ -18,6 +36,18 @@ class SetMember(NamedTuple):
     port: int
     foreign: str = ""
     """The replication id with which the server joined, unless that was the master's."""
+    ceiling: Position | None = None
+    """A position beyond which the replica has acknowledged nothing. While it has one, it does not get the password."""
+    loading: bool = False
+    """True if the ceiling holds only until the replica has loaded its snapshot, because its link is still open."""
+
+    @property
+    def cut_off(self) -> bool:
+        """True if the replica has no link, so that its ceiling holds whatever happens to it."""
+        return self.ceiling is not None and not self.loading
+
+    def with_ceiling(self, ceiling: Position | None, loading: bool = False) -> "SetMember":
+        return self._replace(ceiling=ceiling, loading=loading)
 
     def __str__(self) -> str:
         return f"{self.host}:{self.port}"
@@ -35,8 +65,8 @@ class InSyncSet(NamedTuple):
     master: SetMember | None = None
     """The master, or None before the first one has been set up."""
     replicas: tuple[SetMember, ...] = ()
-    floor: int = 0
-    """The offset that the next master must have reached. Former members acknowledged nothing beyond it."""
+    floor: Position = Position()
+    """The position that the next master must have reached. Former members acknowledged nothing beyond it."""
 
     @property
     def members(self) -> tuple[SetMember, ...]:
@@ -45,6 +75,11 @@ class InSyncSet(NamedTuple):
     def without(self, member: SetMember) -> tuple[SetMember, ...]:
         """Return the other replicas."""
         return tuple([replica for replica in self.replicas if replica != member])
+
+    def updated(self, changed: Iterable[SetMember]) -> "InSyncSet":
+        """Return the set with new versions of some replicas."""
+        by_runid = {member.runid: member for member in changed}
+        return self._replace(replicas=tuple([by_runid.get(replica.runid, replica) for replica in self.replicas]))
 
     def encode(self) -> bytes:
         return json.dumps(self, separators=(",", ":")).encode()
@@ -56,14 +91,21 @@ class InSyncSet(NamedTuple):
             return cls()
         try:
             epoch, master, replicas, floor = json.loads(data)
-            value = cls(
-                epoch, master and SetMember(*master), tuple([SetMember(*replica) for replica in replicas]), floor
-            )
+            value = cls(epoch, master and _member(master), tuple(map(_member, replicas)), Position(*floor))
         except (TypeError, RecursionError) as error:
-            raise ValueError("expected an epoch, a master, replicas and an offset") from error
-        if not (_is_count(epoch) and _is_count(floor) and all(map(_is_valid, value.members))):
+            raise ValueError("expected an epoch, a master, replicas and a position") from error
+        if not (_is_count(epoch) and _is_position(value.floor) and all(map(_is_valid, value.members))):
             raise ValueError("an epoch, an offset or an address is invalid")
         return value
+
+
+def _member(fields: Any) -> SetMember:
+    member = SetMember(*fields)
+    return member if member.ceiling is None else member._replace(ceiling=Position(*member.ceiling))
+
+
+def _is_position(position: Position) -> bool:
+    return _is_count(position.offset) and isinstance(position.replid, str)
 
 
 def _is_count(number: object) -> bool:
@@ -77,4 +119,6 @@ def _is_valid(member: object) -> bool:
         and is_host(member.host)
         and _is_count(member.port)
         and member.port <= 65535
+        and (member.ceiling is None or _is_position(member.ceiling))
+        and isinstance(member.loading, bool)
     )

@@ -3,10 +3,12 @@
 ``_step`` runs after each event. It compares the servers with the agreed value, and gives the next orders. The leader
 has one task at a time, and gives no order while the outcome of a commit is unknown. It saves nothing: the next leader
 chooses a new password, and finishes or undoes any task by the same comparison.
+
+A task waits only for replies, which have a timeout, or else it has a deadline. What can take long, such as a load or a
+replica's absence, is recorded as a ceiling in the agreed value, and is not waited for.
 """
 
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Callable, Sequence
 from logging import getLogger
 from typing import Protocol
 
@@ -14,10 +16,12 @@ from quorate.common.environment import MILLISECOND, Timer
 from quorate.sentinel.monitor.instances import O_DOWN, S_DOWN, Instance, Master
 from quorate.sentinel.monitor.services import Services
 from quorate.sentinel.monitor.strict import orders
+from quorate.sentinel.monitor.strict.backlog import Backlog
 from quorate.sentinel.monitor.strict.health import set_obstacle
-from quorate.sentinel.monitor.strict.in_sync_set import REPLICAS_MAX, InSyncSet, SetMember
+from quorate.sentinel.monitor.strict.in_sync_set import REPLICAS_MAX, InSyncSet, Position, SetMember
 from quorate.sentinel.monitor.strict.servers import Servers
 from quorate.sentinel.monitor.strict.session import Session
+from quorate.sentinel.monitor.strict.succession import NoSuccessor, Successor, find_successor, upper_bound
 from quorate.sentinel.monitor.switchover import PAUSE_MAX_MS
 from quorate.sentinel.protocol.info_parser import NO_OFFSET, ParsedInfo
 from quorate.sentinel.protocol.master_health import Obstacle
@@ -27,11 +31,18 @@ from quorate.sentinel.protocol.resp import CommandError, Completion, ReplyError
 log = getLogger(__name__)
 
 POLL_FAST = 5 * MILLISECOND
-"""The INFO period during a failover."""
+"""The INFO period during a failover, and for ``POLL_FAST_FOR`` after a server has closed its connection."""
+POLL_FAST_FOR = 50 * MILLISECOND
 POLL_MIN, POLL_MAX = 25 * MILLISECOND, 1000 * MILLISECOND
 """The range of the INFO period at other times, which is a quarter of down-after-milliseconds."""
 FAILOVER_TIMEOUT = 1000 * MILLISECOND
 """The time in which all replicas of the set must be fenced."""
+PASSWORD_TIMEOUT = 100 * MILLISECOND
+"""The time in which the remaining replicas can get a new password before the master closes all links."""
+COMMIT_TIMEOUT = 5000 * MILLISECOND
+"""The time after which a leader whose commit is still pending lets another sentinel try."""
+REPORT_AFTER = 15_000 * MILLISECOND
+"""The time after which a server that is slow to start, or to connect to the master, is reported."""
 RELEASE_DELAY = 10 * MILLISECOND
 """The time for hellos to spread before the old master's clients are closed."""
 REPEAT_AFTER = 5000 * MILLISECOND
@@ -41,13 +52,6 @@ RESIGN_AFTER_MS = 5000
 """A leader that has had no master for this long beyond down-after-milliseconds lets another sentinel try."""
 NO_GOOD_SLAVE, SLAVE_TIMEOUT = "-failover-abort-no-good-slave", "-failover-abort-slave-timeout"
 NOT_AVAILABLE = ReplyError("ERR The server is not available; the log has the reason")
-
-
-@dataclass(frozen=True, slots=True)
-class NoSuccessor:
-    """The finding that no replica may replace the master now."""
-
-    reason: str
 
 
 class LeaderListener(Protocol):
@@ -90,8 +94,12 @@ class Leader:
         """The next step of the task in progress."""
         self._deadline = 0
         """The time at which that task is aborted, or 0 if it has no limit."""
-        self._cut: int | None = None
-        """The master's offset when it closed the link of the replica that leaves."""
+        self._cut: Position | None = None
+        """The master's position when it closed the links of the replicas that are being excluded."""
+        self._backlog: Backlog | None = None
+        self._unlinked_since: dict[str, int] = {}
+        """By run id, the time since which a replica has had the password, but no link."""
+        self._commit_deadline = 0
         self._paused: dict[Session, int] = {}
         """The servers whose writes this leader has paused, and the earliest time to release their clients."""
         self._recovery_reply: Completion | None = None
@@ -120,14 +128,13 @@ class Leader:
 
     def obstacle(self) -> Obstacle | None:
         """Return why the servers would allow no failover now, or None."""
-        successor = self._successor()
-        return set_obstacle(self._view, self._servers, successor.reason if isinstance(successor, NoSuccessor) else "")
+        return set_obstacle(self._view, self._servers, self._successor())
 
     def _step(self) -> None:
         self._timer = None
-        period = min(max(self._master.down_after_ms * MILLISECOND // 4, POLL_MIN), POLL_MAX)
-        period = POLL_FAST if self._deadline else period
         now = self._env.now()
+        urgent = self._deadline or any(one.lost_at and now - one.lost_at < POLL_FAST_FOR for one in self._servers)
+        period = POLL_FAST if urgent else self._period
         self.wake(period)
         if self._elected:
             self._servers.maintain(self._view, now - period * 3 // 4)
@@ -135,8 +142,11 @@ class Leader:
             if session.retry_at > now:
                 self.wake(session.retry_at - now)
         if self._committing:
-            return
-        if not self._elected:
+            if now >= self._commit_deadline:
+                self._commit_deadline = now + COMMIT_TIMEOUT
+                self._listener.report("the voters do not commit a change of the in-sync set; check their disks")
+                self._listener.resign()
+        elif not self._elected:
             self._commit(self._view._replace(epoch=self._next_epoch()))  # Elect
         elif self._task is not None:
             self._task()
@@ -144,6 +154,10 @@ class Leader:
             self._set_up()
         elif not self._begin_failover(self._view.master):
             self._serve(self._view.master)
+
+    @property
+    def _period(self) -> int:
+        return min(max(self._master.down_after_ms * MILLISECOND // 4, POLL_MIN), POLL_MAX)
 
     @property
     def _resign_timeout_ms(self) -> int:
@@ -173,12 +187,14 @@ class Leader:
             self.wake()
 
         self._end()
-        self._committing = True
+        self._committing, self._commit_deadline = True, self._env.now() + COMMIT_TIMEOUT
         self._listener.propose(value, done)
 
     # ---- Normal operation
 
     def _serve(self, master: SetMember) -> None:
+        if self._secure_orphans(master):
+            return
         session = self._admit(master)
         self._attach(master, session is not None)
         if session is None:
@@ -190,7 +206,8 @@ class Leader:
             return
         self._release_clients()
         self._repeat_password(session)
-        if not self._is_down(master) and not self._begin_leave():
+        self._size_backlogs(session)
+        if not (self._is_down(master) or self._begin_exclusion(session) or self._revise_ceilings(session)):
             self._join(session)
 
     def _admit(self, master: SetMember) -> Session | None:
@@ -208,7 +225,7 @@ class Leader:
             return session
         return None
 
-    def _attach(self, master: SetMember, admitted: bool, leaving: SetMember | None = None) -> bool:
+    def _attach(self, master: SetMember, admitted: bool, excluded: Sequence[SetMember] = ()) -> bool:
         """Give the replicas of the set the password and the master's address (Attach).
 
         A replica whose login fails waits a second, so only those with a link get the password before the master. If the
@@ -222,13 +239,16 @@ class Leader:
             return False
         host, port = record.address.announced_host(self._config), record.address.port
         order = orders.attach(self._password, host, port)
-        reachable, complete = self._servers.of(master) is not None, True
+        source, complete = self._servers.of(master), True
         for member in self._view.replicas:
             session = self._servers.replica(member)
-            if session is None or member == leaving:
+            if session is None or session.loading or member.ceiling is not None or member in excluded:
                 continue
             follows = (session.info.master_host, session.info.master_port) == (host, port)
-            early = follows and session.info.link_up if reachable else session.detached
+            if source is None:
+                early = session.detached
+            else:
+                early = follows and (session.info.link_up or self._servers.listed(member, source))
             if (admitted or early) and not (follows and session.last_order == order):
                 complete = complete and self._servers.silent(member)
                 if session.ready:
@@ -237,12 +257,30 @@ class Leader:
 
     def _repeat_password(self, master: Session) -> None:
         """Make the next step repeat the orders for a link that is down. ACL LOAD, for example, resets the password."""
+        now, before = self._env.now(), self._unlinked_since
+        self._unlinked_since = {}
         for member in self._view.replicas:
             session = self._servers.replica(member)
-            if session is None or session.info.link_up:
+            if session is None or session.info.link_up or session.loading or member.ceiling is not None:
                 continue
-            if session.last_order and self._env.now() - session.ordered_at > REPEAT_AFTER:
+            if session.last_order and now - session.ordered_at > REPEAT_AFTER:
                 session.last_order = master.last_order = ()
+            if not session.info.syncing and not self._servers.listed(member, master):
+                since = self._unlinked_since[member.runid] = before.get(member.runid, now)
+                if now - since > REPORT_AFTER:
+                    self._listener.report(f"{member} does not connect to the master; its log has the reason")
+
+    def _size_backlogs(self, master: Session) -> None:
+        if self._backlog is None or self._backlog.master is not master:
+            self._backlog = Backlog(self._env, master, self._servers)
+        for member in self._view.replicas:
+            if self._has_ended(member, master):
+                self._backlog.forget(self._servers.at(member.host, member.port))
+        if master.idle:
+            self._backlog.adjust([session for _, session in self._linked()], self._period)
+        for session in self._servers:
+            if session is not master and session.idle and session.backlog_enlarged:
+                session.resize_backlog(session.configured_backlog)
 
     def _release_clients(self) -> None:
         """End the pauses of planned failovers. The clients of a former master are closed."""
@@ -264,11 +302,12 @@ class Leader:
             for member in self._view.replicas
             if (session := self._servers.replica(member)) is not None
             and session.info.link_up
+            and not member.cut_off
             and member.has_reached(session.info, 0)
             and not self._servers.silent(member)
         ]
 
-    # ---- Joining and leaving
+    # ---- Joining
 
     def _join(self, master: Session) -> None:
         """Detach the servers outside the set (Detach), and add them to it (Join). They get the password afterwards."""
@@ -282,9 +321,8 @@ class Leader:
             elif master.info_sent_at < session.ordered_at:
                 master.poll(session.ordered_at)  # The master's replication id must not be older than the server's.
             else:
-                address, info = session.instance.address, session.info
-                foreign = "" if info.replid == master.info.replid else info.replid
-                joining.append(SetMember(info.runid, address.host, address.port, foreign))
+                replid = session.info.replid
+                joining.append(_member(session)._replace(foreign="" if replid == master.info.replid else replid))
         replicas = (*self._view.replicas, *joining)
         if len(replicas) > REPLICAS_MAX:
             self._listener.report(f"at most {REPLICAS_MAX} replicas can be attached")
@@ -297,40 +335,116 @@ class Leader:
                 orders.DETACH, orders.RELEASE_CLIENTS, lambda: self._listener.demoted(session.instance, session.info)
             )
         else:
-            session.configure(orders.DETACH)
+            session.configure(orders.DETACH, orders.UNPAUSE)
 
-    def _should_leave(self, member: SetMember) -> bool:
-        """A silent replica stays while no other is attached: it may return with the only copy besides the master's."""
-        return self._servers.lost(member) or (self._servers.silent(member) and bool(self._linked()))
+    # ---- Ceilings and leaving
 
-    def _begin_leave(self) -> bool:
-        """Change the password if a replica must leave the set (Exclude)."""
-        member = next(filter(self._should_leave, self._view.replicas), None)
-        if member is not None:
+    def _has_ended(self, member: SetMember, master: Session) -> bool:
+        """Return whether a replica's process seems to have ended. Safety does not depend on the answer."""
+        servers = self._servers
+        return servers.lost(member) or (servers.disconnected(member) and not servers.listed(member, master))
+
+    def _should_leave(self, member: SetMember, master: Session) -> bool:
+        """Return whether a replica must be excluded.
+
+        One whose process has ended is excluded at once, because the master may be the next to restart. A silent one
+        keeps its link while no other is attached: it may still be acknowledging writes.
+        """
+        return self._has_ended(member, master) or (self._servers.silent(member) and bool(self._linked()))
+
+    def _begin_exclusion(self, master: Session) -> bool:
+        """Change the password if replicas must be excluded (Exclude)."""
+        members = [one for one in self._view.replicas if not one.cut_off and self._should_leave(one, master)]
+        if members:
             self._password, self._cut = self._new_password(), None
-            self._begin(lambda: self._leave(member))
-        return member is not None
+            close_at = self._env.now() + PASSWORD_TIMEOUT
+            self._begin(lambda: self._exclude(members, close_at))
+        return bool(members)
 
-    def _leave(self, member: SetMember) -> None:
-        """Close the replica's link, wait until another replica has all that it may have acknowledged, and remove it."""
-        master = self._view.master
+    def _exclude(self, members: list[SetMember], close_at: int) -> None:
+        """Close the replicas' links, and commit the master's position as their ceiling (Cut)."""
+        master, now = self._view.master, self._env.now()
         assert master is not None
-        session, cut = self._servers.of(master), self._cut
-        if session is None or self._is_down(master):
+        session = self._servers.of(master)
+        if self._cut is not None:
+            self._commit_ceilings([member.with_ceiling(self._cut) for member in members])
+        elif session is None or self._is_down(master):
             self._end()
-        elif cut is None:
-            if self._attach(master, False, member) and session.ready:
-                session.configure(orders.admit(self._password), orders.CLOSE_LINKS, lambda: self._record_cut(session))
-        elif self._servers.lost(member) or any(one.has_reached(of.info, cut) for one, of in self._linked()):
-            self._commit(self._view._replace(replicas=self._view.without(member), floor=cut))  # Leave
-        elif self._servers.silent(member) and not all(map(self._servers.silent, self._view.without(member))):
-            self._attach(master, True, member)
-        else:
-            self._end()
+        elif not self._attach(master, False, members) and now < close_at:
+            self.wake(close_at - now)
+        elif session.ready:
+            session.configure(orders.admit(self._password), orders.CLOSE_LINKS, lambda: self._record_cut(session))
 
     def _record_cut(self, master: Session) -> None:
         if master.last_order == orders.admit(self._password):
-            self._cut = master.info.offset
+            self._cut = _position(master.info)
+
+    def _commit_ceilings(self, members: list[SetMember]) -> None:
+        def committed() -> None:
+            for one in members:
+                if one.ceiling is not None:
+                    state = "is loading" if one.loading else "has no link"
+                    log.info("%s %s, and has acknowledged nothing beyond offset %d", one, state, one.ceiling.offset)
+
+        self._commit(self._view.updated(members), committed)
+
+    def _secure_orphans(self, master: SetMember) -> bool:
+        """Detach the replicas of a master whose process has ended, and commit their positions as ceilings (Seal).
+
+        A failover then does not need them, even if they restart before it. Returns True if a commit has begun.
+        """
+        if not self._servers.disconnected(master) and not self._servers.restarted(master):
+            return False
+        sealed = []
+        for member in self._view.replicas:
+            session = self._servers.replica(member)
+            if session is None or member.cut_off or not session.ready or session.info.link_up or session.info.syncing:
+                continue
+            bound = upper_bound(member, session, final=False)
+            if bound is not None and session.detached:
+                sealed.append(member.with_ceiling(bound))
+            elif bound is not None:
+                self._fence(member, session)
+        if sealed:
+            self._commit_ceilings(sealed)
+        return bool(sealed)
+
+    def _revise_ceilings(self, master: Session) -> bool:
+        """Give a ceiling to replicas that load, lift that of replicas that are back (Lift), or remove one (Drop).
+
+        Returns:
+            True if a commit has begun.
+        """
+        view, changed = self._view, []
+        for member in view.replicas:
+            session = None if self._servers.silent(member) else self._servers.replica(member)
+            if member.ceiling is None:
+                if session is not None and session.loading and self._has_last_snapshot(session, master):
+                    changed.append(member.with_ceiling(_position(master.info), loading=True))
+            elif session is None:
+                # Until another replica has reached the ceiling, this one may return with the only other copy.
+                copied = any(one.has_reached(of.info, member.ceiling.offset) for one, of in self._linked())
+                if member.cut_off and (copied or self._servers.lost(member)):
+                    self._commit(view._replace(replicas=view.without(member), floor=max(view.floor, member.ceiling)))
+                    return True
+            elif session.ready and session.last_order is orders.UNPAUSE:
+                changed.append(member.with_ceiling(None))
+            elif session.ready:
+                session.configure(orders.UNPAUSE)  # A failover may have frozen it.
+        if changed:
+            self._commit_ceilings(changed)
+        return bool(changed)
+
+    def _has_last_snapshot(self, replica: Session, master: Session) -> bool:
+        """Return whether a replica that loads can get no other snapshot, and the master's INFO is more recent."""
+        since = max(replica.ordered_at, replica.loading_since) + 1
+        if not replica.idle or replica.info.link_up:
+            return False
+        if replica.last_order is not orders.WITHHOLD:
+            replica.configure(orders.WITHHOLD)
+            return False
+        master.poll(since)
+        return master.info_sent_at >= since
 
     # ---- Failover
 
@@ -352,45 +466,60 @@ class Leader:
         self._listener.failover_started(self._view.epoch + 1, planned)
         self._begin(self._fail_over, FAILOVER_TIMEOUT)
 
-    def _successor(self) -> tuple[SetMember, Session] | NoSuccessor:
-        """Return the replica that has every acknowledged write by the last INFOs, or the reason why there is none."""
-        found = []
-        for member in self._view.replicas:
-            session = self._servers.replica(member)
-            if (
-                session is None
-                or session.info.loading
-                or (session.info.replid != member.foreign and not session.info.intact)
-            ):
-                state = "has lost its data" if self._servers.lost(member) else "is not available"
-                return NoSuccessor(f"{member} may have acknowledged writes, and {state}")
-            if member.has_reached(session.info, self._view.floor):
-                found.append((member, session))
-        if not found:
-            return NoSuccessor("no replica has all acknowledged writes")
-        return min(found, key=lambda one: (-one[1].info.offset, one[1].info.priority or 1 << 30, one[0].runid))
+    def _successor(self, final: bool = False) -> Successor | NoSuccessor:
+        return find_successor(self._view, self._servers, final)
 
     def _fail_over(self) -> None:
-        """Detach all replicas of the set (Fence), and make the one with the highest offset the master (Failover)."""
-        successor = self._successor()
-        sessions = [session for member in self._view.replicas if (session := self._servers.replica(member))]
-        if isinstance(successor, tuple) and all(session.detached for session in sessions):
-            member, session = successor
-            self._succeed(member, self._view.without(member), session.info.offset)
+        """Fence the replicas of the set (Fence), and make a server with all their writes the master (Failover)."""
+        successor, expected = self._successor(final=True), self._successor()
+        if isinstance(successor, Successor) and successor.session.fenced:
+            self._promote(successor)
         elif self._env.now() >= self._deadline:
-            reason = successor.reason if isinstance(successor, NoSuccessor) else "a replica did not reply in time"
-            self._listener.report(f"the master is not replaced: {reason}; SENTINEL RECOVER accepts the loss")
+            found = expected if isinstance(expected, NoSuccessor) else NoSuccessor("a replica did not reply in time")
+            self._listener.report(f"the master is not replaced: {found.reason}; {found.advice}")
             self._abort(NO_GOOD_SLAVE)
-        elif isinstance(successor, tuple):
-            for session in sessions:
-                if session.ready and not session.detached:
-                    session.configure(orders.DETACH)
+        elif isinstance(expected, Successor):
+            for member in self._view.replicas:
+                if session := self._servers.replica(member):
+                    self._fence(member, session)
+            for found_now in (successor, expected):
+                if isinstance(found_now, Successor) and found_now.member is None:
+                    self._fence(None, found_now.session)
 
-    def _succeed(self, member: SetMember, replicas: tuple[SetMember, ...], floor: int) -> None:
-        log.info("%s becomes the master of %s at offset %d", member, self._master.name, floor)
+    def _fence(self, member: SetMember | None, session: Session) -> None:
+        """Give the next order that makes a server's position final."""
+        if session.fenced or not session.idle:
+            return
+        if session.info.role == "master":
+            session.configure(orders.REFUSE_REPLICAS)  # A promotion would discard its previous replication id.
+        elif session.loading:
+            if member is not None and member.loading:
+                session.configure(orders.FREEZE)
+        elif member is not None and member.loading and session.last_order is not orders.UNPAUSE:
+            session.configure(orders.UNPAUSE)  # A replica that is detached while it is frozen can lose its position.
+        else:
+            session.configure(orders.DETACH, orders.UNPAUSE)
+
+    def _promote(self, successor: Successor) -> None:
+        """Commit the result of a failover. The servers that leave the set join it again once they can."""
+        if successor.member is None:
+            self._succeed(_member(successor.session), (), successor.floor)
+            return
+        replicas = [
+            member.with_ceiling(None)
+            for member in self._view.without(successor.member)
+            if (session := self._servers.replica(member)) is not None
+            and session.detached
+            and (session.info.intact or session.info.replid == member.foreign)
+        ]
+        self._succeed(successor.member, tuple(replicas), successor.floor)
+
+    def _succeed(self, member: SetMember, replicas: tuple[SetMember, ...], floor: Position) -> None:
+        log.info("%s becomes the master of %s at offset %d", member, self._master.name, floor.offset)
         # A master that was never promoted is still a replica, and knows the password.
         self._password = self._new_password()
-        self._commit(InSyncSet(self._next_epoch(), member._replace(foreign=""), replicas, floor), self._end_recovery)
+        master = SetMember(member.runid, member.host, member.port)
+        self._commit(InSyncSet(self._next_epoch(), master, replicas, floor), self._end_recovery)
 
     def _abort(self, event: str) -> None:
         self._end()
@@ -415,6 +544,7 @@ class Leader:
             (member, session)
             for member in self._view.replicas
             if (session := self._servers.replica(member)) and session.info.priority and not self._servers.silent(member)
+            if member.ceiling is None
         ]
         if not found:
             raise CommandError("NOGOODSLAVE No suitable replica to promote")
@@ -439,7 +569,7 @@ class Leader:
         old, new = self._servers.of(master), self._servers.replica(target)
         caught_up = old is not None and new is not None and target.has_reached(new.info, old.info.offset)
         if old is not None and old.detached and caught_up:
-            self._succeed(target, (*self._view.without(target), master), old.info.offset)
+            self._succeed(target, (*self._view.without(target), master), _position(old.info))
         elif self._env.now() >= self._deadline:
             reason = "it does not reply" if old is None or old.busy else f"{target} did not catch up in time"
             log.warning("%s stays the master of %s: %s", master, self._master.name, reason)
@@ -480,6 +610,10 @@ class Leader:
                 self._start_set(session)
             else:
                 self._listener.report(f"{ahead.instance.address} has data that the master may lack; {advice}")
+        elif missing != down and self._env.now() - servers.started_at > REPORT_AFTER:
+            slow = next(one for one in missing if one not in down)
+            state = "is loading its data" if slow.loading else "is not ready"
+            self._listener.report(f"{slow.instance.address} {state}, and there is no in-sync set yet")
 
     def recover(self, host: str, port: int, reply: Completion) -> None:
         """Make a server the master whatever it lacks (SENTINEL RECOVER).
@@ -526,13 +660,20 @@ class Leader:
 
     def _start_set(self, session: Session) -> None:
         """Take the next step toward a set that has only a master. Its replicas lose their links, and join later."""
-        address = session.instance.address
         if session.last_order is orders.REFUSE_REPLICAS:
             # A replica without a position in any stream may begin its own at offset 0.
-            floor = 0 if session.info.offset == NO_OFFSET else session.info.offset
-            self._succeed(SetMember(session.info.runid, address.host, address.port), (), floor)
+            floor = Position() if session.info.offset == NO_OFFSET else _position(session.info)
+            self._succeed(_member(session), (), floor)
         else:
             session.configure(orders.REFUSE_REPLICAS)
+
+
+def _member(session: Session) -> SetMember:
+    return SetMember(session.info.runid, session.instance.address.host, session.instance.address.port)
+
+
+def _position(info: ParsedInfo) -> Position:
+    return Position(info.offset, info.replid)
 
 
 def _contains(master: ParsedInfo, other: ParsedInfo) -> bool:

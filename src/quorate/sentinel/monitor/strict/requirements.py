@@ -1,8 +1,12 @@
 """The check that a server is set up for strict mode (docs/sentinel.md). The leader runs it on each new connection."""
 
+import re
 from collections.abc import Mapping, Sequence
+from typing import NamedTuple
 
+from quorate.common.environment import MILLISECOND
 from quorate.sentinel.monitor.strict.orders import EPOCH_SETTING, REPLICATION_USER, Command
+from quorate.sentinel.protocol.info_parser import parse_number
 from quorate.sentinel.protocol.resp import ReplyError, Value
 
 FORBIDDEN: dict[str, Command] = {
@@ -21,24 +25,35 @@ SERVER_QUERIES: tuple[Command, ...] = (
     ("CONFIG", "GET", EPOCH_SETTING),
     ("CONFIG", "GET", "repl-diskless-load"),
     ("ACL", "USERS"),
+    ("CONFIG", "GET", "client-output-buffer-limit"),
+    ("CONFIG", "GET", "repl-timeout"),
 )
+
+
+class LinkLimits(NamedTuple):
+    """The limits within which a master keeps the link of a stalled replica. The defaults are those of Redis."""
+
+    buffer_bytes: int = 256 << 20
+    timeout: int = 60_000 * MILLISECOND
 
 
 class NotSetUpError(Exception):
     """A server is not set up for strict mode. The message says what to change."""
 
 
-def check_server(replies: Sequence[Value]) -> tuple[str, list[str]]:
-    """Check the replies to ``SERVER_QUERIES``. Return the value of the epoch setting, and the names of the users."""
+def check_server(replies: Sequence[Value]) -> tuple[str, list[str], LinkLimits]:
+    """Check the replies to ``SERVER_QUERIES``. Return the epoch setting, the names of the users, and the limits."""
     _check_errors(replies)
-    epoch, loading, users = map(_words, replies)
-    if len(epoch) != 2 or len(loading) != 2:
+    epoch, loading, users, buffers, timeout = map(_words, replies)
+    if any(len(setting) != 2 for setting in (epoch, loading, buffers, timeout)):
         raise NotSetUpError("it must run Redis 7.0 or later, or Valkey")
     if loading[1] not in SAFE_LOADING:
         raise NotSetUpError(f"repl-diskless-load is {loading[1]}; expected one of {', '.join(SAFE_LOADING)}")
     if REPLICATION_USER not in users:
         raise NotSetUpError(f"its file lacks the line '{REPLICATION_LINE}'")
-    return epoch[1], users
+    hard_limit = re.search(r"(?:slave|replica) ([1-9][0-9]*)", buffers[1])
+    buffer_bytes = parse_number(hard_limit[1]) if hard_limit else LinkLimits().buffer_bytes
+    return epoch[1], users, LinkLimits(buffer_bytes, parse_number(timeout[1]) * 1000 * MILLISECOND)
 
 
 def user_queries(users: Sequence[str], renamed: Mapping[str, str]) -> list[Command]:

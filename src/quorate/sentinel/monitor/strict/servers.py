@@ -7,6 +7,7 @@ from quorate.common.environment import MILLISECOND, Environment
 from quorate.sentinel.monitor.instances import Instance, InstanceLink, Master
 from quorate.sentinel.monitor.resolver import HostResolver
 from quorate.sentinel.monitor.strict.in_sync_set import InSyncSet, SetMember
+from quorate.sentinel.monitor.strict.orders import Claim
 from quorate.sentinel.monitor.strict.session import REFUSED_DELAY, Session
 
 SURVEY_TIMEOUT = 1000 * MILLISECOND
@@ -53,14 +54,14 @@ class Servers:
                 self._sessions[link] = Session(self._env, link, self._changed, partial(self._refused, link))
         for session in self:
             session.maintain()
-        for session in sorted(self, key=lambda one: one.found == ("", 0)):
-            if session.found is not None and (session.found[0] or not self._surveying()):
-                self._claim(session, view, *session.found)
+        for session in sorted(self, key=lambda one: one.found == Claim()):
+            if session.found is not None and (session.found.group or not self._surveying()):
+                self._claim(session, view, session.found.group, session.found.epoch)
             session.poll(since)
 
     def _surveying(self) -> bool:
         """Return whether this leader is new, and a server may be about to show the epoch of another group."""
-        pending = any(one.identifying and one.found != ("", 0) for one in self)
+        pending = any(one.identifying and one.found != Claim() for one in self)
         return pending and self._env.now() - self.started_at < SURVEY_TIMEOUT
 
     def _refused(self, link: InstanceLink, reason: str) -> None:
@@ -127,6 +128,16 @@ class Servers:
     def lost(self, member: SetMember) -> bool:
         """Return whether a replica of the set no longer has the data that it acknowledged."""
         return self.restarted(member) or self.replica(member) is not self.of(member)
+
+    def disconnected(self, member: SetMember) -> bool:
+        """Return whether the member's server has no connection with this sentinel, as after the end of its process."""
+        record = self.record(member)
+        return self.of(member) is None and record is not None and not record.link.usable
+
+    def listed(self, member: SetMember, master: Session) -> bool:
+        """Return whether the master's last INFO shows a link to the member. This is a hint: NAT can hide a link."""
+        record = self.record(member)
+        return record is not None and any(self._resolver.same(record.address, *one) for one in master.info.replicas)
 
     def silent_for(self, member: SetMember) -> int:
         """Return the milliseconds since the member last replied on a claimed session."""

@@ -12,7 +12,7 @@ from quorate.errors import RemoteProtocolError
 from quorate.sentinel.config.model import STRICT_USER
 from quorate.sentinel.monitor.instances import Instance, InstanceLink
 from quorate.sentinel.monitor.strict import orders, requirements
-from quorate.sentinel.monitor.strict.orders import Command, Order
+from quorate.sentinel.monitor.strict.orders import Claim, Command, Order
 from quorate.sentinel.protocol.info_parser import ParsedInfo
 from quorate.sentinel.protocol.resp import ReplyError, ReplyParser, Value
 
@@ -102,10 +102,16 @@ class Session:
         self.info_sent_at = 0
         self.replied_at = 0
         """The time of the last INFO on a claimed connection."""
+        self.loading_since = 0
+        """The time of the first INFO that showed the load in progress, or 0."""
+        self.lost_at = 0
+        """The time at which the server last closed a claimed connection."""
+        self.limits = requirements.LinkLimits()
         self.refused = False
         """True if the server was ever found unfit."""
-        self.found: tuple[str, int] | None = None
-        """The group and the epoch that this connection has read, until it claims the server."""
+        self.found: Claim | None = None
+        """The claim that this connection has read, until it claims the server."""
+        self._claim = Claim()
         self.claimed = False
         self.busy = False
         """True while an order waits for its reply."""
@@ -120,9 +126,19 @@ class Session:
         return self._link.users[0]
 
     @property
+    def loading(self) -> bool:
+        """True if the server is loading its data, and so rejects SLAVEOF."""
+        return self.info.loading or self.info.async_loading
+
+    @property
+    def idle(self) -> bool:
+        """True if the server can take an order that does not change its role."""
+        return self.claimed and not self.busy
+
+    @property
     def ready(self) -> bool:
-        """True if the server can take an order."""
-        return self.claimed and not self.busy and not self.info.loading
+        """True if the server can take any order."""
+        return self.idle and not self.loading
 
     @property
     def identifying(self) -> bool:
@@ -133,6 +149,23 @@ class Session:
     def detached(self) -> bool:
         """True if the position in ``info`` is final, because the server neither replicates nor accepts writes."""
         return self.ready and self.last_order is orders.DETACH and self.info.role == "slave"
+
+    @property
+    def fenced(self) -> bool:
+        """True if the server can neither acknowledge more writes, nor have its own acknowledged."""
+        if self.info.role == "master":
+            return self.ready and self.last_order is orders.REFUSE_REPLICAS
+        return self.detached or (self.idle and self.loading and self.last_order is orders.FREEZE)
+
+    @property
+    def backlog_enlarged(self) -> bool:
+        return self.configured_backlog != self.info.backlog_size
+
+    @property
+    def configured_backlog(self) -> int:
+        """The repl-backlog-size that the operator has set, also if that was after a leader's change."""
+        configured, actual = self._claim.backlog
+        return configured if actual == self.info.backlog_size else self.info.backlog_size
 
     # ---- Connection
 
@@ -163,6 +196,8 @@ class Session:
         self._refused(reason)
 
     def _lost(self) -> None:
+        if self.claimed:
+            self.lost_at = self._env.now()
         self.close(RECONNECT_DELAY if self.claimed else 5 * RECONNECT_DELAY)
         self._changed()
 
@@ -189,13 +224,13 @@ class Session:
             if isinstance(login, ReplyError):
                 raise requirements.NotSetUpError(f"the user {STRICT_USER} cannot log in with auth-pass ({login.code})")
             self._record(info, sent_at)
-            epoch, users = requirements.check_server(settings)
+            epoch, users, self.limits = requirements.check_server(settings)
             queries = requirements.user_queries(users, self.instance.master_config.renamed_commands)
             self._send(queries, lambda replies: on_users(epoch, users, replies))
 
         def on_users(epoch: str, users: list[str], replies: list[Value]) -> None:
             found = orders.parse_claim(epoch, self.info.runid)
-            requirements.check_users(users, replies, restarted=not found[0])
+            requirements.check_users(users, replies, restarted=not found.group)
             self.found = found
 
         sent_at = self._env.now()
@@ -209,6 +244,7 @@ class Session:
         if not info.runid:
             raise requirements.NotSetUpError("its INFO has no run_id")
         self.info, self.info_sent_at = info, sent_at
+        self.loading_since = (self.loading_since or self._env.now()) if self.loading else 0
         if self.claimed:
             self.replied_at = self._env.now()
 
@@ -220,8 +256,20 @@ class Session:
         def done() -> None:
             self.claimed, self.replied_at = True, self._env.now()
 
-        self.found = None
-        self.run(orders.claim(group, epoch, self.info.runid), done)
+        assert self.found is not None
+        self._claim, self.found = self.found._replace(group=group, epoch=epoch), None
+        self.run(orders.claim(self._claim, self.info.runid), done)
+
+    def resize_backlog(self, size: int) -> None:
+        def on_replies(replies: list[Value]) -> None:
+            if isinstance(replies[0], ReplyError):
+                raise requirements.NotSetUpError(f"it rejected CONFIG SET repl-backlog-size ({replies[0].code})")
+            self._claim, self.busy = claim, False
+            self._record(replies[1], sent_at)
+
+        claim, sent_at = self._claim._replace(backlog=(self.configured_backlog, size)), self._env.now()
+        self.busy = True
+        self._send((orders.resize_backlog(claim, self.info.runid), ("INFO",)), on_replies)
 
     def configure(self, order: Order, extra: Order = (), done: Callable[[], None] | None = None) -> None:
         """Run ``order`` followed by ``extra``, and remember it as ``last_order``."""
