@@ -7,6 +7,8 @@ from tests.simulation.sentinel.scenario import FIRST
 from tests.simulation.sentinel.test_health import until_all_say
 from tests.simulation.sentinel.test_strict import Strict
 
+from quorate.sentinel.monitor.monitor import NOT_SAVED
+from quorate.sentinel.protocol.resp import ReplyError
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 from quorate.simulation.sentinel.world import MASTER
 
@@ -79,8 +81,9 @@ def test_replica_that_finishes_its_load_after_the_failover_confirms_nothing_for_
 
 def test_failover_waits_for_a_load_that_may_have_the_only_copy_and_says_so() -> None:
     scenario = Strict(1, **LIGHT)
-    begin_load(scenario)
     block(scenario, SECOND_SERVER, FIRST)
+    scenario.wait_for_writes()
+    begin_load(scenario)
     scenario.run_for(SECOND)
     scenario.kill(FIRST)
     scenario.until_refused("is loading its data; the sentinels try again when it has finished")
@@ -94,7 +97,7 @@ def test_failover_waits_for_a_load_that_may_have_the_only_copy_and_says_so() -> 
 
 def test_absent_replica_does_not_block_the_leader_while_another_one_lags() -> None:
     """The leader must attach the restarted server, although no replica has reached the absent one's ceiling."""
-    scenario = Strict(1, replicas=3, **LIGHT)
+    scenario = Strict(1, replicas=3, link_timeout=3 * SECOND, **LIGHT)
     scenario.kill(FIRST + 3)
     scenario.until_set(FIRST, SECOND_SERVER, LAST)
     block(scenario, SECOND_SERVER, FIRST)
@@ -109,8 +112,8 @@ def test_absent_replica_does_not_block_the_leader_while_another_one_lags() -> No
 def test_server_that_delays_the_first_set_is_reported() -> None:
     scenario = Strict(1, **LIGHT)
     scenario.wipe_sentinels()
-    scenario.world.options["loading"] = 60 * SECOND
     for sid in scenario.world.servers:
+        scenario.world.options["loading"] = 60 * SECOND if sid == LAST else 0
         scenario.restart(sid)
     until_all_say(scenario, "no-set", "is loading its data, and there is no in-sync set yet")
 
@@ -123,13 +126,23 @@ def test_commit_that_waits_for_the_disks_is_reported() -> None:
     scenario.until(lambda: any("do not commit" in text for text in scenario.texts("-strict-error")), 10 * SECOND)
 
 
-def test_save_that_does_not_end_is_reported(caplog: pytest.LogCaptureFixture) -> None:
+def test_save_that_does_not_end_fails(caplog: pytest.LogCaptureFixture) -> None:
     scenario = Strict(1, **LIGHT)
     sid = scenario.followers()[0]
     scenario.world.disks[sid].slow(1_000_000)
-    scenario.world.send(sid, "SENTINEL", "FLUSHCONFIG")
-    scenario.until(lambda: scenario.monitor(sid).persistence.failed, 11 * SECOND)
-    assert "is still being saved" in caplog.text
+    replies: list[ReplyError | None] = []
+    scenario.monitor(sid).flush_config(replies.append)
+    scenario.until(lambda: replies, 11 * SECOND)
+    assert replies == [NOT_SAVED]
+    assert "the disk has not responded" in caplog.text
+
+
+def test_failover_is_announced_although_the_leaders_disk_hangs() -> None:
+    scenario = Strict(1, **LIGHT)
+    scenario.world.disks[scenario.leading()].slow(1_000_000)
+    scenario.kill(FIRST)
+    scenario.until(lambda: len(scenario.texts("+switch-master")) == 3, 15 * SECOND)
+    scenario.assert_nothing_lost()
 
 
 # ---- Stalls
@@ -197,7 +210,7 @@ def restart_in_turn(scenario: Strict, order: tuple[int, ...], snapshots: bool = 
 
 @pytest.mark.parametrize("order", list(permutations((FIRST, SECOND_SERVER, LAST))), ids=str)
 def test_rolling_restart_from_snapshots_needs_no_operator(order: tuple[int, ...]) -> None:
-    scenario = Strict(1, think=10 * MILLISECOND, down_after=30 * SECOND, sync_delay=5 * SECOND)
+    scenario = Strict(1, think=50 * MILLISECOND, down_after=30 * SECOND, sync_delay=5 * SECOND)
     for _ in range(2):  # The second time, the files no longer name the master.
         restart_in_turn(scenario, order)
         until_recovered(scenario)

@@ -19,7 +19,7 @@ log = getLogger(__name__)
 SAVE_DELAY = 50 * MILLISECOND
 """The time for which changes are batched if no caller waits for them."""
 OVERDUE_AFTER = 10_000 * MILLISECOND
-"""The time after which a save that has not ended is reported. Its callers keep waiting: it may still succeed."""
+"""The time after which a save that has not ended counts as failed, so that nothing waits for a disk that hangs."""
 
 SaveCallback = Callable[[StorageError | None], None]
 """Receives None once a file is durable, or else the error. A sentinel keeps running after a failed save."""
@@ -43,6 +43,8 @@ class Persistence:
         self._changes = 0
         self._saved = 0
         self._saving = False
+        self._overdue: StorageError | None = None
+        """The error for all callers until the save in progress ends."""
         self._waiting: deque[tuple[int, SaveCallback]] = deque()
         self._timer: Timer | None = None
         self.save_time = 0
@@ -67,6 +69,9 @@ class Persistence:
         if self._saved == self._changes:
             done(None)
             return
+        if self._overdue is not None:
+            done(self._overdue)
+            return
         self._waiting.append((self._changes, done))
         if not self._saving:
             self._save()
@@ -89,7 +94,7 @@ class Persistence:
         self._saving = True
         covered = self._changes
         started_at = self._env.now()
-        self._timer = self._env.call_at(started_at + OVERDUE_AFTER, self._overdue)
+        self._timer = self._env.call_at(started_at + OVERDUE_AFTER, self._give_up)
 
         def saved(error: StorageError | None) -> None:
             self.save_time = self._env.now() - started_at
@@ -97,12 +102,17 @@ class Persistence:
 
         self._write(saved)
 
-    def _overdue(self) -> None:
+    def _give_up(self) -> None:
+        self._overdue = error = StorageError(f"the disk has not responded for {OVERDUE_AFTER // MILLISECOND} ms")
         self.failed = True
-        log.warning("the configuration is still being saved; until the disk responds, this sentinel does not vote")
+        log.warning("the configuration could not be saved: %s", error)
+        waiting, self._waiting = self._waiting, deque()
+        for _, done in waiting:
+            done(error)
 
     def _done(self, covered: int, error: StorageError | None) -> None:
         self.stop()
+        self._overdue = None
         self._saving, self.failed = False, error is not None
         if error is not None:
             log.warning("the configuration could not be saved: %s", error)

@@ -20,7 +20,7 @@ class AnnouncedEpochs:
     def __init__(self) -> None:
         self.current = self.config = self.vote = 0
         self.unsaved = False
-        """True if its disk has failed. It keeps announcing the master, but no longer votes."""
+        """True if its disk has failed or hung. It keeps announcing the master, but no longer votes."""
         self.wiped = False
         """True if it has lost its file. Hellos from before that can still arrive."""
 
@@ -94,6 +94,7 @@ class SentinelInvariants:
 
     def stepped(self, sid: int, monitor: Monitor) -> None:
         """Check the configuration that the sentinel would report to a client. This runs after each event."""
+        self.announced[sid].unsaved |= monitor.persistence.failed
         master = monitor.masters.get(self._world.master_name)
         if master is None:
             return

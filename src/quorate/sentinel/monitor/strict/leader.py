@@ -662,7 +662,8 @@ class Leader:
         """Take the next step toward a set that has only a master. Its replicas lose their links, and join later."""
         if session.last_order is orders.REFUSE_REPLICAS:
             # A replica without a position in any stream may begin its own at offset 0.
-            floor = Position() if session.info.offset == NO_OFFSET else _position(session.info)
+            # The floor has no replication id, so that no server outside the set can undo this choice.
+            floor = Position(0 if session.info.offset == NO_OFFSET else session.info.offset)
             self._succeed(_member(session), (), floor)
         else:
             session.configure(orders.REFUSE_REPLICAS)
