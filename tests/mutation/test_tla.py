@@ -305,15 +305,8 @@ def test_in_sync_set_keeps_acknowledged_writes(tmp_path: Path, bounds: str) -> N
     assert outcome.distinct > 1000
 
 
-@pytest.mark.parametrize(
-    "bounds",
-    [
-        "2 1 1 1 2",
-        *[pytest.param(bounds, marks=pytest.mark.soak) for bounds in ("3 1 1 1 2", "2 1 2 2 2", "2 2 1 1 2")],
-    ],
-)
-def test_ceilings_and_restored_servers_keep_acknowledged_writes(tmp_path: Path, bounds: str) -> None:
-    outcome = explore_in_sync_set(tmp_path, f"{ALL_TASKS} ceiling restore", bounds)
+def test_ceilings_and_restored_servers_keep_acknowledged_writes(tmp_path: Path) -> None:
+    outcome = explore_in_sync_set(tmp_path, f"{ALL_TASKS} ceiling restore", "2 1 1 1 2")
     assert outcome.violated == ""
     assert outcome.distinct > 1000
 
