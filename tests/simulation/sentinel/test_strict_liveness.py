@@ -175,6 +175,14 @@ def test_stalled_replica_needs_no_full_sync(leader_dies: bool) -> None:
     scenario.until(lambda: master.backlog.capacity < 4000, 30 * SECOND)
 
 
+def test_backlog_grows_for_a_replica_that_stalls_as_soon_as_it_has_a_link() -> None:
+    scenario = Strict(1, **LIGHT)
+    scenario.restart(LAST)
+    scenario.until(lambda: (link := scenario.server(LAST).link) and link.up)
+    scenario.world.machines[LAST].pause(scenario.now + 20 * SECOND)
+    scenario.until(lambda: scenario.server(FIRST).backlog.capacity > scenario.world.options["backlog"], 2 * SECOND)
+
+
 def test_backlog_returns_to_the_size_that_the_operator_has_set_last() -> None:
     scenario = Strict(1, backlog=10_000, link_timeout=60 * SECOND, **LIGHT)
     master = scenario.server(FIRST)

@@ -41,7 +41,7 @@ class Backlog:
         """Resize the backlog if necessary. The master must be ready.
 
         Args:
-            linked: The replicas of the set that were linked at their last INFO.
+            linked: The replicas of the set that have a link, by their own INFO or the master's.
             period: The time between two INFO requests.
         """
         master, now = self.master, self._env.now()

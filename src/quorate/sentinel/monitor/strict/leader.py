@@ -273,11 +273,15 @@ class Leader:
     def _size_backlogs(self, master: Session) -> None:
         if self._backlog is None or self._backlog.master is not master:
             self._backlog = Backlog(self._env, master, self._servers)
+        linked = []
         for member in self._view.replicas:
+            replica = self._servers.replica(member)
             if self._has_ended(member, master):
                 self._backlog.forget(self._servers.at(member.host, member.port))
+            elif replica and not member.cut_off and (replica.info.link_up or self._servers.listed(member, master)):
+                linked.append(replica)  # It may have stalled before its own INFO showed the link.
         if master.idle:
-            self._backlog.adjust([session for _, session in self._linked()], self._period)
+            self._backlog.adjust(linked, self._period)
         for session in self._servers:
             if session is not master and session.idle and session.backlog_enlarged:
                 session.resize_backlog(session.configured_backlog)
