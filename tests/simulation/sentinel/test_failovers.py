@@ -106,7 +106,7 @@ def test_no_failover_without_a_good_replica() -> None:
 
 @pytest.mark.slow
 def test_failover_is_repeated_as_soon_as_a_replica_returns() -> None:
-    scenario = Scenario(replicas=1, writers=0, down_after=2 * SECOND, failover_timeout=60 * SECOND)
+    scenario = Scenario(replicas=1, think=SECOND, down_after=2 * SECOND, failover_timeout=60 * SECOND)
     scenario.kill(FIRST + 1)
     scenario.kill(FIRST)
     scenario.run_for(40 * SECOND)
