@@ -33,6 +33,7 @@ from quorate.simulation.sentinel.options import (
     REPLICA_LOADING,
     REPLICAS_EMPTY,
     RESTARTS_TWICE,
+    RETURNS,
     ROLLING_RESTART,
     STATE_LOST,
     SUCCESSOR_EMPTY,
@@ -290,7 +291,7 @@ BUGS: Final = Catalog(
         "hellos-of-others",
         "Hellos about another master are applied to this one.",
         Patch(HelloHandler, "process", _ignore_master_name),
-        faults=("stranger",),
+        options={"enabled": ["stranger"], "faults": 40, "again": False, "think": 400 * MILLISECOND},
     ),
     _bug(
         "nobody-waits",
@@ -302,6 +303,7 @@ BUGS: Final = Catalog(
         issue="redis#2370",
         options={
             "again": True,
+            "default_ending": RETURNS,
             "strict": False,
             "enabled": [],
             "duration": 5 * SECOND,

@@ -109,7 +109,7 @@ def test_failover_is_repeated_as_soon_as_a_replica_returns() -> None:
     scenario = Scenario(replicas=1, think=SECOND, down_after=2 * SECOND, failover_timeout=60 * SECOND)
     scenario.kill(FIRST + 1)
     scenario.kill(FIRST)
-    scenario.run_for(40 * SECOND)
+    scenario.run_for(50 * SECOND)
     scenario.world.start(FIRST + 1)
     scenario.until(lambda: scenario.world.leader() != FIRST, 3 * SECOND)
 

@@ -44,6 +44,8 @@ class Run(run.Run[World]):
         world.start_writers()
         self.nemesis.start()
         self.run_until(self.options["duration"], EVENTS_MAX)
+        if foreign := {host for host, _ in world.invariants.addresses.values()} - {*world.addresses_by_name.values()}:
+            world.report_violation(f"configuration: {min(foreign)} was the master, but is not one of the servers")
         self._phase("faults end, all are up")
         self.nemesis.stop(tuple(world.member_ids))
         unpinned = [writer for writer in world.writers if not writer.pinned_server]
