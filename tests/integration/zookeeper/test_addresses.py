@@ -13,7 +13,7 @@ from tests.support.processes import free_ports, wait_until
 
 pytestmark = pytest.mark.slow
 
-FAST = {"tickTime": "500", "preAllocSize": "64"}
+FAST = {"tickTime": "500", "syncLimit": "120", "preAllocSize": "64"}
 
 
 def occupied(port: int) -> socket.socket:

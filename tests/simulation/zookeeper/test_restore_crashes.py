@@ -1,4 +1,4 @@
-"""The admin server's restore on virtual disks, with a crash at each step of the disks."""
+"""Restores of a standalone server on virtual disks, with a crash at each step of the disks."""
 
 from collections.abc import Callable
 from itertools import count
@@ -8,6 +8,7 @@ import pytest
 from tests.unit.simulation.worlds import TwoMachines
 from tests.unit.zookeeper.persistence.data_dir import apply, create
 
+from quorate.common.disk import Sync, Write
 from quorate.consensus.watermark import Watermark
 from quorate.net.http.message import Pending, Request
 from quorate.runtime.process.usage import host_environment, usage
@@ -18,6 +19,7 @@ from quorate.zookeeper.admin.commands import COMMAND_URL, AdminCommands
 from quorate.zookeeper.admin.member_status import MemberStatus
 from quorate.zookeeper.admin.privileged_commands import PrivilegedCommands
 from quorate.zookeeper.config.member_config import MemberConfig
+from quorate.zookeeper.persistence.member_list_file import MemberListFile
 from quorate.zookeeper.persistence.snapshot import snapshot_file
 from quorate.zookeeper.persistence.store import Store, StoreSettings
 from quorate.zookeeper.persistence.watermark import HistoryWatermark
@@ -49,7 +51,8 @@ class StandaloneServer:
         config = MemberConfig("zoo.cfg", admin_privileged=True, admin_rate_limit=0)
         watermark = HistoryWatermark(Watermark(env, self.disks[1], 0, ""), config.voter)
         store = Store(self.disks[0], self.disks[1], env, StoreSettings(preallocate=4096), watermark)
-        self.member = ZooKeeperMember(env, config, store, lambda *_: None, pytest.fail)
+        member_list = MemberListFile(self.disks[1], "")
+        self.member = ZooKeeperMember(env, config, store, lambda *_: None, pytest.fail, member_list=member_list)
         report = MemberStatus(config, "", {}, usage, host_environment)
         self.commands = PrivilegedCommands(self.member, AdminCommands(report, COMMAND_URL))
         self.machine.enter(env, self.member.start)
@@ -124,3 +127,26 @@ def test_crash_leaves_the_old_or_the_restored_state(power_lost: bool, folders: i
         if acknowledged:
             break
     assert outcomes == {(False, False), (False, True), (True, True)}
+
+
+@pytest.mark.parametrize("power_lost", [False, True])
+def test_crash_in_the_first_start_on_a_copy_of_an_ensembles_snapshot(power_lost: bool) -> None:
+    """That start creates the epoch files, which must not make the directory look like a member's."""
+    tree = apply(DataTree(), [create(0x77)])
+    tree.publish_config(b"server.1=a:2888:3888\nserver.2=b:2888:3888\nversion=0", 0, 0)
+    path, copy = "version-2/snapshot.77", list(snapshot_file(tree))
+    for steps in count(1):
+        server = StandaloneServer(steps, 1)
+        server.disks[1].make_folder("version-2")
+        for operation in (Write(path, 0, copy), Sync(path), Sync("version-2"), Sync("")):
+            server.files[0].execute(operation)
+        server.crash_after(steps, power_lost)
+        server.start()
+        served = server.machine.alive
+        server.crash_after(0, power_lost)
+        if served:
+            server.crash(power_lost)
+        server.start()
+        assert server.paths() == RESTORED
+        if served:
+            break

@@ -13,6 +13,7 @@ from zlib import crc32
 from quorate.common.disk import Disk, Done, Remove, Rename, Sync, Write
 from quorate.consensus.zab.configuration import Configuration, parse
 from quorate.zookeeper.persistence.recovery import TEMPORARY_PREFIX
+from quorate.zookeeper.persistence.snapshot_install import Step
 from quorate.zookeeper.persistence.txn_log import FOLDER
 
 log = logging.getLogger(__name__)
@@ -62,6 +63,11 @@ class MemberListFile:
             done(None)
             return
         self._stored = served
+        disk, operations = self.step(served)
+        disk.submit(operations, done)
+
+    def step(self, served: ServedList) -> Step:
+        """Return the operations of ``store``, for the repairs at the start."""
         body = served.epoch.to_bytes(8) + (served.configuration.text if served.configuration.servers else b"")
         write = Write(_TEMPORARY, 0, [_header(body), body])
-        self._disk.submit([Remove(_TEMPORARY), write, Sync(_TEMPORARY), Rename(_TEMPORARY, PATH), Sync(FOLDER)], done)
+        return self._disk, [Remove(_TEMPORARY), write, Sync(_TEMPORARY), Rename(_TEMPORARY, PATH), Sync(FOLDER)]

@@ -72,7 +72,13 @@ from quorate.zookeeper.persistence.store import Store
 from quorate.zookeeper.protocol.constants import Op
 from quorate.zookeeper.protocol.txns import reconfig_data, unpack_proposed
 from quorate.zookeeper.server.history_guard import HistoryGuard
-from quorate.zookeeper.server.membership import MembershipError, MembershipGuard, check_not_smaller, published_list
+from quorate.zookeeper.server.membership import (
+    MembershipError,
+    MembershipGuard,
+    check_not_smaller,
+    published_list,
+    replicated_lists,
+)
 from quorate.zookeeper.server.read_only import ReadOnlyMode
 from quorate.zookeeper.server.reconfig import Reconfigurer
 from quorate.zookeeper.server.server import Server
@@ -241,8 +247,13 @@ class ZooKeeperMember(Driver):
         config = self.config
         if not config.standalone:
             MembershipGuard(config).check_data_folder(config.data_dir, published_list(found.tree), found.tail)
-        if self._member_list is not None:
-            check_not_smaller(config, self._member_list.read(), found)
+        file = self._member_list
+        if file is not None:
+            served = file.read()
+            check_not_smaller(config, served, found)
+            if served is None and not found.had_epochs and replicated_lists(found):
+                # These are copied files. Their lists must not count later either, when the epoch files exist.
+                found.steps.insert(0, file.step(ServedList(Configuration(), 0)))
 
     def _zab_settings(self) -> ZabSettings:
         config = self.config
@@ -512,8 +523,8 @@ class ZooKeeperMember(Driver):
     def _record_members(self, active: Configuration) -> None:
         """Record the list in the background, once the configuration files and the epoch are durable."""
         file = self._member_list
-        if file is not None:
-            served = ServedList(active, 0 if self.peer is None else self.peer.epoch)
+        if file is not None and self.peer is not None:
+            served = ServedList(active, self.peer.epoch)
             self.store.settle(self._written(partial(file.store, served, self._written(lambda: None))))
 
     # ---- other histories
@@ -632,8 +643,6 @@ class ZooKeeperMember(Driver):
             server.tree.publish_config(self.configuration.text, self.configuration.version, self.env.wall_ms())
             log.info("%s, epoch %#x, leader %d: serving", STATES[role.state], role.epoch, role.leader)
             self._record_members(self.configuration)
-        elif published_list(server.tree):  # from a copied snapshot, whose list must not count at the next start
-            self._record_members(Configuration())
         if role.state == State.LEADING:
             # As in Apache. Backups and migrations use the newest snapshot after a start, without a log.
             self.store.make_snapshot_due()

@@ -87,9 +87,13 @@ def used_lists(served: ServedList | None, found: Recovery) -> list[Configuration
 
     A snapshot and a log count only in a member's own directory, because Apache restores a backup by copying them.
     """
+    return [*(replicated_lists(found) if found.had_epochs else []), *([] if served is None else [served.configuration])]
+
+
+def replicated_lists(found: Recovery) -> list[Configuration]:
+    """Return the member lists in the snapshot and the log, oldest first."""
     texts = [published_list(found.tree), *[reconfig_data(entry.payload) for entry in found.tail]]
-    lists = [parse(text) for text in texts if text] if found.had_epochs else []
-    return [*filter(None, lists), *([] if served is None else [served.configuration])]
+    return [*filter(None, [parse(text) for text in texts if text])]
 
 
 def check_not_smaller(config: MemberConfig, served: ServedList | None, found: Recovery) -> None:
@@ -121,11 +125,14 @@ def larger_list(config: MemberConfig, lists: Sequence[Configuration], current: b
         used = by_version.get(listed.version, listed)
         if set(listed.voters) <= set(used.voters) and not same_quorums(listed, used):
             return used
+    myself, active = [config.my_id], config.ensemble
     if _is_later_reconfig(own.version, last.version):
-        return None
-    alone = own.is_quorum([config.my_id]) and not last.is_quorum([config.my_id])
-    separate = current and len(own.voters) < len(last.voters) and not quorums_overlap(own, last)
-    return last if alone or separate else None
+        # A member can miss a reconfig, but not one that makes it a quorum alone: the commit needs its acknowledgement.
+        logged = any(used.version >= active.version and used.is_quorum(myself) for used in lists)
+        return last if active.is_quorum(myself) and not logged and not last.is_quorum(myself) else None
+    alone = own.is_quorum(myself) and not last.is_quorum(myself)
+    smaller = current and config.my_id in own.voters and len(own.voters) < len(last.voters)
+    return last if alone or (smaller and not quorums_overlap(own, last)) else None
 
 
 class MembershipGuard:

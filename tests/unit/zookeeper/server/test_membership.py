@@ -115,6 +115,7 @@ def test_data_directory_requires_version_of_its_last_reconfig() -> None:
 
 DYNAMIC, ALONE = "reconfigEnabled=true\nstandaloneEnabled=false\n", "standaloneEnabled=false\n"
 HEAVY = "group.1=1:2:3\nweight.1=3\n"
+OBSERVER = "server.1=zk1:2888:3888:observer\n"
 
 
 @pytest.mark.parametrize(
@@ -133,13 +134,23 @@ HEAVY = "group.1=1:2:3\nweight.1=3\n"
         pytest.param(text(THREE), "", text((1, 2, 4)), False, id="replaced"),
         pytest.param(text(THREE, 0, HEAVY), "", text(THREE, 0, HEAVY), False, id="still heavy"),
         pytest.param(text((1,)), "", b"", False, id="never had peers"),
-        pytest.param(text(FIVE, RECONFIG), DYNAMIC, text((1,), LATER), False, id="later reconfig"),
+        pytest.param(text(FIVE, RECONFIG), DYNAMIC, text((1, 2), LATER), False, id="later reconfig"),
+        pytest.param(text(FIVE, RECONFIG), DYNAMIC, text((1,), LATER), True, id="alone by a missed reconfig"),
+        pytest.param(text(THREE), ALONE, text((1,), 0x20260101), True, id="alone in a file with a date as its suffix"),
+        pytest.param(text(FIVE), "", text((2, 3, 4), 0, OBSERVER), False, id="two fewer, on an observer"),
     ],
 )
 def test_smaller_list(used: bytes, settings: str, listed: bytes, refused: bool) -> None:
     config = read(f"dataDir=/data\ninitLimit=5\nsyncLimit=2\n{settings}{listed.decode()}", "1")
     last = configuration.parse(used)
     assert larger_list(config, [last], current=True) == (last if refused else None)
+
+
+def test_a_logged_reconfig_may_leave_a_member_alone_before_that_is_recorded() -> None:
+    logged = text((1,), LATER)
+    config = read(f"dataDir=/data\ninitLimit=5\nsyncLimit=2\n{DYNAMIC}{logged.decode()}", "1")
+    lists = [configuration.parse(logged), configuration.parse(text(FIVE, RECONFIG))]
+    assert larger_list(config, lists, current=True) is None
 
 
 def test_an_outdated_list_only_keeps_a_member_from_being_alone() -> None:
