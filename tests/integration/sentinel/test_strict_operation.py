@@ -82,6 +82,7 @@ def test_documented_upgrade_and_return_to_the_default_mode(kind: str, tmp_path: 
         for server in fleet.servers:
             server.execute("CONFIG", "SET", "masteruser", "", "masterauth", "", "cluster-announce-hostname", "")
             server.execute("CONFIG", "SET", "repl-backlog-ttl", 3600, "repl-backlog-size", "1mb")
+            server.execute("CLIENT", "UNPAUSE")
         for server in fleet.servers:
             server.execute("ACL", "DELUSER", "quorate-replica", "quorate-sentinel")
             server.execute("CONFIG", "REWRITE")
@@ -136,6 +137,9 @@ def test_failover_leaves_a_loading_replica_behind_that_confirms_nothing(kind: st
         loading.start(wait=False)
         until(lambda: f"{loading.port} is loading" in sentinel.log()[start:], "the replica has a ceiling")
         assert write(old, "confirmed")
+        # Otherwise, the order that demotes the old master could wait in its socket, and run when it resumes.
+        old.execute("ACL", "SETUSER", "quorate-sentinel", "off")
+        old.execute("CLIENT", "KILL", "USER", "quorate-sentinel")
         old.pause()
         set_down_after(fleet, 500)
         until(lambda: sentinel.master_address() == complete.address, "the complete replica is the master")
@@ -147,6 +151,7 @@ def test_failover_leaves_a_loading_replica_behind_that_confirms_nothing(kind: st
         loading.execute("CONFIG", "SET", "key-load-delay", 0)
         until(lambda: loading.info("persistence").get("loading") == 0, "the load has ended")
         assert write(old, "late", 1000) == 0
+        old.execute("ACL", "SETUSER", "quorate-sentinel", "on")
         sentinel.start()
         assert until_attached(fleet) is complete
         assert write(complete, "new")
