@@ -145,6 +145,25 @@ def test_returning_master_follows_an_empty_one_unless_the_data_is_protected(flee
         wait_until(lambda: old.follows(new.address), TIMEOUT_S, "the old master follows")
 
 
+@pytest.mark.parametrize("protected", [False, True])
+def test_stranger_is_left_alone_only_if_the_data_is_protected(fleet: Fleet, tmp_path: Path, protected: bool) -> None:
+    (master, replica), sentinel = fleet.servers, fleet.sentinels[0]
+    sentinel.execute("SENTINEL", "SET", MASTER_NAME, "protect-data", "yes" if protected else "no")
+    stranger = DataServer(tmp_path / "stranger", master.kind)
+    fleet.servers.append(stranger)
+    stranger.start()
+    stranger.execute("SET", "foreign", 1)
+    replica.kill()
+    stranger.execute("CONFIG", "SET", "port", replica.port)
+    stranger.port = replica.port
+    if protected:
+        logged(fleet, "it has another configuration file")
+        assert sentinel.replicas() == []
+        assert stranger.execute("GET", "foreign") == "1"
+    else:
+        wait_until(lambda: stranger.follows(master.address), TIMEOUT_S, "the stranger follows")
+
+
 def restart_twice(fleet: Fleet, old: DataServer) -> None:
     """Each start from a snapshot begins a history, so the second one has no replication id that the sentinel knows."""
     old.start()

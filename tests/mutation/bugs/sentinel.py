@@ -29,6 +29,7 @@ from quorate.sentinel.protocol.info_parser import ParsedInfo
 from quorate.sentinel.protocol.master_health import Obstacle
 from quorate.simulation.engine.scheduler import SECOND
 from quorate.simulation.sentinel.options import (
+    ADDRESS_REUSED,
     REPLICA_GONE,
     REPLICA_LOADING,
     REPLICAS_EMPTY,
@@ -101,10 +102,8 @@ def _only_the_promoted(self: InfoHandler, replica: RedisReplica, now: int) -> No
         _claims(self, replica, now)
 
 
-def _only_with_known_history(self: InfoHandler, replica: RedisReplica, now: int) -> None:
-    info = replica.report
-    if len(info.histories) < 2 or data_guard._related(info, replica.master):
-        _claims(self, replica, now)
+def _no_sign(*arguments: Any) -> str:
+    return ""
 
 
 def _only_synced(self: Failover) -> list[RedisReplica]:
@@ -321,9 +320,15 @@ BUGS: Final = Catalog(
     ),
     _bug(
         "unknown-history-stays",
-        "An old master that has restarted twice is taken for another deployment's server, and stays writable.",
-        Patch(InfoHandler, "_claims_to_be_master", _only_with_known_history),
+        "Without protect-data, an old master that has restarted twice is taken for a stranger, and stays writable.",
+        Patch(Master, "guards_strangers", property(_always)),
         options=_ending(RESTARTS_TWICE),
+    ),
+    _bug(
+        "stranger-wiped",
+        "Despite protect-data, another deployment's server at a known address is made a replica.",
+        Patch(data_guard, "foreign_sign", _no_sign),
+        options=_ending(ADDRESS_REUSED),
     ),
     _bug(
         "data-conflict-by-default",

@@ -6,11 +6,14 @@ from tests.simulation.sentinel.test_failovers import leader
 from tests.simulation.sentinel.test_forced_failover import fail_over, send
 
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
+from quorate.simulation.sentinel.options import ADDRESS_REUSED
 from quorate.simulation.sentinel.persistence import RedisDisk
+from quorate.simulation.sentinel.run import SIMULATION
 
 pytestmark = pytest.mark.slow
 
 SECOND_SERVER, THIRD_SERVER = FIRST + 1, FIRST + 2
+FOREIGN = {b"foreign": b"1"}
 
 
 def filled(replicas: int) -> Scenario:
@@ -256,7 +259,7 @@ def test_servers_that_restart_with_their_data_are_promoted_and_demoted(snapshot:
     scenario.until_switched(FIRST)
     scenario.world.start(FIRST)
     scenario.until(lambda: not scenario.world.disagreement(), 5 * SECOND)
-    assert "+data-conflict" not in events(scenario)
+    assert not events(scenario) & {"+stranger", "+data-conflict"}
 
 
 def test_empty_server_at_a_known_address_becomes_a_replica() -> None:
@@ -424,6 +427,76 @@ def test_failover_continues_without_the_data_once_protection_is_off(caplog: pyte
         scenario.execute(sentinel, "SENTINEL", "SET", "mymaster", "protect-data", "no")
     scenario.until(lambda: scenario.world.leader() == SECOND_SERVER, 2 * SECOND)
     assert "is promoted although it has not finished its first sync" in caplog.text
+
+
+# ---- Strangers
+
+
+def foreign_disk(master: tuple[str, int] | None = None, snapshot: bool = True) -> RedisDisk:
+    disk = RedisDisk(master)
+    disk.data, disk.position = dict(FOREIGN), ("f" * 40, 1 << 30) if snapshot else None
+    return disk
+
+
+def listed(scenario: Scenario) -> int:
+    replicas = scenario.execute(1, "SENTINEL", "REPLICAS", "mymaster")
+    assert isinstance(replicas, list)
+    return len(replicas)
+
+
+@pytest.mark.parametrize("restarted", [0, 1])
+def test_stranger_is_neither_reconfigured_nor_promoted(restarted: int) -> None:
+    scenario = protected(2)
+    disk = foreign_disk()
+    restart(scenario, THIRD_SERVER, disk)
+    scenario.run_for(11 * SECOND)
+    assert scenario.event_names(1).count("+stranger") == 1
+    assert not scenario.master(1).replicas[f"10.0.0.{THIRD_SERVER}:6379"].carries_hellos
+    for sentinel in scenario.world.sentinels * restarted:
+        restart(scenario, sentinel)
+    scenario.run_for(11 * SECOND * restarted)
+    assert listed(scenario) == 1
+    scenario.kill(FIRST)
+    scenario.until(lambda: "+failover-end" in events(scenario), 3 * SECOND)
+    scenario.run_for(100 * MILLISECOND)
+    assert (scenario.world.leader(), scenario.server(THIRD_SERVER).master, disk.data) == (SECOND_SERVER, None, FOREIGN)
+
+
+def test_stranger_that_the_operator_attaches_is_soon_promotable() -> None:
+    scenario = protected(1)
+    restart(scenario, SECOND_SERVER, foreign_disk())
+    scenario.until(lambda: "+stranger" in events(scenario))
+    scenario.run_for(SECOND)
+    send(scenario, SECOND_SERVER, "REPLICAOF", *scenario.world.address(FIRST))
+    scenario.run_for(2 * SECOND)
+    assert listed(scenario) == 1
+    scenario.kill(FIRST)
+    scenario.until(lambda: scenario.world.leader() == SECOND_SERVER, 3 * SECOND)
+
+
+@pytest.mark.parametrize(("setting", "value"), [("strict", True), ("protect_data", False)])
+def test_strangers_are_forgotten_if_the_settings_change(setting: str, value: bool) -> None:
+    scenario = protected(1)
+    restart(scenario, SECOND_SERVER, foreign_disk())
+    (replica,) = scenario.master(1).replicas.values()
+    scenario.until(lambda: bool(replica.stranger))
+    setattr(scenario.master(1).config, setting, value)
+    scenario.until(lambda: not replica.stranger, 2 * SECOND)
+
+
+def test_replica_of_a_stranger_is_a_stranger() -> None:
+    scenario = protected(2)
+    restart(scenario, SECOND_SERVER, foreign_disk())
+    restart(scenario, THIRD_SERVER, foreign_disk(scenario.world.address(SECOND_SERVER), snapshot=False))
+    scenario.run_for(12 * SECOND)
+    scenario.kill(FIRST)
+    scenario.run_for(5 * SECOND)
+    assert (scenario.world.leader(), scenario.world.redis_disks[THIRD_SERVER].data) == (FIRST, FOREIGN)
+
+
+def test_simulation_ends_with_a_stranger() -> None:
+    calm = {"strict": False, "keeps_data": True, "enabled": [], "duration": SECOND, "again": True, "damage": 0}
+    assert not SIMULATION.run(1, {**calm, "default_ending": ADDRESS_REUSED}).failure
 
 
 # ---- Without protect-data

@@ -144,7 +144,8 @@ class Heartbeat:
         self.arm(link)
 
     def hello_received(self, link: InstanceLink, payload: bytes) -> None:
-        self._listener.hello(payload)
+        if link.users[0].carries_hellos:
+            self._listener.hello(payload)
 
     def remove_if_duplicate(self, instance: Instance) -> bool:
         return self._listener.remove_if_duplicate(instance)

@@ -49,7 +49,8 @@ class HelloPublisher:
             if isinstance(reply, ReplyError):
                 link.hello_due = min(link.hello_due, self._env.now() + RETRY_DELAY)
 
-        link.publish(on_reply, text)
+        if instance.carries_hellos:
+            link.publish(on_reply, text)
 
     def send_all(self, master: Master) -> None:
         """Send a hello to all instances of ``master``, sentinels first, after a configuration change."""

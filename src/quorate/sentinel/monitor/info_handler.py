@@ -70,7 +70,7 @@ class InfoHandler:
         self._heartbeat = topology.heartbeat
         self._topology = topology
         self._machines = machines
-        self._guard = DataGuard(services.events, services.resolver)
+        self._guard = DataGuard(services.events, services.persistence, services.resolver)
 
     def received(self, instance: Instance, data: bytes, info_sent_at: int) -> None:
         """Process an INFO reply."""
@@ -92,7 +92,10 @@ class InfoHandler:
                 # SENTINEL FAILOVER is refused until this sentinel sees the end of a first sync.
                 syncing = not has_synced(instance) and not instance.master.flags & S_DOWN
                 self._heartbeat.request_info_in(instance, LOADING_INFO_PERIOD if syncing else INFO_PERIOD_FAST)
-            if instance.address == instance.master.former_address:
+            if instance.stranger:
+                # If the operator attaches it, only an INFO from before the master's failure can show that.
+                self._heartbeat.request_info_in(instance, INFO_PERIOD_FAST)
+            elif instance.address == instance.master.former_address:
                 # These replicas followed the old master, and the failover did not know of them.
                 self._track_replicas(instance.master, info)
         if info.role and info.role != instance.role_reported:
@@ -106,7 +109,7 @@ class InfoHandler:
             return
         if info.loading:
             self._heartbeat.request_info_in(instance, LOADING_INFO_PERIOD)  # A loading server rejects SLAVEOF.
-        elif isinstance(instance, RedisReplica):
+        elif isinstance(instance, RedisReplica) and not instance.stranger:
             if info.role == MASTER:
                 self._claims_to_be_master(instance, now)
             elif info.role == SLAVE:

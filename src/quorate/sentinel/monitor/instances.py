@@ -126,6 +126,11 @@ class Instance:
         """The server name and version from INFO, such as ``redis 7.0.15``."""
 
     @property
+    def carries_hellos(self) -> bool:
+        """False if the instance may be a stranger, whose sentinels must not mix with ours."""
+        return True
+
+    @property
     def master_config(self) -> MasterConfig:
         """The settings of the master that this instance belongs to."""
         raise NotImplementedError
@@ -181,6 +186,7 @@ class RedisReplica(Instance):
         "reconf_sent_at",
         "restarted_empty",
         "source_replid",
+        "stranger",
         "was_synced",
     )
 
@@ -213,6 +219,8 @@ class RedisReplica(Instance):
         """True if the master has listed the replica with a finished sync before this process saw it with the data."""
         self.source_replid = ""
         """The replication id with which the replica was last seen attached to the master."""
+        self.stranger = ""
+        """The run id of the server at this address if ``protect-data`` takes it for another deployment's."""
         self.restarted_empty = ""
         """The run id of the server if it restarted without data, and has not synchronized since."""
         self.has_lost_data = False
@@ -223,6 +231,10 @@ class RedisReplica(Instance):
     @property
     def master_config(self) -> MasterConfig:
         return self.master.config
+
+    @property
+    def carries_hellos(self) -> bool:
+        return not self.master.guards_strangers or (not self.stranger and self.link.connected_since(self.info_at))
 
     def follows(self, address: Endpoint, resolver: HostResolver) -> bool:
         """Return whether the last INFO of this replica named ``address`` as its master."""
@@ -368,6 +380,11 @@ class Master(Instance):
     @property
     def master_config(self) -> MasterConfig:
         return self.config
+
+    @property
+    def guards_strangers(self) -> bool:
+        """True if servers that seem to belong to another deployment are left alone. Strict mode has its own rules."""
+        return self.config.protect_data and not self.config.strict
 
     @property
     def current(self) -> Endpoint:

@@ -51,10 +51,14 @@ class ParsedInfo:
         """The first offset after this history branched from ``replid2``."""
         self.histories = tuple([replid for replid in (self.replid, self.replid2) if replid.strip("0")])
         """The replication ids that the server has."""
+        self.config_file = get("config_file", "")
+        self.uptime_s = parse_number(get("uptime_in_seconds", "0"))
         self.has_keys = "# Keyspace" not in text or "\ndb" in text.rpartition("# Keyspace")[2]
         """False only if the server reports that all its databases are empty."""
         # Redis 7.0 added the count. An append-only file can hold keys that it does not include.
         loaded = get("rdb_last_load_keys_loaded") if get("aof_enabled") == "0" else None
+        self.from_snapshot = loaded not in (None, "0")
+        """True if the server is known to have loaded its keys from an RDB file."""
         self.started_empty = loaded == "0" or not self.has_keys
         """True if the server is known to have no key from before its start or its last full sync."""
         self.never_replicated = len(self.histories) == 1 and get("total_net_repl_input_bytes", "0") == "0"

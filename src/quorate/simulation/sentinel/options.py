@@ -33,9 +33,10 @@ CALM: Final = ["switchover"]
 CRASH, QUICK_RESTART, REPLICA_GONE, REPLICA_LOADING, ROLLING_RESTART = ENDINGS = range(5)
 """The ``ending`` of a strict run with ``again``. The master crashes, or restarts empty, or crashes after a replica has
 died, or while one loads a snapshot. Or all servers restart in turn."""
-RETURNS, RESTARTS_TWICE, REPLICAS_EMPTY, SUCCESSOR_EMPTY = range(4)
+RETURNS, RESTARTS_TWICE, REPLICAS_EMPTY, SUCCESSOR_EMPTY, ADDRESS_REUSED = range(5)
 """The ``default_ending`` of any other run with ``again``, in which the master crashes. It just returns, or it restarts
-twice from a snapshot, or its replicas restart empty as it crashes, or its successor does before it returns."""
+twice from a snapshot, or its replicas restart empty as it crashes, or its successor does before it returns. The last
+is never drawn: another deployment takes over its address while ``protect-data`` is on."""
 REPLICAS_DIE, SENTINELS_DIE, STATE_LOST, WRONG_USERS, ALL_RESTART = DAMAGES = range(1, 6)
 """The ``damage`` after which the health checks are tested, unless it is 0. The last three are for strict mode."""
 

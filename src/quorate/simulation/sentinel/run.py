@@ -14,8 +14,9 @@ from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStrea
 from quorate.simulation.sentinel import options as swarm
 from quorate.simulation.sentinel.faults import Nemesis
 from quorate.simulation.sentinel.health_check import HealthCheck
+from quorate.simulation.sentinel.persistence import RedisDisk
 from quorate.simulation.sentinel.recovery import Operator
-from quorate.simulation.sentinel.world import World
+from quorate.simulation.sentinel.world import MASTER, World
 
 EVENTS_MAX = 200_000
 """The event limit of the first phase. A run that reaches it is shortened, and does not fail."""
@@ -145,6 +146,8 @@ class Run(run.Run[World]):
             )
         if default_ending == swarm.SUCCESSOR_EMPTY:
             self._restart_empty(world.leader())
+        if default_ending == swarm.ADDRESS_REUSED:
+            self._reuse_address(master)
         for sid in dead:
             world.start(sid)
         if default_ending == swarm.RESTARTS_TWICE:
@@ -192,6 +195,26 @@ class Run(run.Run[World]):
         world.kill(sid, powered=False)
         world.redis_disks[sid].data = {}
         world.start(sid)
+
+    def _reuse_address(self, sid: int) -> None:
+        """Run a server of another deployment in place of a dead one, and check that ``protect-data`` spares it."""
+        world = self.world
+        self._protect_data("yes")
+        own, foreign = world.redis_disks[sid], RedisDisk(None)
+        foreign.data, foreign.position = {b"foreign": b"1"}, ("f" * 40, 1 << 30)
+        world.redis_disks[sid] = foreign
+        world.start(sid)
+        self.run_until(world.scheduler.now + _DEMOTION + self.options["loading"])
+        if foreign.master is not None:
+            world.report_violation(f"loss: the server of another deployment at the address of {sid} is made a replica")
+        world.kill(sid, powered=True)
+        world.redis_disks[sid] = own
+        self._protect_data("no")
+
+    def _protect_data(self, value: str) -> None:
+        for sid in self.world.sentinels:
+            self.world.send(sid, "SENTINEL", "SET", MASTER, "protect-data", value)
+        self.run_until(self.world.scheduler.now + SECOND)
 
     def _await_demotion(self, sid: int) -> None:
         """Check that a second master stops accepting writes no later than with Redis Sentinel."""

@@ -5,16 +5,20 @@ selects among the ways to recover, so a sentinel acts wherever Redis Sentinel do
 
 * A replica that has not finished its first sync is never promoted (``selection``).
 * A server with data is not pointed at a master that has lost that data.
+* A server that seems to belong to another deployment (``strangers``) is neither promoted nor reconfigured.
 
 All evidence comes from INFO and is kept in memory. A restart can change the run id and both replication ids, so unknown
 ids do not prove that a server has other data.
 """
 
+from functools import partial
 from logging import getLogger
 
 from quorate.sentinel.monitor.events import WARNING, Events
 from quorate.sentinel.monitor.instances import NO_REPORT, S_DOWN, SLAVE, Instance, Master, RedisReplica
+from quorate.sentinel.monitor.persistence import Persistence
 from quorate.sentinel.monitor.replicaof import FENCE_ADDRESS
+from quorate.sentinel.monitor.replicas.strangers import foreign_sign
 from quorate.sentinel.monitor.resolver import HostResolver
 from quorate.sentinel.protocol.info_parser import NO_OFFSET, ParsedInfo
 
@@ -27,7 +31,7 @@ HISTORIES_MAX = 64
 def has_synced(replica: RedisReplica) -> bool:
     """Return whether the server has a complete copy of the master's data, however old."""
     info = replica.report
-    if info.loading:
+    if replica.stranger or info.loading:
         return False
     if info.link_up:
         return True
@@ -42,7 +46,7 @@ def deadlocked(master: Master, resolver: HostResolver) -> bool:
 
     A replica that does not respond may have more.
     """
-    replicas = list(master.replicas.values())
+    replicas = [replica for replica in master.replicas.values() if not replica.stranger]
     if not replicas:
         return False  # They may be undiscovered, as after SENTINEL RESET: a master in this state lists none.
     others = [replica for replica in replicas if not _supersedes(master, replica)]
@@ -77,7 +81,7 @@ def _supersedes(master: Master, replica: RedisReplica) -> bool:
 def report_unsynced(master: Master) -> None:
     """Log the replicas that ``protect-data`` excludes from a failover, and how to continue."""
     for replica in master.replicas.values():
-        if replica.info_at and not replica.report.loading and not has_synced(replica):
+        if replica.info_at and not replica.stranger and not replica.report.loading and not has_synced(replica):
             log.warning(
                 "%s is not promoted: it has not finished its first sync with %s. Restore the master, or set "
                 "protect-data to no on every sentinel to continue without the data",
@@ -103,7 +107,7 @@ def would_lose_data(replica: RedisReplica, target: Instance) -> bool:
 
 def spared(replica: RedisReplica, target: Instance) -> bool:
     """Return whether ``protect-data`` forbids pointing the server at ``target``."""
-    return replica.master.config.protect_data and would_lose_data(replica, target)
+    return replica.master.config.protect_data and (bool(replica.stranger) or would_lose_data(replica, target))
 
 
 def _related(info: ParsedInfo, master: Master) -> bool:
@@ -118,13 +122,16 @@ def _extended(histories: tuple[str, ...], info: ParsedInfo) -> tuple[str, ...]:
 class DataGuard:
     """Tracks where each server's data comes from, and reports the servers that are left alone."""
 
-    def __init__(self, events: Events, resolver: HostResolver) -> None:
+    def __init__(self, events: Events, persistence: Persistence, resolver: HostResolver) -> None:
         self._events = events
+        self._persistence = persistence
         self._resolver = resolver
 
     def record(self, server: Instance) -> None:
         """Process the INFO that has just arrived from ``server``."""
         info = server.report
+        if isinstance(server, RedisReplica) and not server.master.guards_strangers:
+            self._mark(server, "")  # The settings may have changed.
         if server.master_config.strict or info.loading:
             return
         if isinstance(server, RedisReplica):
@@ -155,8 +162,32 @@ class DataGuard:
                 replica.has_lost_data = False
         if attached or same_process or related:
             replica.member_report, replica.joining = info, False
-        elif (before is not NO_REPORT or replica.was_synced) and info.started_empty:
+            self._mark(replica, "")
+            return
+        if (before is not NO_REPORT or replica.was_synced) and info.started_empty:
             replica.restarted_empty = info.runid
+        # A stranger remains one until it restarts or is emptied, even if the sign disappears.
+        if master.guards_strangers and master.histories and (replica.stranger != info.runid or not info.has_keys):
+            self._mark(replica, foreign_sign(info, before, partial(self._known, master)))
+
+    def _known(self, master: Master, host: str, port: int) -> bool:
+        members = (master, *[replica for replica in master.replicas.values() if not replica.stranger])
+        return any(self._resolver.same(one.address, host, port) for one in members)
+
+    def _mark(self, replica: RedisReplica, sign: str) -> None:
+        """Record that the server is a stranger because of ``sign``, or that it is none if that is empty."""
+        if sign or replica.stranger:
+            replica.stranger = replica.report.runid if sign else ""
+            self._persistence.changed(replica.master)
+        if sign:
+            self._events.emit_for(WARNING, "+stranger", replica)
+            log.warning(
+                "%s does not seem to be a server of %s: it has unrelated data, and %s. protect-data leaves it alone. "
+                "Run SENTINEL RESET to forget it, or REPLICAOF on it to discard its data",
+                replica.address,
+                replica.master.name,
+                sign,
+            )
 
     def may_reconfigure(self, replica: RedisReplica) -> bool:
         """Return whether the server may be pointed at its master. A refusal is reported once."""
