@@ -579,3 +579,17 @@ def test_replica_that_restarts_as_a_master_from_an_unknown_snapshot_is_demoted_i
     disk.data, disk.position = {b"old": b"1"}, ("f" * 40, 1 << 30)
     restart(scenario, SECOND_SERVER, disk)
     scenario.until(lambda: b"ours" in disk.data, 9500 * MILLISECOND)  # redis-sentinel needs 10 s or more.
+
+
+def test_replica_that_starts_before_its_master_does_not_wipe_the_later_writes() -> None:
+    """The servers are stopped and started, replica first. redis-sentinel retries too late to lose them."""
+    scenario = Scenario(replicas=1, think=SECOND, down_after=2 * SECOND, failover_timeout=60 * SECOND)
+    world = scenario.world
+    world.shut_down(SECOND_SERVER)
+    send(scenario, FIRST, "SET", "later", 1)
+    world.shut_down(FIRST)
+    for sid in (SECOND_SERVER, FIRST):
+        scenario.run_for(6 * SECOND)
+        world.start(sid)
+    scenario.until(lambda: not world.disagreement())
+    assert b"later" in world.redis_disks[world.leader()].data

@@ -107,10 +107,10 @@ def test_no_failover_without_a_good_replica() -> None:
 @pytest.mark.slow
 def test_failover_is_repeated_as_soon_as_a_replica_returns() -> None:
     scenario = Scenario(replicas=1, think=SECOND, down_after=2 * SECOND, failover_timeout=60 * SECOND)
-    scenario.kill(FIRST + 1)
+    scenario.world.machines[FIRST + 1].pause(scenario.now + 50 * SECOND)
     scenario.kill(FIRST)
     scenario.run_for(50 * SECOND)
-    scenario.world.start(FIRST + 1)
+    assert scenario.world.leader() == FIRST
     scenario.until(lambda: scenario.world.leader() != FIRST, 3 * SECOND)
 
 

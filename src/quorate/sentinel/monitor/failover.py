@@ -41,7 +41,7 @@ from quorate.sentinel.monitor.instances import (
     InstanceLink,
     RedisReplica,
 )
-from quorate.sentinel.monitor.replicas.data_guard import deadlocked, has_synced, report_unsynced, spared
+from quorate.sentinel.monitor.replicas.data_guard import deadlocked, has_synced, kept_running, report_unsynced, spared
 from quorate.sentinel.monitor.replicas.selection import candidates
 from quorate.sentinel.monitor.resolver import Endpoint
 from quorate.sentinel.monitor.services import CRASH_AFTER_ELECTION, CRASH_AFTER_PROMOTION, Services
@@ -133,8 +133,8 @@ class Failover:
     def eligible(self) -> list[RedisReplica]:
         """Return the candidates that may be promoted now, best first.
 
-        One without the data is not promoted sooner than by Redis Sentinel, which retries after twice the
-        failover-timeout. When all servers restart, an empty one is ready first, and would wipe the others.
+        One that may have lost data is not promoted sooner than by Redis Sentinel, which retries after twice the
+        failover-timeout. When all servers restart, an empty or stale one may be ready first, and would wipe the others.
         """
         master, now = self._master, self._env.now()
         found = candidates(master, self._parameters, now)
@@ -142,7 +142,7 @@ class Failover:
         if master.flags & FORCE_FAILOVER or now >= second_attempt_at:
             return found
         first_attempt_at = master.o_down_at + FIRST_ATTEMPT_WINDOW
-        return [replica for replica in found if has_synced(replica) or replica.link.connected_since(first_attempt_at)]
+        return [one for one in found if kept_running(one) or one.link.connected_since(first_attempt_at)]
 
     def _select(self) -> None:
         master = self._master

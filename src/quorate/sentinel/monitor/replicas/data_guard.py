@@ -41,6 +41,12 @@ def has_synced(replica: RedisReplica) -> bool:
     return replicated and info.offset != NO_OFFSET  # The master's data may be empty, too.
 
 
+def kept_running(replica: RedisReplica) -> bool:
+    """Return whether the server has the data from replication, and not from a file of any age."""
+    info = replica.report
+    return has_synced(replica) and (info.link_up or info.link_was_up if info.role == SLAVE else info.has_input)
+
+
 def deadlocked(master: Master, resolver: HostResolver) -> bool:
     """Return whether all servers, even the master, are replicas that wait for each other, and the master has all data.
 
