@@ -10,7 +10,7 @@ import pytest
 import redis
 from tests.support.console import PAGES, Ui, get
 from tests.support.processes import free_ports, wait_until
-from tests.support.redis import MASTER_NAME, OURS, REDIS, STRICT, VALKEY, Fleet, SentinelNode
+from tests.support.redis import MASTER_NAME, OURS, REDIS, STRICT, VALKEY, DataServer, Fleet, SentinelNode
 
 TIMEOUT_S = 120
 """A sentinel that the machine has stalled is in TILT mode for 30 s."""
@@ -66,6 +66,25 @@ def test_strict_sentinel_that_has_lost_its_state_fails_every_check(tmp_path: Pat
         done = status(sentinel, "--ignore-masters")
         assert done.returncode == 0
         assert "\nmymaster: no failover is possible: " in done.stdout
+
+
+def test_server_that_is_left_alone_is_not_healthy(tmp_path: Path) -> None:
+    fleet = Fleet(tmp_path, [OURS], 1, VALKEY, 1, 600_000)
+    (sentinel,), (master, replica) = fleet.sentinels, fleet.servers
+    with fleet, Ui("--sentinel", f"127.0.0.1:{sentinel.port}") as ui:
+        sentinel.execute("SENTINEL", "SET", MASTER_NAME, "protect-data", "yes")
+        fleet.ready()
+        stranger = DataServer(tmp_path / "stranger", master.kind)
+        fleet.servers.append(stranger)
+        stranger.start()
+        stranger.execute("SET", "foreign", 1)
+        replica.kill()
+        stranger.execute("CONFIG", "SET", "port", replica.port)
+        stranger.port = replica.port
+        until_shown(lambda: get(ui.url).text, ">1 server detached, no failover<")
+        until_shown(lambda: get(ui.url + PAGES["masters"]).text, ">replica detached<")
+        until_shown(lambda: get(ui.url + PAGES["master"]).text, "Servers do not replicate this master")
+        until_shown(lambda: status(sentinel).stdout, f"127.0.0.1:{replica.port} does not replicate the master")
 
 
 @pytest.mark.parametrize("kind", [OURS, pytest.param(REDIS, marks=pytest.mark.compat)])

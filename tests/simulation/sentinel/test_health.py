@@ -4,6 +4,8 @@ from collections.abc import Callable
 
 import pytest
 from tests.simulation.sentinel.scenario import FIRST, Scenario
+from tests.simulation.sentinel.test_data_guard import foreign_disk, restart
+from tests.simulation.sentinel.test_forced_failover import send
 from tests.simulation.sentinel.test_strict import Strict
 
 from quorate.errors import StorageError
@@ -171,3 +173,22 @@ def test_simulation_checks_the_report_after_each_damage(damage: int) -> None:
     result = SIMULATION.run(1, {**calm, **LIGHT, "residents": False, "damage": damage})
     assert not result.failure
     assert any(probe.startswith("a failover is reported as") for probe in result.probes)
+
+
+@pytest.mark.parametrize("cause", ["ignores orders", "stranger"])
+def test_default_mode_reports_a_server_that_responds_but_does_not_replicate(cause: str) -> None:
+    scenario = Scenario(1, writers=0, down_after=3 * SECOND)
+    world, sid = scenario.world, FIRST + 1
+    if cause == "stranger":
+        for sentinel in world.sentinels:
+            scenario.execute(sentinel, "SENTINEL", "SET", MASTER, "protect-data", "yes")
+        restart(scenario, sid, foreign_disk())
+    else:
+        send(scenario, sid, "REPLICAOF", "NO", "ONE")
+        scenario.server(sid).denied = {b"SLAVEOF"}
+    scenario.run_for((5 if cause == "stranger" else 62) * SECOND)
+    (health,) = parse_health(scenario.execute(1, "SENTINEL", "HEALTH"))
+    assert health.problems() == ["the server 10.0.0.12:6379 does not replicate the master"]
+    send(scenario, sid, "REPLICAOF", *world.address(FIRST))
+    scenario.run_for(3 * SECOND)
+    assert [one.problems() for one in assessments(scenario)] == [[], [], []]

@@ -12,8 +12,10 @@ async def summary(sources: Sources) -> Summary:
     found, assessed = await asyncio.gather(sentinel.masters(), sentinel.health())
     state = "healthy", "good"
     down, blocked = sum(len(one.down) for one in assessed), sum(bool(one.obstacle) for one in assessed)
-    if down or blocked:
-        texts = [f"{counted(down, 'server')} down"] * bool(down) + ["no failover"] * bool(blocked)
+    detached = sum(len(one.detached) for one in assessed)
+    texts = [f"{counted(count, 'server')} {word}" for count, word in ((down, "down"), (detached, "detached")) if count]
+    texts += ["no failover"] * bool(blocked)
+    if texts:
         state = ", ".join(texts), "bad" if (down and blocked) or any(one.down for one in found) else "warn"
     replicas = counted(sum(one.number("num-slaves") for one in found), "replica")
     return Summary(*state, len(found), "master", replicas)

@@ -6,7 +6,7 @@ The rules that choose the new master are not repeated here: the assessment asks 
 from typing import Protocol
 
 from quorate.common.environment import MILLISECOND
-from quorate.sentinel.monitor.instances import S_DOWN, Master
+from quorate.sentinel.monitor.instances import S_DOWN, Master, RedisReplica
 from quorate.sentinel.monitor.replicas.selection import candidates
 from quorate.sentinel.monitor.services import Services
 from quorate.sentinel.protocol.master_health import MasterHealth, Obstacle
@@ -15,6 +15,8 @@ NO_QUORUM, NO_LEADER, NO_SET, NO_REPLICA = "no-quorum", "no-leader", "no-set", "
 UNUSABLE_MASTER, TILT, STORAGE, DELAYED = "unusable-master", "tilt", "storage", "delayed"
 DELAY_MAX = 5000 * MILLISECOND
 """The longest delay of a failover that counts as normal."""
+DETACHED_MAX = 60_000 * MILLISECOND
+"""The longest time without a link to a working master that counts as normal."""
 
 
 class StrictHealth(Protocol):
@@ -31,7 +33,14 @@ def assess(master: Master, services: Services, strict: StrictHealth | None) -> M
     servers = (master, *master.replicas.values())
     down = tuple([str(server.address) for server in servers if server.flags & S_DOWN or not server.link.usable])
     in_sync = () if strict is None else strict.in_sync_addresses()
-    return MasterHealth(master.name, strict is not None, obstacle, in_sync, down)
+    # In strict mode, the in-sync set shows which servers replicate.
+    watched = master.replicas.values() if strict is None and not master.flags & S_DOWN else ()
+    detached = tuple([str(one.address) for one in watched if _is_detached(one) and str(one.address) not in down])
+    return MasterHealth(master.name, strict is not None, obstacle, in_sync, down, detached)
+
+
+def _is_detached(replica: RedisReplica) -> bool:
+    return bool(replica.stranger) or replica.has_conflict or replica.info_at - replica.attached_at > DETACHED_MAX
 
 
 def usable_sentinels(master: Master) -> int:

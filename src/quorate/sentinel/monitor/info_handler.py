@@ -88,6 +88,8 @@ class InfoHandler:
             self._track_replicas(instance, info)
         elif isinstance(instance, RedisReplica):
             _update(instance, info, now)
+            if info.link_up and instance.follows(instance.master.address, self._resolver):
+                instance.attached_at = now
             if info.link_down:
                 # SENTINEL FAILOVER is refused until this sentinel sees the end of a first sync.
                 syncing = not has_synced(instance) and not instance.master.flags & S_DOWN

@@ -170,6 +170,7 @@ class RedisReplica(Instance):
 
     __slots__ = (
         "announced",
+        "attached_at",
         "conf_changed_at",
         "has_conflict",
         "has_followed",
@@ -206,6 +207,8 @@ class RedisReplica(Instance):
         """The slave-priority. A replica with priority 0 is never promoted."""
         self.conf_changed_at = now
         """The time since which the replica has reported this master."""
+        self.attached_at = now
+        """The time of the last INFO that showed a working link to the master, or else of the discovery."""
         self.has_master_data = False
         """True if the replica has been seen with the master's data, and has not acted as a master since."""
         self.reconf_sent_at = 0

@@ -26,11 +26,14 @@ class MasterHealth(NamedTuple):
     """The in-sync set of a strict master, with the master first."""
     down: tuple[str, ...]
     """The servers that are down or disconnected."""
+    detached: tuple[str, ...] = ()
+    """The servers that respond, but do not replicate the master. One of them may be a second master."""
 
     def problems(self) -> list[str]:
         """Describe everything that is wrong."""
         found = [f"no failover is possible: {self.obstacle.reason}"] if self.obstacle else []
-        return found + [f"the server {server} is down" for server in self.down]
+        found += [f"the server {server} is down" for server in self.down]
+        return found + [f"the server {server} does not replicate the master" for server in self.detached]
 
     def reply(self) -> Value:
         cause, reason = _bulks(self.obstacle or ("", ""))
@@ -42,6 +45,7 @@ class MasterHealth(NamedTuple):
             b"reason": reason,
             b"in-sync": _bulks(self.in_sync),
             b"down": _bulks(self.down),
+            b"detached": _bulks(self.detached),
         }
 
 
@@ -53,9 +57,9 @@ def parse_health(reply: Value) -> list[MasterHealth]:
         name, consistency, failover, cause, reason = [
             _text(fields.get(key)) for key in ("name", "consistency", "failover", "cause", "reason")
         ]
-        in_sync, down = [tuple(map(_text, _array(fields.get(key)))) for key in ("in-sync", "down")]
+        servers = [tuple(map(_text, _array(fields.get(key)))) for key in ("in-sync", "down", "detached")]
         obstacle = None if failover == "possible" else Obstacle(cause, reason)
-        found.append(MasterHealth(name, consistency == "strict", obstacle, in_sync, down))
+        found.append(MasterHealth(name, consistency == "strict", obstacle, *servers))
     return found
 
 
