@@ -221,6 +221,24 @@ def test_watch_and_registered_scripts(api: Api, master: Any, replica: DataServer
     assert replica.execute("GET", "count") == "1"
 
 
+@pytest.mark.parametrize("closed_by", ["pool", "server"])
+def test_a_transaction_does_not_run_without_its_watch(api: Api, master: Any, closed_by: str) -> None:
+    client = api.client(health_check_interval=3600)
+    script, pipeline = client.register_script("return redis.call('SET', KEYS[1], 'ours')"), client.pipeline()
+    api.run(pipeline.watch("key"))
+    pipeline.multi()
+    api.run(script(["key"], client=pipeline))
+    if closed_by == "pool":
+        api.run(client.connection_pool.disconnect())
+    else:
+        master.client_kill_filter(_type="normal")
+        pipeline.connection.next_health_check = -1  # It is due when the script is loaded.
+    master.set("key", "theirs")
+    with pytest.raises(redis.WatchError):
+        api.execute(pipeline)
+    assert master.get("key") == "theirs"
+
+
 def test_the_documented_script_applies_a_repeated_request_once(master: Any, replica: DataServer) -> None:
     deposit = snippets.run("sentinel-writes.md", "def deposit")["deposit"]
     replica.pause()

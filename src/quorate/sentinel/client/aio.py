@@ -4,9 +4,17 @@ from inspect import isawaitable
 from typing import Any
 
 from redis.asyncio.client import Pipeline
-from redis.exceptions import ResponseError
+from redis.exceptions import ResponseError, WatchError
 
-from quorate.sentinel.client.batch import Batch, OutcomeUnknownError, describe, get_connection, outcome_unknown
+from quorate.sentinel.client.batch import (
+    WATCH_LOST,
+    Batch,
+    OutcomeUnknownError,
+    describe,
+    get_connection,
+    outcome_unknown,
+    watching_socket,
+)
 
 
 async def execute_confirmed(
@@ -31,8 +39,11 @@ async def execute_confirmed(
     try:
         transaction = pipeline.is_transaction or pipeline.explicit_transaction or pipeline.watching
         batch = Batch(pipeline.command_stack, pipeline.response_callbacks, transaction, replicas, timeout)
+        socket = watching_socket(pipeline)
         if pipeline.scripts:
             await pipeline.load_scripts()  # type: ignore[no-untyped-call]
+            if watching_socket(pipeline) is not socket:  # A health check has reconnected.
+                raise WatchError(WATCH_LOST)
         connection: Any = pipeline.connection or await get_connection(pipeline.connection_pool)
         pipeline.connection = connection  # reset() returns it to the pool.
         replies = await _exchange(pipeline, connection, batch)

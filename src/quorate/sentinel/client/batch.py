@@ -21,6 +21,7 @@ from redis.exceptions import ExecAbortError, RedisError, ResponseError, WatchErr
 from quorate.errors import QuorateError
 
 CHANNEL = "quorate:confirm"
+WATCH_LOST = "the connection was closed while it watched keys"
 
 
 class OutcomeUnknownError(QuorateError, RedisError):
@@ -50,6 +51,20 @@ def get_connection(pool: Any) -> Any:
         return pool.get_connection()
     except TypeError:
         return pool.get_connection("WAIT")
+
+
+def watching_socket(pipeline: Any) -> object:
+    """Return the socket that holds the pipeline's WATCH, or None if it watches nothing. Raises WatchError if closed.
+
+    redis-py would reconnect silently, and run the transaction without the WATCH. It has no public name for the socket.
+    """
+    if not pipeline.watching:
+        return None
+    connection = getattr(pipeline.connection, "_conn", pipeline.connection)  # The client-side cache wraps it.
+    socket = connection._sock if hasattr(connection, "_sock") else connection._writer
+    if socket is None:
+        raise WatchError(WATCH_LOST)
+    return socket
 
 
 class Request(NamedTuple):

@@ -3,9 +3,17 @@
 from typing import Any
 
 from redis.client import Pipeline
-from redis.exceptions import ResponseError
+from redis.exceptions import ResponseError, WatchError
 
-from quorate.sentinel.client.batch import Batch, OutcomeUnknownError, describe, get_connection, outcome_unknown
+from quorate.sentinel.client.batch import (
+    WATCH_LOST,
+    Batch,
+    OutcomeUnknownError,
+    describe,
+    get_connection,
+    outcome_unknown,
+    watching_socket,
+)
 
 
 def execute_confirmed(
@@ -29,7 +37,7 @@ def execute_confirmed(
         OutcomeUnknownError: The commands were sent, but too few replicas acknowledged them, or the connection failed.
         redis.ResponseError: The server refused the transaction, and nothing ran. Or one command failed, and the
             effects of the pipeline are confirmed: Redis does not roll back.
-        redis.WatchError: A watched key has changed, and nothing ran.
+        redis.WatchError: A watched key has changed, or the connection that watched it is closed. Nothing ran.
         redis.ConnectionError: The client could not connect, and nothing was sent. ``redis.TimeoutError`` means the
             same.
         ValueError: The pipeline is empty, or an argument is out of range. Nothing was sent.
@@ -38,8 +46,11 @@ def execute_confirmed(
     try:
         transaction = any((pipeline.transaction, pipeline.explicit_transaction, pipeline.watching))
         batch = Batch(pipeline.command_stack, pipeline.response_callbacks, transaction, replicas, timeout)
+        socket = watching_socket(pipeline)
         if pipeline.scripts:
             pipeline.load_scripts()  # type: ignore[no-untyped-call]
+            if watching_socket(pipeline) is not socket:  # A health check has reconnected.
+                raise WatchError(WATCH_LOST)
         connection: Any = pipeline.connection or get_connection(pipeline.connection_pool)
         pipeline.connection = connection  # reset() returns it to the pool.
         replies = _exchange(pipeline, connection, batch)
