@@ -269,7 +269,11 @@ class SentinelNode(Node):
         prefix: Sequence[str] = (),
     ) -> None:
         super().__init__(folder, kind, host, prefix)
-        own = [f"port {self.port}", f"bind {host}", "protected-mode no", f"dir {folder}"]
+        self.configure(lines)
+
+    def configure(self, lines: Sequence[str]) -> None:
+        """Replace sentinel.conf, and with it any saved state."""
+        own = [f"port {self.port}", f"bind {self.host}", "protected-mode no", f"dir {self.folder}"]
         self.config.write_text("".join(f"{line}\n" for line in [*own, *lines]))
 
     def command(self) -> list[str]:
@@ -336,29 +340,50 @@ class Fleet:
         self.strict = STRICT in sentinels
         if self.strict:
             settings = {**{f"user {name}": rules for name, rules in STRICT_RULES.items()}, **(settings or {})}
+        self._folder = folder
+        self._settings = settings
+        self._lines = lines
+        self._place = place
+        self._quorum = quorum or len(sentinels) // 2 + 1
+        self._down_after_ms = down_after_ms
+        self._failover_timeout_ms = failover_timeout_ms
         self.servers: list[DataServer] = []
-        for index in range(1 + replicas):
-            host, prefix = place(index)
-            master = self.servers[0].address if self.servers else None
-            self.servers.append(DataServer(folder / f"server-{index}", servers, host, prefix, settings, master))
-        host, port = self.servers[0].address
+        self.sentinels: list[SentinelNode] = []
+        master = self.add_server(servers, None)
+        for _ in range(replicas):
+            self.add_server(servers, master.address)
+        for kind in sentinels:
+            self.add_sentinel(kind, master, self.servers[1:])
+
+    def add_server(self, kind: str, master: Address | None) -> DataServer:
+        """Write the file of another data server. It is not started."""
+        host, prefix = self._place(len(self.servers) + len(self.sentinels))
+        folder = self._folder / f"server-{len(self.servers)}"
+        self.servers.append(DataServer(folder, kind, host, prefix, self._settings, master))
+        return self.servers[-1]
+
+    def add_sentinel(self, kind: str, master: DataServer, replicas: Sequence[DataServer]) -> SentinelNode:
+        """Write the file of another sentinel. It is not started."""
+        host, prefix = self._place(len(self.servers) + len(self.sentinels))
+        folder = self._folder / f"sentinel-{len(self.sentinels)}-{kind}"
+        self.sentinels.append(SentinelNode(folder, kind, self.sentinel_lines(kind, master, replicas), host, prefix))
+        return self.sentinels[-1]
+
+    def sentinel_lines(self, kind: str, master: DataServer, replicas: Sequence[DataServer]) -> list[str]:
+        """Return the lines of a sentinel that has no saved state."""
         watched = [
-            f"sentinel monitor {MASTER_NAME} {host} {port} {quorum or len(sentinels) // 2 + 1}",
-            f"sentinel down-after-milliseconds {MASTER_NAME} {down_after_ms}",
-            f"sentinel failover-timeout {MASTER_NAME} {failover_timeout_ms}",
+            f"sentinel monitor {MASTER_NAME} {master.host} {master.port} {self._quorum}",
+            f"sentinel down-after-milliseconds {MASTER_NAME} {self._down_after_ms}",
+            f"sentinel failover-timeout {MASTER_NAME} {self._failover_timeout_ms}",
         ]
         if self.strict:
             watched += [
                 f"sentinel consistency strict {MASTER_NAME}",
                 f"sentinel auth-user {MASTER_NAME} quorate-sentinel",
                 f"sentinel auth-pass {MASTER_NAME} {SENTINEL_PASSWORD}",
-                *[f"sentinel known-replica {MASTER_NAME} {one.host} {one.port}" for one in self.servers[1:]],
+                *[f"sentinel known-replica {MASTER_NAME} {one.host} {one.port}" for one in replicas],
             ]
-        self.sentinels: list[SentinelNode] = []
-        for index, kind in enumerate(sentinels):
-            host, prefix = place(len(self.servers) + index)
-            more = [*watched, *lines(kind)]
-            self.sentinels.append(SentinelNode(folder / f"sentinel-{index}-{kind}", kind, more, host, prefix))
+        return [*watched, *self._lines(kind)]
 
     def __enter__(self) -> Self:
         try:
@@ -416,7 +441,7 @@ class Fleet:
             living = [sentinel for sentinel in self.sentinels if sentinel.process.alive]
             followers = [server for server in self.servers if server is not master and server.process.alive]
             return all(one.follows(master.address) for one in followers) and all(
-                _knows(sentinel, living, followers) for sentinel in living
+                knows(sentinel, living, followers) for sentinel in living
             )
 
         wait_until(condition, TIMEOUT_S, "all servers follow one master, and all sentinels know that")
@@ -438,7 +463,7 @@ class Fleet:
         return master
 
 
-def _knows(sentinel: SentinelNode, living: Sequence[SentinelNode], followers: Sequence[DataServer]) -> bool:
+def knows(sentinel: SentinelNode, living: Sequence[SentinelNode], followers: Sequence[DataServer]) -> bool:
     """Return whether ``sentinel`` has discovered all peers and replicas, and sees them and the master as healthy."""
     replicas = {(one["ip"], int(one["port"])): one for one in sentinel.replicas()}
     # The master_down flag can remain long after the master has recovered.
