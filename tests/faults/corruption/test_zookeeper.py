@@ -68,6 +68,7 @@ class ZooKeeper(Service):
     def prepare(self) -> None:
         """Leave ``DAMAGED`` with a snapshot from its leader, and logs of three epochs after that snapshot."""
         self._begin_epoch()
+        wait_until(self.file(MEMBERS).exists, TIMEOUT, "the member list is recorded")
         self.process(DAMAGED).stop()
         with self._client(ABSENT) as client:
             # Write more than commitLogCount, so that the leader sends a snapshot.
@@ -120,6 +121,7 @@ _NUMBERED = {
     "older snapshot": ("snapshot", 0),
 }
 CURRENT, ACCEPTED, WATERMARK = "version-2/currentEpoch", "version-2/acceptedEpoch", "quorate.watermark"
+MEMBERS = "version-2/quorate.members"
 
 
 def lower_epoch(_: Service, path: Path) -> None:
@@ -221,6 +223,11 @@ MATRIX: Matrix = {
     (WATERMARK, "truncate"): (cut(40), SERVES, "watermark: offset 0: "),
     (WATERMARK, "delete"): (remove, SERVES, ""),
     (WATERMARK, "old copy"): (old_copy("epoch-2"), SERVES, ""),
+    (MEMBERS, "flip"): (flip(40), SERVES, "members: offset 0: "),
+    (MEMBERS, "truncate"): (cut(40), SERVES, "members: offset 0: "),
+    (MEMBERS, "truncate to nothing"): (cut(0), SERVES, "members: offset 0: "),
+    (MEMBERS, "delete"): (remove, SERVES, ""),
+    (MEMBERS, "old copy"): (old_copy("epoch-2"), SERVES, ""),
     ("version-2", "delete"): (remove, ABSTAINS, SHORT),
     ("version-2", "old copy"): (old_copy("epoch-3"), ABSTAINS, SHORT),
     ("version-2", "old copy of an earlier epoch"): (old_copy("epoch-2"), ABSTAINS, SHORT),
