@@ -192,3 +192,27 @@ def test_data_that_apache_has_used(tmp_path: Path) -> None:
                 (two.folder / PATH).unlink()
                 set_members(two, [])
                 assert_refused(two, "makes this a standalone server")
+
+
+@pytest.mark.soak
+def test_ensemble_that_apache_has_grown_from_one_member(tmp_path: Path) -> None:
+    with closing(Ensemble([OURS, THEIRS, THEIRS], tmp_path, {**FAST, "snapCount": "2"})) as ensemble:
+        one, two, three = ensemble.members
+        set_members(one, [server_line(one), "standaloneEnabled=false"])
+        start(one)
+        write(one, "/alone", 1)
+        wait_recorded(one, 1)
+        one.stop()
+        ensemble.replace(one, THEIRS)
+        set_members(one, [server_line(member) for member in ensemble.members])
+        start(one, two)
+        start(three)
+        # Apache's leader keeps the list of its last snapshot, so the member returns as a follower.
+        one.stop()
+        wait_until(lambda: "leader" in (two.mode, three.mode), TIMEOUT, "another leader")
+        start(one)
+        write(one, "/grown", 9)
+        ensemble.close()
+        ensemble.replace(one, OURS)
+        set_members(one, [server_line(one), "standaloneEnabled=false"])
+        assert_refused(one, "belongs to an ensemble with voters 1, 2, 3")

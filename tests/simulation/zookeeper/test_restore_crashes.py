@@ -132,9 +132,9 @@ def test_crash_leaves_the_old_or_the_restored_state(power_lost: bool, folders: i
 @pytest.mark.parametrize("power_lost", [False, True])
 def test_crash_in_the_first_start_on_a_copy_of_an_ensembles_snapshot(power_lost: bool) -> None:
     """That start creates the epoch files, which must not make the directory look like a member's."""
-    tree = apply(DataTree(), [create(0x77)])
+    tree = apply(DataTree(), [create(0x500000077)])
     tree.publish_config(b"server.1=a:2888:3888\nserver.2=b:2888:3888\nversion=0", 0, 0)
-    path, copy = "version-2/snapshot.77", list(snapshot_file(tree))
+    path, copy = "version-2/snapshot.500000077", list(snapshot_file(tree))
     for steps in count(1):
         server = StandaloneServer(steps, 1)
         server.disks[1].make_folder("version-2")
@@ -147,6 +147,6 @@ def test_crash_in_the_first_start_on_a_copy_of_an_ensembles_snapshot(power_lost:
         if served:
             server.crash(power_lost)
         server.start()
-        assert server.paths() == RESTORED
+        assert server.paths() == {"/n500000077"}
         if served:
             break

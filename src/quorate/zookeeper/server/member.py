@@ -253,7 +253,7 @@ class ZooKeeperMember(Driver):
             check_not_smaller(config, served, found)
             if served is None and not found.had_epochs and replicated_lists(found):
                 # These are copied files. Their lists must not count later either, when the epoch files exist.
-                found.steps.insert(0, file.step(ServedList(Configuration(), 0)))
+                found.steps.insert(0, file.step(ServedList(Configuration(), found.current_epoch)))
 
     def _zab_settings(self) -> ZabSettings:
         config = self.config

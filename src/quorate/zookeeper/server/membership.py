@@ -26,7 +26,7 @@ from itertools import combinations
 
 from quorate.consensus.zab import configuration
 from quorate.consensus.zab.configuration import Configuration
-from quorate.consensus.zab.messages import LAST_COUNTER, ZabEntry
+from quorate.consensus.zab.messages import LAST_COUNTER, ZabEntry, epoch_of
 from quorate.errors import RemoteProtocolError, UsageError
 from quorate.zookeeper.config.member_config import MemberConfig
 from quorate.zookeeper.persistence.member_list_file import ServedList
@@ -87,13 +87,19 @@ def used_lists(served: ServedList | None, found: Recovery) -> list[Configuration
 
     A snapshot and a log count only in a member's own directory, because Apache restores a backup by copying them.
     """
-    return [*(replicated_lists(found) if found.had_epochs else []), *([] if served is None else [served.configuration])]
+    lists = replicated_lists(found) if found.had_epochs else []
+    if served is None:
+        return lists
+    # An Apache server may have made an ensemble of a single server since, without updating the record.
+    outdated = len(served.configuration.voters) <= 1 and served.epoch < found.current_epoch
+    return [*lists, served.configuration, *(replicated_lists(found, served.epoch + 1) if outdated else [])]
 
 
-def replicated_lists(found: Recovery) -> list[Configuration]:
-    """Return the member lists in the snapshot and the log, oldest first."""
-    texts = [published_list(found.tree), *[reconfig_data(entry.payload) for entry in found.tail]]
-    return [*filter(None, [parse(text) for text in texts if text])]
+def replicated_lists(found: Recovery, epoch: int = 0) -> list[Configuration]:
+    """Return the member lists in the snapshot and the log, oldest first, without those from before ``epoch``."""
+    texts = [published_list(found.tree)] if epoch_of(found.snapshot_zxid) >= epoch else []
+    logged = [reconfig_data(entry.payload) for entry in found.tail if epoch_of(entry.zxid) >= epoch]
+    return [*filter(None, [parse(text) for text in (*texts, *logged) if text])]
 
 
 def check_not_smaller(config: MemberConfig, served: ServedList | None, found: Recovery) -> None:
