@@ -593,3 +593,22 @@ def test_replica_that_starts_before_its_master_does_not_wipe_the_later_writes() 
         world.start(sid)
     scenario.until(lambda: not world.disagreement())
     assert b"later" in world.redis_disks[world.leader()].data
+
+
+def test_replica_that_was_cut_off_does_not_wipe_the_later_writes() -> None:
+    """It is reachable again while the master restarts. redis-sentinel retries too late to lose them."""
+    scenario = Scenario(replicas=1, think=SECOND, down_after=2 * SECOND, failover_timeout=60 * SECOND)
+    world = scenario.world
+    cut_off = world.machines[SECOND_SERVER]
+    for sid in (FIRST, *world.sentinels):
+        world.network.block(world.machines[sid], cut_off)
+        world.network.block(cut_off, world.machines[sid])
+    send(scenario, FIRST, "SET", "later", 1)
+    scenario.run_for(11 * SECOND)  # The sentinels read the master's offset once per info-period.
+    world.shut_down(FIRST)
+    scenario.run_for(6 * SECOND)
+    world.network.heal()
+    scenario.run_for(15 * SECOND)
+    world.start(FIRST)
+    scenario.until(lambda: not world.disagreement())
+    assert b"later" in world.redis_disks[world.leader()].data

@@ -133,8 +133,8 @@ class Failover:
     def eligible(self) -> list[RedisReplica]:
         """Return the candidates that may be promoted now, best first.
 
-        One that may have lost data is not promoted sooner than by Redis Sentinel, which retries after twice the
-        failover-timeout. When all servers restart, an empty or stale one may be ready first, and would wipe the others.
+        One that may have lost data, or is known to lack writes, is not promoted sooner than by Redis Sentinel, which
+        retries after twice the failover-timeout. It may return just before the other servers, and would wipe them.
         """
         master, now = self._master, self._env.now()
         found = candidates(master, self._parameters, now)
@@ -142,7 +142,9 @@ class Failover:
         if master.flags & FORCE_FAILOVER or now >= second_attempt_at:
             return found
         first_attempt_at = master.o_down_at + FIRST_ATTEMPT_WINDOW
-        return [one for one in found if kept_running(one) or one.link.connected_since(first_attempt_at)]
+        present = [one for one in found if one.link.connected_since(first_attempt_at)]
+        ready = [one for one in found if one in present or kept_running(one)]
+        return ready if present or any(one.offset >= master.offset for one in ready) else []
 
     def _select(self) -> None:
         master = self._master
