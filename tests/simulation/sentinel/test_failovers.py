@@ -211,3 +211,16 @@ def test_leader_that_reconfigures_replicas_adopts_a_newer_configuration_with_the
     sender, epoch = scenario.monitor(other).config.my_id, master.config_epoch + 1
     scenario.monitor(leader).hello(f"10.0.0.{other},26379,{sender},{epoch},mymaster,{former},6379,{epoch}".encode())
     assert (master.config_epoch, master.current.ip) == (epoch, former)
+
+
+@pytest.mark.slow
+def test_rejected_demotion_is_repeated_with_a_backoff(caplog: pytest.LogCaptureFixture) -> None:
+    scenario = Scenario(replicas=1, writers=0, down_after=2 * SECOND)
+    scenario.kill(FIRST)
+    scenario.until_switched(FIRST)
+    scenario.world.start(FIRST)
+    scenario.server(FIRST).denied = {b"SLAVEOF"}
+    scenario.run_for(30 * SECOND)
+    assert 3 <= caplog.text.count("rejected SLAVEOF") <= 30
+    scenario.server(FIRST).denied = set()
+    scenario.until(lambda: scenario.server(FIRST).master, 11 * SECOND)

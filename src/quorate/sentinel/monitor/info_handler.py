@@ -36,6 +36,7 @@ from quorate.sentinel.monitor.instances import (
     Master,
     RedisReplica,
 )
+from quorate.sentinel.monitor.links import LOST
 from quorate.sentinel.monitor.replicas.data_guard import DataGuard, has_synced
 from quorate.sentinel.monitor.resolver import Endpoint
 from quorate.sentinel.monitor.services import Services
@@ -54,6 +55,8 @@ FENCE_DURATION_MAX = 3000 * MILLISECOND
 """The time within which a leader that has detached a server has finished or aborted."""
 CONVERT_AFTER = 4
 """The publish-periods for which a replica may report the master role before it is converted."""
+CONVERT_RETRY_FIRST = 100
+"""The milliseconds before a rejected demotion is repeated. They double each time, up to the info-period."""
 
 
 class InfoHandler:
@@ -123,7 +126,7 @@ class InfoHandler:
         if instance.runid:
             self._events.emit_for(NOTICE, "+reboot", instance)
             if isinstance(instance, RedisReplica):
-                instance.has_master_data = False
+                instance.has_master_data, instance.rejections = False, 0
             if isinstance(instance, Master) and instance.config.reboot_down_after_ms:
                 instance.flags |= MASTER_REBOOT
                 instance.reboot_at = now
@@ -169,6 +172,9 @@ class InfoHandler:
         replica.has_master_data = False
         if master.config.strict or not self._may_repair(replica, now):
             return
+        if replica.rejections and now < replica.convert_at:
+            self._heartbeat.request_info_in(replica, (replica.convert_at - now) // MILLISECOND + 1)
+            return
         wait = CONVERT_AFTER * self._parameters.publish_period * MILLISECOND
         waited = now - replica.role_reported_at > wait and _up_for(replica, now) > wait
         replaced = replica.is_former_master and (_just_replaced(replica, now) or self._confirmed(master, replica))
@@ -183,7 +189,12 @@ class InfoHandler:
         last: list[Value] = []
 
         def done(error: ReplyError | None) -> None:
+            if error is LOST:
+                return
             if error is not None:
+                delay = min(CONVERT_RETRY_FIRST << min(replica.rejections, 20), self._parameters.info_period)
+                replica.rejections += 1
+                replica.convert_at = self._env.now() + delay * MILLISECOND
                 return
             self._events.emit_for(NOTICE, "+convert-to-slave", replica)
             if isinstance(last[0], bytes):
@@ -196,7 +207,7 @@ class InfoHandler:
 
     def _follows(self, replica: RedisReplica, now: int) -> None:
         master = replica.master
-        replica.has_followed = True
+        replica.has_followed, replica.rejections = True, 0
         following = replica.master_link_up and replica.follows(master.address, self._resolver)
         if following or (replica.replid and replica.replid == master.replid):
             replica.has_master_data = True

@@ -172,6 +172,7 @@ class RedisReplica(Instance):
         "announced",
         "attached_at",
         "conf_changed_at",
+        "convert_at",
         "has_conflict",
         "has_followed",
         "has_lost_data",
@@ -185,6 +186,7 @@ class RedisReplica(Instance):
         "polls",
         "priority",
         "reconf_sent_at",
+        "rejections",
         "restarted_empty",
         "source_replid",
         "stranger",
@@ -211,6 +213,10 @@ class RedisReplica(Instance):
         """The time of the last INFO that showed a working link to the master, or else of the discovery."""
         self.has_master_data = False
         """True if the replica has been seen with the master's data, and has not acted as a master since."""
+        self.rejections = 0
+        """The number of demotions that the server has rejected since it started or last was a replica."""
+        self.convert_at = 0
+        """The earliest time for the next demotion, if there are ``rejections``."""
         self.reconf_sent_at = 0
         self.polls = 0
         """The number of extra INFO requests since the last REPLICAOF."""
