@@ -116,7 +116,9 @@ class SentinelProcess:
         self._listeners += _bound(self._config.bind, lambda host: env.listen(host, port, self._clients.accept, backlog))
 
     def _serve_metrics(self, port: int) -> None:
-        # Imported on demand, to keep start-up fast.
+        # Imported on demand, to keep start-up fast. The HTTP server would import its parser during a request,
+        # which can block the event loop for long enough to cause TILT mode.
+        from quorate.net.http import parser  # noqa: F401
         from quorate.net.http.origin_check import OriginCheck
         from quorate.net.http.server import HttpServer
         from quorate.runtime.process.usage import usage

@@ -186,6 +186,17 @@ def test_metrics_report_the_masters(tmp_path: Path) -> None:
         assert any(line.startswith("quorate_sentinel_master_address") and f":{master.port}" in line for line in lines)
 
 
+def test_http_parser_is_imported_before_the_first_scrape(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The import would block the event loop, which causes TILT mode on a loaded machine."""
+    monkeypatch.setenv("PYTHONPROFILEIMPORTTIME", "1")
+    node = sentinel(tmp_path / "sentinel", f"sentinel metrics-port {free_ports(1)[0]}")
+    try:
+        node.start()
+        assert " h11\n" in node.log()
+    finally:
+        node.kill()
+
+
 def test_daemonize_log_rotation_and_shutdown(tmp_path: Path) -> None:
     node = sentinel(tmp_path / "sentinel", "daemonize yes", "pidfile the.pid", "logfile log.txt", "loglevel notice")
     (other,) = free_ports(1)
