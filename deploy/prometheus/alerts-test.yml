@@ -102,6 +102,21 @@ tests:
               summary: "the master m would not be replaced if it failed"
               action: "`SENTINEL HEALTH` or `quorate status` gives the reason. See 'Health checks' in docs/sentinel.md."
 
+  - name: a server that one sentinel reports as detached
+    interval: 30s
+    input_series:
+      - {series: 'quorate_sentinel_master_servers_detached{job="sentinel", instance="one", master="m"}', values: "1x20"}
+      - {series: 'quorate_sentinel_master_servers_detached{job="sentinel", instance="two", master="m"}', values: "0x20"}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: RedisServerDetached}
+      - eval_time: 6m
+        alertname: RedisServerDetached
+        exp_alerts:
+          - exp_labels: {severity: warning, job: sentinel, master: m}
+            exp_annotations:
+              summary: "1 servers respond but do not replicate the master m"
+              action: "`SENTINEL HEALTH` lists them, and the logs give the reason. One of them may be a second master."
+
   - name: a Kafka cluster that loses brokers
     interval: 30s
     input_series:

@@ -122,6 +122,13 @@ groups:
         annotations:
           summary: "{{ $value }} servers of the master {{ $labels.master }} are down"
           action: "`SENTINEL HEALTH` lists them. Start them, or run `SENTINEL RESET` to forget removed ones."
+      - alert: RedisServerDetached
+        expr: max by (job, master) (quorate_sentinel_master_servers_detached) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} servers respond but do not replicate the master {{ $labels.master }}"
+          action: "`SENTINEL HEALTH` lists them, and the logs give the reason. One of them may be a second master."
       - alert: SentinelsMissing
         expr: quorate_sentinel_master_sentinels_usable <= quorate_sentinel_master_sentinels / 2
         for: 1m

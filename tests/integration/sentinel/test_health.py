@@ -69,7 +69,8 @@ def test_strict_sentinel_that_has_lost_its_state_fails_every_check(tmp_path: Pat
 
 
 def test_server_that_is_left_alone_is_not_healthy(tmp_path: Path) -> None:
-    fleet = Fleet(tmp_path, [OURS], 1, VALKEY, 1, 600_000)
+    (port,) = free_ports(1)
+    fleet = Fleet(tmp_path, [OURS], 1, VALKEY, 1, 600_000, lines=lambda _: [f"sentinel metrics-port {port}"])
     (sentinel,), (master, replica) = fleet.sentinels, fleet.servers
     with fleet, Ui("--sentinel", f"127.0.0.1:{sentinel.port}") as ui:
         sentinel.execute("SENTINEL", "SET", MASTER_NAME, "protect-data", "yes")
@@ -85,6 +86,7 @@ def test_server_that_is_left_alone_is_not_healthy(tmp_path: Path) -> None:
         until_shown(lambda: get(ui.url + PAGES["masters"]).text, ">replica detached<")
         until_shown(lambda: get(ui.url + PAGES["master"]).text, "Servers do not replicate this master")
         until_shown(lambda: status(sentinel).stdout, f"127.0.0.1:{replica.port} does not replicate the master")
+        until_shown(lambda: get(f"http://127.0.0.1:{port}/metrics").text, 'servers_detached{master="mymaster"} 1.0')
 
 
 @pytest.mark.parametrize("kind", [OURS, pytest.param(REDIS, marks=pytest.mark.compat)])

@@ -68,6 +68,7 @@ class Metrics:
         causes = [({"master": one.name, "cause": one.obstacle.cause}, 1.0) for one in health if one.obstacle]
         yield _family("master_failover_obstacle", "The reason why no failover is possible", "gauge", causes)
         yield each("servers_down", "Servers that are down or disconnected", (len(one.down) for one in health))
+        yield each("servers_detached", "Running servers that do not replicate", (len(one.detached) for one in health))
         members = [({"master": one.name, "address": at}, 1.0) for one in health for at in dict.fromkeys(one.in_sync)]
         yield _family("master_in_sync", "The members of a strict master's in-sync set", "gauge", members)
         leaders = [
