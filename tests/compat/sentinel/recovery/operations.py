@@ -21,7 +21,8 @@ Signal = Literal["SIGTERM", "SIGKILL"]
 Downtime = Literal["short", "long"]
 """A long downtime lasts until the sentinels have reacted to it."""
 
-PERSISTENCE = {"none": {}, "RDB": {"save": "3600 1"}, "AOF": {"appendonly": "yes"}}
+PERSISTENCE = {"none": {}, "RDB": {"save": "3600 1"}, "AOF": {"appendonly": "yes", "appendfsync": "no"}}
+"""No operation cuts the power, and a slow fsync would stall the master and cause a failover that is not planned."""
 UNKNOWN_HOST = "127.0.0.2"
 """A server that listens only here stands for one whose network is not up yet."""
 AFTER_STALL = "the stalled replica continues"
