@@ -3,7 +3,10 @@
 import argparse
 import os
 import sys
+import time
 from collections.abc import Callable, Mapping
+from contextlib import suppress
+from datetime import datetime
 from typing import TYPE_CHECKING, Final
 
 from quorate.cli import output, running_cluster, tls
@@ -31,6 +34,22 @@ def number(least: int, most: int = (1 << 63) - 1) -> Callable[[str], int]:
         return int(text)
 
     return parse
+
+
+def timestamp(text: str) -> int:
+    """Return the Unix time in milliseconds for a date, such a number, or a duration before now."""
+    from quorate.cli import duration
+
+    if text.isascii() and text.isdigit():
+        return number(0)(text)
+    with suppress(UsageError):
+        if seconds := duration.seconds("", text):
+            return round((time.time() - seconds) * 1000)
+    with suppress(ValueError, OverflowError):
+        return round(datetime.fromisoformat(text).timestamp() * 1000)
+    raise argparse.ArgumentTypeError(
+        f"invalid value {text!r}, expected for example 10m, 2026-05-01T12:00:00Z or Unix time in milliseconds"
+    )
 
 
 def read_input(path: str, max_bytes: int) -> bytes:

@@ -18,7 +18,8 @@ from tests.support.kafka import APACHE, OURS, Cluster, why_no_apache
 from tests.support.key_stores import PASSWORD, Holder
 from tests.support.processes import free_ports, wait_until
 
-from quorate.inspection.kafka import KafkaClient, NewRecord
+from quorate.inspection.errors import InspectionError
+from quorate.inspection.kafka import KafkaClient, NewRecord, OffsetReset, groups
 
 PLAIN_MODULE = "org.apache.kafka.common.security.plain.PlainLoginModule"
 SCRAM_MODULE = "org.apache.kafka.common.security.scram.ScramLoginModule"
@@ -268,27 +269,107 @@ def test_batches_are_split_and_results_are_bounded(broker: Broker, quorate: Comm
     assert "MESSAGE_TOO_LARGE" in quorate.error("topic", "produce", "small", "x" * 40_000)
 
 
+def test_topic_is_altered(broker: Broker, quorate: Commands) -> None:
+    def state() -> tuple[int, dict[str, str]]:
+        (found,) = quorate.json("topic", "describe", "altered")
+        return len(found["partitions"]), found["config"]
+
+    quorate.output("topic", "create", "altered", "-p", "2", "-c", "retention.ms=60000", "-c", "segment.ms=70000")
+    change = ("-p", "3", "-c", "cleanup.policy=compact,delete", "--delete-config", "retention.ms")
+    expected = (3, {"cleanup.policy": "compact,delete", "segment.ms": "70000"})
+    for _ in range(2):
+        assert quorate.output("topic", "alter", "altered", *change) == b"altered topic altered\n"
+        assert state() == expected
+    for options, message in (
+        ("-p 2 -c retention.ms=1", "it has 3 partitions, and Kafka cannot remove any"),
+        ("-p 4 -c retention.ms=soon", "INVALID_CONFIG"),
+        ("-p 4 -c retention.mss=1", "INVALID_CONFIG"),
+        ("-p 4 --delete-config segment.mss", "topic altered has no setting segment.mss"),
+    ):
+        assert message in quorate.error("topic", "alter", "altered", *options.split())
+    assert state() == expected
+    admin = AdminClient({"bootstrap.servers": broker.address})
+    assert len(admin.list_topics(timeout=TIMEOUT_S).topics["altered"].partitions) == 3
+    assert quorate.error("topic", "alter", "absent", "-p", "2") == "topic absent does not exist"
+
+
+def test_offsets_are_reset(broker: Broker, quorate: Commands) -> None:
+    quorate.output("topic", "create", "replay", "-p", "2")
+    producer = producer_of(broker)
+    for number in range(10):
+        producer.produce("replay", b"", partition=number // 6, timestamp=1000 * (number + 1))
+    flush(producer)
+    admin = AdminClient({"bootstrap.servers": broker.address})
+    for deleted in admin.delete_records([TopicPartition("replay", 1, 1)], request_timeout=TIMEOUT_S).values():
+        deleted.result(TIMEOUT_S)
+
+    def reset(options: str) -> list[int]:
+        return [row["new_offset"] for row in quorate.json("group", "reset", "replayer", *options.split())]
+
+    def positions() -> list[tuple[int | None, int]]:
+        (group,) = quorate.json("group", "describe", "replayer")
+        return [(row["committed_offset"], row["lag"]) for row in group["offsets"]]
+
+    assert reset("--topic replay --to-latest --dry-run") == [6, 4]
+    assert quorate.error("group", "reset", "replayer", "--to-latest") == "group replayer does not exist"
+    assert reset("--topic replay:0 --to-offset 2") == [2]
+    assert positions() == [(2, 4), (None, 3)]
+    assert reset("--shift-by 1") == [3]
+    for options, message in (
+        ("--topic replay --shift-by 1", "it has no committed offset in partition 1 of topic replay"),
+        ("--topic replay:0,2 --to-latest", "topic replay has no partition 2"),
+        ("--topic replay --topic absent --to-latest", "topic absent does not exist"),
+    ):
+        assert message in quorate.error("group", "reset", "replayer", *options.split())
+    assert quorate.rows("group", "reset", "replayer", "--to-earliest", "--dry-run")[:3] == [
+        ["TOPIC", "PARTITION", "PREVIOUS", "NEW"],
+        ["replay", "0", "3", "0"],
+        ["replay", "1", "-", "1"],
+    ]
+    assert positions() == [(3, 3), (None, 3)]
+    assert reset("--to-earliest") == reset("--to-offset 0") == reset("--shift-by -9") == [0, 1]
+    assert reset("--to-offset 5") == [5, 4]
+    assert reset("--to-time 8500") == reset("--to-time 1970-01-01T00:00:09Z") == [6, 2]
+    assert reset("--shift-by -2") == [4, 1]
+    with closing(Consumer({"bootstrap.servers": broker.address, "group.id": "replayer"})) as consumer:
+        committed = consumer.committed([TopicPartition("replay", 0), TopicPartition("replay", 1)], TIMEOUT_S)
+    assert [each.offset for each in committed] == [4, 1]
+
+
+async def commit_without_check(broker: Broker, name: str) -> None:
+    async with KafkaClient(broker.address, timeout=TIMEOUT_S) as client:
+        await client.retry(lambda: groups.commit(client._connections, name, [OffsetReset(name, 0, None, 0)]))
+
+
 @pytest.mark.parametrize("protocol", ["classic", "consumer"])
 def test_group_shows_its_members_and_lag(broker: Broker, quorate: Commands, protocol: str) -> None:
     name = f"lag-{protocol}"
     quorate.output("topic", "create", name, "-p", "2")
     quorate.output("topic", "produce", name, *"abcde", "-p", "0")
+    quorate.output("topic", "produce", name, *"fg", "-p", "1")
     settings = {"group.id": name, "group.protocol": protocol, "client.id": "reader", "auto.offset.reset": "earliest"}
     with closing(Consumer({"bootstrap.servers": broker.address, "enable.auto.commit": False, **settings})) as consumer:
         consumer.subscribe([name])
-        poll(consumer, 5)
+        poll(consumer, 7)
         offsets = [TopicPartition(name, 0, 2)]
         wait_until(lambda: succeeds(lambda: consumer.commit(offsets=offsets, asynchronous=False)), TIMEOUT_S, "commit")
         (group,) = quorate.json("group", "describe", name)
         (member,) = group["members"]
-        assert (group["type"], group["lag"]) == (protocol, 3)
+        assert (group["type"], group["lag"]) == (protocol, 5)
         assert (member["client_id"], member["host"], member["assignment"]) == ("reader", "127.0.0.1", {name: [0, 1]})
         rows = quorate.rows("group", "describe", name)
         assert [name, "0", "2", "5", "3", member["id"]] in rows
-        assert [name, "1", "-", "0", "-", member["id"]] in rows
+        assert [name, "1", "-", "2", "2", member["id"]] in rows
         assert "it has members" in quorate.error("group", "delete", name)
-    empty = [name, protocol, "Empty", "0", "1", "3"]
+        for options in ([], ["--dry-run"]):
+            assert "it has members" in quorate.error("group", "reset", name, "--to-latest", *options)
+        # The coordinator itself refuses, if a member joins after the command has checked the group.
+        with pytest.raises(InspectionError, match="it has members"):
+            asyncio.run(commit_without_check(broker, name))
+    empty = [name, protocol, "Empty", "0", "1", "5"]
     wait_until(lambda: empty in quorate.rows("group", "list"), TIMEOUT_S, "the group is empty")
+    quorate.output("group", "reset", name, "--to-latest")
+    assert quorate.json("group", "describe", name)[0]["lag"] == 0
     assert quorate.json("group", "delete", name) == [{"id": name, "deleted": True}]
     for action in ("describe", "delete"):
         assert quorate.error("group", action, name) == f"group {name} does not exist"

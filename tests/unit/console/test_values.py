@@ -75,8 +75,9 @@ def test_unknown_lag_is_not_zero() -> None:
     def group(committed: int | None, lag: int | None) -> Group:
         return Group("shop", "classic", "Empty", "", 1, [], [GroupOffset("orders", 0, committed, None, lag, None)])
 
-    known, uncommitted, offline = group(1, 4), group(None, None), group(1, None)
-    assert [total_lag(groups) for groups in ([], [known, known, uncommitted], [known, offline])] == [0, 8, None]
+    known, uncommitted, idle = group(1, 4), group(None, 3), Group("idle", "classic", "Empty", "", 1, [], [])
+    assert [total_lag(groups) for groups in ([], [known, known, uncommitted, idle])] == [0, 11]
+    assert [total_lag([known, offline]) for offline in (group(1, None), group(None, None))] == [None, None]
     plots = Plots(iter((10.0, 20.0, 30.0, 40.0)).__next__)
     for lag in (4, None, None):
         plots.gauge("lag", lag)

@@ -1,46 +1,131 @@
-"""``quorate group``: lists, describes and deletes Kafka's consumer groups, with their lag."""
+"""``quorate group``: shows Kafka's consumer groups with their lag, resets their offsets, and deletes them."""
 
 import argparse
 import asyncio
 from dataclasses import asdict
+from typing import Any
 
 from quorate.cli import connection, output
-from quorate.inspection.kafka import Group, KafkaClient
+from quorate.cli.connection import number
+from quorate.inspection.kafka import Group, KafkaClient, ResetTarget
+
+
+def _shift(text: str) -> int:
+    try:
+        return -number(0)(text[1:]) if text.startswith("-") else number(0)(text.removeprefix("+"))
+    except argparse.ArgumentTypeError:
+        raise argparse.ArgumentTypeError(f"invalid value {text!r}, expected a number such as 10 or -10") from None
+
+
+def _partitions(text: str) -> tuple[str, list[int]]:
+    name, colon, partitions = text.partition(":")
+    return name, [number(0)(each) for each in partitions.split(",")] if colon else []
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     common = connection.kafka_options()
     actions = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
-    actions.add_parser("list", parents=[common], help="print the groups, their states and their total lag")
-    for name, purpose in (
-        ("describe", "print a group's members, and its offset and lag in each partition"),
-        ("delete", "delete a group that has no members, with its committed offsets"),
-    ):
-        actions.add_parser(name, parents=[common], help=purpose).add_argument("group", metavar="GROUP")
+
+    def action(name: str, purpose: str) -> argparse.ArgumentParser:
+        sub = actions.add_parser(name, parents=[common], help=purpose, description=purpose)
+        if name != "list":
+            sub.add_argument("group", metavar="GROUP")
+        return sub
+
+    action("list", "print the groups, their states and their total lag")
+    action("describe", "print a group's members, and its offset and lag in each partition")
+    reset = action("reset", "set the committed offsets of a group that has no members")
+    action("delete", "delete a group that has no members, with its committed offsets")
+    target = reset.add_mutually_exclusive_group(required=True)
+    target.add_argument("--to-earliest", action="store_true", help="the oldest record")
+    target.add_argument("--to-latest", action="store_true", help="the end, which skips all records")
+    target.add_argument("--to-offset", type=number(0), metavar="N", help="this offset")
+    target.add_argument(
+        "--to-time",
+        type=connection.timestamp,
+        metavar="TIME",
+        help="the first record from this time on: 10m (ago), ISO 8601, or Unix time in milliseconds",
+    )
+    target.add_argument("--shift-by", type=_shift, metavar="N", help="the committed offset plus N; it may be negative")
+    reset.add_argument(
+        "--topic",
+        type=_partitions,
+        action="append",
+        default=[],
+        metavar="TOPIC[:0,1]",
+        help="a topic, or some of its partitions (repeatable; default: the topics with committed offsets)",
+    )
+    reset.add_argument("--dry-run", action="store_true", help="print the new offsets, but do not commit them")
 
 
 def run(arguments: argparse.Namespace) -> int:
     """Run the action, and return 0. Raises UsageError or InspectionError."""
-    asyncio.run(_run(connection.kafka_client(arguments), arguments))
+
+    async def work() -> None:
+        async with connection.kafka_client(arguments) as client:
+            await _ACTIONS[arguments.action](client, arguments)
+
+    asyncio.run(work())
     return 0
 
 
-async def _run(client: KafkaClient, arguments: argparse.Namespace) -> None:
-    async with client:
-        if arguments.action == "delete":
-            await client.delete_group(arguments.group)
-            output.print_result(arguments, f"deleted group {arguments.group}", {"id": arguments.group, "deleted": True})
-            return
-        listing = arguments.action == "list"
-        groups = await client.groups(limit=None) if listing else [await client.group(arguments.group)]
+async def _list(client: KafkaClient, arguments: argparse.Namespace) -> None:
+    _print_groups(await client.groups(limit=None), arguments.json)
+
+
+async def _describe(client: KafkaClient, arguments: argparse.Namespace) -> None:
+    group = await client.group(arguments.group)
+    _print_groups([group], arguments.json)
+    if not arguments.json:
+        _print_details(group)
+
+
+async def _reset(client: KafkaClient, arguments: argparse.Namespace) -> None:
+    selection: dict[str, list[int]] = {}
+    for name, partitions in arguments.topic:
+        whole = not partitions or selection.get(name) == []
+        selection[name] = [] if whole else selection.get(name, []) + partitions
+    target, value = _target(arguments)
+    resets = await client.reset_offsets(arguments.group, target, value, selection=selection, dry_run=arguments.dry_run)
     if arguments.json:
+        for reset in resets:
+            output.print_json({"group": arguments.group, **asdict(reset), "dry_run": arguments.dry_run})
+        return
+    rows = [(reset.topic, reset.partition, reset.previous_offset, reset.new_offset) for reset in resets]
+    output.print_table(("TOPIC", "PARTITION", "PREVIOUS", "NEW"), rows)
+    if arguments.dry_run:
+        output.print_line("dry run: no offset was changed")
+
+
+def _target(arguments: argparse.Namespace) -> tuple[ResetTarget, int]:
+    if arguments.to_offset is not None:
+        return "offset", arguments.to_offset
+    if arguments.to_time is not None:
+        return "time", arguments.to_time
+    if arguments.shift_by is not None:
+        return "shift", arguments.shift_by
+    return "earliest" if arguments.to_earliest else "latest", 0
+
+
+async def _delete(client: KafkaClient, arguments: argparse.Namespace) -> None:
+    await client.delete_group(arguments.group)
+    output.print_result(arguments, f"deleted group {arguments.group}", {"id": arguments.group, "deleted": True})
+
+
+def _group_fields(group: Group) -> dict[str, Any]:
+    fields = {**asdict(group), "assignor": group.assignor or None, "lag": group.lag}
+    for offset in fields["offsets"]:
+        offset["committed_offset"] = offset.pop("committed")
+    return fields
+
+
+def _print_groups(groups: list[Group], as_json: bool) -> None:
+    if as_json:
         for group in groups:
-            output.print_json({**asdict(group), "lag": group.lag})
+            output.print_json(_group_fields(group))
         return
     rows = [(each.id, each.type, each.state, len(each.members), each.coordinator, each.lag) for each in groups]
     output.print_table(("GROUP", "TYPE", "STATE", "MEMBERS", "COORDINATOR", "LAG"), rows)
-    if not listing:
-        _print_details(groups[0])
 
 
 def _print_details(group: Group) -> None:
@@ -56,3 +141,6 @@ def _print_details(group: Group) -> None:
             ("MEMBER", "INSTANCE", "CLIENT", "HOST", "PARTITIONS"),
             [(m.id, m.instance_id, m.client_id, m.host, sum(map(len, m.assignment.values()))) for m in group.members],
         )
+
+
+_ACTIONS = {"list": _list, "describe": _describe, "reset": _reset, "delete": _delete}

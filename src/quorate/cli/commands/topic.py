@@ -1,18 +1,16 @@
-"""``quorate topic``: lists, creates, describes and deletes Kafka topics, and writes and reads their records."""
+"""``quorate topic``: manages Kafka topics, and writes and reads their records."""
 
 import argparse
 import asyncio
 import json
 import os
 import sys
-import time
 from collections.abc import AsyncIterator
-from contextlib import aclosing, suppress
+from contextlib import aclosing
 from dataclasses import asdict
-from datetime import datetime
 from typing import Any, Final
 
-from quorate.cli import connection, duration, output
+from quorate.cli import connection, output
 from quorate.cli.connection import number
 from quorate.errors import UsageError
 from quorate.inspection.errors import AlreadyExistsError, NotFoundError
@@ -30,19 +28,6 @@ def _pair(text: str) -> tuple[str, str]:
     if not name or not equals:
         raise argparse.ArgumentTypeError(f"invalid value {text!r}, expected NAME=VALUE")
     return name, value
-
-
-def _time(text: str) -> int:
-    """Return the Unix time in milliseconds for a date, such a number, or a duration before now."""
-    if text.isascii() and text.isdigit():
-        return number(0)(text)
-    with suppress(UsageError):
-        return round((time.time() - duration.seconds("--since", text)) * 1000)
-    with suppress(ValueError, OverflowError):
-        return round(datetime.fromisoformat(text).timestamp() * 1000)
-    raise argparse.ArgumentTypeError(
-        f"invalid value {text!r}, expected for example 10m, 2026-05-01T12:00:00Z or Unix time in milliseconds"
-    )
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -66,6 +51,20 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     create.add_argument("--if-not-exists", action="store_true", help="succeed if the topic exists already")
     describe = action("describe", "print a topic's partitions, leaders, offsets and settings")
     describe.add_argument("--all", action="store_true", help="include the settings that have their defaults")
+    alter = action("alter", "add partitions to a topic, or change its settings")
+    alter.add_argument(
+        "-p",
+        "--partitions",
+        type=number(1, _INT_MAX),
+        metavar="N",
+        help="the new total; keys may move to new partitions",
+    )
+    alter.add_argument(
+        "-c", "--config", type=_pair, action="append", default=[], metavar="NAME=VALUE", help="a setting (repeatable)"
+    )
+    alter.add_argument(
+        "--delete-config", action="append", default=[], metavar="NAME", help="restore a setting's default (repeatable)"
+    )
     action("delete", "delete a topic and its records").add_argument(
         "--if-exists", action="store_true", help="succeed if the topic does not exist"
     )
@@ -95,7 +94,10 @@ def _add_consume_arguments(parser: argparse.ArgumentParser) -> None:
     start.add_argument("--from-beginning", action="store_true", help="start at the oldest record (the default)")
     start.add_argument("--offset", type=number(0), metavar="N", help="start at this offset in each partition")
     start.add_argument(
-        "--since", type=_time, metavar="TIME", help="start at a time: 10m (ago), ISO 8601, or Unix time in milliseconds"
+        "--since",
+        type=connection.timestamp,
+        metavar="TIME",
+        help="start at a time: 10m (ago), ISO 8601, or Unix time in milliseconds",
     )
     start.add_argument("--last", type=number(0), metavar="N", help="start with the newest N records; 0 for none")
     parser.add_argument("-f", "--follow", action="store_true", help="wait for new records, until Ctrl-C")
@@ -153,6 +155,17 @@ async def _create(client: KafkaClient, arguments: argparse.Namespace) -> None:
         created = False
     text = f"created topic {name}" if created else f"topic {name} already exists"
     output.print_result(arguments, text, {"name": name, "created": created})
+
+
+async def _alter(client: KafkaClient, arguments: argparse.Namespace) -> None:
+    config: dict[str, str | None] = dict(arguments.config)
+    if both := sorted(config.keys() & arguments.delete_config):
+        raise UsageError(f"{both[0]} is in both --config and --delete-config, expected one of them")
+    config |= dict.fromkeys(arguments.delete_config)
+    if not config and arguments.partitions is None:
+        raise UsageError("there is nothing to alter, expected --partitions, --config or --delete-config")
+    await client.alter_topic(arguments.topic, arguments.partitions, config)
+    output.print_result(arguments, f"altered topic {arguments.topic}", {"name": arguments.topic, "altered": True})
 
 
 async def _delete(client: KafkaClient, arguments: argparse.Namespace) -> None:
@@ -333,6 +346,7 @@ _ACTIONS = {
     "list": _list,
     "create": _create,
     "describe": _describe,
+    "alter": _alter,
     "delete": _delete,
     "produce": _produce,
     "consume": _consume,

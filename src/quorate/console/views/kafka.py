@@ -32,8 +32,8 @@ def _health(topics: Sequence[Topic]) -> tuple[str, str]:
 
 
 def total_lag(groups: Iterable[Group]) -> int | None:
-    """Return the lag of the groups that have committed offsets, or None if that of one is unknown."""
-    lags = [group.lag for group in groups if any(offset.committed is not None for offset in group.offsets)]
+    """Return the lag of the groups that consume any partition, or None if that of one is unknown."""
+    lags = [group.lag for group in groups if group.offsets]
     return None if None in lags else sum(lag or 0 for lag in lags)
 
 

@@ -1,7 +1,7 @@
 """The Kafka client of the commands, the console and the fixtures."""
 
 import ssl
-from collections.abc import AsyncGenerator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Collection, Mapping, Sequence
 from contextlib import aclosing
 from typing import Final, Self
 
@@ -10,7 +10,17 @@ from quorate.inspection.errors import AlreadyExistsError
 from quorate.inspection.kafka import groups, topics
 from quorate.inspection.kafka.connections import Connections, address_of, gather
 from quorate.inspection.kafka.consumer import Consumer
-from quorate.inspection.kafka.model import Broker, ClusterInfo, Group, NewRecord, Record, Topic, TopicSetting
+from quorate.inspection.kafka.model import (
+    Broker,
+    ClusterInfo,
+    Group,
+    NewRecord,
+    OffsetReset,
+    Record,
+    ResetTarget,
+    Topic,
+    TopicSetting,
+)
 from quorate.inspection.kafka.producer import Producer
 from quorate.kafka.protocol import Api, Message
 from quorate.kafka.security.login import Login
@@ -94,6 +104,18 @@ class KafkaClient:
         counts = (-1 if count is None else count for count in (partitions, replication_factor))
         if not await topics.create(self._connections, name, next(counts), next(counts), config or {}):
             raise AlreadyExistsError(f"topic {name} already exists")
+
+    async def alter_topic(
+        self, name: str, partitions: int | None = None, config: Mapping[str, str | None] | None = None
+    ) -> None:
+        """Change a topic, and wait until the brokers know it. Raises NotFoundError.
+
+        Args:
+            name: The topic's name.
+            partitions: The new number of partitions, which cannot be lower than the current one.
+            config: The settings to change. None restores a setting's default.
+        """
+        await topics.alter(self._connections, name, partitions, config or {})
 
     async def delete_topic(self, name: str) -> None:
         """Delete a topic, and wait until the brokers know it. Raises NotFoundError."""
@@ -202,6 +224,34 @@ class KafkaClient:
         """Return one group, with its members and lag. Raises NotFoundError."""
         found = await self.retry(lambda: groups.describe(self._connections, id))
         return (await groups.with_lag(self._connections, [found]))[0]
+
+    async def reset_offsets(
+        self,
+        id: str,
+        target: ResetTarget,
+        value: int = 0,
+        *,
+        selection: Mapping[str, Collection[int]] | None = None,
+        dry_run: bool = False,
+    ) -> list[OffsetReset]:
+        """Set the committed offsets of a group that has no members, and return the changes.
+
+        As in Kafka's tool, an offset outside of a partition's log becomes its start or its end.
+
+        Args:
+            id: The group's id. With a ``selection``, a missing group is created.
+            target: The start or the end of each partition, the offset ``value``, the first record from the time
+                ``value`` on (milliseconds since the Unix epoch), or the committed offset plus ``value``.
+            value: The number for ``target``.
+            selection: The partitions by topic, where none means all. The default is all partitions of the topics in
+                which the group has committed an offset, or for a shift, the partitions in which it has.
+            dry_run: Only return the changes.
+        """
+        resets = await groups.plan_reset(self._connections, id, selection or {}, target, value)
+        if not dry_run:
+            # Only the commit is repeated, so that a lost response does not shift the offsets twice.
+            await self.retry(lambda: groups.commit(self._connections, id, resets))
+        return resets
 
     async def delete_group(self, id: str) -> None:
         """Delete a group that has no members, with its committed offsets. Raises NotFoundError."""

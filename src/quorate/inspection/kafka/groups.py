@@ -1,13 +1,15 @@
-"""Groups of both consumer protocols, with their members, committed offsets and lag."""
+"""Groups of both consumer protocols, with their members, committed offsets and lag, and the reset of offsets."""
 
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 
 from quorate.errors import RemoteProtocolError, UsageError
 from quorate.inspection.errors import AccessDeniedError, InspectionError, NotFoundError
 from quorate.inspection.kafka import topics
 from quorate.inspection.kafka.connections import Connections, UnsupportedApiError, address_of, check, gather
-from quorate.inspection.kafka.model import Group, GroupMember, GroupOffset
+from quorate.inspection.kafka.model import Group, GroupMember, GroupOffset, OffsetReset, ResetTarget
 from quorate.kafka.protocol import Api, ErrorCode, Message, unpack
 
 
@@ -127,16 +129,101 @@ async def _committed(connections: Connections, address: str, group: str) -> dict
 
 
 async def with_lag(connections: Connections, groups: list[Group]) -> list[Group]:
-    """Return the groups with the end offsets that the leaders report. These are read last, so that no lag is hidden."""
-    keys = {(offset.topic, offset.partition) for group in groups for offset in group.offsets}
-    ends = await topics.list_offsets(connections, keys, topics.LATEST, partial=True)
+    """Return the groups with all partitions of their topics, and with the end offsets that the leaders report.
+
+    These are read last, so that no lag is hidden.
+    """
+    names = {offset.topic for group in groups for offset in group.offsets}
+    found = await connections.retry(lambda: topics.find_all(connections, names)) if names else []
+    counts = {topic.name: len(topic.partitions) for topic in found}
+    groups = [_with_all_partitions(group, counts) for group in groups]
+    offsets = [offset for group in groups for offset in group.offsets]
+    uncommitted = [offset for offset in offsets if offset.committed is None]
+    starts, ends = await gather(
+        topics.list_offsets(connections, {(each.topic, each.partition) for each in some}, at, partial=True)
+        for some, at in ((uncommitted, topics.EARLIEST), (offsets, topics.LATEST))
+    )
 
     def completed(offset: GroupOffset) -> GroupOffset:
-        end = ends.get((offset.topic, offset.partition))
-        lag = None if end is None or offset.committed is None else max(end - offset.committed, 0)
-        return replace(offset, end_offset=end, lag=lag)
+        key = offset.topic, offset.partition
+        position, end = starts.get(key) if offset.committed is None else offset.committed, ends.get(key)
+        return replace(offset, end_offset=end, lag=None if end is None or position is None else max(end - position, 0))
 
     return [replace(group, offsets=[completed(offset) for offset in group.offsets]) for group in groups]
+
+
+def _with_all_partitions(group: Group, counts: Mapping[str, int]) -> Group:
+    """Add the partitions of the group's topics that have neither an owner nor a committed offset."""
+    offsets = {(offset.topic, offset.partition): offset for offset in group.offsets}
+    for name in {name for name, _ in offsets}:
+        for partition in range(counts.get(name, 0)):
+            offsets.setdefault((name, partition), GroupOffset(name, partition, None, None, None, None))
+    return replace(group, offsets=[offsets[key] for key in sorted(offsets)])
+
+
+async def plan_reset(
+    connections: Connections, group: str, selection: Mapping[str, Collection[int]], target: ResetTarget, value: int
+) -> list[OffsetReset]:
+    """Return the new offsets of an inactive group. See ``KafkaClient.reset_offsets``."""
+    committed = await _inactive_offsets(connections, group, may_be_new=bool(selection))
+    if not selection and not committed:
+        raise InspectionError(f"cannot reset group {group}: it has no committed offsets, so name a topic")
+    keys: list[topics.TopicPartition] = []
+    for name, partitions in sorted((selection or {name: () for name, _ in committed}).items()):
+        topic = await connections.retry(partial(topics.find, connections, name))
+        topics.check_partitions(topic, partitions)
+        keys += [(name, partition) for partition in sorted(set(partitions)) or range(len(topic.partitions))]
+    if target == "shift":
+        if selection and (missing := [key for key in keys if key not in committed]):
+            name, partition = missing[0]
+            raise InspectionError(
+                f"cannot shift group {group}: it has no committed offset in partition {partition} of topic {name}"
+            )
+        keys = [key for key in keys if key in committed]
+    # The ends are read before the search by time, so that a record that arrives in between is not skipped.
+    starts, ends = await gather(topics.list_offsets(connections, keys, at) for at in (topics.EARLIEST, topics.LATEST))
+    if target == "time":
+        found = await topics.list_offsets(connections, keys, max(value, 0))
+        offsets = {key: ends[key] if offset < 0 else offset for key, offset in found.items()}
+    elif target in ("offset", "shift"):
+        offsets = {key: value + (committed[key] if target == "shift" else 0) for key in keys}
+    else:
+        offsets = starts if target == "earliest" else ends
+    return [OffsetReset(*key, committed.get(key), min(max(offsets[key], starts[key]), ends[key])) for key in keys]
+
+
+async def _inactive_offsets(connections: Connections, group: str, may_be_new: bool) -> dict[topics.TopicPartition, int]:
+    """Return a group's committed offsets. Raises InspectionError if they cannot be reset now."""
+    try:
+        found = await connections.retry(lambda: describe(connections, group))
+    except NotFoundError:
+        if may_be_new:
+            return {}
+        raise
+    if found.type == "share":
+        raise InspectionError(f"cannot reset group {group}: it is a share group, which has no committed offsets")
+    if found.state != "Empty":
+        raise _active(group)
+    return {(each.topic, each.partition): each.committed for each in found.offsets if each.committed is not None}
+
+
+def _active(group: str) -> InspectionError:
+    return InspectionError(f"cannot reset group {group}: it has members; stop its consumers first")
+
+
+async def commit(connections: Connections, group: str, resets: Sequence[OffsetReset]) -> None:
+    """Commit the new offsets without a member id, which the coordinator accepts only for a group without members."""
+    by_topic: dict[str, list[Message]] = {}
+    for reset in resets:
+        row = {"partition_index": reset.partition, "committed_offset": reset.new_offset, "committed_metadata": ""}
+        by_topic.setdefault(reset.topic, []).append(row)
+    message = {"group_id": group, "topics": [{"name": name, "partitions": rows} for name, rows in by_topic.items()]}
+    address = address_of(await _coordinator(connections, group))
+    for topic in (await connections.request(address, Api.OFFSET_COMMIT, message))["topics"]:
+        for result in topic["partitions"]:
+            if result["error_code"] in (ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.REBALANCE_IN_PROGRESS):
+                raise _active(group)
+            check(result, f"reset group {group} in partition {result['partition_index']} of topic {topic['name']}")
 
 
 async def delete(connections: Connections, group: str) -> None:

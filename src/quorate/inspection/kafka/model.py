@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import Literal
 
 Headers = Sequence[tuple[str, bytes | None]]
 """A record's headers in order. A name may repeat. Bytes of a name that are not UTF-8 are lone surrogates."""
@@ -132,9 +133,10 @@ class GroupMember:
 
 @dataclass(frozen=True)
 class GroupOffset:
-    """A group's position in a partition that is assigned to a member, or has a committed offset.
+    """A group's position in a partition of a topic in which it has an assignment or a committed offset.
 
-    ``lag`` is the high watermark minus the committed offset, or None if either is missing.
+    ``lag`` is the high watermark minus the committed offset. Without a committed offset, all retained records count.
+    It is None if the leader did not report its offsets.
     """
 
     topic: str
@@ -166,6 +168,20 @@ class Group:
 
     @property
     def lag(self) -> int | None:
-        """The total lag of the partitions with a committed offset. None if there is none, or a lag is unknown."""
-        lags = [offset.lag for offset in self.offsets if offset.committed is not None]
+        """The total lag of its partitions. None if it has none, or if the lag of one is unknown."""
+        lags = [offset.lag for offset in self.offsets]
         return None if not lags or None in lags else sum(lag or 0 for lag in lags)
+
+
+@dataclass(frozen=True)
+class OffsetReset:
+    """The change of a group's offset in one partition. ``previous_offset`` is None if it had not committed one."""
+
+    topic: str
+    partition: int
+    previous_offset: int | None
+    new_offset: int
+
+
+ResetTarget = Literal["earliest", "latest", "offset", "time", "shift"]
+"""The ways to choose the new offsets of a group. See ``KafkaClient.reset_offsets``."""

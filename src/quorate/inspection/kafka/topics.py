@@ -1,10 +1,11 @@
-"""Topics: their metadata, offsets and settings, and their creation and deletion."""
+"""Topics: their metadata, offsets and settings, and their creation, changes and deletion."""
 
 import asyncio
 from base64 import urlsafe_b64encode
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 from quorate.errors import UsageError
@@ -24,6 +25,11 @@ _TOPIC_SOURCE: Final = 1
 _PROPAGATION_S: Final = (0.05, 0.15, 0.3)
 """The pauses before a topic is reported as missing. A broker may not have heard of a new topic yet."""
 _NAME_MAX: Final = 249
+_SET: Final = 0
+_DELETE: Final = 1
+"""The operations of IncrementalAlterConfigs."""
+_RESULTS: Final = {Api.CREATE_TOPICS: "topics", Api.CREATE_PARTITIONS: "results", Api.DELETE_TOPICS: "responses"}
+"""The field of each response that has the results by topic."""
 
 
 def _topic(row: Message) -> Topic:
@@ -153,9 +159,13 @@ async def with_offsets(connections: Connections, topics: list[Topic]) -> list[To
 
 async def settings(connections: Connections, name: str) -> list[TopicSetting]:
     await find(connections, name)
+    return await _settings(connections.request_any, name)
+
+
+async def _settings(request: Callable[[Api, Message], Awaitable[Message]], name: str) -> list[TopicSetting]:
     resource = {"resource_type": _TOPIC_RESOURCE, "resource_name": name, "configuration_keys": None}
     found = []
-    for result in (await connections.request_any(Api.DESCRIBE_CONFIGS, {"resources": [resource]}))["results"]:
+    for result in (await request(Api.DESCRIBE_CONFIGS, {"resources": [resource]}))["results"]:
         check(result, f"describe the settings of topic {name}")
         found += [
             TopicSetting(row["name"], row["value"], row["config_source"] == _TOPIC_SOURCE) for row in result["configs"]
@@ -164,7 +174,7 @@ async def settings(connections: Connections, name: str) -> list[TopicSetting]:
 
 
 async def _change(connections: Connections, api: Api, message: Message, action: str, repeated: ErrorCode) -> int:
-    """Have the controller create or delete one topic. Return ``repeated`` if there was nothing to do, or else 0.
+    """Have the controller create, extend or delete a topic. Return ``repeated`` if there was nothing to do, or 0.
 
     After an attempt with an unknown outcome, ``repeated`` counts as success.
     """
@@ -184,7 +194,7 @@ async def _change(connections: Connections, api: Api, message: Message, action: 
             attempted = retried
             raise
         response = await connections.request(address, api, timed)
-        for result in response["topics" if api == Api.CREATE_TOPICS else "responses"]:
+        for result in response[_RESULTS[api]]:
             if result["error_code"] == repeated:
                 return 0 if retried else repeated
             check(result, action)
@@ -193,16 +203,26 @@ async def _change(connections: Connections, api: Api, message: Message, action: 
     return await connections.retry(attempt)
 
 
-async def _await_brokers(connections: Connections, name: str, seen: Callable[[Message], bool]) -> None:
+async def _await_brokers(connections: Connections, seen: Callable[[str], Awaitable[bool]]) -> None:
     """Give all brokers some time to learn of a change, so that a client that starts next finds it on any of them."""
 
     async def query(address: str) -> None:
-        message = {"topics": [{"name": name}], "allow_auto_topic_creation": False}
-        if not all(map(seen, (await connections.request(address, Api.METADATA, message))["topics"])):
-            raise RetriableError(f"{address} has not seen the change of topic {name}")
+        if not await seen(address):
+            raise RetriableError(f"{address} has not seen the change")
 
     with suppress(InspectionError):
         await connections.retry(lambda: gather(map(query, connections.brokers.values())), connections.optional_timeout)
+
+
+async def _await_partitions(connections: Connections, name: str, expected: Callable[[int], bool]) -> None:
+    """Wait for the brokers to report an expected number of partitions. A missing topic has none."""
+
+    async def seen(address: str) -> bool:
+        message = {"topics": [{"name": name}], "allow_auto_topic_creation": False}
+        rows = (await connections.request(address, Api.METADATA, message))["topics"]
+        return all(expected(len(row["partitions"])) for row in rows)
+
+    await _await_brokers(connections, seen)
 
 
 async def create(
@@ -217,8 +237,64 @@ async def create(
     existed = await _change(
         connections, Api.CREATE_TOPICS, {"topics": [row]}, f"create topic {name}", ErrorCode.TOPIC_ALREADY_EXISTS
     )
-    await _await_brokers(connections, name, lambda topic: bool(topic["partitions"]))
+    await _await_partitions(connections, name, lambda count: count > 0)
     return not existed
+
+
+async def alter(connections: Connections, name: str, partitions: int | None, config: Mapping[str, str | None]) -> None:
+    """Add partitions and change settings. The settings are validated first, so that a mistake changes nothing."""
+    await connections.retry(lambda: find(connections, name))
+    if None in config.values():
+        # A broker accepts the deletion of any name, which would hide a typo.
+        known = {setting.name for setting in await connections.retry(lambda: settings(connections, name))}
+        for key, value in config.items():
+            if value is None and key not in known:
+                raise NotFoundError(f"topic {name} has no setting {key}")
+    if partitions is not None:
+        if config:
+            await connections.retry(lambda: _configure(connections, name, config, validate_only=True))
+        await _extend(connections, name, partitions)
+    if config:
+        await connections.retry(lambda: _configure(connections, name, config, validate_only=False))
+        await _await_brokers(connections, partial(_has_settings, connections, name, config))
+
+
+async def _extend(connections: Connections, name: str, partitions: int) -> None:
+    message = {"topics": [{"name": name, "count": partitions, "assignments": None}]}
+    # The controller returns INVALID_PARTITIONS both for the current count and for a lower one.
+    await _change(connections, Api.CREATE_PARTITIONS, message, f"alter topic {name}", ErrorCode.INVALID_PARTITIONS)
+    await _await_partitions(connections, name, lambda count: count >= partitions)
+    count = len((await connections.retry(lambda: find(connections, name))).partitions)
+    if count > partitions:
+        raise InspectionError(f"cannot alter topic {name}: it has {count} partitions, and Kafka cannot remove any")
+
+
+async def _configure(
+    connections: Connections, name: str, config: Mapping[str, str | None], *, validate_only: bool
+) -> None:
+    rows = [
+        {"name": key, "config_operation": _DELETE if value is None else _SET, "value": value}
+        for key, value in config.items()
+    ]
+    resource = {"resource_type": _TOPIC_RESOURCE, "resource_name": name, "configs": rows}
+    message = {"resources": [resource], "validate_only": validate_only}
+    for result in (await connections.request_any(Api.INCREMENTAL_ALTER_CONFIGS, message))["responses"]:
+        check(result, f"alter topic {name}")
+
+
+async def _has_settings(connections: Connections, name: str, config: Mapping[str, str | None], address: str) -> bool:
+    found = await _settings(partial(connections.request, address), name)
+    own = {setting.name: setting.value for setting in found if setting.overridden}
+    return all(_normalized(own.get(key)) == _normalized(value) for key, value in config.items())
+
+
+def _normalized(value: str | None) -> object:
+    """Return a form of a setting's value that is the same before and after a broker has parsed it."""
+    if value is None:
+        return None
+    with suppress(ValueError):
+        return float(value)
+    return {part.strip().lower() for part in value.split(",")}
 
 
 async def delete(connections: Connections, name: str) -> None:
@@ -226,4 +302,4 @@ async def delete(connections: Connections, name: str) -> None:
     missing = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
     if await _change(connections, Api.DELETE_TOPICS, {"topic_names": [name]}, f"delete topic {name}", missing):
         raise NotFoundError(f"topic {name} does not exist")
-    await _await_brokers(connections, name, lambda topic: not topic["partitions"])
+    await _await_partitions(connections, name, lambda count: count == 0)
