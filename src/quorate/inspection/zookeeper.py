@@ -2,11 +2,11 @@
 
 import asyncio
 import ssl
-from collections.abc import Sequence
+from collections.abc import AsyncGenerator, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import closing, suppress
 from dataclasses import dataclass
-from typing import Any, Final, Self
+from typing import Any, Final, Literal, Self
 
 from quorate.common.address import split_host_port
 from quorate.consensus.zab.configuration import Configuration, parse
@@ -23,10 +23,10 @@ from quorate.zookeeper.client import Request, WatchedEvent, requests
 from quorate.zookeeper.client.aio import AsyncClient, AuthFailedError, NoServerError
 from quorate.zookeeper.client.requests import Stat
 from quorate.zookeeper.client.session import UnsentError
-from quorate.zookeeper.protocol.constants import CONFIG_NODE, Code, KeeperState, Op
+from quorate.zookeeper.protocol.constants import CONFIG_NODE, Code, Event, KeeperState, Op
 from quorate.zookeeper.protocol.paths import parent_path, valid_path
 
-__all__ = ["Permission", "Stat", "Znode", "ZooKeeperClient"]
+__all__ = ["Permission", "Stat", "Znode", "ZnodeChange", "ZooKeeperClient"]
 
 _ERRORS: Final[dict[int, tuple[type[InspectionError], str]]] = {
     Code.NO_NODE: (NotFoundError, "it does not exist"),
@@ -47,7 +47,7 @@ _RECONFIG_ERRORS: Final[dict[int, tuple[type[InspectionError], str]]] = {
     Code.NEW_CONFIG_NO_QUORUM: (InspectionError, "the running followers would not be a quorum of the new member list"),
     Code.NO_AUTH: (AccessDeniedError, f"it requires the super user, or write permission on {CONFIG_NODE}"),
 }
-_READS: Final = (Op.GET_DATA, Op.GET_CHILDREN2, Op.GET_ACL, Op.EXISTS, Op.SYNC)
+_READS: Final = (Op.GET_DATA, Op.GET_CHILDREN2, Op.GET_ACL, Op.EXISTS, Op.SYNC, Op.ADD_WATCH)
 _PERMISSIONS: Final = (("c", 4), ("d", 8), ("r", 1), ("w", 2), ("a", 16))
 _PIPELINE: Final = 200
 """The number of requests in flight while a tree is read or deleted."""
@@ -61,6 +61,15 @@ class Znode:
     path: str
     data: bytes
     stat: Stat
+
+
+@dataclass(frozen=True)
+class ZnodeChange:
+    """A change that a watch has found. ``znode`` is None if the znode was deleted before it could be read."""
+
+    event: Literal["exists", "created", "changed", "deleted"]
+    path: str
+    znode: Znode | None
 
 
 @dataclass(frozen=True)
@@ -99,6 +108,7 @@ class ZooKeeperClient:
         self._tls = tls
         self._credentials = credentials
         self._timeout = timeout
+        self._watchers: list[asyncio.Queue[WatchedEvent]] = []
         timeout_ms = max(int(timeout * 1000), 1)
         self._client = AsyncClient(servers, self._on_event, tls=tls, credentials=credentials, timeout_ms=timeout_ms)
 
@@ -122,6 +132,8 @@ class ZooKeeperClient:
             # A member that lags still opens a local session. Later requests wait for this sync, whose outcome is
             # ignored.
             self._client.submit([requests.sync("/")], Future())
+        for events in self._watchers:
+            events.put_nowait(event)
 
     async def _call(self, request: Request, action: str) -> Any:
         """Return the value of a request's reply. ``action`` completes "cannot ..."."""
@@ -203,6 +215,56 @@ class ZooKeeperClient:
             if limit is not None and len(found) - 1 > limit:
                 raise InspectionError(f"znode {path} has more than {limit} descendants")
         return sorted(found[1:], key=lambda each: each.split("/"))
+
+    async def watch(self, path: str, *, recursive: bool = False) -> AsyncGenerator[ZnodeChange, None]:
+        """Yield a znode, which need not exist, and then its changes. ``recursive`` includes its descendants.
+
+        Events carry no data, so each znode is read after its event, and quick changes may appear as one. After a lost
+        connection or session, all znodes are read and compared again. Unreadable descendants are left out.
+        """
+        events: asyncio.Queue[WatchedEvent] = asyncio.Queue()
+        known: dict[str, Stat] = {}
+        initial = True
+        self._watchers.append(events)
+        try:
+            while True:
+                await self._call(requests.add_watch(self._full(path), recursive), f"watch znode {path}")
+                paths = {path, *known}
+                with suppress(NotFoundError):
+                    paths.update(await self.descendants(path, limit=None) if recursive else ())
+                ordered = sorted(paths, key=lambda each: each.split("/"))
+                for at in range(0, len(ordered), _PIPELINE):
+                    for each, znode in await self._read_watched(ordered[at : at + _PIPELINE], path):
+                        for change in _changes(known, each, znode):
+                            yield ZnodeChange("exists", each, znode) if initial else change
+                initial = False
+                # A server does not report what a persistent watch has missed while its client was disconnected.
+                while (event := await events.get()).state != KeeperState.DISCONNECTED:
+                    each = event.path.removeprefix(self._chroot) or "/"
+                    watched = each == path or (recursive and each.startswith(path.rstrip("/") + "/"))
+                    if event.type in (Event.NONE, Event.CHILDREN_CHANGED) or not watched:
+                        continue
+                    for _, znode in await self._read_watched([each], path):
+                        if event.type == Event.CREATED and znode is None and each not in known:
+                            yield ZnodeChange("created", each, None)
+                            yield ZnodeChange("deleted", each, None)
+                        for change in _changes(known, each, znode):
+                            yield change
+        finally:
+            self._watchers.remove(events)
+
+    async def _read_watched(self, paths: Sequence[str], root: str) -> list[tuple[str, Znode | None]]:
+        """Return each path with its znode, or with None if it is missing. Only the ``root`` has to be readable."""
+        results = await asyncio.gather(*map(self.get, paths), return_exceptions=True)
+        found: list[tuple[str, Znode | None]] = []
+        for path, result in zip(paths, results, strict=True):
+            if isinstance(result, Znode):
+                found.append((path, result))
+            elif isinstance(result, NotFoundError):
+                found.append((path, None))
+            elif path == root or not isinstance(result, AccessDeniedError):
+                raise result
+        return found
 
     # ---- writes
 
@@ -297,6 +359,19 @@ class ZooKeeperClient:
         except ValueError as error:
             reason = f"{CONFIG_NODE} is invalid: {error}" if data else "it is standalone"
             raise InspectionError(f"ZooKeeper at {self._hosts} has no member list: {reason}") from None
+
+
+def _changes(known: dict[str, Stat], path: str, znode: Znode | None) -> Iterator[ZnodeChange]:
+    """Yield the changes that lead from the ``known`` state of a path to ``znode``, and record the new state."""
+    before = known.pop(path, None)
+    if before is not None and (znode is None or znode.stat.czxid != before.czxid):
+        yield ZnodeChange("deleted", path, None)
+    if znode is not None:
+        known[path] = znode.stat
+        if before is None or znode.stat.czxid != before.czxid:
+            yield ZnodeChange("created", path, znode)
+        elif znode.stat.mzxid != before.mzxid:
+            yield ZnodeChange("changed", path, znode)
 
 
 def _checked(path: str) -> str:

@@ -1,5 +1,6 @@
 """``quorate znode`` on Quorate and Apache ZooKeeper, cross-checked with kazoo."""
 
+import subprocess
 from base64 import b64decode
 from collections.abc import Iterator
 from pathlib import Path
@@ -47,7 +48,7 @@ def test_znodes_are_created_changed_listed_and_deleted(kazoo: KazooClient, quora
     assert quorate.error("znode", "delete", "/app") == "cannot delete znode /app: it has children"
     assert quorate.output("znode", "delete", "/app", "-R") == b""
     assert kazoo.exists("/app") is None
-    for action in ("get", "stat", "list", "delete"):
+    for action in ("get", "describe", "list", "delete"):
         assert quorate.error("znode", action, "/app").endswith("znode /app: it does not exist")
     assert "is not a znode path" in quorate.error("znode", "get", "app", status=2)
 
@@ -67,6 +68,29 @@ def test_chroot_is_applied(kazoo: KazooClient, address: str) -> None:
     assert (kazoo.get_children("/jail"), jailed.output("znode", "get", "/")) == (["inside"], b"root")
 
 
+def test_watch_prints_the_znodes_and_then_their_changes(kazoo: KazooClient, address: str) -> None:
+    kazoo.create("/root/watched", b"first", makepath=True)
+    jailed = Commands("--address", f"{address}/root", "--timeout", str(TIMEOUT_S))
+    (found,) = jailed.json("znode", "watch", "/watched", "--count", "1")
+    assert (found["event"], found["path"], found["znode"]["value"]) == ("exists", "/watched", "first")
+    command = jailed.command("znode", "watch", "/watched", "--recursive", "--count", "4")
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as watcher:
+        try:
+            assert watcher.stdout is not None
+            assert watcher.stdout.readline() == "exists\t/watched\tversion 0\tfirst\n"
+            kazoo.create("/root/watched-not")
+            kazoo.create("/root/watched/hidden", acl=[make_digest_acl("alice", "secret", read=True)])
+            kazoo.create("/root/watched/child", b"new")
+            assert watcher.stdout.readline() == "created\t/watched/child\tversion 0\tnew\n"
+            kazoo.set("/root/watched", b"second")
+            assert watcher.stdout.readline() == "changed\t/watched\tversion 1\tsecond\n"
+            kazoo.delete("/root/watched/child")
+            assert (watcher.stdout.read(), watcher.wait(TIMEOUT_S)) == ("deleted\t/watched/child\n", 0)
+        finally:
+            watcher.kill()
+    assert "the ACL does not permit it" in jailed.error("znode", "watch", "/watched/hidden")
+
+
 def test_acl_requires_the_digest_login(kazoo: KazooClient, quorate: Commands, tmp_path: Path) -> None:
     kazoo.create("/private", b"hidden", [make_digest_acl("alice", "secret", read=True, admin=True)])
     assert quorate.error("znode", "get", "/private") == "cannot read znode /private: the ACL does not permit it"
@@ -74,6 +98,6 @@ def test_acl_requires_the_digest_login(kazoo: KazooClient, quorate: Commands, tm
     (tmp_path / "password").write_text("secret\n")
     login = ("--user", "alice", "--password-file", str(tmp_path / "password"))
     assert quorate.output("znode", "get", "/private", *login) == b"hidden"
-    (entry,) = quorate.json("znode", "stat", "/private", *login)[0]["acl"]
+    (entry,) = quorate.json("znode", "describe", "/private", *login)[0]["acl"]
     assert (entry["scheme"], entry["id"].partition(":")[0], entry["permissions"]) == ("digest", "alice", "ra")
-    assert ["data_length", "6"] in quorate.rows("znode", "stat", "/private", *login)
+    assert ["data_length", "6"] in quorate.rows("znode", "describe", "/private", *login)

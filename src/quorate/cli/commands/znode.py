@@ -1,16 +1,17 @@
-"""``quorate znode``: lists, reads, creates, changes and deletes the znodes of a ZooKeeper ensemble."""
+"""``quorate znode``: lists, reads, writes and watches the znodes of a ZooKeeper ensemble."""
 
 import argparse
 import asyncio
 import os
-from contextlib import suppress
+import sys
+from contextlib import aclosing, suppress
 from dataclasses import asdict
-from typing import Final
+from typing import Any, Final
 
 from quorate.cli import connection, output
 from quorate.errors import UsageError
 from quorate.inspection.errors import AccessDeniedError, AlreadyExistsError, NotFoundError
-from quorate.inspection.zookeeper import ZooKeeperClient
+from quorate.inspection.zookeeper import Znode, ZooKeeperClient
 from quorate.zookeeper.client.session import MAX_BUFFER
 
 _VERSION_MAX: Final = (1 << 31) - 1
@@ -30,7 +31,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     listing.add_argument("path", metavar="PATH", nargs="?", default="/", help="default: /")
     listing.add_argument("-R", "--recursive", action="store_true", help="print all descendants")
     action("get", "print a znode's data")
-    action("stat", "print a znode's versions, times, owner and ACL")
+    action("describe", "print a znode's versions, times, owner and ACL")
     create = action("create", "create a persistent znode, and print its path")
     create.add_argument("value", metavar="VALUE", nargs="?", default="", help=_VALUE_HELP)
     create.add_argument("-p", "--parents", action="store_true", help="create missing parents too")
@@ -40,6 +41,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     change.add_argument("--create", action="store_true", help="create the znode and its parents if they are missing")
     delete = action("delete", "delete a znode")
     delete.add_argument("-R", "--recursive", action="store_true", help="delete its descendants too")
+    watch = action("watch", "print a znode, and then its changes, until Ctrl-C")
+    watch.add_argument("-R", "--recursive", action="store_true", help="watch its descendants too")
+    watch.add_argument("-n", "--count", type=connection.number(1), metavar="N", help="exit after this many events")
     for sub in (change, delete):
         sub.add_argument(
             "--version",
@@ -74,15 +78,19 @@ async def _list(client: ZooKeeperClient, arguments: argparse.Namespace) -> None:
         output.print_result(arguments, path, {"path": path})
 
 
+def _znode_fields(znode: Znode) -> dict[str, Any]:
+    return {"path": znode.path, **output.bytes_fields("value", znode.data), **znode.stat._asdict()}
+
+
 async def _get(client: ZooKeeperClient, arguments: argparse.Namespace) -> None:
     znode = await client.get(arguments.path)
     if arguments.json:
-        output.print_json({"path": znode.path, **output.bytes_fields("value", znode.data), **znode.stat._asdict()})
+        output.print_json(_znode_fields(znode))
     else:
         output.print_value(znode.data)
 
 
-async def _stat(client: ZooKeeperClient, arguments: argparse.Namespace) -> None:
+async def _describe(client: ZooKeeperClient, arguments: argparse.Namespace) -> None:
     stat = await client.stat(arguments.path)
     if stat is None:
         raise NotFoundError(f"cannot read znode {arguments.path}: it does not exist")
@@ -125,4 +133,30 @@ async def _delete(client: ZooKeeperClient, arguments: argparse.Namespace) -> Non
     output.print_result(arguments, None, {"path": arguments.path, "deleted": True})
 
 
-_ACTIONS = {"list": _list, "get": _get, "stat": _stat, "create": _create, "set": _set, "delete": _delete}
+async def _watch(client: ZooKeeperClient, arguments: argparse.Namespace) -> None:
+    count = 0
+    async with aclosing(client.watch(arguments.path, recursive=arguments.recursive)) as changes:
+        async for change in changes:
+            znode = change.znode
+            if arguments.json:
+                fields = None if znode is None else _znode_fields(znode)
+                output.print_json({"event": change.event, "path": change.path, "znode": fields})
+            elif znode is None:
+                output.print_line(change.event, change.path)
+            else:
+                output.print_line(change.event, change.path, f"version {znode.stat.version}", znode.data)
+            sys.stdout.flush()
+            count += 1
+            if count == arguments.count:
+                return
+
+
+_ACTIONS = {
+    "list": _list,
+    "get": _get,
+    "describe": _describe,
+    "create": _create,
+    "set": _set,
+    "delete": _delete,
+    "watch": _watch,
+}
