@@ -37,7 +37,7 @@ def run(arguments: argparse.Namespace) -> None:
                 timeout_s = _SETTLE_TIMEOUT_S
             modes = await _modes(client, configuration, timeout_s)
             rows = [_row(server, mode) for server, mode in zip(configuration.servers, modes, strict=True)]
-            output.print_rows(arguments.json, ("member", "type", "role", "peer", "client"), rows)
+            output.print_rows(arguments.json, ("id", "type", "role", "peer", "client"), rows)
 
     asyncio.run(work())
 

@@ -1,4 +1,7 @@
-"""The standard output of commands, as text or JSON. Stored data is untrusted, and must not control a terminal."""
+"""The standard output of commands, as text or JSON. Stored data is untrusted, and must not control a terminal.
+
+All commands follow the rules under "Output and JSON" in docs/operations.md.
+"""
 
 import argparse
 import json
@@ -87,6 +90,11 @@ def bytes_of(fields: Mapping[str, Any], name: str) -> bytes | None:
     if not isinstance(value, str):
         raise ValueError(f"{name} is not a string")
     return b64decode(value, validate=True) if exact else value.encode()
+
+
+def milliseconds(seconds: float) -> int:
+    """Return a Unix time as JSON has it."""
+    return round(seconds * 1000)
 
 
 def format_time(milliseconds: int) -> str:

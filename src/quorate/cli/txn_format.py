@@ -1,11 +1,11 @@
 """The output of ``quorate txn``, as text tables and as JSON."""
 
-import base64
 import datetime
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-from quorate.common.text_table import table
+from quorate.cli.output import bytes_fields, milliseconds
+from quorate.common.text_table import aligned, table
 from quorate.transactions.admin.operator import BranchStatus, CompletionReport, TransactionReport
 from quorate.transactions.admin.survey import ForeignBranch, Survey, TransactionStatus
 from quorate.transactions.gtid import Gtid
@@ -114,8 +114,8 @@ def _foreign(one: ForeignBranch) -> dict[str, Any]:
 def _times(gtid: Gtid, time: float) -> dict[str, Any]:
     return {
         "gtid": gtid.text,
-        "began": round(gtid.began, 3),
-        "deadline": round(gtid.deadline, 3),
+        "began": milliseconds(gtid.began),
+        "deadline": milliseconds(gtid.deadline),
         "age_seconds": round(time - gtid.began, 3),
     }
 
@@ -126,16 +126,18 @@ def _decision(record: DecisionRecord | None, unknown: bool = False) -> dict[str,
     resolved = record.resolved
     return {
         "decision": record.decision.value,
-        "decided_at": round(record.at, 3),
+        "decided_at": milliseconds(record.at),
         "decided_by": record.by,
         "reason": record.reason or None,
         "done": record.done,
         "heuristic": record.heuristic,
-        "acknowledged": None if resolved is None else {"by": resolved.by, "at": resolved.at, "reason": resolved.reason},
+        "acknowledged": None
+        if resolved is None
+        else {"by": resolved.by, "at": milliseconds(resolved.at), "reason": resolved.reason},
     }
 
 
-# ---- show
+# ---- describe
 
 
 def examined_text(examined: TransactionReport) -> str:
@@ -165,7 +167,7 @@ def examined_text(examined: TransactionReport) -> str:
         if record.resolved is not None:
             resolved = record.resolved
             lines.append(("acknowledged", f"{clock(resolved.at)} by {resolved.by}: {resolved.reason}"))
-    parts = [table([*lines])]
+    parts = [aligned(lines)]
     if examined.branches:
         rows: list[tuple[str, ...]] = [("branch at", "outcome", "token", "prepared since", "owner")]
         rows += [_branch(found) for found in examined.branches]
@@ -243,8 +245,8 @@ def examined_json(examined: TransactionReport) -> dict[str, Any]:
         **_times(examined.gtid, examined.time),
         "space": examined.gtid.space,
         **_decision(None if examined.forgotten else examined.record, bool(examined.orphaned)),
-        "orphaned": examined.orphaned or None,
-        "forgotten": examined.forgotten,
+        "orphan_reason": examined.orphaned or None,
+        "record_deleted": examined.forgotten,
         "branches": [_branch_json(found) for found in examined.branches],
         "unreachable": examined.unreachable,
     }
@@ -267,17 +269,14 @@ def _branch_json(found: BranchStatus) -> dict[str, Any]:
 
 
 def _entry_json(entry: "IdEntry") -> dict[str, Any]:
-    def encoded(data: bytes | None) -> str | None:
-        return None if data is None else base64.b64encode(data).decode()
-
     events = [
         {
             "topic": event.topic,
             "partition": event.partition,
-            "timestamp_ms": event.timestamp_ms,
-            "key_base64": encoded(event.key),
-            "value_base64": encoded(event.value),
-            "headers": [{"name": name, "value_base64": encoded(value)} for name, value in event.headers],
+            "timestamp": event.timestamp_ms,
+            **bytes_fields("key", event.key),
+            **bytes_fields("value", event.value),
+            "headers": [{"name": name, **bytes_fields("value", value)} for name, value in event.headers],
         }
         for event in entry.events or ()
     ]
@@ -375,7 +374,7 @@ def report_json(report: SweepReport) -> dict[str, Any]:
         "in_doubt": [
             {"gtid": g, "participant": name, "age_seconds": round(old, 3)} for g, name, old in report.in_doubt
         ],
-        "heuristic": [{"gtid": gtid, "participant": name, "outcome": what} for gtid, name, what in heuristics(report)],
+        "heuristics": [{"gtid": gtid, "participant": name, "outcome": what} for gtid, name, what in heuristics(report)],
         "orphaned": [{"gtid": gtid.text, "why": why} for gtid, why in report.orphaned.items()],
         "unknown": pairs(report.unknown),
         "foreign": [{"participant": name, "name": what} for name, what in report.foreign],

@@ -17,7 +17,12 @@ def printable(text: str | bytes, keep: str = "") -> str:
 
 
 def table(rows: Sequence[Sequence[str]]) -> str:
-    """Format ``rows`` as aligned, printable lines that each end with a newline. The first row is the header."""
+    """Format ``rows`` as ``aligned`` does. The first row is the header, which is printed in capitals."""
+    return aligned([[heading.upper() for heading in rows[0]], *rows[1:]])
+
+
+def aligned(rows: Sequence[Sequence[str]]) -> str:
+    """Format ``rows`` as aligned, printable lines that each end with a newline."""
     rows = [[printable(cell) for cell in row] for row in rows]
     widths = [max(_width(row[column]) for row in rows) for column in range(len(rows[0]))]
     padded = [[cell + " " * (width - _width(cell)) for cell, width in zip(row, widths, strict=True)] for row in rows]

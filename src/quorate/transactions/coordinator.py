@@ -205,7 +205,7 @@ class BaseTransaction:
 
     @property
     def gtid(self) -> str:
-        """The global transaction id, as ``quorate txn show`` takes it."""
+        """The global transaction id, as ``quorate txn describe`` takes it."""
         return self._txn.gtid.text
 
     @property

@@ -9,7 +9,7 @@ class TransactionError(QuorateError):
     """The base class of errors about a transaction's outcome.
 
     Attributes:
-        gtid: The global transaction id, for ``quorate txn show``.
+        gtid: The global transaction id, for ``quorate txn describe``.
     """
 
     def __init__(self, gtid: str, message: str) -> None:

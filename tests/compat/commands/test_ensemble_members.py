@@ -27,7 +27,7 @@ def addresses(member: Member) -> tuple[str, ...]:
 
 
 def types(rows: list[dict[str, object]]) -> dict[object, object]:
-    return {row["member"]: row["type"] for row in rows}
+    return {row["id"]: row["type"] for row in rows}
 
 
 @pytest.mark.parametrize("kind", [OURS, THEIRS])

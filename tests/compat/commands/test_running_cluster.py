@@ -36,7 +36,7 @@ def test_kafka_and_zookeeper_are_found(quorate: Commands) -> None:
 
 def test_kv_and_registry_escape_stored_data_and_keep_it_in_json(quorate: Commands) -> None:
     patient = Commands(*PATIENT)
-    patient.output("kv", "put", ESCAPES, f"{ESCAPES}\udcff")
+    patient.output("kv", "set", ESCAPES, f"{ESCAPES}\udcff")
     (item,) = patient.json("kv", "get", ESCAPES)
     assert (item["key"], b64decode(item["value_base64"])) == (ESCAPES, ESCAPES.encode() + b"\xff")
     assert patient.on_terminal("kv", "get", ESCAPES)[:-1].isprintable()
@@ -53,7 +53,7 @@ def test_commands_about_the_cluster_print_json(quorate: Commands, tmp_path: Path
         (service, True, None) for service in ("zookeeper", "kv", "kafka")
     }
     assert {row["client"] for row in quorate.json("fault", "members")} == {row["address"] for row in members}
-    assert {(row["member"], row["role"]) for row in quorate.json("member", "list")} == {(1, "leader")}
+    assert {(row["id"], row["role"]) for row in quorate.json("member", "list")} == {(1, "leader")}
     assert [row["member"] for row in quorate.json("logs", "kafka", "-n", "1")] == ["kafka/1"]
     assert quorate.json("backup", "kv", str(tmp_path / "backup"))[0]["folder"] == str(tmp_path / "backup")
 
@@ -67,7 +67,7 @@ def test_credentials_of_the_running_cluster_are_used() -> None:
     with Cluster(registry=Registry(token="management", tls=True)) as cluster:
         quorate = Commands("--data-dir", cluster.data_dir, *PATIENT)
         assert quorate.json("registry", "register", "web", "--id", "web-1") == [{"id": "web-1"}]
-        assert quorate.json("kv", "put", "key", "value") == [{"key": "key", "version": 1}]
+        assert quorate.json("kv", "set", "key", "value") == [{"key": "key", "version": 1}]
 
 
 def test_verification_commands_print_json() -> None:
@@ -94,6 +94,12 @@ def test_closed_port_is_reported_without_retries(command: str, service: str) -> 
         (["topic", "consume", "t", "--last", "1", "--offset", "1"], "not allowed with"),
         (["topic", "produce", "t", "--tombstone"], "--tombstone requires --key"),
         (["topic", "create", "é"], "is not a topic name"),
+        (["topic", "alter", "t"], "there is nothing to alter"),
+        (["topic", "alter", "t", "-c", "a=1", "--delete-config", "a"], "a is in both --config and --delete-config"),
+        (["group", "reset", "g"], "--to-earliest --to-latest --to-offset --to-time --shift-by is required"),
+        (["group", "reset", "g", "--to-time", ""], "expected for example 10m"),
+        (["group", "reset", "g", "--shift-by", "x"], "expected a number such as 10 or -10"),
+        (["group", "reset", "g", "--to-latest", "--topic", "t:"], "expected a number"),
         (["znode", "delete", "/", "-R"], "the root znode cannot be deleted"),
     ],
 )

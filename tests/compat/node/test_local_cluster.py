@@ -193,7 +193,7 @@ def test_settings_take_effect(everything: Everything) -> None:
 
 def test_commands_find_the_cluster(everything: Everything) -> None:
     shell, _ = everything
-    shell.output("kv", "put", "found", "yes", *WAIT)
+    shell.output("kv", "set", "found", "yes", *WAIT)
     assert shell.output("kv", "get", "found", *WAIT) == "yes"
     shell.output("registry", "register", "web", "--port", 80, *WAIT)
     wait_until(lambda: "web" in shell.output("registry", "list", *WAIT), TIMEOUT_S, "the service is listed")
@@ -216,7 +216,8 @@ def test_txn_lists_the_branches_in_the_store(everything: Everything) -> None:
 
     asyncio.run(prepare())
     found = json.loads(shell.output("txn", "list", "--json"))
-    assert (found["transaction"], found["participant"]) == (gtid.text, "stock")
+    assert (found["gtid"], found["participant"]) == (gtid.text, "stock")
+    assert isinstance(found["deadline"], int)
     assert shell.run("txn", "sweep").stderr.startswith("quorate: no configuration")
 
 

@@ -186,12 +186,12 @@ def test_cli_subcommands(addresses: list[str], capsys: pytest.CaptureFixture[str
     status, output, _ = run_cli(addresses, capsys, "list")
     assert status == 0
     assert ["site", "a,b"] in [line.split() for line in output.splitlines()]
-    status, output, _ = run_cli(addresses, capsys, "show", "site")
+    status, output, _ = run_cli(addresses, capsys, "describe", "site")
     assert [line.split()[:4] for line in output.splitlines()] == [
         ["ID", "ADDRESS", "STATUS", "TAGS"],
         ["site-80", "10.0.0.5:80", "passing", "a,b"],
     ]
-    status, output, _ = run_cli(addresses, capsys, "show", "site", "--json")
+    status, output, _ = run_cli(addresses, capsys, "describe", "site", "--json")
     shown = json.loads(output)
     assert ServiceInstance(**{**shown, "tags": tuple(shown["tags"])}).meta == {"zone": "x=y"}
     assert run_cli(addresses, capsys, "watch", "site", "--count", "1") == (0, "site-80\t10.0.0.5:80\tpassing\n", "")
@@ -201,7 +201,7 @@ def test_cli_subcommands(addresses: list[str], capsys: pytest.CaptureFixture[str
     assert [one["id"] for one in json.loads(state.read_text())["instances"]] == ["site-80"]
     assert run_cli(addresses, capsys, "deregister", "site-80") == (0, "", "")
     assert run_cli(addresses, capsys, "deregister", "site-80") == (1, "", "quorate: there is no instance site-80\n")
-    assert run_cli(addresses, capsys, "show", "site") == (1, "", "quorate: service site has no instance\n")
+    assert run_cli(addresses, capsys, "describe", "site") == (1, "", "quorate: service site has no instance\n")
 
 
 def test_cli_registers_a_tcp_check(addresses: list[str], capsys: pytest.CaptureFixture[str]) -> None:

@@ -1,6 +1,5 @@
 """`quorate txn` with a Kafka participant, after a program has died between the phases."""
 
-import base64
 import json
 import subprocess
 import sys
@@ -49,7 +48,7 @@ def txn(shop: Shop, capsys: pytest.CaptureFixture[str]) -> Txn:
 
 
 def kafka_branch(txn: Txn, gtid: str) -> Any:
-    branches = json.loads(txn("show", gtid, "--json")[1])["branches"]
+    branches = json.loads(txn("describe", gtid, "--json")[1])["branches"]
     return next(branch for branch in branches if branch["participant"] == "events")
 
 
@@ -73,13 +72,13 @@ def test_prepared_branch_is_shown_and_aborted(shop: Shop, txn: Txn) -> None:
     gtid = die_after(shop, "prepare")
     (listed,) = json.loads(txn("list", "--json")[1])["transactions"]
     assert (listed["gtid"], listed["prepared"]) == (gtid, ["events", "orders"])
-    shown = " ".join(txn("show", gtid)[1].split())
+    shown = " ".join(txn("describe", gtid)[1].split())
     assert f"Kafka transaction at events: open, attempt 1, transactional id quorate.{shop.name}.events." in shown
     assert f"{shop.name} 0 'fruit' 17" in shown
     assert f"{shop.name}-readers {shop.name} 0 42" in shown
     (event,) = kafka_branch(txn, gtid)["kafka"]["events"]
-    assert base64.b64decode(event["value_base64"]) == b"apples"
-    assert event["headers"] == [{"name": "trace", "value_base64": "Nw=="}]
+    assert event["value"] == "apples"
+    assert event["headers"] == [{"name": "trace", "value": "7"}]
     resolve(txn, gtid, "--abort", "--reason", "its host is gone")
     assert shop.rows() == shop.events() == []
 
@@ -100,7 +99,7 @@ def test_lost_branch_is_shown_until_it_is_acknowledged(shop: Shop, txn: Txn) -> 
     assert (shop.rows(), shop.events()) == (["apples"], [])
     assert txn("sweep")[0] == 1
     assert "heuristic: events rolled back" in txn("list")[1]
-    shown = " ".join(txn("show", gtid)[1].split())
+    shown = " ".join(txn("describe", gtid)[1].split())
     assert "Kafka transaction at events: lost" in shown
     assert "exceeded retain_bytes" in shown
     assert f":{shop.name}:0:0 " in shown

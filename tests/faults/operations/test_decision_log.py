@@ -62,7 +62,7 @@ class Application(TxnCli):
         until(lambda: {"gtid": gtid, "why": why} in self.json("sweep")[1]["orphaned"], "it is reported", 120.0, 0.2)
         status, out, _ = self.run("sweep")
         assert (status, why in out) == (1, True)
-        assert why in self.run("show", gtid)[1]
+        assert why in self.run("describe", gtid)[1]
         for how in ("--abort", "--commit"):
             assert "add --force" in self.error_of("resolve", gtid, how, "--reason", "x")
         assert gtid in self._known()

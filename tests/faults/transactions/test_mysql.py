@@ -598,7 +598,7 @@ def test_show_lists_the_waiters_of_one_branch(
         return json.loads(capsys.readouterr().out)
 
     def blocking(branch: Branch) -> Any:
-        return txn("show", branch)["branches"][0]["blocking"]
+        return txn("describe", branch)["branches"][0]["blocking"]
 
     with opened(mysql) as stock:
         first, second = prepared(stock, ADD), prepared(stock, ADD.replace("id = 1", "id = 2"))

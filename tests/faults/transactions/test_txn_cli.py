@@ -148,16 +148,16 @@ def test_undecided_transaction_is_listed_shown_and_aborted(cli: TxnCli) -> None:
     assert one["prepared"] == ["orders", "stock"]
     assert not one["overdue"]
     assert 0 <= one["age_seconds"] < 300
-    assert one["deadline"] == pytest.approx(one["began"] + 600)
+    assert one["deadline"] == pytest.approx(one["began"] + 600_000, abs=1)
     assert (found["foreign"], found["unreachable"], found["log_error"]) == ([], {}, None)
     status, out, _ = cli.run("list")
     header, row = out.splitlines()
     assert status == 0
-    assert header.split()[:3] == ["transaction", "age", "decision"]
+    assert header.split()[:3] == ["TRANSACTION", "AGE", "DECISION"]
     assert row.split()[0] == gtid
     assert "undecided, in its time" in row
     assert "orders, stock" in row
-    status, shown = cli.json("show", gtid)
+    status, shown = cli.json("describe", gtid)
     assert status == 0
     assert [(branch["participant"], branch["outcome"]) for branch in shown["branches"]] == [
         ("orders", "prepared"),
@@ -205,7 +205,7 @@ def test_resolve_only_applies_the_recorded_decision(cli: TxnCli) -> None:
     assert "stock        committed" in out
     cli.bank.check(moved=AMOUNT)
     assert cli.run("list")[1] == "nothing is unfinished\n"
-    status, out, _ = cli.run("show", gtid)
+    status, out, _ = cli.run("describe", gtid)
     assert status == 0
     assert "decision     commit" in out
     assert "followed     everywhere\n" in out
@@ -223,7 +223,7 @@ def test_show_lists_locks_and_waiters(cli: TxnCli) -> None:
     try:
 
         def shown() -> dict[str, Any]:
-            _, found = cli.json("show", gtid)
+            _, found = cli.json("describe", gtid)
             return {branch["participant"]: branch["blocking"] for branch in found["branches"]}
 
         def waiters() -> dict[str, int]:
@@ -240,7 +240,7 @@ def test_show_lists_locks_and_waiters(cli: TxnCli) -> None:
         assert waiter["statement"] == "update accounts set balance = balance - 0 where id = 3"
         assert "accounts" in waiter["lock"]
         assert found["stock"]["locks"][0].endswith("tables")
-        _, out, _ = cli.run("show", gtid)
+        _, out, _ = cli.run("describe", gtid)
         assert "update accounts set balance = balance + 0 where id = 3" in out
         assert "locks at stock" in out
     finally:
@@ -260,20 +260,20 @@ def _update_mariadb(bank: Bank) -> None:
 
 
 @only_mariadb
-def test_show_omits_waiters_of_other_transactions(cli: TxnCli) -> None:
+def test_describe_omits_waiters_of_other_transactions(cli: TxnCli) -> None:
     mine, other = (cli.crash_transaction("before", "log: decide", account=account, timeout=600) for account in (3, 4))
     thread = threading.Thread(target=_update_postgres, args=(cli.bank,))
     thread.start()
     try:
 
         def waiters(gtid: str) -> int:
-            _, found = cli.json("show", gtid)
+            _, found = cli.json("describe", gtid)
             return sum(len(b["blocking"]["waiters"]) for b in found["branches"] if b["participant"] == "orders")
 
         until(lambda: waiters(mine) == 1, "the update is blocked")
         assert waiters(other) == 0
         # InnoDB cannot distinguish detached branches, and the output says so.
-        _, found = cli.json("show", other)
+        _, found = cli.json("describe", other)
         (note,) = (
             b["blocking"]["note"] for b in found["branches"] if b["participant"] == "stock" and not b["connected"]
         )
@@ -303,7 +303,7 @@ def test_sweep_resolves_decided_and_expired_transactions(cli: TxnCli) -> None:
     until(ended, "both are ended")
     status, out, _ = cli.run("sweep")
     assert status == 0
-    assert out.splitlines()[0].split() == ["what", "transaction", "participant"]
+    assert out.splitlines()[0].split() == ["WHAT", "TRANSACTION", "PARTICIPANT"]
     assert f"{young}  orders" in out
     assert cli.run("resolve", young, "--abort", "--reason", "test")[0] == 0
     cli.bank.check(moved=AMOUNT)
@@ -338,17 +338,17 @@ def test_heuristic_outcome_is_detected_and_acknowledged(cli: TxnCli) -> None:
 
     def reported() -> Any:
         _, report = cli.json("sweep")
-        return [one for one in report["heuristic"] if one["gtid"] == gtid]
+        return [one for one in report["heuristics"] if one["gtid"] == gtid]
 
     # The first sweep may find the outcome before the deadline, and leave the record open.
-    until(lambda: reported() and "not known everywhere" not in cli.run("show", gtid)[1], "the outcome is reported")
+    until(lambda: reported() and "not known everywhere" not in cli.run("describe", gtid)[1], "the outcome is reported")
     assert reported() == [{"gtid": gtid, "participant": "orders", "outcome": "rolled back"}]
     assert cli.run("sweep")[0] == 1
     _, found = cli.json("list")
     (one,) = found["transactions"]
     assert one["state"] == "heuristic: orders rolled back"
     assert one["heuristic"] == {"orders": "rolled back"}
-    status, out, _ = cli.run("show", gtid)
+    status, out, _ = cli.run("describe", gtid)
     assert status == 0
     assert "orders rolled back, against the decision" in out
     assert "followed     everywhere else\n" in out
@@ -371,7 +371,7 @@ def test_heuristic_outcome_is_detected_and_acknowledged(cli: TxnCli) -> None:
     assert one["acknowledged"]["reason"] == "moved it by hand, ticket 12"
     assert one["acknowledged"]["by"].startswith("operator ")
     assert "was acknowledged by operator" in cli.error_of("resolve", gtid, "--acknowledge", "--reason", "twice")
-    _, out, _ = cli.run("show", gtid)
+    _, out, _ = cli.run("describe", gtid)
     assert "ticket 12" in out
     cli.bank.check(moved=AMOUNT)
 
@@ -420,7 +420,7 @@ def test_foreign_branches_are_reported_and_left_alone(cli: TxnCli) -> None:
             "resolve", "theirs", "--abort", "--reason", "x"
         )
         assert "belongs to the space 'elsewhere'" in cli.error_of("resolve", other, "--abort", "--reason", "x")
-        assert "belongs to the space 'elsewhere'" in cli.error_of("show", other)
+        assert "belongs to the space 'elsewhere'" in cli.error_of("describe", other)
         assert len(cli.bank.prepared()) >= 2
     finally:
         cli.bank.pg_run("rollback prepared 'theirs'")
@@ -437,10 +437,10 @@ def test_unreachable_participant_is_reported_with_partial_results(cli: TxnCli) -
     assert [(one["gtid"], one["prepared"]) for one in found["transactions"]] == [(gtid, ["orders"])]
     status, out, _ = cli.run("list")
     assert status == 1
-    assert "unreachable  why" in out
-    status, shown = cli.json("show", gtid)
+    assert "UNREACHABLE  WHY" in out
+    status, shown = cli.json("describe", gtid)
     assert (status, list(shown["unreachable"])) == (1, ["stock"])
-    assert cli.run("show", gtid)[0] == 1
+    assert cli.run("describe", gtid)[0] == 1
     status, resolved = cli.json("resolve", gtid, "--abort", "--reason", "test")
     assert (status, list(resolved["ended"]), list(resolved["waiting"])) == (1, ["orders"], ["stock"])
     status, report = cli.json("sweep")
@@ -457,7 +457,7 @@ def test_unknown_transaction(cli: TxnCli) -> None:
     gtid = "q.default.01kbn5x0000000000000000000.1e8"
     for words in (["--abort"], ["--commit"], ["--acknowledge"]):
         assert "unknown transaction" in cli.error_of("resolve", gtid, *words, "--reason", "x")
-    assert "unknown transaction" in cli.error_of("show", gtid, status=1)
+    assert "unknown transaction" in cli.error_of("describe", gtid, status=1)
     assert cli.run("list") == (0, "nothing is unfinished\n", "")
     assert cli.run("list", "--all") == (0, "no transactions\n", "")
     assert cli.run("sweep") == (0, "nothing to do\n", "")
@@ -625,12 +625,12 @@ def test_show_without_process_privilege_omits_only_the_locks(cli: TxnCli) -> Non
     gtid = cli.crash_transaction("before", "log: decide", timeout=600)
     _as_root(cli.bank, "create or replace user plain@'%'", "grant all on test.* to plain@'%'")
     cli.file.write_text(cli.file.read_text().replace('user = "tester"', 'user = "plain"'))
-    status, shown = cli.json("show", gtid)
+    status, shown = cli.json("describe", gtid)
     assert status == 0
     (stock,) = (branch for branch in shown["branches"] if branch["participant"] == "stock")
     assert (stock["outcome"], stock["blocking"]) == ("prepared", None)
     assert "PROCESS" in stock["blocking_error"]
-    assert "its locks at stock cannot be queried" in cli.run("show", gtid)[1]
+    assert "its locks at stock cannot be queried" in cli.run("describe", gtid)[1]
     with Coordinator.from_file(cli.file, sweep_every=None) as coordinator:
         assert coordinator.executor.run(coordinator.engine.participants["stock"].measure()) == {}
     cli.write()

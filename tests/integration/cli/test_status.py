@@ -70,7 +70,7 @@ def server(respond: Callable[[bytes], bytes | None]) -> Iterator[str]:
 def show(capsys: pytest.CaptureFixture[str], *members: str, timeout: float = 10.0) -> tuple[int, list[list[str]]]:
     result = status.run(argparse.Namespace(**PLAIN, members=list(members), wait=0.0, timeout=timeout))
     rows = [line.split() for line in capsys.readouterr().out.splitlines()]
-    assert rows[0][:6] == ["member", "role", "epoch", "zxid", "sessions", "watches"]
+    assert rows[0][:6] == ["MEMBER", "ROLE", "EPOCH", "ZXID", "SESSIONS", "WATCHES"]
     return result, rows[1:]
 
 
@@ -187,7 +187,7 @@ def test_waits_for_data_folder_to_be_created(
         monkeypatch.undo()
         for up in started:
             up.end()
-    assert [line.split()[0] for line in capsys.readouterr().out.splitlines()] == ["member", *addresses]
+    assert [line.split()[0] for line in capsys.readouterr().out.splitlines()] == ["MEMBER", *addresses]
 
 
 def test_servers_report_their_own_build(

@@ -167,7 +167,7 @@ def test_custom_service_needs_only_a_table_entry_and_a_process(
         words = [sys.executable, program, "status", *(("--cacert", trusted, "--wait", "50") if tls else ()), *addresses]
         done = subprocess.run(words, capture_output=True, text=True, timeout=TIMEOUT_S)
         assert [line.split() for line in done.stdout.splitlines()] == [
-            ["member", "role", "says"],
+            ["MEMBER", "ROLE", "SAYS"],
             *[[address, "greeting", "hello"] for address in addresses],
         ]
         assert running.end()[0] == 0

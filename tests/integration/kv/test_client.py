@@ -452,10 +452,10 @@ def quorate(cluster: KvService | KvCluster, *words: str, text: str = "", http: b
 
 
 def test_kv_commands(cluster: KvService, kv: Client) -> None:
-    assert quorate(cluster, "kv", "put", "k", "value") == (0, "1\n", "")
+    assert quorate(cluster, "kv", "set", "k", "value") == (0, "1\n", "")
     assert quorate(cluster, "kv", "get", "k") == (0, "value", "")
-    assert quorate(cluster, "kv", "put", "k", "-", "--version", "1", text="from a pipe") == (0, "2\n", "")
-    assert quorate(cluster, "kv", "put", "k", "x", "--version", "1") == (
+    assert quorate(cluster, "kv", "set", "k", "-", "--version", "1", text="from a pipe") == (0, "2\n", "")
+    assert quorate(cluster, "kv", "set", "k", "x", "--version", "1") == (
         1,
         "",
         "quorate: conflict: k is at version 2\n",

@@ -73,7 +73,7 @@ def test_cli_uses_tls(secured: TlsCluster) -> None:
     def quorate(*words: str) -> subprocess.CompletedProcess[str]:
         return subprocess.run([sys.executable, "-m", "quorate", *words], capture_output=True, text=True)
 
-    done = quorate("kv", "put", "--address", secured.cluster.addresses[0], *options, "cli", "yes")
+    done = quorate("kv", "set", "--address", secured.cluster.addresses[0], *options, "cli", "yes")
     assert (done.returncode, done.stderr) == (0, "")
     done = quorate("lock", "--address", secured.cluster.http(1), *options, "cli", "echo", "held")
     assert (done.stdout, done.stderr, done.returncode) == ("held\n", "", 0)

@@ -51,15 +51,15 @@ def test_survey_output() -> None:
     survey.foreign = [ForeignBranch("orders", Prepared("theirs", None, 61.0, "bob"), "not ours")]
     survey.unreachable = {"gone": "connection refused"}
     assert txn_format.survey_text(survey, False) == (
-        "transaction                            age    decision   decided    by          prepared at                "
-        "state\n"
+        "TRANSACTION                            AGE    DECISION   DECIDED    BY          PREPARED AT                "
+        "STATE\n"
         f"{TEXT}  2m05s  undecided  -          -           orders, stock (connected)  undecided, its time is up\n"
         f"{TEXT}  2m05s  commit     2m04s ago  web1:17:ab  -                          heuristic: orders rolled back\n"
         "\n"
-        "foreign branch  participant  age    owner  why it is left alone\n"
+        "FOREIGN BRANCH  PARTICIPANT  AGE    OWNER  WHY IT IS LEFT ALONE\n"
         "theirs          orders       1m01s  bob    not ours\n"
         "\n"
-        "unreachable  why\n"
+        "UNREACHABLE  WHY\n"
         "gone         connection refused\n"
     )
     assert txn_format.survey_text(survey, True).splitlines()[3].endswith("finished")
@@ -131,8 +131,8 @@ def test_transaction_details() -> None:
     assert "741    2m00s ago       app\n" in text
     assert "gone       cannot be queried: there is no such participant in the configuration" in text
     assert "locks at orders (mostly): accounts RowExclusiveLock\n" in text
-    assert "waiting session  for    on     statement\n99 (bob)         1m05s  a row  update accounts\n" in text
-    assert "unreachable  why\nother        refused\n" in text
+    assert "WAITING SESSION  FOR    ON     STATEMENT\n99 (bob)         1m05s  a row  update accounts\n" in text
+    assert "UNREACHABLE  WHY\nother        refused\n" in text
     found = txn_format.examined_json(examined)
     assert found["branches"][0]["blocking"]["waiters"][0]["seconds"] == 65.0
     assert [one["outcome"] for one in found["branches"]] == ["prepared", "rolled back", None]
@@ -146,7 +146,7 @@ def test_completion_report() -> None:
     assert carried.against() == {"stock": "rolled back"}
     assert txn_format.carried_text(carried) == (
         f"transaction {TEXT} is decided: commit, by web1:17:ab\n"
-        "participant  its branch\n"
+        "PARTICIPANT  ITS BRANCH\n"
         "orders       committed\n"
         "stock        rolled back\n"
         "gone         still unresolved: refused\n"
@@ -162,7 +162,7 @@ def test_sweep_report() -> None:
     report.foreign = [("orders", "theirs")]
     report.forgotten = 3
     assert txn_format.report_text(report) == (
-        "what                              transaction  participant\n"
+        "WHAT                              TRANSACTION  PARTICIPANT\n"
         "committed                         g            orders\n"
         "rolled back against its decision  h            stock\n"
         "committed against its decision    i            stock\n"
@@ -170,7 +170,7 @@ def test_sweep_report() -> None:
         "\n"
         "3 finished decisions were forgotten\n"
     )
-    assert len(txn_format.report_json(report)["heuristic"]) == 2
+    assert len(txn_format.report_json(report)["heuristics"]) == 2
 
 
 def test_foreign_branch_reasons() -> None:

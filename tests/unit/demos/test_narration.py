@@ -59,4 +59,4 @@ def test_a_point_that_is_not_shown_fails(monkeypatch: pytest.MonkeyPatch) -> Non
 
 
 def test_a_table_aligns_chinese_text() -> None:
-    assert table([["演示", "a"], ["2pc", "b"]]) == "演示  a\n2pc   b\n"
+    assert table([["演示", "a"], ["2pc", "b"]]) == "演示  A\n2pc   b\n"

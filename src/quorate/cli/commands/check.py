@@ -72,7 +72,7 @@ def run(arguments: argparse.Namespace) -> int:
         arguments.html.write_text(report.page, encoding="utf-8")
         text += f"\ndrawn in {arguments.html}\n"
     if arguments.json:
-        fields = {"outcome": report.outcome, "summary": report.summary, "details": report.details}
+        fields = {"outcome": report.outcome, "summary": report.summary, "explanation": report.details or None}
         output.print_json({"file": str(file), **fields, "seconds": seconds})
     else:
         output.print_text(text)

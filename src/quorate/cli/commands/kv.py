@@ -45,40 +45,40 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     tls.add_arguments(common)
     actions = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
     get = actions.add_parser("get", parents=[common], help="print a key's value; status 1 if there is no such key")
-    get.add_argument("key")
+    get.add_argument("key", metavar="KEY")
     get.add_argument("--revision", type=int, default=0, help="read at this revision of the store")
     get.add_argument(
         "--staleness", type=float, default=0.0, metavar="SECONDS", help="maximum staleness of the result (default: 0)"
     )
-    put = actions.add_parser("put", parents=[common], help="set a key and print its new version")
-    put.add_argument("key")
-    put.add_argument("value", help="the value, or - to read it from standard input")
+    change = actions.add_parser("set", parents=[common], help="set a key and print its new version")
+    change.add_argument("key", metavar="KEY")
+    change.add_argument("value", metavar="VALUE", help="the value, or - to read it from standard input")
     delete = actions.add_parser("delete", parents=[common], help="delete a key; status 1 if there is no such key")
-    delete.add_argument("key")
-    for sub in (put, delete):
+    delete.add_argument("key", metavar="KEY")
+    for sub in (change, delete):
         sub.add_argument(
             "--version", type=int, dest="expected", help="only if the key has this version (0: does not exist)"
         )
     listing = actions.add_parser(
         "list", parents=[common], help="print the keys that begin with a prefix, and their values"
     )
-    listing.add_argument("prefix", nargs="?", default="")
+    listing.add_argument("prefix", metavar="PREFIX", nargs="?", default="")
     listing.add_argument("--limit", type=int, default=0, help="maximum number of keys (default: all)")
     listing.add_argument("--keys", action="store_true", help="print only the keys")
     listing.add_argument("--revision", type=int, default=0, help="read at this revision of the store")
     watch = actions.add_parser("watch", parents=[common], help="print changes as they happen, until interrupted")
-    watch.add_argument("prefix", nargs="?", default="")
+    watch.add_argument("prefix", metavar="PREFIX", nargs="?", default="")
     watch.add_argument("--after", type=int, help="start after this revision (default: now)")
-    watch.add_argument("--count", type=int, default=0, help="exit after this many changes")
+    watch.add_argument("-n", "--count", type=int, metavar="N", default=0, help="exit after this many changes")
     compact = actions.add_parser(
         "compact",
         parents=[common],
         help="discard the history before a revision, and print the oldest retained revision",
     )
-    compact.add_argument("revision", type=int)
+    compact.add_argument("revision", metavar="REVISION", type=int)
     compact.add_argument("--key", default="\0", help="any key of the shard, if there are several")
     txn = actions.add_parser("txn", parents=[common], help="write several keys atomically, if conditions hold")
-    txn.add_argument("file", help=_TXN_HELP)
+    txn.add_argument("file", metavar="FILE", help=_TXN_HELP)
 
 
 def run(arguments: argparse.Namespace) -> int:
@@ -116,23 +116,23 @@ def _get(client: Client, arguments: argparse.Namespace) -> int:
     return 0
 
 
-def _put(client: Client, arguments: argparse.Namespace) -> int:
+def _set(client: Client, arguments: argparse.Namespace) -> int:
     value = sys.stdin.buffer.read() if arguments.value == "-" else os.fsencode(arguments.value)
     version = client.put(arguments.key, value, version=arguments.expected)
-    output.print_result(arguments, version, {"key": arguments.key, "version": version})
+    output.print_result(arguments, version, {**_key_fields(arguments.key), "version": version})
     return 0
 
 
 def _delete(client: Client, arguments: argparse.Namespace) -> int:
     if not client.delete(arguments.key, version=arguments.expected):
         raise QuorateError(f"there is no key {arguments.key}")
-    output.print_result(arguments, None, {"key": arguments.key, "deleted": True})
+    output.print_result(arguments, None, {**_key_fields(arguments.key), "deleted": True})
     return 0
 
 
 def _compact(client: Client, arguments: argparse.Namespace) -> int:
     oldest = client.compact(arguments.revision, key=arguments.key)
-    output.print_result(arguments, oldest, {"compacted": oldest})
+    output.print_result(arguments, oldest, {"revision": oldest})
     return 0
 
 
@@ -231,9 +231,9 @@ def _shown(item: Item) -> dict[str, Any]:
         **_key_fields(item.key),
         **output.bytes_fields("value", item.value),
         "version": item.version,
-        "created": item.created,
-        "modified": item.modified,
-        "lease": item.lease,
+        "create_revision": item.created,
+        "mod_revision": item.modified,
+        "lease": item.lease or None,
     }
 
 
@@ -247,7 +247,7 @@ def _change(event: Event) -> dict[str, Any]:
 
 _ACTIONS = {
     "get": _get,
-    "put": _put,
+    "set": _set,
     "delete": _delete,
     "list": _list,
     "watch": _watch,

@@ -129,7 +129,7 @@ def _force(arguments: argparse.Namespace) -> None:
 
 
 def _list(cluster: AdminClient, as_json: bool) -> None:
-    header = ("group", "member", "role", "peer", "client", "http")
+    header = ("shard", "id", "role", "peer", "client", "http")
     rows = []
     for group in cluster.status()["groups"]:
         leader = cluster.leader(group["group"])

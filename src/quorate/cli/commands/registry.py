@@ -13,7 +13,6 @@ from dataclasses import asdict
 from typing import Any
 
 from quorate.cli import duration, output, running_cluster, tls
-from quorate.common.text_table import table
 from quorate.errors import QuorateError, UsageError
 from quorate.registry.client import aio
 from quorate.registry.client.records import ServiceInstance
@@ -79,14 +78,16 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     output.add_argument(common)
     actions = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
     actions.add_parser("list", parents=[common], help="print the services and their tags")
-    show = actions.add_parser("show", parents=[common], help="print a service's instances; status 1 if there is none")
+    describe = actions.add_parser(
+        "describe", parents=[common], help="print a service's instances; status 1 if there is none"
+    )
     watch = actions.add_parser(
         "watch", parents=[common], help="print a service's instances, then their changes, until interrupted"
     )
-    for sub in (show, watch):
-        sub.add_argument("service")
+    for sub in (describe, watch):
+        sub.add_argument("service", metavar="SERVICE")
         sub.add_argument("--healthy", action="store_true", help="only instances whose checks all pass")
-    watch.add_argument("--count", type=int, default=0, help="exit after this many updates")
+    watch.add_argument("-n", "--count", type=int, metavar="N", default=0, help="exit after this many updates")
     watch.add_argument(
         "--run",
         nargs=argparse.REMAINDER,
@@ -95,7 +96,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="run this command for each update, with the instances as JSON on its standard input; must come last",
     )
     register = actions.add_parser("register", parents=[common], help="register an instance and print its id")
-    register.add_argument("service")
+    register.add_argument("service", metavar="SERVICE")
     register.add_argument("--port", type=int, default=0)
     register.add_argument("--host", default="", help="the instance's address (default: this host)")
     register.add_argument("--id", default="", help="the instance ID, unique per host (default: SERVICE-PORT)")
@@ -121,7 +122,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     deregister = actions.add_parser(
         "deregister", parents=[common], help="remove an instance; status 1 if the ID is unknown"
     )
-    deregister.add_argument("id")
+    deregister.add_argument("id", metavar="ID")
     deregister.add_argument("--node", default="", help="the instance's node, if it is not this host's")
 
 
@@ -141,13 +142,11 @@ def _list(client: Client, arguments: argparse.Namespace) -> int:
         for name, tags in services.items():
             output.print_json({"service": name, "tags": tags})
     else:
-        sys.stdout.write(
-            table([("SERVICE", "TAGS"), *((name, ",".join(sorted(tags))) for name, tags in services.items())])
-        )
+        output.print_table(("SERVICE", "TAGS"), [(name, sorted(tags)) for name, tags in services.items()])
     return 0
 
 
-def _show(client: Client, arguments: argparse.Namespace) -> int:
+def _describe(client: Client, arguments: argparse.Namespace) -> int:
     found = client.instances(arguments.service, healthy=arguments.healthy)
     if not found:
         kind = "healthy instance" if arguments.healthy else "instance"
@@ -160,7 +159,7 @@ def _show(client: Client, arguments: argparse.Namespace) -> int:
             (one.id, _format_address(one), one.status, ",".join(one.tags), one.node, _check_output(one))
             for one in found
         ]
-        sys.stdout.write(table([("ID", "ADDRESS", "STATUS", "TAGS", "NODE", "OUTPUT"), *rows]))
+        output.print_table(("ID", "ADDRESS", "STATUS", "TAGS", "NODE", "OUTPUT"), rows)
     return 0
 
 
@@ -257,7 +256,7 @@ def _print_id(id_: str, arguments: argparse.Namespace) -> None:
 
 _ACTIONS = {
     "list": _list,
-    "show": _show,
+    "describe": _describe,
     "watch": _watch,
     "register": _register,
     "deregister": _deregister,

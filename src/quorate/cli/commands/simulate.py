@@ -188,8 +188,12 @@ def _summarise(arguments: argparse.Namespace, totals: Totals, elapsed: float, wo
         lines.append(
             f"longest recovery {totals.recovery / _SECOND:.1f} virtual seconds, seed {totals.slowest_recovery}"
         )
-    counts = {name: getattr(totals, name) for name in ("seeds", "failures", "events", "operations", "commits")}
+    counts = _counts(totals, "seed", "failure", "event", "operation", "commit")
     _say(arguments, "\n".join(lines), **counts, seconds=elapsed)
+
+
+def _counts(source: Totals | Result, *names: str) -> dict[str, int]:
+    return {f"{name}_count": getattr(source, f"{name}s") for name in names}
 
 
 def _count(number: int, what: str) -> str:
@@ -280,10 +284,11 @@ def _print_run(arguments: argparse.Namespace, result: Result) -> None:
         f"seed {result.seed}: {result.events:,} events in {result.virtual / _SECOND:.3f} virtual seconds,"
         f" {result.operations:,} operations, {result.commits:,} commits, digest {result.digest:08x}"
     )
-    counts = {name: getattr(result, name) for name in ("seed", "events", "operations", "commits")}
+    counts = _counts(result, "event", "operation", "commit")
     _say(
         arguments,
         text,
+        seed=result.seed,
         **counts,
         failure=str(result.failure) if result.failure else None,
         digest=f"{result.digest:08x}",

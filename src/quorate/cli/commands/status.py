@@ -5,6 +5,7 @@ server that allows only ``srvr`` (the default) fills fewer columns.
 """
 
 import argparse
+import re
 import selectors
 import sys
 import time
@@ -29,6 +30,8 @@ _PAUSE = 0.1
 """The interval in seconds between probes of members that are not serving yet."""
 _FIRST_TIMEOUT = 0.3
 """The timeout in seconds for the likely probes, before all others are tried. Servers log requests they cannot parse."""
+_NAME_COLUMNS = ("masters", "in-sync")
+"""The columns that list names, or count them if they are many. In JSON, they are always text."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -182,7 +185,7 @@ class _Member:
         return self.service.monitored_problems(self.responses[self.service.name]) if self.role else ()
 
     def fields(self) -> dict[str, object]:
-        """Return the JSON form. ``details`` has the table's other columns, as text."""
+        """Return the JSON form. ``details`` has the table's other columns."""
         return {
             "address": self.shown,
             "service": self.service.name if self.found or len(self.kinds) == 1 else None,
@@ -191,7 +194,7 @@ class _Member:
             "problem": ("; ".join(filter(None, (self.failing, *self.problems))) or None)
             if self.role
             else self.row()[0],
-            "details": dict(zip(self.service.columns, self.found[1:], strict=True)) if self.role else {},
+            "details": _details(self.service.columns, self.found[1:]) if self.role else {},
         }
 
     def row(self) -> tuple[str, ...]:
@@ -199,6 +202,15 @@ class _Member:
             return (f"{self.role} ({self.failing})", *self.found[1:]) if self.failing else self.found
         what = "not serving" if self.found else f"unreachable ({self.reason})"
         return (what, *["-"] * len(self.service.columns))
+
+
+def _details(columns: Sequence[str], cells: Sequence[str]) -> dict[str, object]:
+    """Return a row's cells as JSON fields, with numbers for numbers, and None for an unknown value."""
+    found: dict[str, object] = {}
+    for column, cell in zip(columns, cells, strict=True):
+        numeric = column not in _NAME_COLUMNS and re.fullmatch(r"0|-?[1-9][0-9]{0,19}|0x[0-9a-f]{1,16}", cell)
+        found["_".join(re.findall(r"\w+", column))] = int(cell, 0) if numeric else None if cell == "-" else cell
+    return found
 
 
 def _address(text: str) -> tuple[str, int]:

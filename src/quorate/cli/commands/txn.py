@@ -6,7 +6,7 @@ The other actions never use a discovered store, because it may not hold the prog
 The exit status is 1 in these cases:
 
 - ``list``: a participant or the decision log could not be queried.
-- ``show``: the transaction is unknown, or a participant could not be queried.
+- ``describe``: the transaction is unknown, or a participant could not be queried.
 - ``resolve``: a participant has not applied the decision yet, or ended its branch differently.
 - ``sweep``: something needs an operator: an unreachable participant, an overdue branch, or a heuristic or unknown
   outcome. Foreign branches are reported, but are not a failure.
@@ -26,7 +26,6 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from pathlib import Path
-from typing import Any
 
 from quorate.cli import logs, output, running_cluster, tls, txn_format
 from quorate.common.address import is_host_port, split_host_port
@@ -56,17 +55,17 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help=f"the file that configures the space, the decision log and the participants (default: ${ENVIRONMENT})",
     )
     common = argparse.ArgumentParser(add_help=False, parents=[where])
-    common.add_argument("--json", action="store_true", help="print JSON")
+    output.add_argument(common)
     actions = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
     listing = actions.add_parser(
         "list", parents=[common], help="list the unfinished transactions in the log and at each participant"
     )
     listing.add_argument("--all", action="store_true", help="include finished transactions that are still in the log")
     running_cluster.add_argument(listing)
-    show = actions.add_parser(
-        "show", parents=[common], help="show one transaction, its branches, their locks and the blocked sessions"
+    describe = actions.add_parser(
+        "describe", parents=[common], help="show one transaction, its branches, their locks and the blocked sessions"
     )
-    show.add_argument("gtid", metavar="TRANSACTION")
+    describe.add_argument("gtid", metavar="TRANSACTION")
     resolve = actions.add_parser(
         "resolve", parents=[common], help="abort a transaction, apply its decision, or acknowledge a heuristic outcome"
     )
@@ -128,7 +127,7 @@ def _list(coordinator: Coordinator, arguments: argparse.Namespace) -> int:
     engine = coordinator.engine
     found = coordinator.executor.run(survey(engine.participants, engine.log, engine.space, arguments.all))
     if arguments.json:
-        _print_json(txn_format.survey_json(found, arguments.all))
+        output.print_json(txn_format.survey_json(found, arguments.all))
     else:
         output.print_text(txn_format.survey_text(found, arguments.all))
     return 1 if found.unreachable or found.log_error else 0
@@ -149,16 +148,18 @@ def _list_store(arguments: argparse.Namespace) -> int:
         async with Client(cluster.addresses("kv"), timeout=_STORE_SECONDS, tls=context) as client:
             return await store_branches(client)
 
-    rows = [
-        (branch.transaction, branch.participant, branch.shard, output.format_time(round(branch.deadline * 1000)))
-        for branch in asyncio.run(query())
-    ]
-    output.print_rows(arguments.json, ("transaction", "participant", "shard", "deadline"), rows)
+    rows = []
+    for branch in asyncio.run(query()):
+        deadline = output.milliseconds(branch.deadline)
+        shown = deadline if arguments.json else output.format_time(deadline)
+        rows.append((branch.transaction, branch.participant, branch.shard, shown))
+    header = ("gtid" if arguments.json else "transaction", "participant", "shard", "deadline")
+    output.print_rows(arguments.json, header, rows)
     sys.stderr.write("These are only the store's branches; for decisions and databases, use --config.\n")
     return 0
 
 
-def _show(coordinator: Coordinator, arguments: argparse.Namespace) -> int:
+def _describe(coordinator: Coordinator, arguments: argparse.Namespace) -> int:
     operator = _operator(coordinator)
     examined = coordinator.executor.run(operator.examine(operator.gtid(arguments.gtid), locks=True))
     if examined.nothing and not examined.unreachable:
@@ -166,7 +167,7 @@ def _show(coordinator: Coordinator, arguments: argparse.Namespace) -> int:
             f"unknown transaction {examined.gtid}: it never existed, or it finished and its record was deleted"
         )
     if arguments.json:
-        _print_json(txn_format.examined_json(examined))
+        output.print_json(txn_format.examined_json(examined))
     else:
         output.print_text(txn_format.examined_text(examined))
     return 1 if examined.unreachable or any(found.error for found in examined.branches) else 0
@@ -179,7 +180,7 @@ def _resolve(coordinator: Coordinator, arguments: argparse.Namespace) -> int:
     if arguments.acknowledge:
         record = coordinator.executor.run(operator.acknowledge(gtid, reason))
         if arguments.json:
-            _print_json(txn_format.acknowledged_json(record))
+            output.print_json(txn_format.acknowledged_json(record))
         else:
             outcomes = ", ".join(f"{name} {what}" for name, what in sorted(record.heuristic.items()))
             output.print_text(f"transaction {gtid} is closed: {outcomes}; acknowledged by {operator.by}\n")
@@ -190,7 +191,7 @@ def _resolve(coordinator: Coordinator, arguments: argparse.Namespace) -> int:
         flow = operator.commit(gtid) if arguments.commit else operator.abort(gtid, reason)
     carried = coordinator.executor.run(flow)
     if arguments.json:
-        _print_json(txn_format.carried_json(carried))
+        output.print_json(txn_format.carried_json(carried))
     else:
         output.print_text(txn_format.carried_text(carried))
     return 1 if carried.waiting or carried.against() else 0
@@ -199,7 +200,7 @@ def _resolve(coordinator: Coordinator, arguments: argparse.Namespace) -> int:
 def _sweep(coordinator: Coordinator, arguments: argparse.Namespace) -> int:
     report = coordinator.sweep()
     if arguments.json:
-        _print_json(txn_format.report_json(report))
+        output.print_json(txn_format.report_json(report))
     else:
         output.print_text(txn_format.report_text(report))
     return 1 if needs_operator(report, time.time()) else 0
@@ -227,7 +228,7 @@ def _doctor(config: Config, arguments: argparse.Namespace) -> int:
         message = f"{config.decisions} does not exist; that is right only before the first program has run"
         diagnosis.checkups[-1].findings[0] = Finding("setup", WARNING, message)
     if arguments.json:
-        _print_json({"level": diagnosis.level, **dataclasses.asdict(diagnosis)})
+        output.print_json({"level": diagnosis.level, **dataclasses.asdict(diagnosis)})
     else:
         output.print_text(f"{diagnosis}\n")
     return 1 if diagnosis.level == ERROR or (arguments.strict and diagnosis.level == WARNING) else 0
@@ -244,8 +245,4 @@ def _serve(config: Config, arguments: argparse.Namespace) -> int:
     return transactions.run(config, None if arguments.http is None else split_host_port(arguments.http))
 
 
-def _print_json(value: dict[str, Any]) -> None:
-    output.print_json(value, indent=2)
-
-
-_ACTIONS = {"list": _list, "show": _show, "resolve": _resolve, "sweep": _sweep}
+_ACTIONS = {"list": _list, "describe": _describe, "resolve": _resolve, "sweep": _sweep}

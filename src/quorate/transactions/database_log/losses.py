@@ -91,7 +91,7 @@ class LossCheck:
             yield from self._log.amend([amended(stored, heuristic={self._name: outcome})])
         extra = {"gtid": record.gtid.text, "participant": self._name}
         if outcome:
-            message = "%s was committed, but a failover or a restore of %s has lost it; see `quorate txn show`"
+            message = "%s was committed, but a failover or a restore of %s has lost it; see `quorate txn describe`"
             log.error(message, record.gtid, self._name, extra=extra)
         else:
             log.warning("%s had lost the decision of %s, which is restored", self._name, record.gtid, extra=extra)

@@ -137,7 +137,7 @@ def _check_privileges(checkup: Checkup, database: XaParticipant, sees_sources: b
     warnings = []
     for privilege, table in probes.items():
         if (yield from _if_allowed(database.pool, f"SELECT 1 FROM {table} LIMIT 1")) is None:
-            warnings.append(f"recovery's user lacks {privilege}, so `quorate txn show` cannot show locks")
+            warnings.append(f"recovery's user lacks {privilege}, so `quorate txn describe` cannot show locks")
     if not sees_sources:
         privilege = "REPLICATION CLIENT" if is_mysql else "REPLICA MONITOR"
         warnings.append(f"recovery's user lacks {privilege}, so recovery cannot detect a writable replica")

@@ -408,7 +408,7 @@ class KafkaParticipant(LogBackedParticipant):
         if entry is not None and entry.status is Status.UNKNOWN:
             raise UnknownBranchError(
                 f"Kafka has ended transaction {branch.gtid}, and no longer shows whether it was committed; check "
-                "whether its events arrived (quorate txn show)"
+                "whether its events arrived (quorate txn describe)"
             )
         if entry is None or entry.status is not Status.COMMITTED:
             raise UnknownBranchError(f"transaction {branch.gtid} has no open Kafka transaction")
