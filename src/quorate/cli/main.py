@@ -27,7 +27,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     from quorate.cli import commands
 
     try:
-        status = commands.run(sys.argv[1:] if argv is None else argv)
+        status = commands.dispatch(sys.argv[1:] if argv is None else argv)
         if sys.stdout:
             sys.stdout.flush()
         return status

@@ -583,7 +583,7 @@ def test_tidy_does_not_wait_for_locked_rows(mysql: XaServer) -> None:
         assert run(stock.outcome(branch)) is Outcome.COMMITTED
 
 
-def test_show_lists_the_waiters_of_one_branch(
+def test_describe_lists_the_waiters_of_one_branch(
     mysql: XaServer, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     file = tmp_path / "transactions.toml"

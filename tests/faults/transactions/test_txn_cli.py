@@ -212,7 +212,7 @@ def test_resolve_only_applies_the_recorded_decision(cli: TxnCli) -> None:
     assert out.count("committed") == 2
 
 
-def test_show_lists_locks_and_waiters(cli: TxnCli) -> None:
+def test_describe_lists_locks_and_waiters(cli: TxnCli) -> None:
     gtid = cli.crash_transaction("before", "log: decide", account=3, timeout=600)
     cli.wait_for_detach()
     waiting = [
@@ -621,7 +621,7 @@ def test_recently_ended_branch_does_not_count_as_lost(cli: TxnCli) -> None:
 
 
 @only_mariadb
-def test_show_without_process_privilege_omits_only_the_locks(cli: TxnCli) -> None:
+def test_describe_without_process_privilege_omits_only_the_locks(cli: TxnCli) -> None:
     gtid = cli.crash_transaction("before", "log: decide", timeout=600)
     _as_root(cli.bank, "create or replace user plain@'%'", "grant all on test.* to plain@'%'")
     cli.file.write_text(cli.file.read_text().replace('user = "tester"', 'user = "plain"'))

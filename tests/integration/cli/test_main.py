@@ -110,6 +110,7 @@ def test_a_command_loads_no_other_command() -> None:
         "json",
         "difflib",
     }
+    assert "quorate.cli.suggestions" not in member
     status = imported("status", "localhost:x")
     assert "quorate.cli.commands.status" in status
     assert not status & {"quorate.cli.commands.up", "quorate.cli.commands.zookeeper", "asyncio", "uvloop"}

@@ -1,43 +1,155 @@
-"""The table of subcommands and their dispatch. A subcommand is imported only when it runs, to keep start-up fast."""
+"""The table of subcommands and their dispatch. A subcommand is imported only when it runs, to keep start-up fast.
+
+To add a command, write a module with its name and the interface ``Command``, and add an entry to ``_GROUPS``. Its help,
+its completion and the suggestions follow from these two.
+"""
 
 import argparse
 import sys
 from collections.abc import Sequence
 from importlib import import_module
-from typing import NoReturn, Protocol
+from typing import Any, NoReturn, Protocol
 
 from quorate import __version__, builds
 from quorate.errors import UsageError
 
-_COMMANDS = {
-    "demo": "watch a consistency mechanism work, and survive a fault",
-    "up": "start and supervise a local cluster of all services",
-    "down": "stop the local cluster",
-    "logs": "show the logs of the local cluster",
-    "ui": "serve the web console",
-    "zookeeper": "run one ZooKeeper member from its zoo.cfg",
-    "kafka": "run one Kafka node from its server.properties",
-    "sentinel": "run one Redis sentinel from its sentinel.conf",
-    "consul": "run one Consul agent from its flags and configuration files",
-    "serve": "run one node of the key-value store and the registry from its node.toml",
-    "topic": "list, create, describe and delete Kafka topics, and produce and consume records",
-    "group": "show Kafka's consumer groups and their lag",
-    "znode": "list, read and write the znodes of ZooKeeper",
-    "kv": "read and write the key-value store",
-    "registry": "register, look up and watch services",
-    "lock": "run a command while holding a lock",
-    "txn": "list and resolve in-doubt transactions",
-    "member": "list and change the members of a key-value store or a ZooKeeper ensemble",
-    "status": "show the health and role of each member",
-    "backup": "back up a running ZooKeeper ensemble or key-value store",
-    "restore": "restore a backup into a member of a new ensemble or store",
-    "rejoin": "set a stopped node's history aside, to resolve a conflict of two histories",
-    "unit": "print a systemd unit for a server",
-    "fault": "inject faults into the members of `quorate up`, for tests",
-    "check": "check a recorded history against a consistency model",
-    "simulate": "run deterministic simulations of a protocol with fault injection",
-    "explore": "model-check a small ensemble, and show a counterexample if there is one",
+_GROUPS: dict[str, dict[str, tuple[str, ...]]] = {
+    "local cluster": {
+        "up": (
+            "start and supervise a local cluster of all services",
+            "up --detach",
+            "up --services kafka=1,zookeeper=1 --standard-ports",
+            "up --services kafka --set kafka.num.partitions=6",
+        ),
+        "down": ("stop the local cluster", "down"),
+        "logs": ("show the logs of the local cluster", "logs kafka --follow", "logs zookeeper/2 --tail 20"),
+        "ui": ("serve the web console", "ui", "ui --kafka broker1:9092 --zookeeper zk1:2181"),
+        "demo": ("watch a consistency mechanism work, and survive a fault", "demo", "demo --lang zh"),
+    },
+    "data": {
+        "topic": (
+            "manage Kafka topics, and produce and consume records",
+            "topic list",
+            "topic create orders --partitions 3",
+            "topic describe orders",
+            "topic alter orders --partitions 6 --config retention.ms=3600000",
+            "topic alter orders --delete-config retention.ms",
+            "topic produce orders apples --key alice",
+            "topic consume orders --last 10 --follow",
+            "topic delete orders --if-exists",
+        ),
+        "group": (
+            "show Kafka's consumer groups and their lag, and reset their offsets",
+            "group list",
+            "group describe billing",
+            "group reset billing --to-earliest --dry-run",
+            "group reset billing --topic orders --to-time 2h",
+            "group reset billing --topic orders:0,1 --shift-by -10",
+            "group delete billing",
+        ),
+        "znode": (
+            "list, read, write and watch the znodes of ZooKeeper",
+            "znode list / --recursive",
+            "znode create /jobs/job- --parents --sequential",
+            "znode set /app/mode debug --create",
+            "znode get /app/mode",
+            "znode describe /app/mode",
+            "znode watch /app --recursive",
+            "znode delete /app --recursive",
+        ),
+        "kv": (
+            "read, write and watch the key-value store",
+            "kv set app/mode debug",
+            "kv get app/mode",
+            "kv list app/",
+            "kv watch app/",
+            "kv delete app/mode --version 1",
+        ),
+        "registry": (
+            "register, look up and watch services",
+            "registry register web --port 80 --http http://10.0.0.5/health",
+            "registry list",
+            "registry describe web --healthy",
+            "registry watch web --run ./reload-proxy.sh",
+            "registry deregister web-80",
+        ),
+        "lock": ("run a command while holding a lock", "lock --wait 30s nightly-report ./report.sh --all"),
+    },
+    "servers": {
+        "zookeeper": ("run one ZooKeeper member from its zoo.cfg", "zookeeper zoo.cfg"),
+        "kafka": (
+            "run one Kafka node from its server.properties",
+            "kafka server.properties --override num.partitions=6",
+        ),
+        "sentinel": ("run one Redis sentinel from its sentinel.conf", "sentinel sentinel.conf --port 26380"),
+        "consul": (
+            "run one Consul agent from its flags and configuration files",
+            "consul agent -config-dir /etc/consul.d",
+        ),
+        "serve": ("run one node of the key-value store and the registry from its node.toml", "serve node.toml"),
+    },
+    "operations": {
+        "status": ("show the health and role of each member", "status", "status zk1:2181 zk2:2181 --wait 30"),
+        "member": (
+            "list and change the members of a key-value store or a ZooKeeper ensemble",
+            "member list --file node.toml",
+            "member add 4 --zookeeper --address zk1:2181 --peer zk4:2888:3888 --client zk4:2181",
+            "member remove 3 --file node.toml",
+        ),
+        "txn": (
+            "list and resolve in-doubt transactions",
+            "txn list --config txn.toml",
+            "txn describe TRANSACTION --config txn.toml",
+            "txn resolve TRANSACTION --config txn.toml --abort --reason 'its host is gone'",
+            "txn doctor --config txn.toml",
+        ),
+        "backup": (
+            "back up a running ZooKeeper ensemble or key-value store",
+            "backup zookeeper zoo.cfg monday",
+            "backup kv node.toml monday",
+        ),
+        "restore": (
+            "restore a backup into a member of a new ensemble or store",
+            "restore zookeeper zoo.cfg monday",
+            "restore kv node.toml monday",
+        ),
+        "rejoin": (
+            "set a stopped node's history aside, to resolve a conflict of two histories",
+            "rejoin zookeeper zoo.cfg",
+        ),
+        "unit": ("print a systemd unit for a server", "unit zookeeper /etc/zookeeper/zoo.cfg --user zookeeper"),
+        "completion": ("print the completion script for bash, zsh or fish", "completion bash"),
+    },
+    "testing and verification": {
+        "fault": (
+            "inject faults into the members of `quorate up`, for tests",
+            "fault kill zookeeper/leader",
+            "fault cut kafka/2",
+            "fault heal",
+        ),
+        "check": ("check a recorded history against a consistency model", "check history.edn --model kv"),
+        "simulate": (
+            "run deterministic simulations of a protocol with fault injection",
+            "simulate zab --seeds 1..200",
+            "simulate zab --seed 7 --trace run.html",
+        ),
+        "explore": (
+            "model-check a small ensemble, and show a counterexample if there is one",
+            "explore zab --time-budget 90s",
+        ),
+    },
 }
+"""The commands by the heading under which the help lists them. Each has its purpose, and then its examples."""
+COMMANDS = {name: entry for group in _GROUPS.values() for name, entry in group.items()}
+
+_FIRST_EXAMPLES = (
+    "up --detach",
+    "status",
+    "topic create orders --partitions 3",
+    "topic produce orders apples",
+    "topic consume orders",
+    "down",
+)
 
 
 class Command(Protocol):
@@ -48,9 +160,44 @@ class Command(Protocol):
     def run(self, arguments: argparse.Namespace) -> int: ...
 
 
-class _OneSentenceParser(argparse.ArgumentParser):
+class _Parser(argparse.ArgumentParser):
+    """A parser whose errors are one sentence with a suggestion, and whose help ends with its examples."""
+
+    _words: Sequence[str] = ()
+
+    def parse_known_args(self, args: Any = None, namespace: Any = None) -> Any:
+        """Reject unknown arguments here, because an outer parser does not know an action's options."""
+        self._words = args
+        arguments, unknown = super().parse_known_args(args, namespace)
+        if unknown:
+            self._fail(f"unrecognized arguments: {' '.join(unknown)}{self._option_hint(unknown)}")
+        return arguments, unknown
+
     def error(self, message: str) -> NoReturn:
+        # argparse reports that an option is missing before it reports the typo that has caused this.
+        self._fail(message + (self._option_hint(self._words) if "required" in message else ""))
+
+    def _fail(self, message: str) -> NoReturn:
         raise UsageError(f"{message} (see {self.prog} --help)")
+
+    def _option_hint(self, words: Sequence[str]) -> str:
+        from quorate.cli.suggestions import hint
+
+        known = self._option_string_actions
+        for word in words[: words.index("--")] if "--" in words else words:
+            name = word.partition("=")[0]
+            unknown = name.startswith("-") and not any(option.startswith(name) for option in known)
+            if unknown and (suggestion := hint(name, known)):
+                return suggestion
+        return ""
+
+    def _check_value(self, action: argparse.Action, value: Any) -> None:
+        if action.choices is not None and isinstance(value, str) and value not in action.choices:
+            from quorate.cli.suggestions import hint
+
+            if suggestion := hint(value, [str(choice) for choice in action.choices]):
+                self._fail(f"invalid choice: {value!r}{suggestion}")
+        super()._check_value(action, value)
 
     def _match_arguments_partial(self, actions: Sequence[argparse.Action], arg_strings_pattern: str) -> list[int]:
         """Let an optional positional argument follow an option, as in ``topic produce orders --key k VALUE``.
@@ -63,6 +210,32 @@ class _OneSentenceParser(argparse.ArgumentParser):
                 counts.pop()
         return counts
 
+    def format_help(self) -> str:
+        _, *path = self.prog.split()
+        examples = [example for example in COMMANDS[path[0]][1:] if example.split()[: len(path)] == path]
+        return super().format_help() + _section("examples", [f"quorate {example}" for example in examples])
+
+
+class _RootParser(_Parser):
+    """The parser of a command line that does not start with a command."""
+
+    def format_help(self) -> str:
+        width = max(map(len, COMMANDS))
+        groups = [
+            _section(heading, [f"{name:{width}}  {purpose}" for name, (purpose, *_) in group.items()])
+            for heading, group in _GROUPS.items()
+        ]
+        return (
+            "usage: quorate [--help] [--version] COMMAND ...\n\nCoordination services for distributed systems.\n"
+            + "".join(groups)
+            + _section("examples", [f"quorate {example}" for example in _FIRST_EXAMPLES])
+            + "\nSee `quorate COMMAND --help` for a command's options and examples.\n"
+        )
+
+
+def _section(heading: str, lines: Sequence[str]) -> str:
+    return f"\n{heading}:\n" + "".join(f"  {line}\n" for line in lines) if lines else ""
+
 
 class _Version(argparse.Action):
     """Prints the version. Unlike argparse's action, it finds out the build only if the option is used."""
@@ -72,22 +245,30 @@ class _Version(argparse.Action):
         parser.exit()
 
 
-def run(words: Sequence[str]) -> int:
-    """Parse the arguments, run the subcommand, and return its exit status."""
-    parser = _OneSentenceParser("quorate", description="Coordination services for distributed systems.")
+def root_parser() -> argparse.ArgumentParser:
+    """Return the parser that knows only the names of the commands."""
+    parser = _RootParser("quorate")
     parser.add_argument("--version", action=_Version, nargs=0, dest=argparse.SUPPRESS, help="show version and build")
-    commands = parser.add_subparsers(dest="command", metavar="COMMAND", required=True)
-    name = next((word for word in words if not word.startswith("-")), "")
-    command: Command | None = None
-    for known, purpose in _COMMANDS.items():
-        sub = commands.add_parser(known, help=purpose, description=purpose[0].upper() + purpose[1:] + ".")
-        if known == name:
-            command = _load(known)
-            command.add_arguments(sub)
-    arguments = parser.parse_args(words)
-    if command is None:
-        raise UsageError("a command is missing (see quorate --help)")
-    return command.run(arguments)
+    parser.add_argument("command", metavar="COMMAND", choices=COMMANDS)
+    parser.add_argument("words", nargs=argparse.REMAINDER).required = False
+    return parser
+
+
+def parser_of(name: str) -> argparse.ArgumentParser:
+    """Import a command, and return the parser of the arguments that follow its name."""
+    purpose = COMMANDS[name][0]
+    parser = _Parser(f"quorate {name}", description=purpose[0].upper() + purpose[1:] + ".")
+    _load(name).add_arguments(parser)
+    return parser
+
+
+def dispatch(words: Sequence[str]) -> int:
+    """Parse the arguments, run the subcommand, and return its exit status."""
+    if not words or words[0] not in COMMANDS:
+        root_parser().parse_args(words)
+        raise UsageError("the command must be the first argument (see quorate --help)")
+    name, *rest = words
+    return _load(name).run(parser_of(name).parse_args(rest))
 
 
 def _load(name: str) -> Command:

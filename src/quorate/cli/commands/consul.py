@@ -37,6 +37,10 @@ def run(arguments: argparse.Namespace) -> int:
     if not name:
         raise UsageError("a command is missing, expected agent, validate or version")
     if name not in _HELP:
+        from quorate.cli.suggestions import hint
+
+        if suggestion := hint(name, _HELP):
+            raise UsageError(f"invalid choice: {name!r}{suggestion} (see quorate consul --help)")
         raise UsageError(
             f"consul {name}: only agent, validate and version are part of Quorate; use Consul's own CLI for the other "
             "commands, which works with Quorate's agents"

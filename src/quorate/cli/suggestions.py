@@ -1,0 +1,32 @@
+"""The suggestion that follows an unknown command, action, option or choice. It is imported only after an error."""
+
+from collections.abc import Collection
+from difflib import get_close_matches
+from typing import Final
+
+SYNONYMS: Final = {
+    "list": ("ls",),
+    "describe": ("show", "stat", "info", "inspect"),
+    "create": ("new", "make"),
+    "alter": ("update", "edit", "modify"),
+    "delete": ("del", "rm", "drop"),
+    "get": ("read", "cat"),
+    "set": ("put", "write"),
+    "watch": ("follow", "monitor"),
+}
+"""The verbs that the commands share, each with the words that other tools use for it. No action has such a name."""
+_SIMILARITY: Final = 0.7
+
+
+def hint(word: str, known: Collection[str]) -> str:
+    """Return ``; did you mean 'NAME'?`` with the known name that ``word`` resembles most, or "" if there is none."""
+    names = {name.lstrip("-").lower(): name for name in known if len(name) > 2 or not name.startswith("-")}
+    typed = word.lstrip("-").lower()
+    found = (
+        [name for name in names if typed in SYNONYMS.get(name, ())]
+        # Two swapped letters leave too little of a short word for difflib.
+        or [name for name in names if sorted(name) == sorted(typed)]
+        or get_close_matches(typed, names, 1, _SIMILARITY)
+        or [name for name in names if len(typed) > 2 and typed in name]
+    )
+    return f"; did you mean {names[found[0]]!r}?" if found else ""

@@ -1,0 +1,87 @@
+"""The help, its examples, the names of actions, and the suggestions after a typo."""
+
+import argparse
+import shlex
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from tests.support.commands import Commands
+
+from quorate.cli import commands
+from quorate.cli.main import main
+from quorate.cli.suggestions import SYNONYMS
+
+
+def help_of(capsys: pytest.CaptureFixture[str], *words: str) -> str:
+    with pytest.raises(SystemExit) as ended:
+        main([*words, "--help"])
+    assert ended.value.code == 0
+    return capsys.readouterr().out
+
+
+def examples_in(text: str) -> list[list[str]]:
+    lines = text.partition("\nexamples:\n")[2].partition("\n\n")[0].splitlines()
+    return [shlex.split(line)[1:] for line in lines]
+
+
+def actions_of(parser: argparse.ArgumentParser) -> Iterator[str]:
+    for action in parser._actions:
+        if isinstance(action, argparse._SubParsersAction):
+            yield from action.choices
+
+
+def test_help_lists_every_module_under_a_heading(capsys: pytest.CaptureFixture[str]) -> None:
+    text = help_of(capsys)
+    modules = {path.stem for path in Path(commands.__file__).parent.glob("[a-z]*.py")}
+    assert modules == commands.COMMANDS.keys()
+    assert all(f"\n  {name} " in text for name in modules)
+    assert text.index("\ndata:\n") < text.index("\n  topic ") < text.index("\nservers:\n")
+    assert ["status"] in examples_in(text)
+    for name, *words in examples_in(text):
+        commands.parser_of(name).parse_args(words)
+
+
+@pytest.mark.parametrize("name", commands.COMMANDS)
+def test_every_command_has_examples_that_parse(name: str, capsys: pytest.CaptureFixture[str]) -> None:
+    examples, parser = examples_in(help_of(capsys, name)), commands.parser_of(name)
+    assert {example[0] for example in examples} == {name}
+    assert len(examples) == len(commands.COMMANDS[name]) - 1
+    for example in examples:
+        parser.parse_args(example[1:])
+    for action in actions_of(parser):
+        assert examples_in(help_of(capsys, name, action)) == [each for each in examples if each[1:2] == [action]]
+
+
+@pytest.mark.parametrize("name", commands.COMMANDS)
+def test_actions_use_the_shared_verbs(name: str) -> None:
+    assert not set(actions_of(commands.parser_of(name))) & {word for words in SYNONYMS.values() for word in words}
+
+
+@pytest.mark.parametrize(
+    ("line", "suggestion", "where"),
+    [
+        ("topci list", "topic", "quorate"),
+        ("topics", "topic", "quorate"),
+        ("--verison", "--version", "quorate"),
+        ("topic lsit", "list", "quorate topic"),
+        ("kv gte key", "get", "quorate kv"),
+        ("kv put key value", "set", "quorate kv"),
+        ("txn show x", "describe", "quorate txn"),
+        ("consul agnet", "agent", "quorate consul"),
+        ("up --detatch", "--detach", "quorate up"),
+        ("topic create t --partitoins=3", "--partitions", "quorate topic create"),
+        ("topic list -json", "--json", "quorate topic list"),
+        ("topic produce t --compression zsdt", "zstd", "quorate topic produce"),
+        ("group reset g --dry --to-erliest", "--to-earliest", "quorate group reset"),
+    ],
+)
+def test_typo_gets_a_suggestion(line: str, suggestion: str, where: str) -> None:
+    assert Commands().error(*line.split(), status=2).endswith(f"; did you mean {suggestion!r}? (see {where} --help)")
+
+
+@pytest.mark.parametrize(
+    "line", ["", "xyzzy", "topic xyzzy", "topic list --xyzzy", "topic list extra", "group reset g --dry", "-- topic"]
+)
+def test_other_errors_get_no_suggestion(line: str) -> None:
+    assert "did you mean" not in Commands().error(*line.split(), status=2)
