@@ -109,6 +109,15 @@ def _mark(item: pytest.Item, cluster: "Cluster") -> None:
     item.stash.setdefault(_MARKS, {}).setdefault(cluster, _Mark(time.time(), sizes))
 
 
+def _end_rules(cluster: "Cluster") -> str:
+    from quorate.testing import ClusterError
+
+    try:
+        return cluster._end_rules()
+    except ClusterError as error:  # An exception in a hook would end the whole run.
+        return str(error)
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_call(item: pytest.Item) -> None:
     """Include the clusters of wider scopes, and those of the project's own fixtures, in the report (pytest hook)."""
@@ -123,12 +132,17 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) ->
     """Add the injected faults and the members' logs to the report of a failed test (pytest hook).
 
     Fault times are in seconds since the test first used a cluster. Of each log, only the last lines written during the
-    test are shown.
+    test are shown. The rules for requests end with the test, which fails if one of them never fired.
     """
     if call.excinfo is not None:
         item.stash[_FAILED] = True
     report = (yield).get_result()
     marks = {cluster: mark for cluster, mark in item.stash.get(_MARKS, {}).items() if cluster.running}
+    if call.when == "call" or call.excinfo is not None:
+        failure = "; ".join(filter(None, map(_end_rules, marks)))
+        if failure and report.passed:
+            report.outcome, report.longrepr = "failed", failure
+            item.stash[_FAILED] = True
     if report.failed and marks:
         began = min(mark.time for mark in marks.values())
         faults = sorted(fault for cluster, mark in marks.items() for fault in cluster.faults if fault[0] >= mark.time)

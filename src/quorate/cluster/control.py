@@ -13,10 +13,14 @@ import time
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from quorate.cluster.child import Child
+from quorate.cluster.faults import SERVICES
 from quorate.errors import UsageError
+
+if TYPE_CHECKING:
+    from quorate.cluster.faults.rule_book import RuleBook
 
 _LINE_MAX: Final = 1 << 16
 _TIMEOUT_S: Final = 20.0
@@ -35,6 +39,8 @@ _CLIENTS_MAX: Final = 100
 _EVENTS_MAX: Final = 1000
 
 Condition = Callable[[], bool]
+_Wait = tuple[Condition, str] | tuple[Condition, str, object]
+"""A condition, its description, and the result to send once it holds, if that is not just True."""
 
 
 class _Client:
@@ -47,6 +53,7 @@ class _Client:
         self.condition_text = ""
         """A description of the awaited condition, for the timeout message."""
         self.until = 0.0
+        self.result: object = True
 
     def response(self, response: Mapping[str, Any]) -> None:
         self.waits = None
@@ -106,6 +113,8 @@ class ControlServer:
         """The clock offset that all members have confirmed, by service."""
         self._held: dict[str, bytes] = {}
         """The fault state that each member's process has confirmed, by member."""
+        self._folder = folder
+        self._rules: RuleBook | None = None
         path = os.path.join(folder, "control")
         self._listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         self._listener.bind(path)
@@ -127,7 +136,7 @@ class ControlServer:
             self._hang_up(child)
 
     def record(self, member: str, what: str, *, fault: bool = False) -> None:
-        """Note a member's new role, or a fault. ``member`` is empty if it concerns all."""
+        """Note a member's new role, or a fault. ``member`` may be a service, or empty if it concerns all."""
         self._events.append({"time": time.time(), "member": member, "what": what, "fault": fault})
 
     # ---- Clients
@@ -163,7 +172,7 @@ class ControlServer:
         for client in self._clients:
             if client.waits is not None:
                 if client.waits():
-                    client.response({"ok": True})
+                    client.response({"ok": client.result})
                 elif time.monotonic() >= client.until:
                     client.response({"error": f"{client.condition_text}: timed out after {_TIMEOUT_S:g} s"})
             while client.waits is None and b"\n" in client.received:
@@ -182,16 +191,17 @@ class ControlServer:
             client.response({"error": f"invalid request: {error}"})
         else:
             if isinstance(found, tuple):
-                client.waits, client.condition_text = found
+                client.waits, client.condition_text = found[:2]
+                client.result = found[2] if len(found) == 3 else True
                 client.until = time.monotonic() + _TIMEOUT_S
                 if client.waits():
-                    client.response({"ok": True})
+                    client.response({"ok": client.result})
             else:
                 client.response({"ok": found})
 
     # ---- Commands
 
-    def _dispatch(self, what: str, request: dict[str, Any]) -> tuple[Condition, str] | list[Any] | Mapping[str, Any]:
+    def _dispatch(self, what: str, request: dict[str, Any]) -> _Wait | list[Any] | Mapping[str, Any]:
         """Execute a command. Return its result, or a condition to wait for and its description. Raises UsageError."""
         if what == "members":
             return [self._describe(child) for child in self._children.values()]
@@ -210,7 +220,18 @@ class ControlServer:
             self._cuts.clear()
             self._cut_from_clients.clear()
             self._delays.clear()
+            if self._rules is not None:
+                self._rules.end_all()
             return self._broadcast()
+        if what == "rules":
+            return [] if self._rules is None else self._rules.describe()
+        if what == "add_rule":
+            added = self._rule_book().add(request)
+            self.record(SERVICES[added["service"]], added["rule"], fault=True)
+            return *self._broadcast(), added
+        if what == "remove_rules":
+            removed = self._rule_book().remove(request.get("id"))
+            return *self._broadcast(), removed
         if what == "may_reset":
             if not self._network:
                 raise UsageError(
@@ -223,6 +244,16 @@ class ControlServer:
         awaited = self._inject(child, what, request)
         self.record(child.name, what, fault=True)
         return awaited
+
+    def _rule_book(self) -> "RuleBook":
+        """Return the rules for requests. Raises UsageError unless faults are enabled."""
+        if not self._network:
+            raise UsageError("faults per request need a cluster that was started with `quorate up --faults`")
+        if self._rules is None:
+            from quorate.cluster.faults.rule_book import RuleBook
+
+            self._rules = RuleBook(self._folder, (name.partition("/")[0] for name in self._children))
+        return self._rules
 
     def _inject(self, child: Child, what: str, request: dict[str, Any]) -> tuple[Condition, str]:
         """Execute a command for one member. Raises UsageError."""
@@ -340,6 +371,7 @@ class ControlServer:
             "delay_ms": self._delays.get(child.name, 0),
             "advanced_ms": self._advanced.get(service, 0),
             "elapsed_ms": self._elapsed.get(service, 0),
+            "rules": [] if self._rules is None else self._rules.active(service),
         }
         return json.dumps(state).encode()
 
@@ -356,8 +388,9 @@ class ControlServer:
                     line.send(state)
 
         def held() -> bool:
+            # Another client may have changed the state meanwhile.
             return all(
-                self._held.get(name) == state
+                self._held.get(name) in (state, self._state(self._children[name]))
                 or self._children[name].process is None
                 or (not await_paused and self._is_paused(self._children[name]))
                 for name, state in fault_states.items()

@@ -5,12 +5,13 @@ import os
 import socket
 import threading
 import time
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from quorate.cluster.data_dir import CONTROL
 from quorate.errors import QuorateError, UsageError
 
-_QUERIES = ("describe", "events", "members", "serve", "may_reset")
+_QUERIES = ("describe", "events", "members", "rules", "serve", "may_reset")
 _TIMEOUT_S = 30.0
 """The socket timeout. The supervisor responds sooner, if only to report its own timeout."""
 
@@ -21,6 +22,11 @@ class ClusterError(QuorateError):
 
 class SupervisorTimeoutError(ClusterError):
     """The supervisor exists, but did not respond."""
+
+
+def never_fired(rules: Iterable[Mapping[str, Any]]) -> str:
+    """Return a message about the described rules that never fired, or "" if all did."""
+    return "; ".join(f"the rule `{row['service']} {row['rule']}` never fired" for row in rules if not row["fired"])
 
 
 class ControlClient:
@@ -34,6 +40,8 @@ class ControlClient:
         self._received = b""
         self.faults: list[tuple[float, str]] = []
         """The injected faults: the time in seconds since the Unix epoch, and a description."""
+        self.own_rules: set[int] = set()
+        """The ids of the rules that end with the current test."""
         try:
             with open(os.path.join(data_dir, CONTROL), encoding="utf-8") as file:
                 self.path = file.read()
@@ -75,6 +83,13 @@ class ControlClient:
         if "error" in response:
             raise ClusterError(response["error"])
         return response["ok"]
+
+    def remove_own_rules(self, only: int | None = None) -> list[dict[str, Any]]:
+        """Remove ``own_rules``, or ``only`` one of them, and return their descriptions. Raises ClusterError."""
+        ids = {id_ for id_ in self.own_rules if only in (None, id_)}
+        self.own_rules -= ids
+        listed = [row["id"] for row in self.request("rules") if row["id"] in ids] if ids else []
+        return [row for id_ in listed for row in self.request("remove_rules", id=id_)]
 
     def close(self) -> None:
         self._socket.close()

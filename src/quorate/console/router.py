@@ -30,6 +30,8 @@ _SECURITY: Final = (
 )
 _PRIVATE: Final = (*_SECURITY, ("Cache-Control", "no-store"))
 _CONTENT_TYPES: Final = {"css": "text/css", "js": "text/javascript", "svg": "image/svg+xml", "woff2": "font/woff2"}
+_RULES: Final = "faults/rules"
+_FAULT_METHODS: Final = {"faults": ("POST",), _RULES: ("POST", "DELETE")}
 _TIMEOUT_S: Final = 25.0
 _REQUESTS_MAX: Final = 32
 """The number of pages that may be loading, including those whose browser has left."""
@@ -92,7 +94,7 @@ class Console:
     def route(self, request: Request) -> Response | Pending:
         """Handle a request for ``/``, ``/ui`` or a path below it."""
         path = "" if request.path in ("/", "/ui") else request.path.removeprefix(ROOT)
-        if request.method != "GET" and not (request.method == "POST" and path == "faults" and self.sources.faults):
+        if request.method != "GET" and not (self.sources.faults and request.method in _FAULT_METHODS.get(path, ())):
             return method_not_allowed("GET, HEAD")
         if (file := _static_files().get(path)) is not None:
             return file
@@ -112,6 +114,12 @@ class Console:
             pending.respond(error_response(500, "the console cannot show this page; its log has the reason"))
 
     async def _respond(self, request: Request, query: Query) -> Response:
+        if query.path == _RULES and self.sources.faults:
+            from quorate.console.views.faults import rules_api
+
+            response = await rules_api(self.sources, request)
+            response.headers = _PRIVATE
+            return response
         section = next((one for one in self._navigation if query.path in one.views), None)
         try:
             if section is None:

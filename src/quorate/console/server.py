@@ -60,7 +60,9 @@ class ConsoleServer:
         return self._console.route(request)
 
     def _authenticate(self, request: Request) -> Response | None:
-        """Return None if the request has the cookie, and otherwise the response that sets it or denies access."""
+        """Return None if the request is authenticated, and otherwise the response that sets the cookie or denies it."""
+        if hmac.compare_digest(request.headers.get("authorization", "").encode(), b"Bearer " + self._token):
+            return None
         if hmac.compare_digest((request.argument("token") or "").encode(), self._token):
             cookie = f"{self._cookie}={self._token.hex()}; Path={ROOT}; HttpOnly; SameSite=Lax"
             return Response(303, headers=(("Location", ROOT), ("Set-Cookie", cookie)))

@@ -83,6 +83,11 @@ class KafkaProcess:
             if config.controller:
                 self.node.metadata.listen(kafka_export_state.Guard(config.metadata_dir))
             self._created.clear()
+            if env.request_rules is not None:
+                from quorate.cluster.faults.kafka import parse
+
+                for listener in config.listeners:
+                    env.request_rules.parsers[listener.port] = "kafka", partial(parse, self.node.metadata.image)
             if config.metrics is not None:
                 self._serve_metrics(*config.metrics)
             self._wait_for_space(full)

@@ -23,7 +23,7 @@ from quorate.kv.server.metrics import PATH, Metrics
 from quorate.kv.server.server import KvServer
 from quorate.kv.server.service import KvService
 from quorate.net.backlog import Backlog
-from quorate.net.http.message import Pending, Request, Response, not_found
+from quorate.net.http.message import Pending, Request, Response, Router, not_found
 from quorate.net.http.server import HttpServer
 from quorate.node import open_ports as exposure
 from quorate.node.config import KvConfig, RegistryConfig
@@ -233,7 +233,13 @@ class KvProcess:
         try:
             self._administer(store.administration)
             self._listeners.append(tls.clients.listen(*config.address("client"), store.kv_server.accept))
-            http = create_http_server(env, store.route, store.api.router, hosts, backlog)
+            route: Router = store.route
+            if env.request_rules is not None:
+                from quorate.cluster.faults import consul, kv
+
+                env.request_rules.parsers[config.address("client")[1]] = "kv", kv.parse
+                route = consul.with_faults(env, env.request_rules, route)
+            http = create_http_server(env, route, store.api.router, hosts, backlog)
             http.headers = default_policy_header(access.default_allow or not access.enabled)
             self._listeners.append(tls.clients.listen(*config.address("http"), http.accept))
             if store.registry is not None:

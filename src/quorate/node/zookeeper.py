@@ -93,6 +93,11 @@ class MemberProcess:
             if not config.force_sync:
                 log.warning("forceSync is off: acknowledged writes may be lost when the machine stops")
             ports = self._secure()
+            if env.request_rules is not None:
+                from quorate.cluster.faults.zookeeper import parse
+
+                for client_address in filter(None, (config.client_address, config.secure_address)):
+                    env.request_rules.parsers[client_address.port] = "zookeeper", parse
         self._disks = self._open_disks(open_disk)
         log_disk, data_disk = self._disks[-1], self._disks[0]
         settings = StoreSettings(

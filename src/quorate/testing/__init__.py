@@ -13,6 +13,7 @@ empty, healthy ensemble.
 from quorate.cluster.control_client import ClusterError
 from quorate.inspection.kafka import Partition, Record
 from quorate.testing.cluster import Cluster
+from quorate.testing.faults import FaultRule, RequestFaults, Selection
 from quorate.testing.kafka import KafkaService
 from quorate.testing.members import Member, Service
 from quorate.testing.redis import RedisService, SentinelService
@@ -23,6 +24,7 @@ from quorate.testing.zookeeper import ZooKeeperService
 __all__ = [
     "Cluster",
     "ClusterError",
+    "FaultRule",
     "Kafka",
     "KafkaService",
     "Kv",
@@ -33,6 +35,8 @@ __all__ = [
     "RedisService",
     "Registry",
     "RegistryService",
+    "RequestFaults",
+    "Selection",
     "Sentinel",
     "SentinelService",
     "Service",

@@ -14,7 +14,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Literal
 
-from quorate.cluster.control_client import ClusterError
+from quorate.cluster.control_client import ClusterError, never_fired
 from quorate.cluster.services import SERVICES
 from quorate.cluster.services.table import ADMIN
 from quorate.errors import UsageError
@@ -161,7 +161,7 @@ class Cluster:
         self._running().reset()
 
     def heal(self) -> None:
-        """Undo all cuts and delays, and restart or resume all members. Return once all of them are serving."""
+        """End all cuts, delays and rules, and restart or resume all members. Return once all of them are serving."""
         control = self._running().control
         control.request("heal")
         for row in control.request("members"):
@@ -172,6 +172,10 @@ class Cluster:
     def faults(self) -> Sequence[tuple[float, str]]:
         """The injected faults: the time in seconds since the Unix epoch, and a description."""
         return self._running().control.faults
+
+    def _end_rules(self) -> str:
+        """Remove the remaining rules of ``faults``. Return a message about those that never fired, or ""."""
+        return "" if self._parts is None else never_fired(self._parts.control.remove_own_rules())
 
     def logs(self) -> dict[str, Path]:
         """Return the path of each member's log, by member name."""
@@ -207,7 +211,11 @@ class Cluster:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self.close()
+        try:
+            if error is None and (failure := self._end_rules()):
+                raise AssertionError(failure)
+        finally:
+            self.close()
 
     async def __aenter__(self) -> "Cluster":
         return await asyncio.to_thread(self.start)
@@ -215,7 +223,7 @@ class Cluster:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await asyncio.to_thread(self.close)
+        await asyncio.to_thread(self.__exit__, kind, error, trace)
 
 
 def owners(values: Iterable[object]) -> list[Cluster]:

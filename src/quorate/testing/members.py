@@ -11,6 +11,7 @@ from quorate.cluster.services.table import ADMIN, KEY_STORE
 from quorate.errors import UsageError
 from quorate.runtime.tls.context import client_context
 from quorate.testing.blocking_client import TIMEOUT_S, BlockingClient
+from quorate.testing.faults import RequestFaults
 from quorate.testing.specs import Spec
 
 Value = TypeVar("Value")
@@ -224,7 +225,7 @@ class Service:
             member.delay(ms)
 
     def heal(self) -> None:
-        """Undo the cuts and delays of all services. Return once this service's running members are serving."""
+        """End the cuts, delays and rules of all services. Return once this service's running members are serving."""
         self._control.request("heal")
         running = [member.name for member in self.members if member.pid]
         self._control.request("serve", members=running)
@@ -264,3 +265,8 @@ class HostsService(Service):
     def hosts(self) -> str:
         """The client addresses, as ``host:port,host:port,…``."""
         return ",".join(self.addresses)
+
+    @property
+    def faults(self) -> RequestFaults:
+        """The faults for single requests."""
+        return RequestFaults(self._control, self.name)

@@ -40,7 +40,7 @@ class PooledCluster:
 
     def _state(self) -> object:
         processes = [row["pid"] for row in self._parts.control.request("members")]
-        return processes, [service._remains() for service in self._parts.all()]
+        return processes, self._parts.control.request("rules"), [service._remains() for service in self._parts.all()]
 
     @property
     def connected(self) -> bool:

@@ -12,6 +12,7 @@ from quorate.cluster.control_client import ClusterError
 from quorate.cluster.services import HOST
 from quorate.kv.client.aio import Client
 from quorate.testing.blocking_client import TIMEOUT_S
+from quorate.testing.faults import RequestFaults
 from quorate.testing.members import HostsService
 
 _CONCURRENCY: Final = 32
@@ -25,6 +26,16 @@ class _Consul(HostsService):
     def consul(self) -> str:
         """The addresses of Consul's API, as ``host:port,host:port,…``. A client may use any of them."""
         return ",".join(f"{HOST}:{member.ports['http']}" for member in self.members)
+
+    @property
+    def faults(self) -> RequestFaults:
+        """The faults for single HTTP requests, to the APIs of Consul and Eureka."""
+        return RequestFaults(self._control, "consul")
+
+    @property
+    def store_faults(self) -> RequestFaults:
+        """The faults for single requests of ``quorate.kv.client``."""
+        return RequestFaults(self._control, "kv")
 
     @property
     def token(self) -> str | None:

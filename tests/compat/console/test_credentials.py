@@ -25,6 +25,8 @@ SECRET = "6f1c1c0e-52b1-4a53-9d6f-0d8f4f6f3a11"
 def log_in(printed: str) -> dict[str, str]:
     """Check that the console requires its token, and return the header with its cookie."""
     assert get(printed.partition("?")[0]).status == get(printed + "0").status == 403
+    address, _, token = printed.partition("?token=")
+    assert [get(address, {"Authorization": f"Bearer {text}"}).status for text in (token, "0")] == [200, 403]
     return {"Cookie": get(printed).headers["Set-Cookie"].partition(";")[0]}
 
 

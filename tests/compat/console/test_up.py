@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
+import httpx
 import psutil
 import pytest
 from tests.support.browser import CHROMIUM, Page
@@ -229,6 +230,28 @@ def test_the_timeline_shows_the_election_after_a_fault(cluster: Running, page: P
     assert not page.errors
 
 
+def test_rules_from_the_form_and_from_http(cluster: Running, page: Page) -> None:
+    api, key = cluster.console + url("faults/rules"), f"http://{cluster.endpoints['consul'][0]}/v1/kv/faulty"
+    page.open(cluster.console + url("faults", service="kv"))
+    fields = {"action": "error", "operation": "GET", "key": "faulty", "error": "503"}
+    page.run(f"Object.entries({fields}).forEach(([name, value]) => byId('new-rule').elements[name].value = value)")
+    page.follow("[value=add_rule]")
+    with httpx.Client(timeout=60) as http:
+        assert http.get(key).status_code == 503
+        page.until(r"/error 503 GET key=faulty times=1\s+1\s+ended/.test(byId('rules').innerText)")
+        page.follow("[value=remove_rules]")
+        assert http.get(api).json() == []
+        rule = {"service": "consul", **fields}
+        assert http.post(api, json=rule, headers={"Origin": "http://other.example"}).status_code == 403
+        for invalid in ([rule], {**rule, "do": "shutdown"}, {**rule, "error": 200}):
+            assert http.post(api, json=invalid).status_code == 400
+        assert http.delete(api, params={"id": http.post(api, json=rule).json()["id"]}).status_code == 409
+        assert http.post(api, json=rule).status_code == 201
+        assert http.get(key).status_code == 503
+        assert [removed["fired"] for removed in http.delete(api).json()] == [1]
+    assert not page.errors
+
+
 def test_ui_is_read_only_and_survives_a_service_that_is_down(cluster: Running) -> None:
     down = [f"--{name}=127.0.0.1:1" for name in ("kafka", "sentinel", "consul", "kv")]
     with Ui("--zookeeper", ",".join(cluster.endpoints["zookeeper"]) + "/shop", *down) as ui:
@@ -239,3 +262,4 @@ def test_ui_is_read_only_and_survives_a_service_that_is_down(cluster: Running) -
         assert "Read-only" in shown(ui.url)
         assert get(ui.url + PAGES["faults"]).status == 404
         assert get(ui.url + PAGES["faults"], body=b"fault=kill&member=kv/1").status == 405
+        assert get(ui.url + url("faults/rules"), body=b"{}").status == 405

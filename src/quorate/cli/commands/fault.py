@@ -6,10 +6,13 @@ taken effect.
 
 import argparse
 import re
+import sys
 from contextlib import closing
 
 from quorate.cli import output, running_cluster
 from quorate.cluster import discovery
+from quorate.cluster.control_client import ClusterError, never_fired
+from quorate.cluster.faults import ACTIONS, FIELDS, SELECTORS, SERVICES
 from quorate.errors import UsageError
 from quorate.testing.parts import SERVICE_TYPES, ServiceSet
 from quorate.testing.zookeeper import ZooKeeperService
@@ -55,8 +58,25 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     reset.add_argument(
         "service", metavar="SERVICE", nargs="?", choices=SERVICE_TYPES, help="%(choices)s (default: all)"
     )
-    faults.add_parser("heal", help="undo all cuts and delays")
+    _add_rule_arguments(faults.add_parser("add", help="add a rule for single requests (needs `quorate up --faults`)"))
+    output.add_argument(faults.add_parser("rules", help="list the rules, and how often each has fired"))
+    remove = faults.add_parser("remove", help="remove rules, and fail if one of them never fired")
+    remove.add_argument("id", metavar="ID", nargs="?", type=int, help="the number that `add` printed (default: all)")
+    faults.add_parser("heal", help="end all cuts, delays and rules")
     output.add_argument(faults.add_parser("members", help="list the members"))
+
+
+def _add_rule_arguments(add: argparse.ArgumentParser) -> None:
+    add.add_argument("service", metavar="SERVICE", help=", ".join(SERVICES))
+    add.add_argument("action", metavar="ACTION", help=", ".join(ACTIONS))
+    add.add_argument("operation", metavar="OPERATION", help="such as Produce, create, PUT or write")
+    for name in SELECTORS:
+        add.add_argument(f"--{name}", metavar="PATTERN", help=f"only requests with such a {name}")
+    add.add_argument("--skip", metavar="N", type=int, help="let N matching requests pass first")
+    add.add_argument("--times", metavar="N", type=int, help="the number of faults, or 0 for no limit (default: 1)")
+    add.add_argument("--error", metavar="NAME", help="the protocol's error or the HTTP status, for the action error")
+    add.add_argument("--ms", metavar="MILLISECONDS", type=int, help="the duration, for the action delay")
+    add.add_argument("--after-commit", action="store_true", help="execute the request before the error or crash")
 
 
 def _session(text: str) -> int:
@@ -83,6 +103,17 @@ def _inject(parts: ServiceSet, arguments: argparse.Namespace) -> None:
     if fault == "members":
         rows = [(row["name"], row["pid"] or None, row["role"], row["address"]) for row in platform.request("members")]
         output.print_rows(arguments.json, ("member", "pid", "role", "client"), rows)
+    elif fault == "add":
+        added = platform.request("add_rule", **{name: getattr(arguments, name) for name in FIELDS})
+        sys.stdout.write(f"{added['id']}\n")
+    elif fault == "rules":
+        columns = ("id", "service", "rule", "fired", "active")
+        output.print_rows(
+            arguments.json, columns, [[row[name] for name in columns] for row in platform.request("rules")]
+        )
+    elif fault == "remove":
+        if failure := never_fired(platform.request("remove_rules", id=arguments.id)):
+            raise ClusterError(failure)
     elif fault == "reset":
         parts.reset(arguments.service)
     elif fault == "expire":

@@ -55,8 +55,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--faults",
         action="store_true",
-        help="enable network faults, clock changes and data resets with `quorate fault`, and the console's fault "
-        "buttons; slightly slower",
+        help="enable network and request faults, clock changes and data resets with `quorate fault`, and the "
+        "console's fault buttons; slightly slower",
     )
     console = parser.add_mutually_exclusive_group()
     console.add_argument(

@@ -2,6 +2,7 @@
 "use strict";
 
 const REFRESH_MS = 2000;
+const TYPED = "form[role=search], #new-rule";
 const root = document.documentElement;
 const byId = (id) => document.getElementById(id);
 const plots = new Map();
@@ -68,7 +69,7 @@ const keepState = {
       old.dataset.points = fresh.dataset.points;
       return false;
     }
-    return !(old.matches?.("form[role=search]") && fresh.matches?.("form[role=search]"));
+    return !(old.matches?.(TYPED) && fresh.matches?.(TYPED));
   },
   beforeAttributeUpdated: (name) => name !== "open",
 };

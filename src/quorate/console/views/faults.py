@@ -1,20 +1,23 @@
 """The fault buttons of ``quorate up --faults``, and the timeline of the roles that the supervisor has recorded."""
 
 import asyncio
+import json
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import closing
 from itertools import pairwise
 from typing import Any, Final, NamedTuple
 
-from quorate.cluster.control_client import ClusterError, ControlClient
+from quorate.cluster.control_client import ClusterError, ControlClient, never_fired
+from quorate.cluster.faults import ACTIONS, FIELDS, SERVICES
 from quorate.console.query import Query
 from quorate.console.sources import Sources
 from quorate.console.views import Context
 from quorate.errors import UsageError
 from quorate.inspection.errors import NotFoundError
+from quorate.net.http.message import Request, Response, json_response
 
-_FAULTS: Final = ("kill", "start", "pause", "resume", "cut", "heal")
+_FAULTS: Final = ("kill", "start", "pause", "resume", "cut", "heal", "add_rule", "remove_rules")
 _WINDOW_S: Final = 60
 _EVENTS_SHOWN: Final = 40
 _AFTERMATH_S: Final = 60
@@ -29,7 +32,7 @@ class RoleSpan(NamedTuple):
     width: float
 
 
-async def supervised(sources: Sources, command: str, **details: object) -> Any:
+async def supervised(sources: Sources, command: str, /, **details: object) -> Any:
     """Send a command to the supervisor. Raises ClusterError, or NotFoundError if there is no supervisor."""
 
     def request() -> Any:
@@ -49,11 +52,37 @@ async def submit(sources: Sources, form: Query) -> None:
     fault = form.required("fault")
     if fault not in _FAULTS:
         raise UsageError(f"there is no fault {fault[:40]!r}, expected one of {', '.join(_FAULTS)}")
-    await supervised(sources, fault, **({} if fault == "heal" else {"member": form.required("member")}))
+    if fault == "add_rule":
+        await supervised(sources, fault, **{name: form.text(name) for name in FIELDS})
+    elif fault == "remove_rules":
+        await supervised(sources, fault, id=form.required("id"))
+    else:
+        await supervised(sources, fault, **({} if fault == "heal" else {"member": form.required("member")}))
+
+
+async def rules_api(sources: Sources, request: Request) -> Response:
+    """List (GET), add (POST) or remove (DELETE) rules as JSON. Removing one that never fired gives status 409."""
+    try:
+        if request.method == "GET":
+            return json_response(await supervised(sources, "rules"))
+        if request.method == "DELETE":
+            removed = await supervised(sources, "remove_rules", id=request.argument("id"))
+            failure = never_fired(removed)
+            return json_response({"error": failure}, 409) if failure else json_response(removed)
+        fields = json.loads(request.body)
+        if not isinstance(fields, dict) or fields.keys() - set(FIELDS):
+            raise ValueError(f"expected an object with some of the fields {', '.join(FIELDS)}")
+        return json_response(await supervised(sources, "add_rule", **fields), 201)
+    except (ValueError, RecursionError) as error:
+        return json_response({"error": f"the body is not a rule in JSON: {error}"}, 400)
+    except ClusterError as error:
+        return json_response({"error": str(error)}, 400)
 
 
 async def faults(sources: Sources, query: Query) -> Context:
-    everyone, events = await asyncio.gather(supervised(sources, "members"), supervised(sources, "events"))
+    everyone, events, rules = await asyncio.gather(
+        *(supervised(sources, one) for one in ("members", "events", "rules"))
+    )
     services = list(dict.fromkeys(_service_of(member["name"]) for member in everyone))
     service = query.text("service") or services[0]
     if service not in services:
@@ -66,6 +95,9 @@ async def faults(sources: Sources, query: Query) -> Context:
         "service": service,
         "members": members,
         "partitioned": any(member["cut"] or member["lost"] for member in everyone),
+        "protocols": [name for name in SERVICES if SERVICES[name] == service and members[0]["can_cut"]],
+        "actions": ACTIONS,
+        "rules": [rule for rule in rules if SERVICES[rule["service"]] == service],
         "window": window,
         "lanes": [lane(member, events, now, window) for member in members],
         "events": with_delays(events)[::-1][:_EVENTS_SHOWN],
@@ -82,7 +114,7 @@ def lane(member: Mapping[str, Any], events: Sequence[Mapping[str, Any]], now: fl
     def percent(at: float) -> float:
         return round(min(max(100 - (now - at) / window * 100, 0), 100), 2)
 
-    own = [event for event in events if event["member"] in (member["name"], "")]
+    own = [event for event in events if event["member"] in (member["name"], _service_of(member["name"]), "")]
     changes = [(percent(event["time"]), event["what"]) for event in own if not event["fault"]] or [(0, member["role"])]
     spans = [
         RoleSpan(role, start, max(round(end - start, 2), 0.3))

@@ -14,7 +14,7 @@ import ssl
 import time
 from collections.abc import Callable
 from random import Random
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from quorate.common.environment import MILLISECOND, Handler, next_multiple
 from quorate.errors import UnavailableError, UsageError
@@ -23,6 +23,9 @@ from quorate.runtime.net.stream import Stream, address_of, describe_error
 from quorate.runtime.net.tls_stream import ClientCheck, TlsStream
 from quorate.runtime.process import syscalls
 from quorate.runtime.process.sd_notify import ServiceManager
+
+if TYPE_CHECKING:
+    from quorate.runtime.net.request_rules import RequestRules
 
 _log = logging.getLogger(__name__)
 
@@ -126,6 +129,8 @@ class AsyncioEnvironment:
         """Called with the same duration once all members of the service have advanced, to expire what is due."""
         self.ending: set[object] = set()
         """One token for each expiry that completes asynchronously. The test's call returns when the set is empty."""
+        self.request_rules: RequestRules | None = None
+        """The faults per request, if the process was started with faults enabled."""
         self._accepting: ssl.SSLContext | None = None
         self._connecting: ssl.SSLContext | None = None
         self._plain_too = False

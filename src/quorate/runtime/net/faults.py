@@ -1,4 +1,4 @@
-"""Network and clock fault injection in a real process, for tests.
+"""Network, clock and request fault injection in a real process, for tests.
 
 The parent passes a socket and names its descriptor in an environment variable (``sd_notify.FAULTS``); only then is this
 module loaded. The process receives its fault state on that socket as JSON, and echoes each state once it is in effect.
@@ -15,19 +15,26 @@ import contextlib
 import json
 import os
 import socket
+import struct
+import sys
 from collections import deque
 from collections.abc import Callable
 from typing import Final, cast
 
 from quorate.common.disk import File
 from quorate.common.environment import MILLISECOND, Connection, Handler
+from quorate.errors import RemoteProtocolError
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment, _Listener
+from quorate.runtime.net.request_rules import FramedRequest, Parser, RequestRules, Rule, crash_if_due
 from quorate.runtime.net.stream import Stream
 from quorate.runtime.process.sd_notify import FAULTS
 
 _CLIENT: Final = 0
 """Used in place of a destination port for an incoming connection."""
 _MESSAGE_MAX: Final = 1 << 16
+_FRAME_MAX: Final = 16 << 20
+"""No rule applies to a larger request, which may also be something else than a frame, such as a four-letter word."""
+_OPENING_BYTES: Final = 16
 _ENDING_POLL: Final = 0.005
 _ENDING_TIMEOUT: Final = 5.0
 """In seconds. Expiry may need a quorum, from which the test may have cut this process off."""
@@ -49,6 +56,7 @@ class Faults:
         self.delay = 0.0
         """The delay in seconds for all incoming data, and for outgoing data to clients."""
         self.gates: dict[_Proxy, None] = {}
+        self.rules = RequestRules(self._disconnect)
         self._line = line
         self._unacknowledged = b""
         line.setblocking(False)
@@ -64,6 +72,7 @@ class Faults:
             state = json.loads(message)
             self.ports, self.clients = frozenset(state["ports"]), state["clients"]
             self.delay = state["delay_ms"] / 1000
+            self.rules.active = [Rule(*fields) for fields in state["rules"]]
             self._advance(state["advanced_ms"], state["elapsed_ms"])
             for gate in list(self.gates):
                 gate.changed()
@@ -93,6 +102,10 @@ class Faults:
             if duration:
                 for callback in callbacks:
                     callback(duration * MILLISECOND)
+
+    def _disconnect(self, peer: tuple[str, int]) -> None:
+        for gate in [gate for gate in self.gates if gate.peer == peer]:
+            gate.close()
 
     def cut(self, port: int) -> bool:
         return self.clients if port == _CLIENT else port in self.ports
@@ -136,7 +149,7 @@ class _Direction:
 class _Proxy:
     """Sits between a connection and its handler, and implements both interfaces."""
 
-    __slots__ = ("_connection", "_handler", "_in", "_out", "_port", "_reading", "cut", "faults")
+    __slots__ = ("_connection", "_handler", "_held", "_in", "_out", "_port", "_reading", "cut", "faults")
 
     def __init__(self, faults: Faults, handler: Handler, port: int) -> None:
         self.faults = faults
@@ -146,6 +159,8 @@ class _Proxy:
         self._connection: Stream | None = None
         self._reading = True
         """True unless the handler has paused reading."""
+        self._held = False
+        """True while a rule delays a request. Nothing is read meanwhile."""
         self._in = _Direction(self)
         self._out = _Direction(self)
 
@@ -156,7 +171,7 @@ class _Proxy:
         if self.cut:
             self._connection.pause_reading()
             return
-        if self._reading:
+        if self._reading and not self._held:
             self._connection.resume_reading()
         self._out.resume()
         self._in.resume()
@@ -251,11 +266,115 @@ class _Proxy:
 
     def resume_reading(self) -> None:
         self._reading = True
-        if self._connection is not None and not self.cut:
+        if self._connection is not None and not self.cut and not self._held:
             self._connection.resume_reading()
 
     def queued(self) -> int:
         return self._out.size + (0 if self._connection is None else self._connection.queued())
+
+
+class _FramedProxy(_Proxy):
+    """A client's connection whose frames start with their length. It applies the rules for requests.
+
+    Without rules, it only follows the boundaries of the frames, so that a later rule applies to this connection too.
+    """
+
+    def __init__(self, faults: Faults, handler: Handler, service: str, parse: Parser) -> None:
+        super().__init__(faults, handler, _CLIENT)
+        self._service, self._parse = service, parse
+        self._buffer = bytearray()
+        self._opening = b""
+        self._request_rest = self._response_rest = 0
+        """The bytes of the current frame that have not passed yet."""
+        self._awaited: dict[bytes, tuple[Rule, FramedRequest]] = {}
+        """The requests whose responses get a fault, by id."""
+        self._discarding = False
+        """True if the current response is not sent."""
+        self._ending = False
+        """True if the connection will be closed at an awaited response. Later requests are lost with it."""
+
+    def _deliver(self, data: bytes) -> None:
+        if self._ending:
+            return
+        buffer, pieces, at = self._buffer, list[bytes | bytearray](), 0
+        buffer += data
+        while not (self._held or self._ending):
+            step = min(self._request_rest, len(buffer) - at)
+            pieces.append(buffer[at : at + step])
+            at += step
+            self._request_rest -= step
+            if len(buffer) - at < 4:
+                break
+            size = 4 + int.from_bytes(buffer[at : at + 4])
+            inspected = self.faults.rules.active and size <= _FRAME_MAX
+            if inspected and len(buffer) - at < size:
+                break
+            substitute = self._inspect(bytes(buffer[at : at + size])) if inspected else None
+            self._opening = self._opening or bytes(buffer[at : at + _OPENING_BYTES])
+            if substitute is None:
+                self._request_rest = size
+            else:
+                pieces.append(substitute)
+                at += size
+        del buffer[:at]
+        if data := b"".join(pieces):
+            super()._deliver(data)
+
+    def _inspect(self, frame: bytes) -> bytes | None:
+        """Apply the rules to a request. Return what the server gets instead, or None if it is unchanged."""
+        try:
+            request = self._parse(frame[4:], self._opening)
+        except (RemoteProtocolError, struct.error):
+            return None  # The server decides about it.
+        if request is None or not (rule := self.faults.rules.fire(self._service, request.operation, request.names)):
+            return None
+        if rule.action == "delay":
+            self._held = True
+            if self._connection is not None:
+                self._connection.pause_reading()
+            self.faults.loop.call_later(rule.ms / 1000, self._release)
+            return None
+        crash_if_due(rule, committed=False)
+        self._awaited[request.id] = rule, request
+        self._ending = not rule.error
+        if not rule.after_commit:
+            return request.no_op
+        return frame if request.has_response else frame + request.no_op
+
+    def _release(self) -> None:
+        self._held = False
+        self._in.put(0, lambda: self._deliver(b""))
+        self.changed()
+
+    def write(self, data: bytes) -> None:
+        pieces, at, closing = [], 0, False
+        while at < len(data):
+            if not self._response_rest:
+                self._response_rest = 4 + int.from_bytes(data[at : at + 4])
+                awaited = self._awaited.pop(bytes(data[at + 4 : at + 8]), None)
+                self._discarding = awaited is not None
+                if awaited is not None:
+                    rule, request = awaited
+                    crash_if_due(rule, committed=True)
+                    if error := rule.error and request.error(rule.error, bytes(data[at:])):
+                        pieces.append(error)
+                    else:
+                        closing = self._ending = True
+                        self._response_rest = sys.maxsize
+            step = min(self._response_rest, len(data) - at)
+            if not self._discarding:
+                pieces.append(data[at : at + step])
+            at += step
+            self._response_rest -= step
+        if pieces:
+            super().write(b"".join(pieces))
+        if closing:
+            self.close()
+
+    def send_file(self, file: File, offset: int, length: int) -> None:
+        self._response_rest = max(self._response_rest - length, 0)
+        if not self._discarding:
+            super().send_file(file, offset, length)
 
 
 class FaultyEnvironment(AsyncioEnvironment):
@@ -266,6 +385,7 @@ class FaultyEnvironment(AsyncioEnvironment):
         line = socket.socket(fileno=int(os.environ.pop(FAULTS)))
         line.set_inheritable(False)
         self.faults = Faults(self, line)
+        self.request_rules = self.faults.rules
 
     def wall_ms(self) -> int:
         return super().wall_ms() + self.faults.advanced_ms
@@ -274,6 +394,8 @@ class FaultyEnvironment(AsyncioEnvironment):
         self, host: str, port: int, accept: Callable[[], Handler], backlog: int = 0, *, members: bool = False
     ) -> _Listener:
         def gated() -> Handler:
+            if framed := self.faults.rules.parsers.get(port):
+                return _FramedProxy(self.faults, accept(), *framed)
             return _Proxy(self.faults, accept(), _CLIENT)
 
         return super().listen(host, port, accept if members else gated, backlog, members=members)

@@ -1,0 +1,136 @@
+"""The supervisor's list of rules. The fixtures, ``quorate fault``, HTTP and the console all add theirs here."""
+
+import json
+import os
+from collections.abc import Iterable, Mapping, Sequence
+from difflib import get_close_matches
+from importlib import import_module
+from typing import Any, Final
+
+from quorate.cluster.faults import ACTIONS, FIELDS, SELECTORS, SERVICES
+from quorate.errors import UsageError
+from quorate.runtime.net.request_rules import Rule
+
+_BYTES_MAX: Final = 32 << 10
+"""The size limit of all rules as JSON. A member gets them in one datagram."""
+_NUMBER_MAX: Final = 3_600_000
+_LISTED_MAX: Final = 20
+
+
+class RuleBook:
+    """The rules for the running ``services``, with their counters in ``folder``."""
+
+    def __init__(self, folder: str, services: Iterable[str]) -> None:
+        self._folder = folder
+        running = set(services)
+        self._services = [name for name, members in SERVICES.items() if members in running]
+        self._last_id = 0
+        self._rules: dict[int, Rule] = {}
+        self._ended: dict[int, int] = {}
+        """The final number of matches of the rules that have ended, but are still listed."""
+
+    def add(self, fields: Mapping[str, Any]) -> dict[str, Any]:
+        """Add a rule, and return its description. Fields that are None or "" count as missing. Raises UsageError."""
+        fields = {_choice("field", name, FIELDS): value for name, value in fields.items() if value not in (None, "")}
+        service = _choice("service", fields.get("service"), self._services)
+        protocol = import_module(f"quorate.cluster.faults.{service}")
+        action = _choice("action", fields.get("action"), ACTIONS)
+        for name, actions in (("error", ["error"]), ("ms", ["delay"]), ("after_commit", ["error", "crash"])):
+            if fields.get(name) and action not in actions:
+                raise UsageError(f"{name} is only for the action {' or '.join(actions)}, found {action}")
+        rule = Rule(
+            id=self._last_id + 1,
+            service=service,
+            action=action,
+            operation=_choice("operation", fields.get("operation"), list(protocol.OPERATIONS.values())),
+            patterns={
+                _choice(f"selector for {service}", name, protocol.SELECTORS): str(fields[name])
+                for name in SELECTORS
+                if name in fields
+            },
+            skip=_number("skip", fields.get("skip", 0), 0),
+            times=_number("times", fields.get("times", 1), 0),
+            error=_choice("error", fields.get("error"), list(protocol.ERRORS)) if action == "error" else "",
+            ms=_number("ms", fields.get("ms"), 1) if action == "delay" else 0,
+            after_commit=_choice("after_commit", fields.get("after_commit", False), ("false", "true")) == "true"
+            or action == "drop_response",
+            counter=os.path.join(self._folder, f"rule-{self._last_id + 1}"),
+        )
+        if len(json.dumps([*self._rules.values(), rule])) > _BYTES_MAX:
+            raise UsageError(f"the rules would have more than {_BYTES_MAX} bytes; remove some")
+        try:
+            open(rule.counter, "xb").close()
+        except OSError as error:
+            raise UsageError(f"{rule.counter}: {error.strerror}") from None
+        self._last_id = rule.id
+        self._rules[rule.id] = rule
+        return self._describe(rule)
+
+    def active(self, service: str) -> list[Rule]:
+        """Return the rules for the members of a service of ``quorate up``."""
+        return [one for one in self._rules.values() if SERVICES[one.service] == service and one.id not in self._ended]
+
+    def describe(self) -> list[dict[str, Any]]:
+        return [self._describe(rule) for rule in self._rules.values()]
+
+    def _matches(self, rule: Rule) -> int:
+        if rule.id in self._ended:
+            return self._ended[rule.id]
+        return os.path.getsize(rule.counter) if os.path.exists(rule.counter) else 0
+
+    def _describe(self, rule: Rule) -> dict[str, Any]:
+        matches = self._matches(rule)
+        words = [rule.action, rule.error, rule.operation, *(f"{name}={text}" for name, text in rule.patterns.items())]
+        words += [f"{name}={value}" for name, value in (("ms", rule.ms), ("skip", rule.skip)) if value]
+        words += [f"times={rule.times}", "after_commit" * (rule.after_commit and rule.action != "drop_response")]
+        return {
+            "id": rule.id,
+            "service": rule.service,
+            "rule": " ".join(filter(None, words)),
+            "fired": min(max(matches - rule.skip, 0), rule.times or matches),
+            "active": rule.id not in self._ended and (not rule.times or matches < rule.skip + rule.times),
+        }
+
+    def _end(self, rule: Rule) -> None:
+        self._ended[rule.id] = self._matches(rule)
+        if os.path.exists(rule.counter):
+            os.unlink(rule.counter)
+
+    def end_all(self) -> None:
+        """Stop applying the rules. They stay listed, so that their owners can still check that they fired."""
+        for rule in self._rules.values():
+            self._end(rule)
+
+    def remove(self, id_: object) -> list[dict[str, Any]]:
+        """Remove a rule, or all if ``id_`` is None, and return their descriptions. Raises UsageError."""
+        rules = [rule for rule in self._rules.values() if id_ is None or str(rule.id) == str(id_)]
+        if id_ is not None and not rules:
+            raise UsageError(f"there is no rule {str(id_)[:40]}")
+        removed = []
+        for rule in rules:
+            self._end(rule)
+            removed.append(self._describe(rule))
+            del self._rules[rule.id], self._ended[rule.id]
+        return removed
+
+
+def _choice(what: str, value: object, choices: Sequence[str]) -> str:
+    """Return the choice that equals ``value`` except for case, hyphens and underscores. Raises UsageError."""
+
+    def folded(text: str) -> str:
+        return text.lower().replace("_", "").replace("-", "")
+
+    by_folded, text = {folded(choice): choice for choice in choices}, "" if value is None else str(value)[:80]
+    if folded(text) in by_folded:
+        return by_folded[folded(text)]
+    listed = len(by_folded) <= _LISTED_MAX
+    near = by_folded if listed else get_close_matches(folded(text), by_folded, cutoff=0)
+    expected = f"{'one of' if listed else 'for example'} {', '.join(by_folded[name] for name in near)}"
+    raise UsageError(f"the rule's {what} is {repr(text) if text else 'missing'}, expected {expected}")
+
+
+def _number(what: str, value: object, least: int) -> int:
+    text = str(value)[:20]
+    if not (text.isascii() and text.isdigit() and least <= int(text) <= _NUMBER_MAX):
+        raise UsageError(f"the rule's {what} is {text}, expected a number from {least} to {_NUMBER_MAX}")
+    return int(text)

@@ -1,0 +1,97 @@
+"""The rules that inject faults into single requests, as a member applies them (docs/testing.md).
+
+A rule counts its matches over all members. Each match appends one byte to the rule's file, in the supervisor's private
+directory, and the resulting offset is the number of the match. So the count is exact, and survives a crash.
+"""
+
+import logging
+import os
+import signal
+from collections.abc import Callable, Mapping, Sequence
+from fnmatch import fnmatchcase
+from typing import NamedTuple
+
+log = logging.getLogger(__name__)
+
+
+class Rule(NamedTuple):
+    """A fault, and the requests that get it. ``cluster.faults.rule_book`` validates it."""
+
+    id: int
+    service: str
+    action: str
+    operation: str
+    patterns: Mapping[str, str]
+    """Shell patterns by selector, such as ``topic``. Each must match one of the request's names."""
+    skip: int
+    times: int
+    """The number of matches that get the fault after ``skip`` others, or 0 for all."""
+    error: str
+    ms: int
+    after_commit: bool
+    """Whether the request is executed before the fault."""
+    counter: str
+    """The path of the file that counts the matches. It is deleted when the rule ends."""
+
+
+class FramedRequest(NamedTuple):
+    """A request of a protocol whose responses start with a four-byte length and a four-byte request id."""
+
+    operation: str
+    names: Mapping[str, Sequence[str]]
+    """The topics, paths or keys in the request, by selector."""
+    id: bytes
+    no_op: bytes
+    """A request without effect that has the same id. Its response marks the place for an error among the responses."""
+    error: Callable[[str, bytes], bytes | None]
+    """Takes an error's name and the start of the real response. Returns the error response, or None to disconnect."""
+    has_response: bool = True
+
+
+Parser = Callable[[bytes, bytes], FramedRequest | None]
+"""Takes a frame without its length, and the first bytes of its connection, which are empty for the first frame.
+
+It returns None if no rule can apply, and raises RemoteProtocolError or struct.error for a malformed frame.
+"""
+
+
+class RequestRules:
+    """The rules of this process. ``disconnect`` closes the connection of the client with an address."""
+
+    def __init__(self, disconnect: Callable[[tuple[str, int]], None]) -> None:
+        self.disconnect = disconnect
+        self.active: Sequence[Rule] = ()
+        self.parsers: dict[int, tuple[str, Parser]] = {}
+        """The service and the parser of each client port that has a framed protocol."""
+
+    def fire(self, service: str, operation: str, names: Mapping[str, Sequence[str]]) -> Rule | None:
+        """Count a request, and return the oldest rule that applies to it. Later rules do not count it."""
+        for rule in self.active:
+            if (rule.service, rule.operation) == (service, operation) and all(
+                any(fnmatchcase(name, pattern) for name in names.get(selector, ()))
+                for selector, pattern in rule.patterns.items()
+            ):
+                number = _count(rule) - rule.skip
+                if 0 < number <= (rule.times or number):
+                    log.info("injecting a fault: rule %d, %s for %s", rule.id, rule.action, operation)
+                    return rule
+        return None
+
+
+def _count(rule: Rule) -> int:
+    """Count a match, and return its number, or 0 if the rule has ended."""
+    try:
+        descriptor = os.open(rule.counter, os.O_WRONLY | os.O_APPEND)
+    except FileNotFoundError:
+        return 0
+    try:
+        os.write(descriptor, b".")
+        return os.lseek(descriptor, 0, os.SEEK_CUR)
+    finally:
+        os.close(descriptor)
+
+
+def crash_if_due(rule: Rule, *, committed: bool) -> None:
+    """Kill this process if the rule says so at this step."""
+    if rule.action == "crash" and rule.after_commit == committed:
+        os.kill(os.getpid(), signal.SIGKILL)

@@ -1,0 +1,112 @@
+"""Faults for single requests of a test cluster's clients."""
+
+from types import TracebackType
+from typing import Self, TypedDict, Unpack
+
+from quorate.cluster.control_client import ControlClient, never_fired
+
+
+class Selection(TypedDict, total=False):
+    """The keywords that select requests. Names are shell patterns, in which ``*`` also matches ``/``."""
+
+    topic: str
+    """A Kafka topic."""
+    group: str
+    """A Kafka consumer group."""
+    path: str
+    """The path of a znode, or of an HTTP request without its query."""
+    key: str
+    """A key of Consul or of the store."""
+    skip: int
+    """The number of matching requests that pass first. The default is 0."""
+    times: int
+    """The number of requests that get the fault, over all members. The default is 1, and 0 means all."""
+
+
+class FaultRule:
+    """A rule that is in effect. It ends with ``remove``, with its ``with`` block, or else with the test."""
+
+    def __init__(self, control: ControlClient, id: int) -> None:
+        self._control = control
+        self._id = id
+        self._fired = 0
+        control.own_rules.add(id)
+
+    @property
+    def fired(self) -> int:
+        """The number of requests that have got the fault."""
+        return next((int(row["fired"]) for row in self._control.request("rules") if row["id"] == self._id), self._fired)
+
+    def _end(self) -> str:
+        removed = self._control.remove_own_rules(self._id)
+        self._fired += sum(row["fired"] for row in removed)
+        return never_fired(removed)
+
+    def remove(self) -> None:
+        """End the rule. Raises AssertionError if it never fired."""
+        if failure := self._end():
+            raise AssertionError(failure)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        if error is None:
+            self.remove()
+        else:
+            self._end()
+
+
+class RequestFaults:
+    """Adds rules for one protocol. Each method returns once all members have the rule, or raises ClusterError."""
+
+    def __init__(self, control: ControlClient, service: str) -> None:
+        self._control = control
+        self._service = service
+
+    def _add(self, action: str, operation: str, **fields: object) -> FaultRule:
+        added = self._control.request("add_rule", service=self._service, action=action, operation=operation, **fields)
+        return FaultRule(self._control, added["id"])
+
+    def drop_response(self, operation: str, **selection: Unpack[Selection]) -> FaultRule:
+        """Execute the request, and close the connection instead of responding."""
+        return self._add("drop_response", operation, **selection)
+
+    def drop_request(self, operation: str, **selection: Unpack[Selection]) -> FaultRule:
+        """Close the connection without executing the request."""
+        return self._add("drop_request", operation, **selection)
+
+    def error(
+        self, operation: str, error: str | int, *, after_commit: bool = False, **selection: Unpack[Selection]
+    ) -> FaultRule:
+        """Respond with an error.
+
+        Args:
+            operation: The operation, such as ``Produce``.
+            error: The name of one of the protocol's errors, or an HTTP status.
+            after_commit: Whether the request is executed first.
+            **selection: See ``Selection``.
+        """
+        return self._add("error", operation, error=error, after_commit=after_commit, **selection)
+
+    def delay(self, operation: str, ms: int, **selection: Unpack[Selection]) -> FaultRule:
+        """Hold the request, and the later ones of its connection.
+
+        Args:
+            operation: The operation, such as ``Produce``.
+            ms: The delay in milliseconds.
+            **selection: See ``Selection``.
+        """
+        return self._add("delay", operation, ms=ms, **selection)
+
+    def crash(self, operation: str, *, after_commit: bool = False, **selection: Unpack[Selection]) -> FaultRule:
+        """Kill the member that gets the request. It restarts by itself.
+
+        Args:
+            operation: The operation, such as ``EndTxn``.
+            after_commit: Whether the member executes the request, and dies just before it would respond.
+            **selection: See ``Selection``.
+        """
+        return self._add("crash", operation, after_commit=after_commit, **selection)

@@ -1,0 +1,202 @@
+"""Faults per request, through the fixtures, ``quorate fault`` and HTTP."""
+
+import json
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from struct import pack
+from typing import Any
+
+import httpx
+import pytest
+from confluent_kafka import Consumer, KafkaError, Producer
+from tests.support.clusters import running_cluster, store_client, zookeeper_spec
+from tests.support.zookeeper_wire import RawClient, ServerClosedError, create_body
+
+from quorate.cli.main import main
+from quorate.common.address import split_host_port
+from quorate.errors import QuorateError
+from quorate.testing import Cluster, ClusterError
+from quorate.zookeeper.protocol.constants import Code, Op
+
+pytestmark = pytest.mark.slow
+
+TIMEOUT_S = 60.0
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[Cluster]:
+    with running_cluster(kafka=1, zookeeper=zookeeper_spec(), kv=1) as cluster:
+        yield cluster
+
+
+def values(cluster: Cluster, topic: str, at_least: int = 0) -> list[bytes | None]:
+    return [record.value for record in cluster.kafka.records(topic, at_least=at_least, timeout=TIMEOUT_S)]
+
+
+@pytest.mark.parametrize(
+    ("action", "options", "stored"),
+    [
+        ("drop_response", {}, 2),
+        ("drop_request", {}, 1),
+        ("error", {"error": "NotEnoughReplicas"}, 1),
+        ("error", {"error": "REQUEST_TIMED_OUT", "after_commit": True}, 2),
+        ("delay", {"ms": 10}, 1),
+    ],
+)
+def test_produce_on_an_open_connection(cluster: Cluster, action: str, options: dict[str, Any], stored: int) -> None:
+    kafka, topic = cluster.kafka, f"{action}-{stored}"
+    kafka.produce(topic, "first")
+    producer = Producer(kafka.confluent_config())
+    producer.produce(topic, b"second")
+    assert producer.flush(TIMEOUT_S) == 0
+    with getattr(kafka.faults, action)("Produce", topic=topic, **options) as rule:
+        kafka.produce("unaffected", "other")
+        assert rule.fired == 0
+        producer.produce(topic, b"third")
+        assert producer.flush(TIMEOUT_S) == 0
+    assert rule.fired == 1
+    assert values(cluster, topic) == [b"first", b"second", *[b"third"] * stored]
+
+
+def test_produce_without_acknowledgements(cluster: Cluster) -> None:
+    cluster.kafka.produce("unacknowledged", "first")
+    producer = Producer({**cluster.kafka.confluent_config(), "acks": 0})
+    with cluster.kafka.faults.drop_response("Produce", topic="unacknowledged"):
+        producer.produce("unacknowledged", b"second")
+        assert values(cluster, "unacknowledged", 2) == [b"first", b"second"]
+
+
+def test_fetch(cluster: Cluster) -> None:
+    """The consumer names the topic by its id, and a response of this size is sent from the file."""
+    kafka, large = cluster.kafka, b"x" * 500_000
+    kafka.produce("fetched", large)
+    settings = {"group.id": "readers", "auto.offset.reset": "earliest", "fetch.error.backoff.ms": 10}
+    consumer = Consumer({**kafka.confluent_config(), **settings})
+    with (
+        kafka.faults.error("Fetch", "TOPIC_AUTHORIZATION_FAILED", topic="fetch*", after_commit=True),
+        kafka.faults.drop_response("Fetch", topic="fetched"),
+        kafka.faults.error("OffsetFetch", "COORDINATOR_LOAD_IN_PROGRESS", group="readers"),
+    ):
+        try:
+            consumer.subscribe(["fetched"])
+            denied, record = consumer.poll(TIMEOUT_S), consumer.poll(TIMEOUT_S)
+        finally:
+            consumer.close()
+        assert denied is not None
+        assert (error := denied.error()) is not None
+        assert error.code() == KafkaError.TOPIC_AUTHORIZATION_FAILED
+        assert record is not None
+        assert record.value() == large
+
+
+def test_zookeeper_keeps_the_order_of_responses(cluster: Cluster) -> None:
+    faults, address = cluster.zookeeper.faults, split_host_port(cluster.zookeeper.hosts)
+    with (
+        RawClient(*address) as client,
+        faults.delay("create", 50, path="/a"),
+        faults.error("create", "NoAuth", path="/[a-c]", skip=1),
+        faults.drop_response("create", path="/d"),
+    ):
+        began = time.monotonic()
+        xids = [client.send(Op.CREATE, create_body(f"/{name}", b"")) for name in "abcd"]
+        responses = [client.read() for _ in "abc"]
+        assert time.monotonic() - began >= 0.045
+        assert [frame.xid for frame in responses] == xids[:3]
+        assert [frame.err for frame in responses] == [0, 0, Code.NO_AUTH]
+        with pytest.raises(ServerClosedError):
+            client.read()
+    with RawClient(*address) as client:
+        found = [client.call(Op.EXISTS, pack(">i2s?", 2, path, False))[-1].err for path in (b"/c", b"/d")]
+    assert found == [Code.NO_NODE, 0]
+
+
+def test_consul(cluster: Cluster) -> None:
+    faults = cluster.kv.faults
+    with httpx.Client(base_url=f"http://{cluster.kv.consul}/v1/kv/", timeout=TIMEOUT_S) as http:
+        with faults.drop_request("PUT", key="lost"), pytest.raises(httpx.TransportError):
+            http.put("lost")
+        with faults.drop_response("PUT", path="/v1/kv/stored"), pytest.raises(httpx.TransportError):
+            http.put("stored")
+        with faults.error("GET", 429, skip=1, times=2):
+            assert [http.get("stored").status_code for _ in range(4)] == [200, 429, 429, 200]
+        with faults.delay("GET", 10):
+            assert http.get("lost").status_code == 404
+
+
+def test_store(cluster: Cluster) -> None:
+    faults = cluster.kv.store_faults
+    with store_client(cluster.kv) as client:
+        with faults.drop_response("write", key="once"), faults.error("write", "BUSY", key="once"):
+            client.put("once", b"1")
+        with faults.error("get", "REFUSED", key="on*", times=0), pytest.raises(QuorateError, match="injected"):
+            client.get("once")
+        with faults.drop_request("list", key="on"):
+            assert [item.version for item in client.list("on")] == [1], "the client's retries are deduplicated"
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        ("kafka drop_request Prodcue", "for example Produce"),
+        ("kafka error Produce", "error is missing"),
+        ("kafka drop_request Produce --path /a", "expected one of topic, group"),
+        ("zookeeper drop_request create --ms 5", "only for the action delay"),
+        ("consul error PUT --error 200", "expected one of 400"),
+        ("kv drop_request get --times -1", "expected a number from 0"),
+        ("redis drop_request GET", "expected one of kafka"),
+    ],
+)
+def test_invalid_rules(cluster: Cluster, capsys: pytest.CaptureFixture[str], arguments: str, message: str) -> None:
+    assert main(["fault", "--data-dir", cluster.data_dir, "add", *arguments.split()]) != 0
+    assert message in capsys.readouterr().err
+
+
+def test_command(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
+    def fault(arguments: str) -> int:
+        return main(["fault", "--data-dir", cluster.data_dir, *arguments.split()])
+
+    assert fault("add consul error GET --key shop/* --error 503 --times 0") == 0
+    number = int(capsys.readouterr().out)
+    url = f"http://{cluster.kv.consul}/v1/kv/shop/a"
+    assert [httpx.get(url, timeout=TIMEOUT_S).status_code for _ in range(2)] == [503, 503]
+    assert fault("heal") == fault("rules --json") == 0
+    listed = json.loads(capsys.readouterr().out)
+    assert (listed["id"], listed["fired"], listed["active"]) == (number, 2, False)
+    assert httpx.get(url, timeout=TIMEOUT_S).status_code == 404
+    assert fault(f"remove {number}") == fault("add zookeeper drop-request delete") == 0
+    assert fault("remove") == 1
+    assert "`zookeeper drop_request delete times=1` never fired" in capsys.readouterr().err
+
+
+def test_rules_that_never_fired_fail_the_test(tmp_path: Path) -> None:
+    (tmp_path / "test_it.py").write_text(
+        "def test_block(session_zookeeper):\n"
+        "    with session_zookeeper.faults.drop_request('setData'): pass\n"
+        "def test_no_block(session_zookeeper):\n"
+        "    session_zookeeper.faults.drop_request('getChildren', skip=1, times=0)\n"
+        "def test_no_rule_is_left(session_zookeeper):\n"
+        "    session_zookeeper.reset()\n"
+        "    session_zookeeper.reset()\n"
+    )
+    command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", "-o", "quorate_nodes=1"]
+    output = subprocess.run(command, capture_output=True, text=True, timeout=3 * TIMEOUT_S, cwd=tmp_path).stdout
+    assert "2 failed, 1 passed" in output, output
+    assert "setData times=1` never fired" in output
+    assert "getChildren skip=1 times=0` never fired" in output
+
+
+def test_members_share_the_count_and_are_not_affected_themselves() -> None:
+    with running_cluster(kv=3) as cluster:
+        urls = [f"http://{address}/v1/kv/shared" for address in cluster.kv.consul.split(",")]
+        with cluster.kv.faults.error("PUT", 429, skip=1):
+            assert [httpx.put(url, timeout=TIMEOUT_S).status_code == 429 for url in urls] == [False, True, False]
+        forwarded = cluster.kv.store_faults.drop_request("write")
+        for url in urls:
+            httpx.put(url, timeout=TIMEOUT_S)
+        with pytest.raises(AssertionError, match="never fired"):
+            forwarded.remove()
+        with pytest.raises(ClusterError, match="expected one of consul, kv"):
+            cluster._running().control.request("add_rule", service="kafka")
