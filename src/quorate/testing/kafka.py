@@ -225,6 +225,32 @@ class KafkaService(HostsService):
         except (UnreachableError, NotFoundError) as error:
             raise ClusterError(str(error)) from None
 
+    def coordinator_of(self, id: str, *, transactional: bool = False) -> Member:
+        """Return the running broker that coordinates the group ``id``, or with ``transactional`` that producer."""
+
+        async def attempt(client: KafkaClient) -> Member:
+            member = self[await kafka_admin.find_coordinator(client, id, transactional)]
+            if not member.pid:
+                raise RetriableError(f"the coordinator of {id} is down")
+            return member
+
+        return self._run(lambda client: client.retry(lambda: attempt(client)))
+
+    def move_coordinator(self, id: str, *, transactional: bool = False) -> Member:
+        """Restart the broker that ``coordinator_of`` returns, as in a rolling upgrade, and return its successor."""
+        if len(self.members) == 1:
+            raise ClusterError("a coordinator cannot move in a cluster with one broker")
+        old = self.coordinator_of(id, transactional=transactional)
+        old.stop()
+        try:
+            return self.coordinator_of(id, transactional=transactional)
+        finally:
+            old.start()
+
+    def rebalance(self, group: str) -> None:
+        """Force a rebalance. The members lose their partitions as after a session timeout, and join again."""
+        self._run(lambda client: client.retry(lambda: kafka_admin.rebalance(client, group)))
+
     # ---- Client settings
 
     @property

@@ -144,6 +144,25 @@ async def _delete_groups(client: KafkaClient) -> None:
                 check(result, f"delete group {name}")
 
 
+async def find_coordinator(client: KafkaClient, key: str, transactional: bool) -> int:
+    """Return the id of the broker that coordinates a group or a transactional id. Raises RetriableError."""
+    address = (await client.cluster()).brokers[0].address
+    response = await client.request(address, Api.FIND_COORDINATOR, {"key": key, "key_type": int(transactional)})
+    check(response, f"find the coordinator of {key}")
+    return int(response["node_id"])
+
+
+async def rebalance(client: KafkaClient, name: str) -> None:
+    """Remove all members of a group. Raises NotFoundError if it has none."""
+    group = await client.group(name)
+    if not group.members:
+        raise NotFoundError(f"group {name} has no members")
+    for broker in (await client.cluster()).brokers:
+        if broker.id == group.coordinator:
+            return await _remove_members(client, broker.address, name)
+    raise RetriableError(f"group {name} has no coordinator")
+
+
 async def _remove_members(client: KafkaClient, address: str, name: str) -> None:
     """Leave a group on behalf of each member. A group of the consumer protocol may have classic members too."""
     group = await client.group(name)

@@ -13,6 +13,7 @@ from quorate.inspection.zookeeper import ZooKeeperClient
 from quorate.testing.blocking_client import TIMEOUT_S
 from quorate.testing.members import HostsService
 from quorate.zookeeper.client.aio import AsyncClient
+from quorate.zookeeper.client.session import UnsentError
 
 Value = TypeVar("Value")
 
@@ -68,13 +69,20 @@ class ZooKeeperService(HostsService):
             raise ClusterError("the client has no session")
         id, password = found
 
-        async def work() -> None:
+        async def take_over() -> None:
             # The session moves to this client, and is closed with it.
             taker = AsyncClient(self.hosts, tls=self.ssl_context(), credentials=self._login, resume=(id, password))
             try:
                 await taker.connect()
             finally:
                 await taker.close(TIMEOUT_S)
+
+        async def work() -> None:
+            await take_over()
+            # The owner may have reconnected and taken the session back, so repeat until it cannot be resumed.
+            with suppress(UnsentError):
+                while True:
+                    await take_over()
 
         self._client.run(work())
 

@@ -13,22 +13,24 @@ import httpx
 import pytest
 from confluent_kafka import Consumer, KafkaError, Producer
 from tests.support.clusters import running_cluster, store_client, zookeeper_spec
+from tests.support.processes import wait_until
 from tests.support.zookeeper_wire import RawClient, ServerClosedError, create_body
 
 from quorate.cli.main import main
 from quorate.common.address import split_host_port
 from quorate.errors import QuorateError
-from quorate.testing import Cluster, ClusterError
+from quorate.testing import Cluster, ClusterError, Kafka
 from quorate.zookeeper.protocol.constants import Code, Op
 
 pytestmark = pytest.mark.slow
 
 TIMEOUT_S = 60.0
+FAST_HEARTBEATS = {"group.consumer.heartbeat.interval.ms": 100, "group.consumer.min.heartbeat.interval.ms": 100}
 
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
-    with running_cluster(kafka=1, zookeeper=zookeeper_spec(), kv=1) as cluster:
+    with running_cluster(kafka=Kafka(config=FAST_HEARTBEATS), zookeeper=zookeeper_spec(), kv=1) as cluster:
         yield cluster
 
 
@@ -200,3 +202,55 @@ def test_members_share_the_count_and_are_not_affected_themselves() -> None:
             forwarded.remove()
         with pytest.raises(ClusterError, match="expected one of consul, kv"):
             cluster._running().control.request("add_rule", service="kafka")
+
+
+@pytest.mark.parametrize(
+    "settings", [{"group.protocol": "classic", "heartbeat.interval.ms": 100}, {"group.protocol": "consumer"}]
+)
+def test_rebalance(cluster: Cluster, settings: dict[str, Any]) -> None:
+    group, events = settings["group.protocol"], list[str]()
+    cluster.kafka.create_topic(group)
+    consumer = Consumer({**cluster.kafka.confluent_config(), "group.id": group, **settings})
+
+    def has_happened(*expected: str) -> bool:
+        consumer.poll(0.05)
+        return events[-len(expected) :] == list(expected)
+
+    try:
+        consumer.subscribe(
+            [group],
+            on_assign=lambda _, partitions: events.extend(["assigned"] * len(partitions)),
+            on_lost=lambda *_: events.append("lost"),
+        )
+        wait_until(lambda: has_happened("assigned"), TIMEOUT_S, "the first assignment")
+        assert main(["fault", "--data-dir", cluster.data_dir, "rebalance", group]) == 0
+        wait_until(lambda: has_happened("lost", "assigned"), TIMEOUT_S, "the second assignment")
+    finally:
+        consumer.close()
+    with pytest.raises(ClusterError, match="one broker"):
+        cluster.kafka.move_coordinator(group)
+
+
+def test_move_coordinator() -> None:
+    with running_cluster(kafka=Kafka(3, config={"transaction.state.log.num.partitions": 1})) as cluster:
+        old = cluster.kafka.coordinator_of("shop", transactional=True)
+        pid = old.pid
+        assert main(["fault", "--data-dir", cluster.data_dir, "move-coordinator", "shop", "--transactional"]) == 0
+        assert cluster.kafka.coordinator_of("shop", transactional=True) != old
+        assert old.pid not in (0, pid)
+
+
+@pytest.mark.parametrize("after_commit", [pytest.param(False, marks=pytest.mark.soak), True])
+def test_the_transaction_coordinator_crashes(after_commit: bool) -> None:
+    with Cluster(kafka=1) as cluster:
+        kafka, pid = cluster.kafka, cluster.kafka[1].pid
+        kafka.create_topic("orders")
+        settings = {"transactional.id": "shop", "transaction.timeout.ms": 600_000, "reconnect.backoff.max.ms": 200}
+        producer = Producer({**kafka.confluent_config(), **settings})
+        producer.init_transactions(TIMEOUT_S)
+        producer.begin_transaction()
+        producer.produce("orders", b"apples")
+        with kafka.faults.crash("EndTxn", after_commit=after_commit):
+            producer.commit_transaction(2 * TIMEOUT_S)
+        assert kafka[1].pid != pid
+        assert values(cluster, "orders", 1) == [b"apples"]

@@ -14,6 +14,7 @@ from quorate.cluster import discovery
 from quorate.cluster.control_client import ClusterError, never_fired
 from quorate.cluster.faults import ACTIONS, FIELDS, SELECTORS, SERVICES
 from quorate.errors import UsageError
+from quorate.testing.kafka import KafkaService
 from quorate.testing.parts import SERVICE_TYPES, ServiceSet
 from quorate.testing.zookeeper import ZooKeeperService
 
@@ -54,6 +55,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     expire.add_argument(
         "password", metavar="PASSWORD", type=_password, help="the session password: 32 hexadecimal digits"
     )
+    rebalance = faults.add_parser(
+        "rebalance", help="make the members of a Kafka group lose their partitions and rejoin"
+    )
+    rebalance.add_argument("group", metavar="GROUP", help="the group's ID")
+    move = faults.add_parser("move-coordinator", help="restart the Kafka broker that coordinates a group")
+    move.add_argument("id", metavar="ID", help="the group's ID")
+    move.add_argument("--transactional", action="store_true", help="ID is a producer's transactional.id instead")
     reset = faults.add_parser("reset", help="delete all client data (needs `quorate up --faults`)")
     reset.add_argument(
         "service", metavar="SERVICE", nargs="?", choices=SERVICE_TYPES, help="%(choices)s (default: all)"
@@ -118,6 +126,10 @@ def _inject(parts: ServiceSet, arguments: argparse.Namespace) -> None:
         parts.reset(arguments.service)
     elif fault == "expire":
         parts.get(ZooKeeperService).expire((arguments.session, arguments.password))
+    elif fault == "rebalance":
+        parts.get(KafkaService).rebalance(arguments.group)
+    elif fault == "move-coordinator":
+        parts.get(KafkaService).move_coordinator(arguments.id, transactional=arguments.transactional)
     elif fault == "heal":
         platform.request("heal")
     elif fault == "advance":
