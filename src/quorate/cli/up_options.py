@@ -1,4 +1,4 @@
-"""The options of ``quorate up`` that choose the services, their sizes, their settings and their addresses."""
+"""The options of ``quorate up`` and ``quorate run`` that choose the services, their sizes, settings and addresses."""
 
 import argparse
 import re
@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable
 from contextlib import suppress
 from ipaddress import IPv4Address
 
-from quorate.cluster.data_dir import MAX_NODES
+from quorate.cluster.data_dir import MAX_NODES, PORTS_SPANNED, USUAL_BASE
 from quorate.cluster.services import ALIASES, HOST, SERVICES
 from quorate.cluster.services.table import ANY_HOST
 from quorate.errors import UsageError
@@ -32,6 +32,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "consul and eureka start kv and zookeeper, and sentinel also starts redis",
     )
     parser.add_argument(
+        "--nodes", type=int, choices=(1, 3, 5), help="number of members per service (default: as before, or 3)"
+    )
+    parser.add_argument(
         "--set",
         metavar="SERVICE.KEY=VALUE",
         action="append",
@@ -52,6 +55,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "following ports (may be repeated)",
     )
     parser.add_argument(
+        "--port-base",
+        metavar="N",
+        type=int,
+        help=f"first of {PORTS_SPANNED} ports to use (default: as before, or free ones; `up` prefers {USUAL_BASE})",
+    )
+    parser.add_argument(
         "--standard-ports",
         action="store_true",
         help=f"use the usual first ports: {', '.join(f'{name} {port}' for name, port in _STANDARD_PORTS.items())}",
@@ -68,6 +77,19 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="the name or address that servers give to clients (default: --bind, or for 0.0.0.0 this machine's "
         "main address)",
     )
+
+
+def words(arguments: argparse.Namespace) -> list[str]:
+    """Return the command line that gives ``quorate up`` the same values for all options of ``add_arguments``."""
+    parser = argparse.ArgumentParser()
+    add_arguments(parser)
+    found = []
+    for name, default in vars(parser.parse_args([])).items():
+        option, value = f"--{name.replace('_', '-')}", getattr(arguments, name)
+        if value != default:
+            items = value if isinstance(value, list) else [value]
+            found += [option if item is True else f"{option}={item}" for item in items]
+    return found
 
 
 def services(arguments: argparse.Namespace) -> dict[str, int | None]:

@@ -31,7 +31,7 @@ from quorate.errors import QuorateError
 from quorate.runtime.process import pdeathsig, syscalls
 from quorate.runtime.process.sd_notify import ELECTING, FAULTS, SOCKET, WATCHDOG
 
-_STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 STOP_SECONDS = 10.0
 """Children that are still running this long after SIGTERM are killed."""
 SILENT_SECONDS = 3.0
@@ -76,7 +76,7 @@ class Supervisor:
         *,
         control: str = "",
         network: bool = False,
-        with_parent: bool = False,
+        parent: int | None = None,
         description: Mapping[str, object] | None = None,
         console: ConsoleLauncher | None = None,
         repeat_table: bool = True,
@@ -92,7 +92,7 @@ class Supervisor:
             stop_seconds: The time that children get to stop before they are killed.
             control: The file to which the control socket's path is written. If empty, there is no control socket.
             network: Whether to enable network and clock faults.
-            with_parent: Whether to stop when the parent process exits.
+            parent: The PID of the parent process, if its exit is to stop the cluster.
             description: What the control socket tells ``cluster.discovery`` about the cluster.
             console: Starts the web console on demand.
             repeat_table: Whether to show the table after each change. Otherwise it is shown once, when all children are
@@ -121,7 +121,7 @@ class Supervisor:
         self._control_file = control
         self._network = network
         self._control: ControlServer | None = None
-        self._parent = os.getppid() if with_parent else 0
+        self._parent = parent
         self._stopping = False
         self._sigchld = False
         """True if a child may have ended since the children were last polled."""
@@ -135,9 +135,9 @@ class Supervisor:
         wake.setblocking(False)
         waker.setblocking(False)
         self._selector.register(wake, selectors.EVENT_READ, lambda _: _drain(wake))
-        previous = {number: signal.signal(number, lambda *_: self._stop()) for number in _STOP_SIGNALS}
+        previous = {number: signal.signal(number, lambda *_: self._stop()) for number in STOP_SIGNALS}
         previous[signal.SIGCHLD] = signal.signal(signal.SIGCHLD, self._on_sigchld)
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGCHLD])  # the mask is inherited
+        signal.pthread_sigmask(signal.SIG_SETMASK, [])  # the mask is inherited
         old_waker = signal.set_wakeup_fd(waker.fileno(), warn_on_full_buffer=False)
         # Use a temporary directory, because the path of a unix socket must be short.
         folder = tempfile.TemporaryDirectory(prefix="quorate-", dir=syscalls.socket_folder_parent())
@@ -186,7 +186,7 @@ class Supervisor:
         if self._console is not None:
             self._console.poll(self._selector, self._preexec)
         self._wait(self._next_deadline())
-        if self._parent and os.getppid() != self._parent:
+        if self._parent not in (None, os.getppid()):
             self._stopping = True
             return
         self._prober.expire()
@@ -244,7 +244,7 @@ class Supervisor:
             times.append(self._show_due(self._show_at))
         if self._ready is not None:
             times.append(self._started_at + self._ready_seconds)
-        if self._parent:
+        if self._parent is not None:
             times.append(time.monotonic() + _PARENT_SECONDS)
         if self._control is not None:
             times.append(self._control.deadline)
@@ -382,7 +382,8 @@ class Supervisor:
         for child in running:
             process = child.process
             if process is not None and process.poll() is None:
-                _print(f"{child.name} did not end within {self._stop_seconds:g} s and is killed\n")
+                if self._stop_seconds:
+                    _print(f"{child.name} did not end within {self._stop_seconds:g} s and is killed\n")
                 _signal(child, signal.SIGKILL)
                 process.wait()
 

@@ -3,19 +3,14 @@
 import asyncio
 import json
 import os
-import shutil
-import subprocess
-import sys
 import tempfile
 import weakref
 from collections.abc import Iterable, Mapping, Sequence
-from contextlib import suppress
 from pathlib import Path
 from types import TracebackType
 from typing import Literal
 
 from quorate.cluster.control_client import ClusterError, never_fired
-from quorate.cluster.services import SERVICES
 from quorate.cluster.services.table import ADMIN
 from quorate.errors import UsageError
 from quorate.testing.kafka import KafkaService
@@ -24,9 +19,9 @@ from quorate.testing.parts import ServiceSet
 from quorate.testing.redis import RedisService, SentinelService
 from quorate.testing.specs import Kafka, Kv, Registry, Sentinel, Spec, ZooKeeper, spec_of, text_of
 from quorate.testing.store import KvService, RegistryService
+from quorate.testing.supervisor_process import SupervisorProcess
 from quorate.testing.zookeeper import ZooKeeperService
 
-_STOP_SECONDS = 20.0
 _RUNNING: "weakref.WeakSet[Cluster]" = weakref.WeakSet()
 
 
@@ -76,42 +71,36 @@ class Cluster:
         self._kept_data_dir = None if data_dir is None else os.fspath(data_dir)
         self._log_level = log_level
         self._parts: ServiceSet | None = None
-        self._process: subprocess.Popen[bytes] | None = None
+        self._supervisor: SupervisorProcess | None = None
         self.data_dir = ""
 
-    def start(self) -> "Cluster":
+    def start(self, timeout: float | None = None) -> "Cluster":
         """Start the cluster, and return it once all members are serving.
+
+        Args:
+            timeout: The time limit for the members' start in seconds, or None for no limit.
 
         Raises:
             ClusterError: The cluster could not start, for example because a setting is invalid or a port is in use.
         """
         if self.running:
             raise ClusterError("the cluster is already running")
-        self.data_dir = self._kept_data_dir or tempfile.mkdtemp(prefix="quorate-testing-")
-        command = [sys.executable, "-m", "quorate", "up", "--with-parent", "--faults", "--data-dir", self.data_dir]
-        command += ["--log-level", self._log_level, *_options(self._specs)]
-        with tempfile.TemporaryFile() as output, tempfile.NamedTemporaryFile("w", encoding="utf-8") as security:
+        options = ["--log-level", self._log_level, *_options(self._specs)]
+        if timeout is not None:
+            options += ["--timeout", str(timeout)]
+        with tempfile.NamedTemporaryFile("w", encoding="utf-8") as security:
             if self._security:
                 security.write(self._security)
                 security.flush()
-                command += ["--security", security.name]
-            self._process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=output)
+                options += ["--security", security.name]
+            self._supervisor = SupervisorProcess(options, self._kept_data_dir)
+            self.data_dir = self._supervisor.data_dir
             try:
-                assert self._process.stdout is not None
-                if self._process.stdout.readline() != b"ready\n":
-                    self._process.wait()
-                    output.seek(0)
-                    lines = output.read().decode("utf-8", "replace").replace(f"{security.name}: ", "").splitlines()
-                    raise ClusterError(f"the cluster does not start: {lines[-1] if lines else 'no output'}")
-                self._parts = ServiceSet(self.data_dir, self._specs)
-                for name in self._specs.keys() - set(self._parts.names):
-                    # Only an external program can be missing. The search raises the error that says how to install it.
-                    if (find := SERVICES[name].program) is not None:
-                        find(os.path.join(self.data_dir, name, "1"))
-                for service in self._parts.all():
-                    service._prepare()
-            except BaseException:
+                self._parts = self._supervisor.connect(self._specs, self._specs)
+            except BaseException as error:
                 self.close()
+                if isinstance(error, ClusterError):
+                    raise ClusterError(str(error).replace(f"{security.name}: ", "")) from None
                 raise
         _RUNNING.add(self)
         return self
@@ -185,25 +174,11 @@ class Cluster:
         """Stop all processes, and remove the temporary directory."""
         _RUNNING.discard(self)
         if self._parts is not None:
-            if self._kept_data_dir is None:
-                # The data is discarded, and a clean shutdown would wait for members that a fault has removed.
-                with suppress(ClusterError):
-                    for name in self.logs():
-                        self._parts.control.request("kill", member=name)
             self._parts.close()
             self._parts = None
-        process, self._process = self._process, None
-        if process is not None:
-            process.terminate()
-            try:
-                process.wait(_STOP_SECONDS)
-            except subprocess.TimeoutExpired:
-                process.kill()
-                process.wait()
-            assert process.stdout is not None
-            process.stdout.close()
-        if self._kept_data_dir is None and self.data_dir:
-            shutil.rmtree(self.data_dir, ignore_errors=True)
+        supervisor, self._supervisor = self._supervisor, None
+        if supervisor is not None:
+            supervisor.close()
 
     def __enter__(self) -> "Cluster":
         return self.start()

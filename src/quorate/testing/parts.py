@@ -1,4 +1,4 @@
-"""The services of a running cluster, for ``Cluster`` and ``quorate fault``."""
+"""The services of a running cluster, for ``Cluster``, ``quorate run`` and ``quorate fault``."""
 
 from collections.abc import Mapping
 from typing import Final, TypeVar

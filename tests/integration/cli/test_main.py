@@ -45,6 +45,7 @@ def test_help_names_every_command() -> None:
         (["up", "--set", "kafka"], "--set number 1 is invalid, expected SERVICE.KEY=VALUE"),
         (["up", "--set", "kafka.node.id=7"], "--set kafka.node.id: `quorate up` manages this setting"),
         (["up", "--services", "kv", "--set", "kafka.a=1"], "--set kafka.a: kafka is not started"),
+        (["up", "--temporary", "--data-dir", "/dev/null"], "--temporary: /dev/null exists"),
         (["sentinel"], "SENTINEL.CONF"),
         (["zookeeper", "/dev/null/zoo.cfg"], "/dev/null/zoo.cfg: the file cannot be read (Not a directory)"),
         (["txn"], "ACTION"),

@@ -7,8 +7,11 @@ addresses. Messages for people go to standard error.
 import argparse
 import math
 import os
+import shutil
+import signal
 import sys
-from contextlib import nullcontext, suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, nullcontext, suppress
 
 from quorate import __version__
 from quorate.cli import detach, logs, output, up_options
@@ -17,7 +20,7 @@ from quorate.cluster.child import Child, RoleProbe
 from quorate.cluster.data_dir import CONTROL, MEMBER_LOG, PORTS_SPANNED, SUPERVISOR_LOG, USUAL_BASE, DataFolder
 from quorate.cluster.security import record_protections, secured_options, secured_probes
 from quorate.cluster.services import HOST, SERVICES, ClusterOptions, Service
-from quorate.cluster.supervisor import Supervisor
+from quorate.cluster.supervisor import STOP_SECONDS, STOP_SIGNALS, Supervisor
 from quorate.errors import UsageError
 from quorate.runtime.disk.secret_files import restrict_umask
 
@@ -32,20 +35,21 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="the folder for configuration, data and logs (default: $QUORATE_DATA_DIR, or ./data)",
     )
     parser.add_argument(
-        "--port-base",
-        metavar="N",
-        type=int,
-        help=f"first of {PORTS_SPANNED} ports to use (default: as before, or {USUAL_BASE}, or free ones)",
-    )
-    parser.add_argument(
-        "--nodes", type=int, choices=(1, 3, 5), help="number of members per service (default: as before, or 3)"
+        "--temporary", action="store_true", help="create the data folder, which must not exist, and delete it at exit"
     )
     up_options.add_arguments(parser)
     lifetime = parser.add_mutually_exclusive_group()
     lifetime.add_argument(
         "-d", "--detach", action="store_true", help="return once the cluster is ready; `quorate down` stops it"
     )
-    lifetime.add_argument("--with-parent", action="store_true", help="stop when the parent process exits")
+    lifetime.add_argument(
+        "--with-parent",
+        metavar="PID",
+        type=int,
+        nargs="?",
+        const=os.getppid(),
+        help="stop when the parent process exits; with its PID, also if it has exited already",
+    )
     parser.add_argument(
         "--timeout",
         metavar="SECONDS",
@@ -74,6 +78,30 @@ def run(arguments: argparse.Namespace) -> int:
     """Run the cluster until SIGINT or SIGTERM, and return 0. Raises UsageError before anything is started."""
     # Fork first: on macOS, a forked child can crash in the resolver if its parent has used it.
     release = detach.fork() if arguments.detach else None
+    with _temporary(arguments.data_dir) if arguments.temporary else nullcontext():
+        return _supervise(arguments, release)
+
+
+@contextmanager
+def _temporary(path: str) -> Iterator[None]:
+    """Create a directory, and delete it at the end of the block. Raises UsageError if it exists."""
+    # These signals wait for the supervisor's handlers, because they would skip the deletion.
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)
+    try:
+        try:
+            os.makedirs(path, 0o700)
+        except FileExistsError:
+            raise UsageError(f"--temporary: {path} exists, expected a new name in --data-dir") from None
+        try:
+            yield
+        finally:
+            shutil.rmtree(path, ignore_errors=True)
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+
+
+def _supervise(arguments: argparse.Namespace, release: Callable[[str], None] | None) -> int:
+    of_a_test = arguments.with_parent is not None
     sizes = up_options.services(arguments)
     service_names = [name for name in SERVICES if name in sizes]
     fixed = up_options.ports(arguments, service_names)
@@ -87,7 +115,7 @@ def run(arguments: argparse.Namespace) -> int:
         raise UsageError(f"--port-base must be from 1 to {65536 - PORTS_SPANNED}, as {PORTS_SPANNED} ports follow it")
     restrict_umask()
     folder = DataFolder(arguments.data_dir, options)
-    first = None if arguments.with_parent else USUAL_BASE
+    first = None if of_a_test else USUAL_BASE
     changes = folder.choose_ports(arguments.nodes, base, first, sizes=sizes, fixed=fixed)
     if options.settings:
         from quorate.node.up_settings import check
@@ -126,22 +154,24 @@ def run(arguments: argparse.Namespace) -> int:
         children,
         folder.lock,
         ready,
+        # A clean shutdown saves data, and waits for members that a fault has removed.
+        0 if arguments.temporary else STOP_SECONDS,
         control=os.path.join(folder.path, CONTROL),
         network=arguments.faults,
-        with_parent=arguments.with_parent,
+        parent=arguments.with_parent,
         description=description,
         console=console,
         repeat_table=sys.stderr.isatty() and not arguments.detach,
         ready_seconds=arguments.timeout or (_DETACH_SECONDS if arguments.detach else math.inf),
     )
     # A test's cluster is not recorded, so that commands never find it by accident.
-    with nullcontext() if arguments.with_parent else discovery.recorded(folder.path):
+    with nullcontext() if of_a_test else discovery.recorded(folder.path):
         return supervisor.run()
 
 
 def _console(arguments: argparse.Namespace, data_dir: str, secured: bool) -> console_launcher.ConsoleLauncher | None:
     """Listen on the console's port. A test's cluster has no console, unless a port is given. Raises UsageError."""
-    if arguments.no_console or (arguments.with_parent and arguments.console_port is None):
+    if arguments.no_console or (arguments.with_parent is not None and arguments.console_port is None):
         return None
     listener = console_launcher.listen(HOST, arguments.console_port)
     if arguments.console_port is None and listener.getsockname()[1] != console_launcher.USUAL_PORT:

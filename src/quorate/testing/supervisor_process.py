@@ -1,0 +1,84 @@
+"""The ``quorate up`` process behind ``Cluster`` and ``quorate run``."""
+
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Final
+
+from quorate.cluster.control_client import ClusterError
+from quorate.cluster.services import SERVICES
+from quorate.testing.parts import ServiceSet
+from quorate.testing.specs import Spec
+
+_STOP_SECONDS: Final = 20.0
+
+
+class SupervisorProcess:
+    """A ``quorate up`` that runs until ``close``. If this process is killed, it stops and cleans up by itself."""
+
+    def __init__(self, options: Sequence[str], data_dir: str | None, *, own_group: bool = False) -> None:
+        """Start the process.
+
+        Args:
+            options: The options of ``quorate up`` that describe the services.
+            data_dir: A directory that is kept, or None for a temporary one.
+            own_group: Whether it gets its own process group, where signals for the caller's group do not reach it.
+        """
+        self._temporary = not data_dir
+        self.data_dir = data_dir or os.path.join(tempfile.gettempdir(), f"quorate-testing-{os.urandom(8).hex()}")
+        self.warnings: list[str] = []
+        """The warnings that it has printed, once ``connect`` has returned."""
+        command = [sys.executable, "-m", "quorate", "up", f"--with-parent={os.getpid()}", "--faults", *options]
+        command += [f"--data-dir={self.data_dir}", *(["--temporary"] if self._temporary else [])]
+        self._errors = tempfile.TemporaryFile()  # noqa: SIM115
+        self._process = subprocess.Popen(
+            command,
+            bufsize=0,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=self._errors,
+            process_group=0 if own_group else None,
+        )
+
+    def connect(self, names: Iterable[str], specs: Mapping[str, Spec] | None = None) -> ServiceSet:
+        """Wait until the services ``names`` are ready for clients, and return them. Raises QuorateError."""
+        assert self._process.stdout is not None
+        is_ready = self._process.stdout.readline() == b"ready\n"
+        if not is_ready:
+            self._process.wait()
+        descriptor = self._errors.fileno()
+        lines = os.pread(descriptor, os.fstat(descriptor).st_size, 0).decode("utf-8", "replace").splitlines()
+        if not is_ready:
+            reason = lines[-1].removeprefix("quorate: ") if lines else "no output"
+            raise ClusterError(f"the cluster does not start: {reason}")
+        self.warnings = [line for line in lines if line.startswith("warning: ")]
+        parts = ServiceSet(self.data_dir, specs)
+        try:
+            for name in set(names) - set(parts.names):
+                # Only an external program can be missing. The search raises the error that says how to install it.
+                if (find := SERVICES[name].program) is not None:
+                    find(os.path.join(self.data_dir, name, "1"))
+            for service in parts.all():
+                service._prepare()
+        except BaseException:
+            parts.close()
+            raise
+        return parts
+
+    def close(self) -> None:
+        """Stop all processes, and remove the temporary directory."""
+        self._process.terminate()
+        try:
+            self._process.wait(_STOP_SECONDS)
+        except subprocess.TimeoutExpired:
+            self._process.kill()
+            self._process.wait()
+        assert self._process.stdout is not None
+        self._process.stdout.close()
+        self._errors.close()
+        if self._temporary:
+            # A supervisor that was killed has left it behind.
+            shutil.rmtree(self.data_dir, ignore_errors=True)
