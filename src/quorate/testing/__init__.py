@@ -15,6 +15,7 @@ from quorate.inspection.kafka import Partition, Record
 from quorate.testing.cluster import Cluster
 from quorate.testing.faults import FaultRule, RequestFaults, Selection
 from quorate.testing.kafka import KafkaService
+from quorate.testing.kafka_container import KafkaContainer
 from quorate.testing.members import Member, Service
 from quorate.testing.redis import RedisService, SentinelService
 from quorate.testing.specs import Kafka, Kv, Registry, Sentinel, ZooKeeper
@@ -26,6 +27,7 @@ __all__ = [
     "ClusterError",
     "FaultRule",
     "Kafka",
+    "KafkaContainer",
     "KafkaService",
     "Kv",
     "KvService",

@@ -85,7 +85,7 @@ def read(environ: Mapping[str, str], overrides: list[Setting], ignored: IgnoredS
     """
     image = bitnami.Variables(environ, ignored) if bitnami.is_used(environ) else None
     cluster_id = "" if image is None else image.cluster_id()
-    from_env = _from_variables(environ if image is None else image.others, ignored)
+    from_env = from_variables(environ if image is None else image.others, ignored)
     environ = environ if image is None else {**environ, **image.others}
     if image is not None and image.mounted_file:
         found = {each.key: each for each in (*_from_file(image.mounted_file), *overrides)}
@@ -146,7 +146,8 @@ def _from_file(path: str) -> list[Setting]:
     return from_properties(properties.read(path), path)
 
 
-def _from_variables(environ: Mapping[str, str], ignored: IgnoredSettings) -> dict[str, Setting]:
+def from_variables(environ: Mapping[str, str], ignored: IgnoredSettings) -> dict[str, Setting]:
+    """Return the settings that the ``KAFKA_*`` variables name, by key, without any defaults. Raises ConfigError."""
     found: dict[str, Setting] = {}
     for variable, value in sorted(environ.items()):
         is_service = variable.endswith("_PORT") and value.startswith(_SERVICE_ADDRESS)
