@@ -240,6 +240,10 @@ class Service:
         """
         self._control.request("advance", service=self.name, seconds=seconds)
 
+    def env(self) -> dict[str, str]:
+        """Return the environment variables with which another process can connect."""
+        raise NotImplementedError
+
     def reset(self) -> None:
         """Delete everything that clients have stored."""
         raise NotImplementedError

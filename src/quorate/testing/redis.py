@@ -61,6 +61,13 @@ class RedisService(_RespService):
     name = "redis"
     leader_role = "master"
 
+    def env(self) -> dict[str, str]:
+        """Return ``REDIS_HOSTS``, which begins with the first master, and those that apply of the following.
+
+        They are ``REDIS_PASSWORD``, ``_CA_FILE``, ``_CERT_FILE`` and ``_KEY_FILE``.
+        """
+        return self._env("REDIS", HOSTS=",".join(self.addresses), PASSWORD=self.password)
+
     def reset(self) -> None:
         """Delete all keys, scripts and functions."""
         master = self.leader.address

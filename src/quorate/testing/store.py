@@ -9,7 +9,7 @@ from typing import Any, Final
 from urllib.parse import quote
 
 from quorate.cluster.control_client import ClusterError
-from quorate.cluster.services import HOST
+from quorate.common.address import split_host_port
 from quorate.kv.client.aio import Client
 from quorate.testing.blocking_client import TIMEOUT_S
 from quorate.testing.faults import RequestFaults
@@ -23,9 +23,13 @@ class _Consul(HostsService):
     name = "kv"
 
     @property
+    def _host(self) -> str:
+        return split_host_port(self.addresses[0])[0]
+
+    @property
     def consul(self) -> str:
         """The addresses of Consul's API, as ``host:port,host:port,…``. A client may use any of them."""
-        return ",".join(f"{HOST}:{member.ports['http']}" for member in self.members)
+        return ",".join(f"{self._host}:{member.ports['http']}" for member in self.members)
 
     @property
     def faults(self) -> RequestFaults:
@@ -57,7 +61,7 @@ class _Consul(HostsService):
         py-consul takes only one address. It gets that of a follower, so that a test can kill the leader.
         """
         return {
-            "host": HOST,
+            "host": self._host,
             "port": self._single_port(),
             "token": self.token,
             "scheme": self._scheme,
@@ -66,9 +70,14 @@ class _Consul(HostsService):
         }
 
     def env(self) -> dict[str, str]:
-        """Return the variables that Consul's command and clients read: ``CONSUL_HTTP_ADDR`` and those that apply."""
+        """Return the variables that Consul's command and clients read: ``CONSUL_HTTP_ADDR`` and those that apply.
+
+        That variable names one member. ``CONSUL_HOSTS`` and ``KV_HOSTS`` have the values of ``consul`` and ``hosts``.
+        """
         values = {
-            "CONSUL_HTTP_ADDR": f"{self._scheme}://{HOST}:{self._single_port()}",
+            "KV_HOSTS": self.hosts,
+            "CONSUL_HOSTS": self.consul,
+            "CONSUL_HTTP_ADDR": f"{self._scheme}://{self._host}:{self._single_port()}",
             "CONSUL_HTTP_TOKEN": self.token,
             "CONSUL_CACERT": self.ca_file,
             "CONSUL_CLIENT_CERT": self.certificate_file,
@@ -89,9 +98,9 @@ class _Consul(HostsService):
         """Send a request to ``port``, or to the leader, which need not forward it. Raises ClusterError."""
         port, context = port or self.leader.ports["http"], self.ssl_context()
         connection = (
-            HTTPSConnection(HOST, port, timeout=TIMEOUT_S, context=context)
+            HTTPSConnection(self._host, port, timeout=TIMEOUT_S, context=context)
             if context
-            else HTTPConnection(HOST, port, timeout=TIMEOUT_S)
+            else HTTPConnection(self._host, port, timeout=TIMEOUT_S)
         )
         headers = {"X-Consul-Token": self.token} if self.token else {}
         try:
@@ -133,7 +142,8 @@ class RegistryService(_Consul):
     def eureka(self) -> Sequence[str]:
         """The service URLs for Eureka clients. With ACLs, they contain the token."""
         login = f"admin:{quote(self.token, safe='')}@" if self.token else ""
-        return [f"{self._scheme}://{login}{HOST}:{member.ports['http']}/eureka/" for member in self.members]
+        ports = [member.ports.get("eureka") or member.ports["http"] for member in self.members]
+        return [f"{self._scheme}://{login}{self._host}:{port}/eureka/" for port in ports]
 
     def env(self) -> dict[str, str]:
         """Return Consul's variables, and ``EUREKA_CLIENT_SERVICEURL_DEFAULTZONE`` for Spring Cloud."""

@@ -421,9 +421,12 @@ def test_examples_in_other_languages(program: str, command: list[str]) -> None:
     if shutil.which(program) is None or (program == "java" and not (ROOT / ".deps/kafka/lib").exists()):
         pytest.skip(f"there is no {program}, or no Kafka client for it")
     path = os.pathsep.join((os.path.dirname(sys.executable), os.environ["PATH"]))
+    # Each example says how to run it.
+    (source,) = (ROOT / "examples/testing").glob({"go": "*.go", "node": "*.mjs", "java": "*.java"}[program])
+    options = source.read_text().partition("// Run: quorate run ")[2].partition(" -- ")[0].split()
     done = subprocess.run(
-        command,
-        cwd=ROOT / "examples/testing",
+        [sys.executable, "-m", "quorate", "run", *options, "--", *command],
+        cwd=source.parent,
         env={**os.environ, "PATH": path},
         capture_output=True,
         text=True,

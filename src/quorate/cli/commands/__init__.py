@@ -121,6 +121,11 @@ _GROUPS: dict[str, dict[str, tuple[str, ...]]] = {
         "completion": ("print the completion script for bash, zsh or fish", "completion bash"),
     },
     "testing and verification": {
+        "run": (
+            "run a command, such as your tests, with a cluster of its own",
+            "run --topic orders:3 -- go test ./...",
+            "run --services zookeeper --nodes 1 -- npm test",
+        ),
         "fault": (
             "inject faults into the members of `quorate up`, for tests",
             "fault kill zookeeper/leader",

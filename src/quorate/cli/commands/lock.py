@@ -14,7 +14,7 @@ import subprocess
 import sys
 from typing import Final
 
-from quorate.cli import duration
+from quorate.cli import duration, interrupts
 from quorate.cli.commands.registry import client_options, connection_arguments
 from quorate.errors import QuorateError, UsageError
 from quorate.registry.client.aio import Client
@@ -109,7 +109,7 @@ class _Run:
         if self._child is None:
             assert self._waiting is not None
             self._waiting.cancel()
-        elif number != signal.SIGINT or not _in_foreground():
+        elif number != signal.SIGINT or not interrupts.in_foreground():
             self._child.send_signal(number)
 
     async def _run(self, lock: Lock) -> int:
@@ -146,15 +146,3 @@ async def _report_holders(client: Client, name: str) -> None:
         holders = await client.holders(name)
         if holders:
             sys.stderr.write(f"quorate: waiting for lock {name}, held by {', '.join(holders)}\n")
-
-
-def _in_foreground() -> bool:
-    """Return whether this is the foreground process group, so that Ctrl-C reaches the command directly."""
-    try:
-        terminal = os.open("/dev/tty", os.O_RDONLY | os.O_CLOEXEC)
-    except OSError:
-        return False
-    try:
-        return os.tcgetpgrp(terminal) == os.getpgrp()
-    finally:
-        os.close(terminal)

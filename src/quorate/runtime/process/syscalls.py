@@ -11,6 +11,7 @@ import fcntl
 import functools
 import os
 import resource
+import signal
 import socket
 import sys
 import threading
@@ -409,6 +410,14 @@ def tune_allocator(parameter: int, value: int) -> None:
     """Call mallopt(3), if the C library has it."""
     if (mallopt := _c_function("mallopt")) is not None:
         mallopt(parameter, value)
+
+
+def wait_for_signal(numbers: Collection[int]) -> tuple[int, bool]:
+    """Wait for one of these blocked signals. Return it, and whether it is known to come from kill(2)."""
+    if (wait := getattr(signal, "sigwaitinfo", None)) is None:
+        return signal.sigwait(numbers), False
+    found = wait(numbers)
+    return found.si_signo, found.si_code <= 0
 
 
 def has_parent_death_signal() -> bool:

@@ -1,0 +1,192 @@
+"""``quorate run``: runs a command with a cluster of its own, whose addresses are in the command's environment.
+
+The exit status is that of the command, or 128 plus the number of the signal that ended it. As with ``env`` and
+``docker run``, it is 125 if the cluster does not start, 126 if the command cannot be executed, and 127 if it is
+missing.
+
+Signals stay blocked in all threads, and the main thread waits for them. So none can interrupt the clean-up.
+"""
+
+import argparse
+import os
+import re
+import shutil
+import signal
+import subprocess
+import sys
+import threading
+from collections.abc import Callable, Collection, Sequence
+from concurrent.futures import Future
+from contextlib import closing, suppress
+from typing import Final, NamedTuple
+
+from quorate.cli import interrupts, logs, up_options
+from quorate.cluster import discovery
+from quorate.common.text_table import printable
+from quorate.errors import QuorateError, UsageError
+from quorate.inspection.errors import AlreadyExistsError
+from quorate.runtime.process import pdeathsig, syscalls
+from quorate.testing.kafka import KafkaService
+from quorate.testing.supervisor_process import SupervisorProcess
+
+_NO_CLUSTER: Final = 125
+_NOT_EXECUTABLE: Final = 126
+_NOT_FOUND: Final = 127
+_SIGNALLED: Final = 128
+_KEYBOARD: Final = (signal.SIGINT, signal.SIGQUIT)
+_FORWARDED: Final = (*_KEYBOARD, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
+_TOPIC: Final = re.compile(r"([\w.-]{1,249})(?::([1-9][0-9]{0,8})(?::([1-9]))?)?", re.ASCII)
+_OTHER_SERVERS: Final = re.compile(r"QUORATE_(KAFKA|ZOOKEEPER|KV|HTTP|CACERT|CERT|CERT_KEY)")
+"""The variables that would direct Quorate's commands to other servers than those of ``QUORATE_DATA_DIR``."""
+
+
+class _Topic(NamedTuple):
+    name: str
+    partitions: int | None
+    replication_factor: int | None
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.usage = "%(prog)s [OPTION …] -- COMMAND [ARGUMENT …]"
+    parser.add_argument(
+        "--topic",
+        metavar="NAME[:PARTITIONS[:REPLICAS]]",
+        type=_topics,
+        action="extend",
+        default=[],
+        help="a Kafka topic to create first, such as orders:3 (may be repeated)",
+    )
+    up_options.add_arguments(parser)
+    parser.set_defaults(services="kafka")
+    parser.add_argument(
+        "--data-dir", metavar="DIR", help="keep the data and the logs in this folder (default: a temporary one)"
+    )
+    parser.add_argument(
+        "--timeout",
+        metavar="SECONDS",
+        type=float,
+        default=120.0,
+        help="fail if the members' start takes longer (default: %(default)g)",
+    )
+    logs.add_argument(parser)
+    parser.add_argument("words", metavar="COMMAND", nargs=argparse.REMAINDER, help="the command and its arguments")
+
+
+def _topics(text: str) -> list[_Topic]:
+    topics = []
+    for item in text.split(","):
+        if (match := _TOPIC.fullmatch(item)) is None:
+            raise argparse.ArgumentTypeError(f"invalid value {item!r}, expected for example orders or orders:3")
+        name, *counts = match.groups()
+        topics.append(_Topic(name, *(int(count) if count else None for count in counts)))
+    return topics
+
+
+def run(arguments: argparse.Namespace) -> int:
+    """Return the exit status, once the cluster has stopped. Raises UsageError before anything is started."""
+    words = arguments.words[1:] if arguments.words[:1] == ["--"] else arguments.words
+    if not words:
+        raise UsageError("a command to run is missing (see quorate run --help)")
+    names = _services(arguments)
+    if shutil.which(words[0]) is None and not (os.sep in words[0] and os.path.exists(words[0])):
+        _report(f"{words[0]}: there is no such command")
+        return _NOT_FOUND
+
+    # A signal that was ignored at start-up (nohup) stays ignored, also in the command.
+    signals = [signal.SIGCHLD, *(number for number in _FORWARDED if signal.getsignal(number) != signal.SIG_IGN)]
+    signal.signal(signal.SIGCHLD, lambda *_: None)  # without a handler, macOS discards it
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, signals)
+    options = [*up_options.words(arguments), f"--timeout={arguments.timeout}", f"--log-level={arguments.log_level}"]
+    # The cluster must survive Ctrl-C for the tests' teardown, and a SIGKILL of this group for its own clean-up.
+    with closing(SupervisorProcess(options, arguments.data_dir, own_group=True)) as supervisor:
+        started = _in_background(lambda: _prepare(supervisor, names, arguments.topic))
+        while (number := signal.sigwait(signals)) == signal.SIGCHLD and not started.done():
+            pass
+        if number != signal.SIGCHLD:
+            return _SIGNALLED + number
+        try:
+            environment = started.result()
+        except (QuorateError, OSError) as error:
+            _report(str(error))
+            return _NO_CLUSTER
+        return _execute(words, environment, signals, mask)
+
+
+def _services(arguments: argparse.Namespace) -> Collection[str]:
+    """Check the options, hide the secrets among them, and return the services to start. Raises UsageError."""
+    names = up_options.services(arguments)
+    up_options.settings(arguments, names)
+    up_options.ports(arguments, names)
+    topics = [topic.name for topic in arguments.topic]
+    if topics and "kafka" not in names:
+        raise UsageError("--topic: kafka is not started; add it to --services")
+    for name in topics:
+        if topics.count(name) > 1:
+            raise UsageError(f"--topic: {name} is given more than once")
+    return names
+
+
+def _in_background(work: Callable[[], dict[str, str]]) -> Future[dict[str, str]]:
+    """Call ``work`` on a thread that does not delay the exit. SIGCHLD tells the main thread that it has ended."""
+    future: Future[dict[str, str]] = Future()
+
+    def call() -> None:
+        try:
+            future.set_result(work())
+        except Exception as error:
+            future.set_exception(error)
+        os.kill(os.getpid(), signal.SIGCHLD)
+
+    threading.Thread(target=call, daemon=True).start()
+    return future
+
+
+def _prepare(supervisor: SupervisorProcess, names: Collection[str], topics: Sequence[_Topic]) -> dict[str, str]:
+    """Wait for the cluster, create the topics, and return the command's environment."""
+    environment = {name: value for name, value in os.environ.items() if not _OTHER_SERVERS.fullmatch(name)}
+    with closing(supervisor.connect(names)) as parts:
+        for warning in supervisor.warnings:
+            _report(warning)
+        for topic in topics:
+            try:
+                parts.get(KafkaService).create_topic(*topic)
+            except AlreadyExistsError:
+                _report(f"warning: {supervisor.data_dir} already has the topic {topic.name}, which is not changed")
+        for service in parts.all():
+            environment |= service.env()
+    return environment | {discovery.VARIABLE: os.path.abspath(supervisor.data_dir)}
+
+
+def _execute(words: list[str], environment: dict[str, str], signals: Collection[int], mask: Collection[int]) -> int:
+    """Run the command with the signal ``mask``, forward the ``signals`` to it, and return its exit status."""
+    die_with_parent = pdeathsig.die_with_parent(signal.SIGTERM)
+
+    def before_exec() -> None:
+        die_with_parent()
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+
+    try:
+        # The command inherits all of the caller's descriptors, such as those of make's job server.
+        child = subprocess.Popen(words, env=environment, close_fds=False, preexec_fn=before_exec)
+    except OSError as error:
+        _report(f"{words[0]} cannot be executed: {(error.strerror or str(error)).lower()}")
+        return _NOT_EXECUTABLE
+    while (status := child.poll()) is None:
+        number, from_process = syscalls.wait_for_signal(signals)
+        has_received = number in _KEYBOARD and not from_process and _shares_the_terminal(child.pid)
+        if number != signal.SIGCHLD and not has_received:
+            child.send_signal(number)
+    return status if status >= 0 else _SIGNALLED - status
+
+
+def _shares_the_terminal(pid: int) -> bool:
+    """Return whether a key such as Ctrl-C signals both this process and its child."""
+    try:
+        return os.getpgid(pid) == os.getpgrp() and interrupts.in_foreground()
+    except OSError:
+        return False
+
+
+def _report(message: str) -> None:
+    with suppress(OSError):
+        sys.stderr.write(f"quorate: {printable(message)}\n")

@@ -1,0 +1,222 @@
+"""``quorate run``: the command's environment, terminal, signals and exit status, and the clean-up after each end."""
+
+import json
+import os
+import select
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import psutil
+import pytest
+from tests.support.processes import wait_until
+
+from quorate.cli.main import main
+
+pytestmark = pytest.mark.slow
+
+TIMEOUT_S = 120.0
+QUORATE = (sys.executable, "-m", "quorate")
+SMALL = ("--services", "zookeeper=1")
+WAITS = ("sh", "-c", "echo started; exec cat")
+REPORTS_SIGNALS = """
+import os, signal, sys
+numbers = signal.SIGINT, signal.SIGUSR1, signal.SIGTERM
+assert not signal.pthread_sigmask(signal.SIG_BLOCK, numbers)
+print("started", os.isatty(0) and os.tcgetpgrp(0) == os.getpgrp(), flush=True)
+while (number := signal.sigwait(numbers)) != signal.SIGTERM:
+    print(signal.Signals(number).name, flush=True)
+sys.exit(os.spawnv(os.P_WAIT, sys.executable, [sys.executable, "-m", "quorate", "znode", "list", "/"]) or 7)
+"""
+
+
+class Run:
+    """A ``quorate run`` with a session and a temporary directory of its own."""
+
+    def __init__(self, folder: Path, *words: str, prefix: tuple[str, ...] = (), **options: Any) -> None:
+        self.folder = folder
+        self.process = subprocess.Popen(
+            [*prefix, *QUORATE, "run", *words],
+            bufsize=0,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            env={**os.environ, "TMPDIR": str(folder), "QUORATE_KAFKA": "127.0.0.1:1"},
+            start_new_session=True,
+            **{"stdin": subprocess.PIPE, **options},
+        )
+
+    def line(self) -> str:
+        assert self.process.stdout is not None
+        assert select.select([self.process.stdout], [], [], TIMEOUT_S)[0]
+        return str(self.process.stdout.readline().decode().strip())
+
+    def processes(self) -> list[psutil.Process]:
+        found = []
+        for pid in psutil.pids():
+            with suppress(OSError, psutil.Error):
+                if os.getsid(pid) == self.process.pid and psutil.Process(pid).status() != psutil.STATUS_ZOMBIE:
+                    found.append(psutil.Process(pid))
+        return found
+
+    def ended(self, data: bytes | None = None) -> tuple[int, str, str]:
+        """Return the status and the output, and check that nothing is left."""
+        if data is None:
+            self.process.wait(TIMEOUT_S)
+        out, err = self.process.communicate(data, TIMEOUT_S)
+        assert (self.processes(), os.listdir(self.folder)) == ([], [])
+        return self.process.returncode, out.decode(), err.decode()
+
+
+Start = Callable[..., Run]
+
+
+@pytest.fixture
+def start() -> Iterator[Start]:
+    runs: list[Run] = []
+    # The path is short enough for the supervisor's sockets.
+    with tempfile.TemporaryDirectory(dir="/tmp") as folder:
+
+        def starter(*words: str, **options: Any) -> Run:
+            runs.append(Run(Path(tempfile.mkdtemp(dir=folder)), *words, **options))
+            return runs[-1]
+
+        yield starter
+        for run in runs:
+            with run.process:
+                for process in run.processes():
+                    with suppress(psutil.Error):
+                        process.kill()
+
+
+def test_parallel_runs_have_their_own_topics_and_settings(start: Start) -> None:
+    script = 'echo "$KAFKA_BOOTSTRAP_SERVERS"; read status; "$@" topic list --json; exit $status'
+    command = ("--", "sh", "-c", script, "sh", *QUORATE)
+    first = start("--nodes", "1", "--topic", "orders:3,refunds", "--set", "kafka.num.partitions=2", *command)
+    second = start("--nodes", "1", "--topic", "orders:1:1", *command)
+    assert len({first.line(), second.line(), ""}) == 3
+    for run, status, topics in ((first, 0, {"orders": 3, "refunds": 2}), (second, 42, {"orders": 1})):
+        found, out, err = run.ended(f"{status}\n".encode())
+        assert (found, err) == (status, "")
+        assert {topic["name"]: len(topic["partitions"]) for topic in map(json.loads, out.splitlines())} == topics
+
+
+def test_variables_follow_the_bind_address(start: Start) -> None:
+    script = "env | grep -E '_(HOSTS|ADDR|DEFAULTZONE)='; echo; cat"
+    run = start("--services", "registry,sentinel", "--nodes", "1", "--bind", "127.0.0.2", "sh", "-c", script)
+    found = dict(line.partition("=")[::2] for line in iter(run.line, ""))
+    hosts = [f"{name}_HOSTS" for name in ("ZOOKEEPER", "KV", "CONSUL", "REDIS", "REDIS_SENTINEL")]
+    for name in (*hosts, "CONSUL_HTTP_ADDR", "EUREKA_CLIENT_SERVICEURL_DEFAULTZONE"):
+        host, port = found[name].removeprefix("http://").removesuffix("/eureka/").split(":")
+        assert host == "127.0.0.2"
+        socket.create_connection((host, int(port)), TIMEOUT_S).close()
+    assert run.ended(b"")[0] == 0
+
+
+def test_kept_data_and_inherited_descriptors(start: Start, tmp_path: Path) -> None:
+    words = ("--nodes", "1", "--topic", "orders", "--data-dir", str(tmp_path / "data"))
+    assert start(*words, "true").ended() == (0, "", "")
+    redirected = ("sh", "-c", 'exec "$@" 3>&1', "sh")
+    assert start(*words, "sh", "-c", "echo third >&3", prefix=redirected).ended() == (
+        0,
+        "third\n",
+        f"quorate: warning: {tmp_path}/data already has the topic orders, which is not changed\n",
+    )
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
+def test_a_signal_ends_the_command(start: Start, number: signal.Signals) -> None:
+    # The test runner may ignore SIGHUP.
+    run = start(*SMALL, *WAITS, preexec_fn=lambda: signal.signal(number, signal.SIG_DFL))
+    assert run.line() == "started"
+    run.process.send_signal(number)
+    assert run.ended() == (128 + number, "", "")
+
+
+def test_an_ignored_signal_stays_ignored(start: Start) -> None:
+    run = start(*SMALL, *WAITS, prefix=("sh", "-c", 'trap "" HUP; exec "$@"', "sh"))
+    assert run.line() == "started"
+    os.killpg(run.process.pid, signal.SIGHUP)
+    assert run.ended(b"alive") == (0, "alive", "")
+
+
+def test_ctrl_c_reaches_the_command_once_and_spares_the_cluster(start: Start) -> None:
+    keyboard, terminal = os.openpty()
+    # A session leader acquires the first terminal that it opens.
+    attached = ("sh", "-c", f'exec "$@" <>{os.ttyname(terminal)}', "sh")
+    try:
+        run = start(*SMALL, sys.executable, "-c", REPORTS_SIGNALS, prefix=attached)
+        assert run.line() == "started True"
+        # While it is stopped, a forwarded signal cannot merge with the terminal's.
+        run.process.send_signal(signal.SIGSTOP)
+        wrapper = psutil.Process(run.process.pid)
+        wait_until(lambda: wrapper.status() == psutil.STATUS_STOPPED, TIMEOUT_S, "the stop")
+        os.write(keyboard, b"\x03")
+        assert run.line() == "SIGINT"
+        run.process.send_signal(signal.SIGCONT)
+        for number in (signal.SIGUSR1, signal.SIGINT):
+            run.process.send_signal(number)
+            assert run.line() == number.name
+        run.process.terminate()
+        status, out, err = run.ended()
+        assert (status, err) == (7, "")
+        assert "zookeeper" in out
+    finally:
+        os.close(keyboard)
+        os.close(terminal)
+
+
+@pytest.mark.parametrize("kill", [os.kill, os.killpg])
+def test_clean_up_after_sigkill(start: Start, kill: Callable[[int, int], None]) -> None:
+    run = start(*SMALL, *WAITS)
+    assert run.line() == "started"
+    kill(run.process.pid, signal.SIGKILL)
+    wait_until(lambda: not run.processes(), TIMEOUT_S, "the end of all processes")
+    assert run.ended() == (-signal.SIGKILL, "", "")
+
+
+@pytest.mark.parametrize(("number", "status"), [(signal.SIGINT, 130), (signal.SIGKILL, -signal.SIGKILL)])
+def test_a_signal_during_the_start(start: Start, tmp_path: Path, number: signal.Signals, status: int) -> None:
+    security = tmp_path / "security.toml"
+    os.mkfifo(security)
+    run = start(*SMALL, "--security", str(security), "echo", "started")
+    # The supervisor waits for the end of this file.
+    with security.open("wb"):
+        run.process.send_signal(number)
+    wait_until(lambda: not run.processes(), TIMEOUT_S, "the end of all processes")
+    assert run.ended() == (status, "", "")
+
+
+@pytest.mark.parametrize(
+    ("words", "status", "message"),
+    [
+        (["--", "no-such-command"], 127, "no-such-command: there is no such command"),
+        ([*SMALL, "/dev/null"], 126, "/dev/null cannot be executed: permission denied"),
+        (["--set", "kafka.num.partitions=many", "echo"], 125, "the cluster does not start: --set for kafka: "),
+        (["--nodes", "1", "--topic", "orders:1:3", "echo"], 125, "orders"),
+    ],
+)
+def test_a_failure_is_one_line(start: Start, words: list[str], status: int, message: str) -> None:
+    found, out, err = start(*words).ended()
+    assert (found, out, err.count("\n")) == (status, "", 1), err
+    assert message in err
+
+
+@pytest.mark.parametrize(
+    ("words", "message"),
+    [
+        (["--"], "a command to run is missing"),
+        (["--topic", "orders:0", "true"], "--topic: invalid value 'orders:0'"),
+        (["--topic", "a", "--topic", "a:2", "true"], "--topic: a is given more than once"),
+        ([*SMALL, "--topic", "a", "true"], "--topic: kafka is not started"),
+        (["--services", "etcd", "true"], "there is no service 'etcd'"),
+    ],
+)
+def test_usage_errors(capsys: pytest.CaptureFixture[str], words: list[str], message: str) -> None:
+    assert main(["run", *words]) == 2
+    assert message in capsys.readouterr().err
