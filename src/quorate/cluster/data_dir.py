@@ -18,7 +18,7 @@ import os
 import random
 import socket
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from quorate import __version__
@@ -300,10 +300,14 @@ def log_files(path: str) -> dict[str, str]:
     }
 
 
-def wait_until_unlocked(path: str, seconds: float) -> None:
-    """Wait until the supervisor of a data directory and all its members have exited. Raises QuorateError."""
-    deadline = time.monotonic() + seconds
+def wait_until_unlocked(path: str, seconds: float, stop: Callable[[], object] = lambda: None) -> None:
+    """Wait until the supervisor of a data directory and all its members have exited. Raises QuorateError.
+
+    ``stop`` is called once the lock file is open, because a temporary cluster deletes that file when it stops.
+    """
     with open(os.path.join(path, LOCK), "rb") as lock:
+        stop()
+        deadline = time.monotonic() + seconds
         while True:
             try:
                 fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)

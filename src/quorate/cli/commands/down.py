@@ -1,9 +1,11 @@
 """``quorate down``: stops the running ``quorate up``, and returns once all its processes have ended.
 
-The data is kept. It is not an error if no cluster is running, so that clean-up scripts can always call it.
+The data is kept, unless the cluster was started with ``--temporary``. It is not an error if no cluster is running, so
+that clean-up scripts can always call it.
 """
 
 import argparse
+import os
 import sys
 from contextlib import closing
 
@@ -28,7 +30,6 @@ def run(arguments: argparse.Namespace) -> int:
         sys.stderr.write(f"nothing to stop: {error}\n")
         return 0
     with closing(ControlClient(folder)) as control:
-        control.request("shutdown")
-    wait_until_unlocked(folder, _STOP_SECONDS)
-    sys.stderr.write(f"stopped the cluster in {folder}; its data is kept\n")
+        wait_until_unlocked(folder, _STOP_SECONDS, lambda: control.request("shutdown"))
+    sys.stderr.write(f"stopped the cluster in {folder}; its data is {'kept' if os.path.isdir(folder) else 'deleted'}\n")
     return 0

@@ -78,7 +78,11 @@ def run(arguments: argparse.Namespace) -> int:
     """Run the cluster until SIGINT or SIGTERM, and return 0. Raises UsageError before anything is started."""
     # Fork first: on macOS, a forked child can crash in the resolver if its parent has used it.
     release = detach.fork() if arguments.detach else None
-    with _temporary(arguments.data_dir) if arguments.temporary else nullcontext():
+    if not arguments.temporary:
+        return _supervise(arguments, release)
+    # For a path such as new/../old/., makedirs would not report that the directory exists.
+    arguments.data_dir = os.path.realpath(arguments.data_dir)
+    with _temporary(arguments.data_dir):
         return _supervise(arguments, release)
 
 
@@ -92,10 +96,15 @@ def _temporary(path: str) -> Iterator[None]:
             os.makedirs(path, 0o700)
         except FileExistsError:
             raise UsageError(f"--temporary: {path} exists, expected a new name in --data-dir") from None
+        # While it is open, a directory that takes its place cannot get the same inode.
+        created = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         try:
             yield
         finally:
-            shutil.rmtree(path, ignore_errors=True)
+            with suppress(OSError):
+                if os.path.samestat(os.fstat(created), os.stat(path)):
+                    shutil.rmtree(path, ignore_errors=True)
+            os.close(created)
     finally:
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
