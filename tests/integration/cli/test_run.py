@@ -106,6 +106,16 @@ def test_parallel_runs_have_their_own_topics_and_settings(start: Start) -> None:
         assert {topic["name"]: len(topic["partitions"]) for topic in map(json.loads, out.splitlines())} == topics
 
 
+@pytest.mark.parametrize(
+    ("ending", "status"), [("true", 1), ("exit 3", 3), ('! "$@" znode create /a --timeout 120', 0)]
+)
+def test_a_rule_that_never_fired_fails_a_command_that_succeeds(start: Start, ending: str, status: int) -> None:
+    script = f'"$@" fault add zookeeper error create --error NoAuth && {ending} 2>/dev/null'
+    found, out, err = start(*SMALL, "sh", "-c", script, "sh", *QUORATE).ended()
+    message = "quorate: the rule `zookeeper error NO_AUTH create times=1` never fired\n"
+    assert (found, out, err) == (status, "1\n", message * (status == 1))
+
+
 def test_variables_follow_the_bind_address(start: Start) -> None:
     script = "env | grep -E '_(HOSTS|ADDR|DEFAULTZONE)='; echo; cat"
     run = start("--services", "registry,sentinel", "--nodes", "1", "--bind", "127.0.0.2", "sh", "-c", script)

@@ -2,7 +2,7 @@
 
 The exit status is that of the command, or 128 plus the number of the signal that ended it. As with ``env`` and
 ``docker run``, it is 125 if the cluster does not start, 126 if the command cannot be executed, and 127 if it is
-missing.
+missing. It is 1 if the command succeeds although one of its fault rules never fired.
 
 Signals stay blocked in all threads, and the main thread waits for them. So none can interrupt the clean-up.
 """
@@ -22,6 +22,7 @@ from typing import Final, NamedTuple
 
 from quorate.cli import interrupts, logs, up_options
 from quorate.cluster import discovery
+from quorate.cluster.control_client import ClusterError, ControlClient, never_fired
 from quorate.common.text_table import printable
 from quorate.errors import QuorateError, UsageError
 from quorate.inspection.errors import AlreadyExistsError
@@ -83,7 +84,7 @@ def _topics(text: str) -> list[_Topic]:
 
 
 def run(arguments: argparse.Namespace) -> int:
-    """Return the exit status, once the cluster has stopped. Raises UsageError before anything is started."""
+    """Return the exit status, once the cluster has stopped. Raises UsageError or ClusterError."""
     words = arguments.words[1:] if arguments.words[:1] == ["--"] else arguments.words
     if not words:
         raise UsageError("a command to run is missing (see quorate run --help)")
@@ -109,7 +110,18 @@ def run(arguments: argparse.Namespace) -> int:
         except (QuorateError, OSError) as error:
             _report(str(error))
             return _NO_CLUSTER
-        return _execute(words, environment, signals, mask)
+        status = _execute(words, environment, signals, mask)
+        if status == 0:
+            _check_rules(supervisor.data_dir)
+        return status
+
+
+def _check_rules(data_dir: str) -> None:
+    """Raise ClusterError if a fault rule never fired, because a test has then passed without its fault."""
+    # The command may have stopped the cluster with `quorate down`.
+    with suppress(UsageError), closing(ControlClient(data_dir)) as control:
+        if failure := never_fired(control.request("rules")):
+            raise ClusterError(failure)
 
 
 def _services(arguments: argparse.Namespace) -> Collection[str]:
