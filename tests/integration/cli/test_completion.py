@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 from tests.support.commands import TIMEOUT_S
 
+from quorate.cli.commands import COMMANDS
 from quorate.cli.commands.completion import candidates
 
 TYPED = {
@@ -52,6 +53,14 @@ TYPED = {
 )
 def test_candidates(line: str, expected: str) -> None:
     assert sorted(candidates(line)) == sorted(expected.split())
+
+
+def test_descriptions_are_plain_text(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Python 3.15 colours the values in a help text."""
+    monkeypatch.setenv("FORCE_COLOR", "1")
+    assert candidates("quorate run --time")["--timeout"].endswith("(default: 120)")
+    for name in COMMANDS:
+        assert all(text.isprintable() for text in candidates(f"quorate {name} --").values())
 
 
 @pytest.fixture

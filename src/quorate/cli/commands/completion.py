@@ -116,27 +116,29 @@ def _following(parser: argparse.ArgumentParser, words: Sequence[str], current: s
         elif upcoming is not None and upcoming.nargs not in ("*", "+"):
             del positionals[0]
     if expecting is not None:
-        return _values(parser, expecting)
+        return _values(expecting)
     option, equals, _ = current.partition("=")
     if equals and option in options:
-        return {f"{option}={name}": purpose for name, purpose in _values(parser, options[option]).items()}
-    return _options(parser) if current.startswith("-") or not positionals else _values(parser, positionals[0])
+        return {f"{option}={name}": purpose for name, purpose in _values(options[option]).items()}
+    return _options(parser) if current.startswith("-") or not positionals else _values(positionals[0])
 
 
 def _options(parser: argparse.ArgumentParser) -> dict[str, str]:
     return {
-        option: _description(parser, action)
+        option: _description(action)
         for option, action in parser._option_string_actions.items()
         if option.startswith("--") and action.help != argparse.SUPPRESS
     }
 
 
-def _values(parser: argparse.ArgumentParser, action: argparse.Action) -> dict[str, str]:
+def _values(action: argparse.Action) -> dict[str, str]:
     found = dict.fromkeys(map(str, action.choices or ()), "")
     if isinstance(action, argparse._SubParsersAction):
-        found |= {choice.dest: _description(parser, choice) for choice in action._choices_actions}
+        found |= {choice.dest: _description(choice) for choice in action._choices_actions}
     return found
 
 
-def _description(parser: argparse.ArgumentParser, action: argparse.Action) -> str:
-    return " ".join(parser._get_formatter()._expand_help(action).split()) if action.help else ""
+def _description(action: argparse.Action) -> str:
+    """Expand a help text. The formatter of argparse would add colours, from Python 3.15 on."""
+    values = {**vars(action), "choices": ", ".join(map(str, action.choices or ()))}
+    return " ".join(((action.help or "") % values).split())
