@@ -32,23 +32,31 @@ assert not signal.pthread_sigmask(signal.SIG_BLOCK, numbers)
 print("started", os.isatty(0) and os.tcgetpgrp(0) == os.getpgrp(), flush=True)
 while (number := signal.sigwait(numbers)) != signal.SIGTERM:
     print(signal.Signals(number).name, flush=True)
-sys.exit(os.spawnv(os.P_WAIT, sys.executable, [sys.executable, "-m", "quorate", "znode", "list", "/"]) or 7)
+command = [sys.executable, "-m", "quorate", "znode", "list", "/", "--timeout", "120"]
+sys.exit(os.spawnv(os.P_WAIT, sys.executable, command) or 7)
 """
+
+
+def restore_signals() -> None:
+    """Undo ``nohup`` and the ``&`` of a script, with which the test runner may have been started."""
+    for number in (signal.SIGINT, signal.SIGHUP):
+        signal.signal(number, signal.SIG_DFL)
 
 
 class Run:
     """A ``quorate run`` with a session and a temporary directory of its own."""
 
-    def __init__(self, folder: Path, *words: str, prefix: tuple[str, ...] = (), **options: Any) -> None:
+    def __init__(self, folder: Path, *words: str, prefix: tuple[str, ...] = ()) -> None:
         self.folder = folder
         self.process = subprocess.Popen(
             [*prefix, *QUORATE, "run", *words],
             bufsize=0,
+            stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
             env={**os.environ, "TMPDIR": str(folder), "QUORATE_KAFKA": "127.0.0.1:1"},
             start_new_session=True,
-            **{"stdin": subprocess.PIPE, **options},
+            preexec_fn=restore_signals,
         )
 
     def line(self) -> str:
@@ -95,7 +103,7 @@ def start() -> Iterator[Start]:
 
 
 def test_parallel_runs_have_their_own_topics_and_settings(start: Start) -> None:
-    script = 'echo "$KAFKA_BOOTSTRAP_SERVERS"; read status; "$@" topic list --json; exit $status'
+    script = 'echo "$KAFKA_BOOTSTRAP_SERVERS"; read status; "$@" topic list --json --timeout 120; exit $status'
     command = ("--", "sh", "-c", script, "sh", *QUORATE)
     first = start("--nodes", "1", "--topic", "orders:3,refunds", "--set", "kafka.num.partitions=2", *command)
     second = start("--nodes", "1", "--topic", "orders:1:1", *command)
@@ -141,8 +149,7 @@ def test_kept_data_and_inherited_descriptors(start: Start, tmp_path: Path) -> No
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
 def test_a_signal_ends_the_command(start: Start, number: signal.Signals) -> None:
-    # The test runner may ignore SIGHUP.
-    run = start(*SMALL, *WAITS, preexec_fn=lambda: signal.signal(number, signal.SIG_DFL))
+    run = start(*SMALL, *WAITS)
     assert run.line() == "started"
     run.process.send_signal(number)
     assert run.ended() == (128 + number, "", "")
