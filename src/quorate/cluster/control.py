@@ -113,6 +113,8 @@ class ControlServer:
         """The clock offset that all members have confirmed, by service."""
         self._held: dict[str, bytes] = {}
         """The fault state that each member's process has confirmed, by member."""
+        self._sent: dict[str, bytes] = {}
+        """The fault state that was last sent to each member's process, which may be paused."""
         self._folder = folder
         self._rules: RuleBook | None = None
         path = os.path.join(folder, "control")
@@ -334,7 +336,8 @@ class ControlServer:
                 self._held[child.name] = ours.recv(_LINE_MAX)
 
         self._selector.register(ours, selectors.EVENT_READ, lambda _: hear())
-        ours.send(self._state(child))
+        self._sent[child.name] = self._state(child)
+        ours.send(self._sent[child.name])
         return theirs
 
     def _hang_up(self, child: Child) -> None:
@@ -383,9 +386,10 @@ class ControlServer:
         fault_states = {name: self._state(child) for name, child in self._children.items() if child.line is not None}
         for name, state in fault_states.items():
             line = self._children[name].line
-            if line is not None and self._held.get(name) != state:
+            if line is not None and self._sent[name] != state:
                 with suppress(OSError):  # the process has died, and its successor gets the state at start-up
                     line.send(state)
+                    self._sent[name] = state
 
         def held() -> bool:
             # Another client may have changed the state meanwhile.
