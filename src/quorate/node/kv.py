@@ -238,7 +238,7 @@ class KvProcess:
                 from quorate.cluster.faults import consul, kv
 
                 env.request_rules.parsers[config.address("client")[1]] = "kv", kv.parse
-                route = consul.with_faults(env, env.request_rules, route)
+                route = consul.with_faults(env.request_rules, route)
             http = create_http_server(env, route, store.api.router, hosts, backlog)
             http.headers = default_policy_header(access.default_allow or not access.enabled)
             self._listeners.append(tls.clients.listen(*config.address("http"), http.accept))

@@ -3,9 +3,8 @@
 from collections.abc import Callable
 from typing import Final
 
-from quorate.common.environment import MILLISECOND, Environment
 from quorate.net.http.message import Pending, Request, Response, Router, error_response
-from quorate.runtime.net.request_rules import RequestRules, crash_if_due
+from quorate.runtime.net.request_rules import RequestRules, crash_if_due, refund
 
 OPERATIONS: Final = {method: method for method in ("GET", "PUT", "POST", "DELETE")}
 ERRORS: Final = ("400", "401", "403", "404", "408", "409", "413", "429", "500", "502", "503", "504")
@@ -14,7 +13,7 @@ SELECTORS: Final = ("path", "key")
 _KEYS: Final = "/v1/kv/"
 
 
-def with_faults(env: Environment, rules: RequestRules, router: Router) -> Router:
+def with_faults(rules: RequestRules, router: Router) -> Router:
     """Return a router that applies the rules, and otherwise calls ``router``."""
 
     def route(request: Request) -> Response | Pending:
@@ -35,7 +34,11 @@ def with_faults(env: Environment, rules: RequestRules, router: Router) -> Router
             else:
                 then(result)
 
-        def fail(_: Response | None = None) -> None:
+        def fail(response: Response | None = None) -> None:
+            if response is not None and response.status >= 400 and request.method != "GET":
+                refund(rule)
+                pending.respond(response)
+                return
             crash_if_due(rule, committed=rule.after_commit)
             if rule.error:
                 pending.respond(error_response(int(rule.error)))
@@ -43,7 +46,7 @@ def with_faults(env: Environment, rules: RequestRules, router: Router) -> Router
                 rules.disconnect(request.peer)
 
         if rule.action == "delay":
-            env.call_at(env.now() + rule.ms * MILLISECOND, lambda: execute(pending.respond))
+            rules.delay(rule, lambda: execute(pending.respond))
         elif rule.after_commit:
             execute(fail)
         else:

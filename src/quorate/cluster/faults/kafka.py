@@ -6,7 +6,15 @@ from typing import Final
 
 from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.network.error_response import error_response
-from quorate.kafka.protocol import Api, ErrorCode, Message, decode_request, encode_response, read_header
+from quorate.kafka.protocol import (
+    Api,
+    ErrorCode,
+    Message,
+    decode_request,
+    decode_response,
+    encode_response,
+    read_header,
+)
 from quorate.kafka.protocol.messages import encode_request
 from quorate.runtime.net.request_rules import FramedRequest
 
@@ -16,6 +24,7 @@ SELECTORS: Final = ("topic", "group")
 
 _BROKER: Final = re.compile(r"broker-\d+-")
 """The start of the client ids with which brokers connect to each other."""
+_WRITES: Final = re.compile(r"Produce|InitProducerId|EndTxn|.*Commit|.*Delete.*|(Add|Create|(Incremental)?Alter).*")
 _SELECTOR_OF: Final = {
     **dict.fromkeys(("topic", "topics", "topic_name", "topic_names", "subscribed_topic_names"), "topic"),
     **dict.fromkeys(("group_id", "groups", "group_ids", "groups_names", "key", "coordinator_keys"), "group"),
@@ -38,8 +47,23 @@ def parse(image: MetadataImage, frame: bytes, opening: bytes) -> FramedRequest |
         response = error_response(header, frame, body, ErrorCode[name])
         return None if response is None else encode_response(header, response)
 
+    operation, has_response = OPERATIONS[header.api], message.get("acks") != 0
+
+    def rejected(response: bytes) -> bool:
+        if not (has_response and _WRITES.fullmatch(operation)):
+            return False
+        return _has_error(decode_response(header.api, header.version, response[4:])[1])
+
     no_op = encode_request(Api.API_VERSIONS, 0, header.correlation_id, header.client_id, {})
-    return FramedRequest(OPERATIONS[header.api], names, frame[4:8], no_op, error, message.get("acks") != 0)
+    return FramedRequest(operation, names, frame[4:8], no_op, error, rejected, has_response)
+
+
+def _has_error(message: Message) -> bool:
+    return any(
+        _has_error(item) if isinstance(item, dict) else field.endswith("error_code") and item
+        for field, value in message.items()
+        for item in (value if isinstance(value, list) else [value])
+    )
 
 
 def _names(image: MetadataImage, message: Message, parent: str) -> Iterator[tuple[str, str]]:

@@ -45,7 +45,14 @@ def parse(frame: bytes, opening: bytes) -> FramedRequest | None:
         return None
     names = {"key": [key.decode(errors="surrogateescape") for key in _keys(op, kind, body)]}
     no_op = wire.request(id_, wire.STATUS, b"")
-    return FramedRequest(OPERATIONS[op, kind], names, frame[:4], no_op, lambda name, _: wire.reply(id_, *ERRORS[name]))
+    return FramedRequest(
+        OPERATIONS[op, kind],
+        names,
+        frame[:4],
+        no_op,
+        error=lambda name, _: wire.reply(id_, *ERRORS[name]),
+        rejected=lambda response: op == wire.WRITE and wire.HEAD.unpack_from(response)[2] != wire.DONE,
+    )
 
 
 def _keys(op: int, kind: int, body: bytes) -> list[bytes]:

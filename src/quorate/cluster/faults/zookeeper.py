@@ -33,6 +33,10 @@ OPERATIONS: Final[dict[int, str]] = {
 ERRORS: Final = [code.name for code in Code if code]
 SELECTORS: Final = ("path",)
 
+_WRITES: Final = ("create", "delete", "setData", "setACL", "multi")
+_FAILED_PART: Final = pack(">i?", -1, False)
+"""The start of the results of a multi that failed. Its header has no error."""
+
 
 def parse(frame: bytes, opening: bytes) -> FramedRequest | None:
     """See ``request_rules.Parser``. The first frame is the handshake."""
@@ -47,8 +51,12 @@ def parse(frame: bytes, opening: bytes) -> FramedRequest | None:
     def error(name: str, response: bytes) -> bytes:
         return pack(">i4s8si", 16, xid, response[8:16], Code[name])
 
+    def rejected(response: bytes) -> bool:
+        failed = any(response[16:20]) or (op == Op.MULTI and response.startswith(_FAILED_PART, 20))
+        return failed and OPERATIONS[op] in _WRITES
+
     exists = pack(">i4siic?", 14, xid, Op.EXISTS, 1, b"/", False)
-    return FramedRequest(OPERATIONS[op], {"path": paths}, xid, exists, error)
+    return FramedRequest(OPERATIONS[op], {"path": paths}, xid, exists, error, rejected)
 
 
 def _paths(op: int, body: bytes) -> list[str]:

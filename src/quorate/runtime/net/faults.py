@@ -25,7 +25,7 @@ from quorate.common.disk import File
 from quorate.common.environment import MILLISECOND, Connection, Handler
 from quorate.errors import RemoteProtocolError
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment, _Listener
-from quorate.runtime.net.request_rules import FramedRequest, Parser, RequestRules, Rule, crash_if_due
+from quorate.runtime.net.request_rules import FramedRequest, Parser, RequestRules, Rule, crash_if_due, refund
 from quorate.runtime.net.stream import Stream
 from quorate.runtime.process.sd_notify import FAULTS
 
@@ -72,7 +72,7 @@ class Faults:
             state = json.loads(message)
             self.ports, self.clients = frozenset(state["ports"]), state["clients"]
             self.delay = state["delay_ms"] / 1000
-            self.rules.active = [Rule(*fields) for fields in state["rules"]]
+            self.rules.update([Rule(*fields) for fields in state["rules"]])
             self._advance(state["advanced_ms"], state["elapsed_ms"])
             for gate in list(self.gates):
                 gate.changed()
@@ -291,11 +291,9 @@ class _FramedProxy(_Proxy):
         self._discarding = False
         """True if the current response is not sent."""
         self._ending = False
-        """True if the connection will be closed at an awaited response. Later requests are lost with it."""
+        """True if the connection will be closed at an awaited response. Later requests wait for that."""
 
     def _deliver(self, data: bytes) -> None:
-        if self._ending:
-            return
         buffer, pieces, at = self._buffer, list[bytes | bytearray](), 0
         buffer += data
         while not (self._held or self._ending):
@@ -332,7 +330,7 @@ class _FramedProxy(_Proxy):
             self._held = True
             if self._connection is not None:
                 self._connection.pause_reading()
-            self.faults.loop.call_later(rule.ms / 1000, self._release)
+            self.faults.rules.delay(rule, self._release)
             return None
         crash_if_due(rule, committed=False)
         self._awaited[request.id] = rule, request
@@ -343,15 +341,29 @@ class _FramedProxy(_Proxy):
 
     def _release(self) -> None:
         self._held = False
-        self._in.put(0, lambda: self._deliver(b""))
+        self._resume()
         self.changed()
+
+    def _resume(self) -> None:
+        self._in.put(0, lambda: self._deliver(b""))
+
+    def _claim(self, response: bytes) -> tuple[Rule, FramedRequest] | None:
+        """Return the rule and the request if the response that starts here gets a fault."""
+        awaited = self._awaited.pop(response[4:8], None)
+        if awaited is not None and awaited[0].after_commit and awaited[1].rejected(response):
+            refund(awaited[0])
+            if not awaited[0].error:
+                self._ending = False
+                self.faults.loop.call_soon(self._resume)
+            return None
+        return awaited
 
     def write(self, data: bytes) -> None:
         pieces, at, closing = [], 0, False
         while at < len(data):
             if not self._response_rest:
                 self._response_rest = 4 + int.from_bytes(data[at : at + 4])
-                awaited = self._awaited.pop(bytes(data[at + 4 : at + 8]), None)
+                awaited = self._claim(bytes(data[at : at + self._response_rest])) if self._awaited else None
                 self._discarding = awaited is not None
                 if awaited is not None:
                     rule, request = awaited

@@ -1,13 +1,15 @@
 """The rules that inject faults into single requests, as a member applies them (docs/testing.md).
 
 A rule counts its matches over all members. Each match appends one byte to the rule's file, in the supervisor's private
-directory, and the resulting offset is the number of the match. So the count is exact, and survives a crash.
+directory, and the resulting offset is the number of the match. So the count is shared, and survives a crash.
 """
 
+import asyncio
 import logging
 import os
 import signal
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from fnmatch import fnmatchcase
 from typing import NamedTuple
 
@@ -45,6 +47,8 @@ class FramedRequest(NamedTuple):
     """A request without effect that has the same id. Its response marks the place for an error among the responses."""
     error: Callable[[str, bytes], bytes | None]
     """Takes an error's name and the start of the real response. Returns the error response, or None to disconnect."""
+    rejected: Callable[[bytes], bool]
+    """Takes the start of the real response. Returns whether the request is a write that the server rejected."""
     has_response: bool = True
 
 
@@ -63,6 +67,22 @@ class RequestRules:
         self.active: Sequence[Rule] = ()
         self.parsers: dict[int, tuple[str, Parser]] = {}
         """The service and the parser of each client port that has a framed protocol."""
+        self._delays: dict[Callable[[], None], tuple[Rule, asyncio.TimerHandle]] = {}
+
+    def update(self, active: Sequence[Rule]) -> None:
+        """Replace the rules, and release the requests that ended rules still delay."""
+        self.active = active
+        for release, (rule, _) in list(self._delays.items()):
+            if rule not in active:
+                self._release(release)
+
+    def delay(self, rule: Rule, release: Callable[[], None]) -> None:
+        """Call ``release`` after the rule's delay, or when the rule ends."""
+        self._delays[release] = rule, asyncio.get_running_loop().call_later(rule.ms / 1000, self._release, release)
+
+    def _release(self, release: Callable[[], None]) -> None:
+        self._delays.pop(release)[1].cancel()
+        asyncio.get_running_loop().call_soon(release)
 
     def fire(self, service: str, operation: str, names: Mapping[str, Sequence[str]]) -> Rule | None:
         """Count a request, and return the oldest rule that applies to it. Later rules do not count it."""
@@ -89,6 +109,14 @@ def _count(rule: Rule) -> int:
         return os.lseek(descriptor, 0, os.SEEK_CUR)
     finally:
         os.close(descriptor)
+
+
+def refund(rule: Rule) -> None:
+    """Undo the firing of a rule whose request was not committed, so that the next match gets the fault."""
+    log.info("no fault after all: rule %d, the server rejected the request", rule.id)
+    with suppress(FileNotFoundError):
+        matches = os.path.getsize(rule.counter)
+        os.truncate(rule.counter, min(matches, rule.skip + (rule.times or matches)) - 1)
 
 
 def crash_if_due(rule: Rule, *, committed: bool) -> None:
