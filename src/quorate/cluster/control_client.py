@@ -42,6 +42,8 @@ class ControlClient:
         """The injected faults: the time in seconds since the Unix epoch, and a description."""
         self.own_rules: set[int] = set()
         """The ids of the rules that end with the current test."""
+        self.unreported: list[str] = []
+        """The messages about rules that never fired, and whose blocks ended with an exception."""
         try:
             with open(os.path.join(data_dir, CONTROL), encoding="utf-8") as file:
                 self.path = file.read()

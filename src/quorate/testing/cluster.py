@@ -164,7 +164,11 @@ class Cluster:
 
     def _end_rules(self) -> str:
         """Remove the remaining rules of ``faults``. Return a message about those that never fired, or ""."""
-        return "" if self._parts is None else never_fired(self._parts.control.remove_own_rules())
+        if self._parts is None:
+            return ""
+        control = self._parts.control
+        failures, control.unreported = control.unreported, []
+        return "; ".join(filter(None, [*failures, never_fired(control.remove_own_rules())]))
 
     def logs(self) -> dict[str, Path]:
         """Return the path of each member's log, by member name."""

@@ -55,8 +55,8 @@ class FaultRule:
     ) -> None:
         if error is None:
             self.remove()
-        else:
-            self._end()
+        elif failure := self._end():
+            self._control.unreported.append(failure)  # The test may expect the exception, and pass.
 
 
 class RequestFaults:
@@ -92,7 +92,7 @@ class RequestFaults:
         return self._add("error", operation, error=error, after_commit=after_commit, **selection)
 
     def delay(self, operation: str, ms: int, **selection: Unpack[Selection]) -> FaultRule:
-        """Hold the request, and the later ones of its connection.
+        """Hold the request, and the later ones of its connection, at most until the rule ends.
 
         Args:
             operation: The operation, such as ``Produce``.

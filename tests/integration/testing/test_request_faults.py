@@ -139,6 +139,52 @@ def test_store(cluster: Cluster) -> None:
             assert [item.version for item in client.list("on")] == [1], "the client's retries are deduplicated"
 
 
+def test_a_rejected_produce_is_not_committed(cluster: Cluster) -> None:
+    kafka = cluster.kafka
+    kafka.produce("rejected", "first")
+    producer = Producer({**kafka.confluent_config(), "message.max.bytes": 4 << 20})
+    with kafka.faults.drop_response("Produce", topic="rejected") as rule:
+        for value, fired in ((bytes(2 << 20), 0), (b"second", 1)):
+            producer.produce("rejected", value)
+            assert producer.flush(TIMEOUT_S) == 0
+            assert rule.fired == fired
+    assert values(cluster, "rejected") == [b"first", b"second", b"second"]
+
+
+def test_a_rejected_create_is_not_committed(cluster: Cluster) -> None:
+    faults, paths = cluster.zookeeper.faults, ("/parent/child", "/parent", "/parent/child")
+    with RawClient(*split_host_port(cluster.zookeeper.hosts)) as client, faults.drop_response("create", path=paths[0]):
+        for path in paths:
+            client.send(Op.CREATE, create_body(path, b""))
+        assert [client.read().err for _ in range(2)] == [Code.NO_NODE, 0]
+        with pytest.raises(ServerClosedError):
+            client.read()
+
+
+def test_a_rejected_put_is_not_committed(cluster: Cluster) -> None:
+    url = f"http://{cluster.kv.consul}/v1/kv/rejected"
+    with cluster.kv.faults.error("PUT", 429, after_commit=True):
+        assert [httpx.put(url + query, timeout=TIMEOUT_S).status_code for query in ("?cas=x", "")] == [500, 429]
+
+
+def test_a_delay_ends_with_its_rule(cluster: Cluster) -> None:
+    with RawClient(*split_host_port(cluster.zookeeper.hosts)) as client:
+        with cluster.zookeeper.faults.delay("create", 3_600_000) as rule:
+            client.send(Op.CREATE, create_body("/held", b""))
+            wait_until(lambda: rule.fired == 1, TIMEOUT_S, "the delay")
+        assert client.read().err == 0
+
+
+def test_a_paused_member_learns_that_a_fault_has_ended(cluster: Cluster) -> None:
+    control, member = cluster._running().control, cluster.kv[1]
+    member.pause()
+    member.cut(clients=True)
+    control.request("heal")
+    member.resume()
+    for _ in range(2):  # The first request may be handled before the member reads its fault state.
+        assert httpx.get(f"http://{cluster.kv.consul}/v1/status/leader", timeout=TIMEOUT_S).status_code == 200
+
+
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
@@ -175,6 +221,15 @@ def test_command(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
 
 def test_rules_that_never_fired_fail_the_test(tmp_path: Path) -> None:
     (tmp_path / "test_it.py").write_text(
+        "import pytest\n"
+        "def test_expected_exception(session_zookeeper):\n"
+        "    with pytest.raises(ZeroDivisionError), session_zookeeper.faults.drop_request('setACL'): 1 / 0\n"
+        "@pytest.fixture\n"
+        "def skips(session_zookeeper):\n"
+        "    session_zookeeper.faults.drop_request('getACL')\n"
+        "    pytest.skip()\n"
+        "def test_skipped(skips): pass\n"
+        "def test_after_the_skip(session_zookeeper): pass\n"
         "def test_block(session_zookeeper):\n"
         "    with session_zookeeper.faults.drop_request('setData'): pass\n"
         "def test_no_block(session_zookeeper):\n"
@@ -185,7 +240,9 @@ def test_rules_that_never_fired_fail_the_test(tmp_path: Path) -> None:
     )
     command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", "-o", "quorate_nodes=1"]
     output = subprocess.run(command, capture_output=True, text=True, timeout=3 * TIMEOUT_S, cwd=tmp_path).stdout
-    assert "2 failed, 1 passed" in output, output
+    assert "3 failed, 2 passed, 1 skipped" in output, output
+    assert "setACL times=1` never fired" in output
+    assert "getACL" not in output
     assert "setData times=1` never fired" in output
     assert "getChildren skip=1 times=0` never fired" in output
 
