@@ -78,6 +78,12 @@ POLL_MAX_SECONDS = 0.005
 """The longest pause of ``wait_until``. Benchmarks measure times with it. The tests raise it, to save CPU time."""
 
 
+def restore_signals() -> None:
+    """Undo ``nohup`` and the ``&`` of a script, with which the test runner may have been started."""
+    for number in (signal.SIGINT, signal.SIGHUP):
+        signal.signal(number, signal.SIG_DFL)
+
+
 def wait_until(condition: Callable[[], bool], seconds: float, what: str) -> None:
     """Poll ``condition``, less often as the wait goes on; raise WaitTimeoutError naming ``what``."""
     began = time.monotonic()

@@ -15,7 +15,7 @@ from typing import Any
 
 import psutil
 import pytest
-from tests.support.processes import wait_until
+from tests.support.processes import restore_signals, wait_until
 
 from quorate.cli.main import main
 
@@ -35,12 +35,6 @@ while (number := signal.sigwait(numbers)) != signal.SIGTERM:
 command = [sys.executable, "-m", "quorate", "znode", "list", "/", "--timeout", "120"]
 sys.exit(os.spawnv(os.P_WAIT, sys.executable, command) or 7)
 """
-
-
-def restore_signals() -> None:
-    """Undo ``nohup`` and the ``&`` of a script, with which the test runner may have been started."""
-    for number in (signal.SIGINT, signal.SIGHUP):
-        signal.signal(number, signal.SIG_DFL)
 
 
 class Run:

@@ -14,7 +14,7 @@ import psutil
 import psycopg
 import pytest
 from tests.support.databases import Postgres, why_no_postgres
-from tests.support.processes import free_ports, wait_until
+from tests.support.processes import free_ports, restore_signals, wait_until
 
 from quorate.demos import MECHANISMS
 
@@ -42,6 +42,7 @@ def demo(*arguments: str, locale: str = "C.UTF-8") -> Iterator["subprocess.Popen
             stderr=subprocess.PIPE,
             encoding="utf-8",
             start_new_session=True,
+            preexec_fn=restore_signals,
         ) as process:
             try:
                 yield process
