@@ -37,7 +37,6 @@ class Child:
         command: list[str],
         log: str,
         role_probe: RoleProbe | None = None,
-        after: "Child | None" = None,
         ports: Mapping[str, int] = MappingProxyType({}),
         no_clock_advance_reason: str = "",
     ) -> None:
@@ -50,7 +49,6 @@ class Child:
             command: The program and its arguments.
             log: The path of its log file.
             role_probe: The way to poll its role, for a program that does not report the role itself.
-            after: Another child that must respond before this one is started.
             ports: All of its ports, by name.
             no_clock_advance_reason: The reason why tests cannot advance its clock, if any.
         """
@@ -61,7 +59,8 @@ class Child:
         self.log = log
         self.role_probe = role_probe
         self.probe_at = 0.0
-        self.after = after
+        self.after: list[Child] = []
+        """The children that must have responded before this one is started."""
         self.ports = ports
         self.no_clock_advance_reason = no_clock_advance_reason
         self.off = False
@@ -82,7 +81,7 @@ class Child:
     @property
     def held(self) -> bool:
         """True if the child must not be started now: it waits for another child, or was stopped deliberately."""
-        return self.off or (self.after is not None and not self.after.heard_at)
+        return self.off or not all(other.heard_at for other in self.after)
 
     @property
     def ours(self) -> bool:

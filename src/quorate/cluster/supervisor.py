@@ -211,7 +211,7 @@ class Supervisor:
             self._show()
             ready()
         elif self._ready is not None and now >= self._started_at + self._ready_seconds:
-            late = [child for child in self._children if not child.serves]
+            late = sorted((child for child in self._children if not child.serves), key=lambda child: child.held)
             raise QuorateError(
                 f"not ready within {self._ready_seconds:g} s: {_roles(late)}; "
                 f"the log {late[0].log} ends with: {_last_line(late[0].log)}"

@@ -37,7 +37,7 @@ def test_help_lists_every_module_under_a_heading(capsys: pytest.CaptureFixture[s
     assert modules == commands.COMMANDS.keys()
     assert all(f"\n  {name} " in text for name in modules)
     assert text.index("\ndata:\n") < text.index("\n  topic ") < text.index("\nservers:\n")
-    assert ["status", "--wait", "30"] in examples_in(text)
+    assert ["status"] in examples_in(text)
     for name, *words in examples_in(text):
         commands.parser_of(name).parse_args(words)
 

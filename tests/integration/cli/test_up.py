@@ -88,6 +88,19 @@ def test_all_services_start_and_keep_data_across_restart(tmp_path: Path, monkeyp
                 one.process.communicate()
 
 
+def test_sentinels_start_only_after_the_redis_servers_respond(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise they would find a server absent, and no failover would be possible just after ``ready``."""
+    program = tmp_path / "redis-server"
+    program.write_text("#!/bin/sh\nexec sleep 600\n")
+    program.chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
+    folder = tmp_path / "data"
+    status, _, err = Up("--data-dir", str(folder), "--services", "sentinel", "--timeout", "0.2").ended()
+    assert status == 1
+    assert f"the log {folder}/redis/1/log ends with" in err
+    assert not (folder / "sentinel" / "1" / "log").exists()
+
+
 def test_elected_master_survives_restart(tmp_path: Path) -> None:
     words = ("--data-dir", str(tmp_path / "data"), "--services", "sentinel,redis")
     first = Up(*words, *own_ports(), lines=2)

@@ -149,7 +149,7 @@ COMMANDS = {name: entry for group in _GROUPS.values() for name, entry in group.i
 
 _FIRST_EXAMPLES = (
     "up --detach",
-    "status --wait 30",
+    "status",
     "topic create orders --partitions 3",
     "topic produce orders apples",
     "topic consume orders",

@@ -190,7 +190,7 @@ def _console(arguments: argparse.Namespace, data_dir: str, secured: bool) -> con
 
 def _children(folder: DataFolder, service_names: list[str], log_level: str) -> list[Child]:
     """Describe the members of these services. A service whose program is missing is removed from the list."""
-    children: list[Child] = []
+    children: dict[str, list[Child]] = {}
     for service in [SERVICES[name] for name in service_names]:
         program = ""
         if service.program is not None:
@@ -201,17 +201,19 @@ def _children(folder: DataFolder, service_names: list[str], log_level: str) -> l
                 service_names.remove(service.name)
                 folder.write(service_names)
                 continue
-        first: Child | None = None
-        for number in range(1, len(folder.ports[service.name]) + 1):
-            children.append(_child(folder, service, number, log_level, program, first))
-            first = first or children[-1]
-    return children
+        numbers = range(1, len(folder.ports[service.name]) + 1)
+        children[service.name] = [_child(folder, service, number, log_level, program) for number in numbers]
+    # A replica or a sentinel that finds a Redis server absent tries again only a second later.
+    servers = children.get("redis", [])
+    for child in servers[1:]:
+        child.after = servers[:1]
+    for child in children.get("sentinel", ()):
+        child.after = servers
+    return [child for members in children.values() for child in members]
 
 
-def _child(
-    folder: DataFolder, service: Service, number: int, log_level: str, program: str, first: Child | None
-) -> Child:
-    """Describe one member. ``program`` is empty for Quorate's own servers; ``first`` is the service's first member."""
+def _child(folder: DataFolder, service: Service, number: int, log_level: str, program: str) -> Child:
+    """Describe one member. ``program`` is empty for Quorate's own servers."""
     where = folder.member(service.name, number)
     file, log = os.path.join(where, service.file), os.path.join(where, MEMBER_LOG)
     ports = folder.ports[service.name][number - 1]
@@ -231,5 +233,4 @@ def _child(
         return (service.status([response]) or ("",))[0]
 
     role_probe = RoleProbe(host, port, service.probes[0], role, service.pause)
-    # The others may try to reach the first member when they start, and then not retry for a while.
-    return Child(name, address, page, [program, file], log, role_probe, first, ports, service.no_clock_advance_reason)
+    return Child(name, address, page, [program, file], log, role_probe, ports, service.no_clock_advance_reason)
