@@ -22,7 +22,7 @@ MINUTES ?= 60
 DATABASES ?= mysql-8.4 mysql-9,postgresql-18
 
 PYTEST := $(BIN)/python -m pytest
-TESTS := -m "not soak and not compat and not slow" tests/integration tests/simulation tests/unit
+TESTS := tests/integration tests/simulation tests/unit
 # The tests of every service, and what else runs their code in a user's installation.
 COMPILED_TESTS := $(addprefix tests/integration/,kafka zookeeper kv consul registry sentinel consensus node) \
 	$(addprefix tests/integration/transactions/,test_kv_participant.py test_zookeeper_log.py) \
@@ -76,10 +76,10 @@ test-unit:
 	@$(PYTEST) $(SHORT) $(CPU_BOUND) $(or $(ARGS),tests/unit)
 
 test:
-	@$(PYTEST) $(SHORT) $(BY_FILE) $(or $(ARGS),$(TESTS))
+	@$(PYTEST) $(SHORT) $(BY_FILE) $(or $(ARGS),-m "not soak and not compat and not slow" $(TESTS))
 
 test-slow:
-	@$(PYTEST) $(SHORT) $(BY_FILE) $(or $(ARGS),-m "not soak and slow and not compat" tests/integration tests/simulation)
+	@$(PYTEST) $(SHORT) $(BY_FILE) $(or $(ARGS),-m "not soak and slow and not compat" $(TESTS))
 
 test-compiled:
 	@QUORATE_BUILD=full $(PYTEST) $(SHORT) $(BY_FILE) -m "not soak and not compat and not patches" $(or $(ARGS),$(COMPILED_TESTS))

@@ -32,6 +32,7 @@ OPTIONS: dict[str, dict[str, object]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "protocol", [name if name in ("paxos", "txn") else pytest.param(name, marks=pytest.mark.slow) for name in PROTOCOLS]
 )

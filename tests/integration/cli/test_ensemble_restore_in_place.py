@@ -38,6 +38,7 @@ def test_mixed_members_with_different_backups_adopt_the_newest(tmp_path: Path, k
     assert_serves_the_newest(with_different_backups(tmp_path, kinds))
 
 
+@pytest.mark.slow
 def test_members_with_different_backups_refuse_until_one_rejoins(tmp_path: Path) -> None:
     with closing(with_different_backups(tmp_path, (OURS, OURS))) as ensemble:
         for member in ensemble.members:

@@ -56,6 +56,7 @@ def lagging(tmp_path: Path) -> Iterator[Member]:
     thread.join()
 
 
+@pytest.mark.slow
 def test_backup_of_a_lagging_member_has_all_acknowledged_writes(lagging: Member, tmp_path: Path) -> None:
     quorate("backup", "zookeeper", lagging.config, tmp_path / "backup")
     (snapshot,) = (tmp_path / "backup/version-2").iterdir()

@@ -310,6 +310,7 @@ def test_trace_is_independent_of_hash_seed(seed: str, tmp_path: Path) -> None:
     assert len(first[1].splitlines()) > 1000
 
 
+@pytest.mark.slow
 def test_a_run_does_not_depend_on_the_runs_before_it(capfd: pytest.CaptureFixture[str], tmp_path: Path) -> None:
     for name in ("before", "after"):
         simulate(capfd, "zab", "--seed", "3", "--trace-json", f"{name}.jsonl")

@@ -101,6 +101,7 @@ def test_sentinels_start_only_after_the_redis_servers_respond(tmp_path: Path, mo
     assert not (folder / "sentinel" / "1" / "log").exists()
 
 
+@pytest.mark.slow
 def test_elected_master_survives_restart(tmp_path: Path) -> None:
     words = ("--data-dir", str(tmp_path / "data"), "--services", "sentinel,redis")
     first = Up(*words, *own_ports(), lines=2)
@@ -304,6 +305,7 @@ def test_killed_member_is_restarted(up: Callable[..., Up], tmp_path: Path) -> No
     assert "zookeeper/1 was killed by SIGKILL and starts again at once" in err
 
 
+@pytest.mark.slow
 def test_members_recover_from_repeated_kills(tmp_path: Path) -> None:
     """Ports, locks, elections and clients must survive killing all members at once, and the backoff must not grow."""
     running = Up("--services", "kv", "--data-dir", str(tmp_path / "data"))

@@ -116,6 +116,7 @@ def test_lagging_member_catches_up_by_snapshot(tmp_path: Path) -> None:
     run(work())
 
 
+@pytest.mark.slow
 @pytest.mark.patches
 def test_snapshot_is_retained_during_transfer(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch

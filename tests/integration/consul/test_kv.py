@@ -104,6 +104,7 @@ def test_sessions_hold_locks(members: Consuls) -> None:
         one.session.renew(session)
 
 
+@pytest.mark.slow
 def test_lock_delay_applies_after_a_session_is_destroyed(members: Consuls) -> None:
     one, two, _ = members
     first, second = one.session.create(lock_delay=5), one.session.create(lock_delay=0)

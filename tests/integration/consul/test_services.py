@@ -169,6 +169,7 @@ def test_prometheus_discovers_targets(
         process.wait(30)
 
 
+@pytest.mark.slow
 def test_stale_reads_work_without_a_leader(tmp_path: Path) -> None:
     """Stale reads still succeed and report that there is no leader. All other reads fail."""
     with RegistryNodes(tmp_path, 2) as nodes:

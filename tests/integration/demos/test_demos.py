@@ -67,6 +67,7 @@ def interrupt(process: "subprocess.Popen[str]", after: str, number: signal.Signa
     assert (process.returncode, errors) == (128 + number, "")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", MECHANISMS)
 def test_a_demo_shows_its_point(name: str) -> None:
     output = passed(name)

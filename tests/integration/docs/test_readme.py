@@ -108,6 +108,7 @@ def test_failover_transcript_matches_real_run(up: Up) -> None:
     assert re.sub(r"\d+", "N", line) == re.sub(r"\d+", "N", lines[1]) + "\n"
 
 
+@pytest.mark.slow
 def test_the_pytest_example_passes_twice(tmp_path: Path) -> None:
     (tmp_path / "test_orders.py").write_text(snippets.snippet("../README.md", "# test_orders.py"))
     for _ in range(2):

@@ -72,6 +72,7 @@ def test_producing_auto_creates_the_topic(cluster: Cluster, adapter: ClientAdapt
     assert sorted(adapter.read(cluster.bootstrap, topic, len(records))) == sorted(records)
 
 
+@pytest.mark.slow
 def test_librdkafka_consumer_group(cluster: Cluster, admin: AdminClient) -> None:
     """Two members share the partitions, and a new owner resumes from the committed offset."""
     topic = create_topic(cluster, admin, "shared", 4)

@@ -311,6 +311,7 @@ def test_watch_delivers_each_change_once_in_order(cluster: KvService, kv: Client
     assert revisions == sorted(revisions)
 
 
+@pytest.mark.slow
 def test_lease_lives_as_long_as_its_client(cluster: KvService, kv: Client) -> None:
     events = kv.watch(key="mine")
 
@@ -390,6 +391,7 @@ def test_keys_are_routed_and_cross_shard_commits_rejected() -> None:
         assert kv.get("zz") is None
 
 
+@pytest.mark.slow
 def test_sessions_survive_leader_failures(tmp_path: Path) -> None:
     """Every increment is applied exactly once while leaders are killed."""
 
@@ -539,6 +541,7 @@ def test_removal_that_would_lose_quorum_is_rejected(tmp_path: Path) -> None:
         assert kv.put("after", b"") == 2
 
 
+@pytest.mark.slow
 def test_duplicate_member_id_is_logged(tmp_path: Path) -> None:
     """One host's configuration file is a copy of another's."""
     with KvCluster(tmp_path, 3) as cluster, cluster.client() as kv:

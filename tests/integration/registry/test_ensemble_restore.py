@@ -49,6 +49,7 @@ def wait_until_published(ensemble: Ensemble, port: int) -> None:
         wait_until(is_published, TIMEOUT, f"port {port} is published")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("restored", [False, True], ids=["emptied", "restored"])
 def test_bridge_follows_a_replaced_ensemble(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, restored: bool) -> None:
     monkeypatch.setattr("quorate.registry.curator.ensemble._RECONNECT_TIMEOUT", 500 * MILLISECOND)

@@ -36,6 +36,7 @@ def check_quorum(sentinel: SentinelNode) -> str:
         return str(error)
 
 
+@pytest.mark.slow
 def test_strict_sentinel_that_has_lost_its_state_fails_every_check(tmp_path: Path) -> None:
     (port,) = free_ports(1)
     fleet = Fleet(tmp_path, [STRICT], 1, VALKEY, 1, 60_000, lines=lambda _: [f"sentinel metrics-port {port}"])

@@ -59,6 +59,7 @@ def test_documented_example_runs(tmp_path: Path, capsys: pytest.CaptureFixture[s
     assert capsys.readouterr().out == "10\n"
 
 
+@pytest.mark.slow
 def test_dead_replicas_and_sentinels_are_evicted(tmp_path: Path) -> None:
     lines = [f"sentinel forget-{role}-after-milliseconds {MASTER_NAME} 100" for role in ("replicas", "sentinels")]
     with Fleet(tmp_path, [OURS] * 3, replicas=1, servers=VALKEY, down_after_ms=500, lines=lambda kind: lines) as fleet:

@@ -41,6 +41,7 @@ def test_documented_users_keep_the_password_required(kind: str, tmp_path: Path) 
         server.kill()
 
 
+@pytest.mark.slow
 def test_data_outlasts_a_restart_of_all_servers_until_the_operator_names_a_master(kind: str, tmp_path: Path) -> None:
     with strict(tmp_path, kind, {}) as fleet:
         (old, replica), (sentinel,) = fleet.servers, fleet.sentinels

@@ -70,6 +70,7 @@ def test_a_killed_leader_stays_dead_until_it_is_started(cluster: Cluster, client
     assert leader in zookeeper.followers
 
 
+@pytest.mark.slow
 def test_partitioned_leader_is_replaced(cluster: Cluster, client: KazooClient) -> None:
     zookeeper = cluster.zookeeper
     leader = zookeeper.leader
@@ -255,6 +256,7 @@ def fault_at(cluster: Cluster, *words: str) -> str:
     return done.stdout
 
 
+@pytest.mark.slow
 def test_reset_and_expire_from_the_command_line() -> None:
     from quorate.kv.client.sync import Client as Store
 

@@ -137,6 +137,7 @@ def blocker(bank: Bank) -> Iterator[PrepareBlocker]:
         yield made
 
 
+@pytest.mark.slow
 def test_timed_out_connection_returns_no_stale_response(bank: Bank, decisions: Path, blocker: PrepareBlocker) -> None:
     with Coordinator(
         decisions, bank.participants(), sweep_every=None, timeout=TRANSACTION_TIMEOUT, watch=blocker.watch
@@ -157,6 +158,7 @@ def test_timed_out_connection_returns_no_stale_response(bank: Bank, decisions: P
             connection.close()
 
 
+@pytest.mark.slow
 def test_timed_out_async_connection_returns_no_stale_response(
     bank: Bank, decisions: Path, blocker: PrepareBlocker
 ) -> None:

@@ -67,6 +67,7 @@ def engine(request: pytest.FixtureRequest, bank: Bank) -> Iterator[Engine]:
 # ---- Outages
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["restart", "overload"])
 @pytest.mark.parametrize("driver", ASYNCHRONOUS)
 def test_async_pool_recovers_after_one_failure(bank: Bank, decisions: Path, driver: str, fault: str) -> None:

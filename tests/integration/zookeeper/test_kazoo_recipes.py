@@ -343,6 +343,7 @@ def test_a_session_and_its_watches_survive_a_lost_connection(clients: list[Kazoo
     assert clients[0].exists(f"{path}/mine") is not None
 
 
+@pytest.mark.slow
 def test_ephemerals_are_deleted_when_session_expires(
     hosts: str, connect: Callable[..., KazooClient], path: str
 ) -> None:

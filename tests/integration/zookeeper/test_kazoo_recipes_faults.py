@@ -202,6 +202,7 @@ def scenario(zookeeper: ZooKeeperService) -> Iterator[Scenario]:
         client.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["killed", "cut off"])
 def test_recipes_outlive_the_leader(how: str, zookeeper: ZooKeeperService, scenario: Scenario) -> None:
     leader = zookeeper.leader

@@ -85,6 +85,7 @@ def test_sessions_outlive_the_leader(ensemble: Ensemble, connect: Connect) -> No
     assert owners == [session[0] for session in sessions]
 
 
+@pytest.mark.slow
 def test_sessions_and_data_survive_full_restart(ensemble: Ensemble, connect: Connect) -> None:
     client = connect()
     session = client.client_id

@@ -14,6 +14,7 @@ from quorate.common.address import split_host_port
 from quorate.zookeeper.protocol.constants import CONTAINER, PERSISTENT_WITH_TTL, Code, Op
 
 
+@pytest.mark.slow
 def test_leader_serves_no_rejects_clients_at_leader() -> None:
     with running_cluster(zookeeper=zookeeper_spec(3, {"leaderServes": "no"})) as cluster:
         with pytest.raises(ServerClosedError):

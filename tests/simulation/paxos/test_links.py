@@ -102,6 +102,7 @@ def test_lower_id_waits_before_dialing() -> None:
     pair.assert_connected()
 
 
+@pytest.mark.slow
 def test_higher_id_wins_simultaneous_dial() -> None:
     """The lower member's connection is replaced at most once. The higher member's is never dropped."""
     collisions = 0

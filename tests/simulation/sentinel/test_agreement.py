@@ -214,6 +214,7 @@ def test_all_sentinels_may_lose_their_state_in_turn() -> None:
     assert group.voters[1].value == b"kept"
 
 
+@pytest.mark.slow
 def test_a_minority_founds_no_group_and_the_others_are_reported() -> None:
     group = Group(members=[1, 2], sentinels=5)
     group.run_for(4 * SECOND)
@@ -254,6 +255,7 @@ def test_only_one_sentinel_founds_a_group(caplog: pytest.LogCaptureFixture) -> N
     assert caplog.text.count("founding group") == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("quorum", [3, 4])
 def test_two_groups_that_are_still_forming_merge(quorum: int) -> None:
     """A quorum of 4 also needs the last voter of the group that gives way."""
@@ -268,6 +270,7 @@ def test_two_groups_that_are_still_forming_merge(quorum: int) -> None:
     group.settled()
 
 
+@pytest.mark.slow
 def test_sentinel_reset_removes_only_a_dead_voter() -> None:
     group = Group(sentinels=4)
     assert group.commit(group.settled(), b"kept")
@@ -292,6 +295,7 @@ def test_a_new_sentinel_replaces_a_voter_that_is_down() -> None:
         group.settled()
 
 
+@pytest.mark.slow
 def test_reset_voters_after_the_majority_is_lost() -> None:
     group = Group(sentinels=5)
     assert group.commit(group.settled(), b"possibly stale")

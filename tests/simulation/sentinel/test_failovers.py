@@ -34,6 +34,7 @@ def leader(scenario: Scenario) -> int:
     return next(sid for _, sid, text in scenario.events if text.startswith("+elected-leader"))
 
 
+@pytest.mark.slow
 def test_leader_and_observer_events_after_a_crash() -> None:
     scenario = Scenario()
     died = scenario.now
@@ -48,6 +49,7 @@ def test_leader_and_observer_events_after_a_crash() -> None:
     assert {scenario.master(sid).config_epoch for sid in (1, 2, 3)} == {1}
 
 
+@pytest.mark.slow
 def test_event_texts_name_the_instance_and_its_master() -> None:
     scenario = Scenario()
     scenario.kill(FIRST)
@@ -61,6 +63,7 @@ def test_event_texts_name_the_instance_and_its_master() -> None:
     assert f"+slave slave 10.0.0.{other}:6379 10.0.0.{other} 6379 @ mymaster 10.0.0.{new} 6379" in texts
 
 
+@pytest.mark.slow
 def test_returning_master_is_demoted_quickly() -> None:
     scenario = Scenario()
     scenario.kill(FIRST)
@@ -80,6 +83,7 @@ def test_immediate_failure_of_the_new_master_is_handled() -> None:
     scenario.until(lambda: scenario.world.leader() not in (FIRST, second), 3 * SECOND)
 
 
+@pytest.mark.slow
 def test_planned_failover_loses_no_write_and_has_the_same_events() -> None:
     scenario = Scenario(writers=3)
     requested_at = scenario.now
@@ -141,6 +145,7 @@ def test_one_failure_causes_one_failover(seed: int) -> None:
     assert len(scenario.world.invariants.addresses) == 2
 
 
+@pytest.mark.slow
 def test_paused_sentinel_enters_tilt_mode() -> None:
     scenario = Scenario()
     scenario.world.machines[1].pause(scenario.now + 3 * SECOND)
@@ -156,6 +161,7 @@ def test_paused_sentinel_enters_tilt_mode() -> None:
     scenario.until(lambda: not monitor.tilt.active, 31 * SECOND)
 
 
+@pytest.mark.slow
 def test_sentinel_votes_once_per_epoch_after_saving() -> None:
     scenario = Scenario()
     monitor = scenario.monitor(1)
@@ -171,6 +177,7 @@ def test_sentinel_votes_once_per_epoch_after_saving() -> None:
     assert replies[2] == (0, second, 5)
 
 
+@pytest.mark.slow
 def test_returning_replica_is_pointed_to_the_new_master() -> None:
     scenario = Scenario()
     scenario.kill(FIRST + 1)
@@ -184,6 +191,7 @@ def test_returning_replica_is_pointed_to_the_new_master() -> None:
     assert "+fix-slave-config" in {text.split()[0] for _, _, text in scenario.events}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("strict", [False, True])
 def test_reset_after_the_promotion_keeps_the_new_master(strict: bool) -> None:
     """The old address with the new config epoch would never be corrected by a hello."""

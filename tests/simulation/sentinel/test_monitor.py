@@ -1,5 +1,6 @@
 """Replica selection, SENTINEL SET and hello validation in a running monitor."""
 
+import pytest
 from tests.simulation.sentinel.scenario import FIRST, Scenario
 
 from quorate.sentinel.commands.sentinel_set import set_options
@@ -20,6 +21,7 @@ def test_replicas_are_ranked_by_priority_then_offset() -> None:
     assert candidates(master, monitor.parameters, monitor.env.now()) == [first, second]
 
 
+@pytest.mark.slow
 def test_options_before_an_invalid_one_are_applied() -> None:
     scenario = Scenario()
     replies: list[ReplyError | None] = []
@@ -32,6 +34,7 @@ def test_options_before_an_invalid_one_are_applied() -> None:
     assert (config.quorum, config.parallel_syncs) == (3, 1)
 
 
+@pytest.mark.slow
 def test_malformed_hello_is_ignored() -> None:
     scenario = Scenario()
     monitor = scenario.monitor(1)
@@ -54,6 +57,7 @@ def test_malformed_hello_is_ignored() -> None:
     assert set(scenario.master(1).sentinels) == {*known, id_}
 
 
+@pytest.mark.slow
 def test_reset_ends_the_abstention_after_a_switch() -> None:
     scenario = Scenario()
     scenario.kill(FIRST)
@@ -72,6 +76,7 @@ def test_reset_ends_the_abstention_after_a_switch() -> None:
     assert vote(51) == "a" * 40
 
 
+@pytest.mark.slow
 def test_only_one_candidate_sees_an_abstention() -> None:
     scenario = Scenario()
     scenario.kill(FIRST)

@@ -33,6 +33,7 @@ def clients(world: World) -> list[ZooKeeperClient]:
     return found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("members", [3, 5])
 def test_killed_leader_is_replaced_quickly(members: int) -> None:
     times = []

@@ -138,6 +138,7 @@ def forked(disks: str, writes: int, epochs: int) -> OperatedWorld:
 DISKS = ("empty", "of the same epoch", "of an earlier epoch")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("disks", DISKS)
 @pytest.mark.parametrize(("writes", "epochs"), [(0, 1), (1, 1), (9, 1), (0, 3), (9, 3)])
 def test_majority_stops_when_the_owner_of_its_lost_writes_returns(disks: str, writes: int, epochs: int) -> None:

@@ -144,6 +144,7 @@ def race(seed: int, topology: str, count: int) -> None:
 CASES = [("star", 3), ("ring", 3), ("ring", 5), ("all", 4), ("star", 6)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("topology", "count"), CASES)
 def test_servers_that_start_together_form_one_cluster(topology: str, count: int) -> None:
     for seed in range(2):

@@ -1,5 +1,6 @@
 """Which agents receive a user event. The cluster is simulated."""
 
+import pytest
 from tests.support.virtual_agents import Agent, Cluster
 
 from quorate.consul.endpoints.event import KEPT_MAX
@@ -26,6 +27,7 @@ def test_an_event_reaches_the_agents_that_match_when_it_is_fired() -> None:
         assert web.request("PUT", f"/v1/event/fire/bad?{filters}").status == 500
 
 
+@pytest.mark.slow
 def test_only_the_latest_events_are_kept() -> None:
     agent = Cluster().agent("a")
     for number in range(KEPT_MAX + 2):

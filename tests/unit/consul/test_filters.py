@@ -99,6 +99,7 @@ def random_pattern(rng: random.Random, depth: int = 0) -> str:
     return inner + random_pattern(rng, depth + 1)
 
 
+@pytest.mark.slow
 def test_regex_agrees_with_python_re() -> None:
     seed = soaking.seed()
     rng = random.Random(seed)

@@ -63,6 +63,7 @@ def members(agent: Agent, token: str = "") -> dict[str, int]:
 # ---- forwarding
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", FAULTS)
 def test_a_failed_server_costs_neither_liveness_nor_a_blocking_query(fault: str) -> None:
     cluster, agent = settled()
@@ -476,6 +477,7 @@ def test_leave_force_leave_and_reaping() -> None:
     assert members(a) == {"a": 1, "b": 1, "c": 3}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step", range(-4, 5))
 def test_a_service_that_is_registered_while_its_agent_leaves_is_on_no_stale_node(step: int) -> None:
     cluster, agent = settled()

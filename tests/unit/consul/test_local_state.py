@@ -110,6 +110,7 @@ def files(*services: dict[str, Any], checks: tuple[dict[str, Any], ...] = (), **
 # ---- durability
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_acknowledged_changes_survive_power_losses(seed: int) -> None:
     host, random = Host(seed=seed), Random(seed)

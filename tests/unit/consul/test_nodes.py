@@ -308,6 +308,7 @@ def test_consul_instance_that_a_peer_sends_back_is_not_listed_twice(cluster: Clu
     assert cluster.healthy() == [A]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("meanwhile", ["nothing", "refusal", "foreign data", "maintenance"])
 def test_new_curator_znodes_are_batched(cluster: Cluster, meanwhile: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """A batch reflects what happened while it waited, and a refused znode does not hold up the others."""

@@ -159,6 +159,7 @@ def test_another_clusters_agents_neither_displace_live_ones_nor_become_servers(s
         assert not new.get("session/list"), "the restored node has no agent here"
 
 
+@pytest.mark.slow
 def test_many_critical_checks_fit_in_a_restore() -> None:
     with VirtualServers() as servers:
         # Together, their names exceed the size of a command.

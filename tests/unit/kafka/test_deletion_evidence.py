@@ -46,6 +46,7 @@ CHANGES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("node", [3, 4], ids=["controller", "broker only"])
 @pytest.mark.parametrize("change", CHANGES)
 def test_isolated_broker_does_not_apply_stale_settings(change: str, node: int) -> None:
@@ -67,6 +68,7 @@ def test_isolated_broker_does_not_apply_stale_settings(change: str, node: int) -
     assert read_records(nodes) == RECORDS
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("node", [3, 4], ids=["controller", "broker only"])
 @pytest.mark.parametrize("change", ["retention.ms", "cleanup.policy"])
 def test_unchanged_settings_are_applied_when_the_quorum_is_back(change: str, node: int) -> None:
@@ -264,6 +266,7 @@ def with_a_lost_log(lose: Callable[[Nodes], None], replicas: list[int], min_isr:
     return nodes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lose", LOSSES)
 def test_replica_whose_log_is_lost_fetches_it_from_an_eligible_one(lose: Callable[[Nodes], None]) -> None:
     nodes = with_a_lost_log(lose, [2, 3], min_isr=2)
@@ -272,6 +275,7 @@ def test_replica_whose_log_is_lost_fetches_it_from_an_eligible_one(lose: Callabl
     assert log_of(nodes, 2).end_offset == len(RECORDS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lose", LOSSES)
 def test_last_leader_whose_log_is_lost_does_not_empty_the_other_replicas(lose: Callable[[Nodes], None]) -> None:
     nodes = with_a_lost_log(lose, [2, 3], min_isr=1)
@@ -279,6 +283,7 @@ def test_last_leader_whose_log_is_lost_does_not_empty_the_other_replicas(lose: C
     assert read_records(nodes) == RECORDS
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("lose", "offset"), [(remove_folder, len(RECORDS)), (replace_disk, 0)])
 def test_only_replica_continues_when_its_log_is_lost(lose: Callable[[Nodes], None], offset: int) -> None:
     """The replica does not reuse offsets if it knows which ones it had used."""
@@ -286,6 +291,7 @@ def test_only_replica_continues_when_its_log_is_lost(lose: Callable[[Nodes], Non
     assert produce(Client(nodes, 2), "t", batch("new"))["base_offset"] == offset
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("replicas", [[2], [1, 2]], ids=["only replica", "follower"])
 @pytest.mark.parametrize("folder", ["kept", "removed"])
 def test_log_of_an_earlier_topic_of_the_same_name_is_not_lost(

@@ -66,6 +66,7 @@ def assert_replicated(nodes: Nodes, records: list[str]) -> None:
 # ---- conflicts
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("grown", [False, True], ids=["behind", "grown past the broker"])
 @pytest.mark.parametrize("restarts", [False, True], ids=["running", "restarted"])
 def test_broker_stops_under_a_restored_controller(grown: bool, restarts: bool) -> None:
@@ -97,6 +98,7 @@ def test_broker_stops_under_a_restored_controller(grown: bool, restarts: bool) -
     assert_replicated(nodes, RECORDS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mistake", ["empty", "old"])
 def test_majority_with_wrong_volumes_does_not_change_the_third_node(mistake: str) -> None:
     nodes = start_cluster(min_insync_replicas=2)
@@ -167,6 +169,7 @@ def test_position_follows_metadata_that_comes_in_parts(monkeypatch: pytest.Monke
 # ---- after a rejoin
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("order", [(1, 2, 3), (3, 2, 1), (2, 1, 3)], ids=str)
 def test_most_complete_replica_leads_on_older_metadata(order: tuple[int, ...]) -> None:
     """The backup has broker 1 as the leader, but that broker lacks the last records."""
@@ -193,6 +196,7 @@ def test_most_complete_replica_leads_on_older_metadata(order: tuple[int, ...]) -
     assert_replicated(nodes, [*RECORDS, "new", "last"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("order", [(2, 3, 4), (4, 3, 2)], ids=["first", "last"])
 @pytest.mark.parametrize("stale", ["stays down", "leads", "writes", "is emptied"])
 def test_runbook_keeps_the_records_that_a_stale_broker_lacks(stale: str, order: tuple[int, ...]) -> None:
@@ -228,6 +232,7 @@ def test_runbook_keeps_the_records_that_a_stale_broker_lacks(stale: str, order: 
     assert_replicated(nodes, [*RECORDS, "new"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lost", [1, 5], ids=["shorter", "longer"])
 @pytest.mark.parametrize("replicas", [[1, 2, 3], [3, 2, 1]], ids=str)
 def test_rejoined_replicas_take_the_records_of_the_other_history(replicas: list[int], lost: int) -> None:

@@ -55,6 +55,7 @@ def test_broker_knows_a_topic_that_it_has_created() -> None:
         assert f"t{number}" in nodes.nodes[broker].metadata.image.topics
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(1, 7))
 def test_brokers_follow_a_controller_failover_at_once(seed: int) -> None:
     """With some seeds, the new controller is elected while a broker has no fetch waiting."""

@@ -78,6 +78,7 @@ def reassign(nodes: Nodes, replicas: list[int]) -> None:
     nodes.advance(2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("before", "after", "waits"),
     [

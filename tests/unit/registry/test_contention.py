@@ -40,6 +40,7 @@ def test_the_leaders_clients_do_not_starve_those_of_a_follower(
     servers.until(finished, "the follower's write succeeds", 0.5)
 
 
+@pytest.mark.slow
 def test_a_burst_takes_a_few_commands_for_each_write(servers: VirtualServers) -> None:
     shard = servers.stores[servers.leader].first
     before = shard.proposed_commands

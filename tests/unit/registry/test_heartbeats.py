@@ -61,6 +61,7 @@ def test_a_member_that_fails_leaves_the_catalog_and_returns(servers: VirtualServ
     servers.until(lambda: f"node-{follower}" in alive, "it returns", 10)
 
 
+@pytest.mark.slow
 def test_deferred_output_does_not_replace_that_of_a_later_status(servers: VirtualServers) -> None:
     for note in ("first", "second"):
         servers.put(f"agent/check/pass/service:web?note={note}")

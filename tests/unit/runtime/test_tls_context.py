@@ -42,6 +42,7 @@ def admits(port: ssl.SSLContext, certificate: trustme.LeafCert) -> bool:
     return True
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("host", "names", "common_name", "admitted"),
     [

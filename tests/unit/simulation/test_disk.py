@@ -461,6 +461,7 @@ def test_same_seed_is_deterministic() -> None:
         assert random_run(seed) == random_run(seed)
 
 
+@pytest.mark.slow
 def test_durable_view_matches_last_sync() -> None:
     """The model has each file's content at its last sync, and the names at the folder's last sync."""
     for seed in range(300):

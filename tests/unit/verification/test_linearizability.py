@@ -302,6 +302,7 @@ def _scrambled(kind: str, seed: int) -> History:
     return history
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_agrees_with_brute_force(kind: str) -> None:
     specification, initial = _BRUTE[kind]

@@ -216,6 +216,7 @@ def test_malformed_history_is_rejected(value: object, message: str) -> None:
         check(history)
 
 
+@pytest.mark.slow
 def test_agrees_with_brute_force() -> None:
     """A small random history passes if and only if a serial order explains all reads and respects real time."""
     stream = random.Random(7)

@@ -3,6 +3,7 @@
 from html.parser import HTMLParser
 from itertools import count
 
+import pytest
 from tests.unit.verification.workload import generate
 
 from quorate.verification.checkers.linearizability import Failure, check
@@ -101,6 +102,7 @@ def test_history_values_are_escaped() -> None:
     assert "&lt;script&gt;alert(1)" in text
 
 
+@pytest.mark.slow
 def test_long_history_is_cropped_around_the_failure() -> None:
     history = generate("register", 6, operations=4000, clients=10, keys=1, stale=1)
     failure = failed(history, Register())

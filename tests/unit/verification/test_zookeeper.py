@@ -68,6 +68,7 @@ def ok(*names: str) -> Callable[[Operation], bool]:
     return lambda op: op.name in names and op.outcome == "ok"
 
 
+@pytest.mark.slow
 def test_unmodified_run_passes(recording: Recording) -> None:
     assert recording.findings() == []
     assert check(recording.history) == []

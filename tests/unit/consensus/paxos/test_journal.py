@@ -158,6 +158,7 @@ class Run:
         return tuple(PaxosEntry(0, bytes([stream.between(0, 255)]) * size) for size in sizes)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("block", range(4))
 def test_crash_leaves_prefix_with_all_acknowledged_writes(block: int) -> None:
     lost = removed = 0

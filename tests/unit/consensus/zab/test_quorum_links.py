@@ -86,6 +86,7 @@ def test_partial_packets_share_bounded_memory() -> None:
     assert 0 < left.count(True) < len(left)
 
 
+@pytest.mark.slow
 def test_large_packet_from_one_peer_is_accepted() -> None:
     member = Member()
     _, link = member.call()

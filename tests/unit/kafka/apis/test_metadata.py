@@ -92,6 +92,7 @@ class Bench:
                 self.image.replace_with(self.image.copy())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(14))
 def test_cached_partitions_equal_those_of_describe_topic_partitions(seed: int) -> None:
     """That API has no cache. No listener is notified here, so the cache must notice each change by itself."""

@@ -53,6 +53,7 @@ def isolate(nodes: Nodes, node: int) -> None:
         nodes.network.block(nodes.machines[other], nodes.machines[node])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("new_controller", [False, True], ids=["same controller", "new controller"])
 @pytest.mark.parametrize("voter", [True, False], ids=["voter", "broker only"])
 def test_late_requests_of_dead_processes_do_not_lock_out_the_live_one(

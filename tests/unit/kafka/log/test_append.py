@@ -195,6 +195,7 @@ def test_sequences_wrap(bench: LogBench) -> None:
     assert append(bench.log(), from_producer(2)) == 9
 
 
+@pytest.mark.slow
 def test_idle_producers_expire(bench: LogBench) -> None:
     append(bench.log(), from_producer(0))
     bench.settle(25 * HOUR)
@@ -204,6 +205,7 @@ def test_idle_producers_expire(bench: LogBench) -> None:
     assert append(bench.log(), from_producer(1)) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("event", ["truncation", "clock"])
 def test_expired_producer_continues_after_state_is_loaded_from_a_snapshot(bench: LogBench, event: str) -> None:
     """OUT_OF_ORDER_SEQUENCE_NUMBER would be fatal to librdkafka. A clock that was ahead hides the age of the log."""

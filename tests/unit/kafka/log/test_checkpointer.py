@@ -89,6 +89,7 @@ def state_of(bench: Bench, log: PartitionLog) -> object:
     return segment.size, segment.highest_time(), log.epochs.entries(), producers, found, transactions, offsets
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("power_lost", [False, True])
 @pytest.mark.parametrize("clean", [False, True], ids=["checkpoint", "clean stop"])
 def test_recovery_resumes_inside_the_active_segment(scanned: list[int], power_lost: bool, clean: bool) -> None:

@@ -85,6 +85,7 @@ def test_truncations_in_successive_turns_share_their_checkpoints(
     assert set((unpack_offsets(bench.disk.read(RECOVERY_POINTS)) or {}).values()) == {0}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_no_file_is_truncated_before_its_recovery_point_is_lowered(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Periodic checkpoints, deletions and appends run among the truncations, and must not restore an old value."""

@@ -173,6 +173,7 @@ class Workload:
         self.bench.log().high_watermark = self.bench.log().end_offset
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("power", [False, True])
 def test_crash_during_compaction_loses_nothing(power: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("tests.support.kafka_logs.LogBench.schedule", Schedule(initial_delay=0))
@@ -318,6 +319,7 @@ class TransactionalWorkload(Workload):
         }
 
 
+@pytest.mark.slow
 def test_compaction_keeps_exactly_the_committed_values() -> None:
     for seed in range(20):
         keys = TransactionalWorkload(seed)

@@ -75,6 +75,7 @@ END: dict[str, Callable[[LogBench], object]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", END)
 @pytest.mark.parametrize(("segment", "number"), [(0, 0), (1, 2), (1, -1), (3, 1)])
 def test_flipped_bit_loses_only_one_batch(end: str, segment: int, number: int) -> None:
@@ -96,6 +97,7 @@ def test_flipped_bit_loses_only_one_batch(end: str, segment: int, number: int) -
         assert bench.log().repair_offset == bench.log().segments.all[segment].base_offset
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("suffix", [file_names.INDEX, file_names.TIME_INDEX])
 @pytest.mark.parametrize("segment", [1, 3])
 def test_flipped_bit_in_an_index_loses_nothing(suffix: str, segment: int) -> None:

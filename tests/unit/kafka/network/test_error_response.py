@@ -35,6 +35,7 @@ def sample(fields: list[Field], version: int) -> Message:
     return message
 
 
+@pytest.mark.slow
 def test_every_api_and_version_reports_a_handler_error() -> None:
     nodes, client = one_node()
     broker = nodes.nodes[1].broker

@@ -94,6 +94,7 @@ def validated(data: bytes, topic: dict[str, object]) -> object:
         return error.code, error.message, getattr(error, "record_errors", None)
 
 
+@pytest.mark.slow
 @SEEDS
 @pytest.mark.patches
 def test_validation_has_the_same_result_without_the_fast_path(seeds: range, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -136,6 +137,7 @@ def read_with_cursor(data: bytes, batch: BatchHeader) -> Iterator[tuple[int, int
         raise cursor_error(batch, error) from None
 
 
+@pytest.mark.slow
 @SEEDS
 def test_cursor_reads_what_the_decoder_reads(seeds: range) -> None:
     def compare(data: bytes) -> bool:

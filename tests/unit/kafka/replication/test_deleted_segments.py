@@ -54,6 +54,7 @@ def check_serves_from(nodes: Nodes, start: int, replicas: tuple[int, ...] = BROK
     assert found == [*RECORDS[start:], "new"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", [Nodes.stop, Nodes.kill])
 @pytest.mark.parametrize("counts", [(2, 2, 2), (1, 2, 3), (3, 2, 1), (2, 0, 2), (2, 0, 0)], ids=str)
 def test_log_starts_at_the_oldest_segment_that_any_replica_has(

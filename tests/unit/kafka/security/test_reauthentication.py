@@ -191,6 +191,7 @@ def test_brokers_stay_registered_while_their_scram_sessions_with_the_controller_
     assert not nodes.stopped
 
 
+@pytest.mark.slow
 def test_failed_login_to_a_peer_is_logged_and_then_warned_of_once(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO)
     nodes = SecuredNodes(1, listener_name_controller_sasl_enabled_mechanisms="OAUTHBEARER")
@@ -203,6 +204,7 @@ def test_failed_login_to_a_peer_is_logged_and_then_warned_of_once(caplog: pytest
     assert sorted(levels) == ["INFO"] * len(nodes.brokers) + ["WARNING"] * len(nodes.brokers)
 
 
+@pytest.mark.slow
 def test_broker_that_the_controller_does_not_authorize_says_so(caplog: pytest.LogCaptureFixture) -> None:
     SecuredNodes(1, AUTHORIZER).advance(10)
     assert f"CONTROLLER at 10.0.0.1:{CONTROLLER_PORT}: connection reset by peer; its log may say why" in caplog.text

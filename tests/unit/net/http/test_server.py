@@ -340,6 +340,7 @@ def test_on_oversize_can_accept_or_reject_large_bodies() -> None:
     assert client.receive()[::2] == (413, b"too large: 11")
 
 
+@pytest.mark.slow
 def test_one_accepted_body_at_a_time_may_exceed_the_budget() -> None:
     server = HttpServer(World(), lambda request: Response(200), on_oversize=lambda request, size: None)
     body = bytes(MAX_UNHANDLED_BYTES + 1)

@@ -99,6 +99,7 @@ def test_new_session_starts_after_expiry() -> None:
     assert decode_connect_request(core.out[0][4:]).session == 0
 
 
+@pytest.mark.slow
 def test_many_watches_are_restored_in_several_requests() -> None:
     watches = ClientWatchManager()
     paths = [f"/{number:05}" + "x" * 1000 for number in range(500)]

@@ -698,6 +698,7 @@ def test_apache_sample_config(tmp_path: Path) -> None:
 # Documentation
 
 
+@pytest.mark.slow
 def test_every_field_is_used_by_the_server() -> None:
     """A supported key whose field is never read would be silently ignored."""
     root = Path(parser.__file__).parents[2]

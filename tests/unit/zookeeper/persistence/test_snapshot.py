@@ -311,6 +311,7 @@ def test_compressed_file() -> None:
         load(file_of(tree)[:100] * 2, "snapshot.1.gz")
 
 
+@pytest.mark.slow
 def test_gzip_bomb_is_decompressed_incrementally() -> None:
     bomb = gzip.compress(b"ZKSN" + pack(">iq", 2, -1) + HEAD + node("") + INT.pack(2) + b"/a" + bytes(100 << 20))
     with pytest.raises(CorruptionError):
@@ -488,6 +489,7 @@ def test_sessions_are_read() -> None:
     assert tree.sessions == {5: 4000, -5: 6000}
 
 
+@pytest.mark.slow
 @given(st.integers(0, 20), st.data())
 @settings(max_examples=200)
 def test_corrupt_stream_is_rejected_or_yields_consistent_tree(seed: int, chance: st.DataObject) -> None:

@@ -311,6 +311,7 @@ class TestSnapshots:
         assert zxids(recover(tmp_path).tail) == [1, 2, 3]
         assert not left.exists()
 
+    @pytest.mark.slow
     def test_snapshot_is_due_after_randomized_count(self, tmp_path: Path) -> None:
         due: list[int] = []
         for seed in range(12):
@@ -571,6 +572,7 @@ class TestPowerCuts:
                 return found
             operations += 1
 
+    @pytest.mark.slow
     def test_synchronization_with_leader(self, tmp_path: Path) -> None:
         def prepare(session: Session) -> None:
             for entry in entries(1, 6):
@@ -597,6 +599,7 @@ class TestPowerCuts:
         ]
         self.check(self.cut_everywhere(tmp_path, prepare, work), prefixes)
 
+    @pytest.mark.slow
     def test_leader_snapshot_replaces_diverged_history(self, tmp_path: Path) -> None:
         def prepare(session: Session) -> None:
             tree = apply(session.store.recover().tree, entries(1, 3))
@@ -623,6 +626,7 @@ class TestPowerCuts:
         ]
         self.check(self.cut_everywhere(tmp_path, prepare, work), prefixes)
 
+    @pytest.mark.slow
     def test_leader_snapshot_and_log_replace_diverged_history(self, tmp_path: Path) -> None:
         """A leader that is not yet established sends an old snapshot and the log that follows it."""
 
@@ -649,6 +653,7 @@ class TestPowerCuts:
         ]
         self.check(self.cut_everywhere(tmp_path, prepare, work), prefixes)
 
+    @pytest.mark.slow
     def test_local_snapshot(self, tmp_path: Path) -> None:
         tree = apply(DataTree(), entries(1, 5))
 

@@ -196,6 +196,7 @@ class TestGrowth:
 class TestCrash:
     """Damage that a crash can cause. Recovery continues from the last complete record."""
 
+    @pytest.mark.slow
     @pytest.mark.parametrize("filled", [True, False], ids=["zeros behind", "file ends"])
     def test_truncation_at_every_byte(self, tmp_path: Path, filled: bool) -> None:
         entries = [create(zxid) for zxid in range(1, 7)]
@@ -229,6 +230,7 @@ class TestCrash:
         assert zxids(tail) == [1, 2, 3, 4, 5, 6, 7]
         assert tail[5] == create(6, b"other")
 
+    @pytest.mark.slow
     @pytest.mark.parametrize("bit", range(8))
     def test_bit_flip_in_last_record_is_corruption(self, tmp_path: Path, bit: int) -> None:
         """The record was complete and acknowledged, so truncating it would silently lose data."""
@@ -355,6 +357,7 @@ class TestCorruption:
         log.write_bytes(good[: last + 20] + bytes(5000))
         assert zxids(recover(tmp_path).tail) == [1, 2, EPOCH + 1]
 
+    @pytest.mark.slow
     @pytest.mark.parametrize("size", range(8))
     @pytest.mark.parametrize("zeros", [0, 1, 16, 5000])
     def test_a_header_that_is_torn_anywhere(self, tmp_path: Path, size: int, zeros: int) -> None:
@@ -403,6 +406,7 @@ class TestDuplicates:
         self.write(tmp_path, layout)
         assert zxids(recover(tmp_path).tail) == [1, 2, 3, 4]
 
+    @pytest.mark.slow
     @pytest.mark.parametrize("layout", LAYOUTS)
     @pytest.mark.parametrize("zxid", range(5))
     def test_truncation_removes_every_copy(self, tmp_path: Path, layout: str, zxid: int) -> None:

@@ -776,6 +776,7 @@ _STEPS = st.tuples(
 """A request, its session, its identities, and the number of outstanding transactions to apply after it."""
 
 
+@pytest.mark.slow
 @settings(max_examples=150)
 @given(st.lists(_STEPS, max_size=25))
 def test_transactions_do_not_depend_on_apply_progress(

@@ -118,6 +118,7 @@ OPS = st.lists(
 )
 
 
+@pytest.mark.slow
 @given(OPS)
 @settings(max_examples=300)
 def test_tracker_matches_reference_model(ops: list[tuple[str, int, int, int]]) -> None:

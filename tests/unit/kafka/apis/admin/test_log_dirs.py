@@ -118,6 +118,7 @@ def test_replica_moves_during_writes(monkeypatch: pytest.MonkeyPatch) -> None:
     check(Client(nodes, 1))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_crash_during_a_move_loses_no_records(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(log_dirs, "_CHUNK_BYTES", 1)

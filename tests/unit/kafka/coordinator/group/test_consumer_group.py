@@ -188,6 +188,7 @@ class Bench:
             self.apply(changes)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(60))
 def test_partitions_never_have_two_owners_and_are_eventually_assigned(seed: int) -> None:
     bench = Bench(seed, interval=seed % 3 * 2_500)

@@ -159,6 +159,7 @@ def test_classic_member_rejoins_only_when_the_assignment_interval_has_passed() -
     assert classic.generation == joined + 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("eager", [True, False], ids=["eager", "cooperative"])
 def test_group_changes_its_protocol_member_by_member(eager: bool) -> None:
     nodes = Nodes()

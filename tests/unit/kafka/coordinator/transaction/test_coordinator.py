@@ -161,6 +161,7 @@ def test_removing_the_offset_of_a_deleted_topic_spares_that_of_its_successor(res
     assert committed(group, "g") == {0: 7}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("own_retention", [False, True])
 @pytest.mark.parametrize("transactional", [False, True])
 def test_offset_does_not_expire_while_its_successor_is_replicated(transactional: bool, own_retention: bool) -> None:
