@@ -1,4 +1,4 @@
-"""Reads services, health checks and keys through Consul's HTTP API, from Quorate or from a Consul agent."""
+"""Reads services and health checks, and changes keys, through the HTTP API of Quorate or of a Consul agent."""
 
 import base64
 import ssl
@@ -11,7 +11,7 @@ from quorate.errors import RemoteProtocolError
 from quorate.inspection.errors import AccessDeniedError
 from quorate.inspection.service_model import CheckInfo, InstanceInfo
 from quorate.registry.client.errors import RequestRejectedError
-from quorate.registry.client.http import Transport, escaped, parse_addresses, require_registry
+from quorate.registry.client.http import Response, Transport, escaped, parse_addresses, require_registry
 from quorate.registry.client.records import PASSING, STATUSES
 
 _T = TypeVar("_T")
@@ -64,15 +64,30 @@ class ConsulInspector:
         """Return a key, or None if it does not exist."""
         return await self._get(_key_path(key), lambda found: _key(found[0]) if found else None, optional=True)
 
-    async def _get(
-        self, path: str, parse: Callable[[Any], _T], query: Mapping[str, str] | None = None, *, optional: bool = False
-    ) -> _T:
+    async def put(self, key: str, value: bytes, index: int, flags: int) -> bool:
+        """Set a key if it has this modify index (0: if it is missing). A session keeps its lock.
+
+        A request is repeated after a lost response, so False may also mean that this call has set the key.
+        """
+        response = await self._request("PUT", _key_path(key), {"cas": index, "flags": flags}, value)
+        return require_registry(response).json() is True
+
+    async def delete(self, key: str, index: int) -> bool:
+        """Delete a key, or return False if it has another modify index."""
+        return require_registry(await self._request("DELETE", _key_path(key), {"cas": index})).json() is True
+
+    async def _request(self, method: str, path: str, query: Mapping[str, object] | None, body: bytes = b"") -> Response:
         try:
-            response = await self._transport.request("GET", path, query, seconds=self._timeout)
+            return await self._transport.request(method, path, query, body, seconds=self._timeout)
         except RequestRejectedError as error:
             if error.status in (401, 403):
                 raise AccessDeniedError(f"Consul denied access: {error}") from None
             raise
+
+    async def _get(
+        self, path: str, parse: Callable[[Any], _T], query: Mapping[str, str] | None = None, *, optional: bool = False
+    ) -> _T:
+        response = await self._request("GET", path, query)
         found = None if optional and response.missing else require_registry(response).json()
         try:
             return parse(found)

@@ -21,3 +21,7 @@ class NotFoundError(InspectionError):
 
 class AlreadyExistsError(InspectionError):
     """The object to create exists already."""
+
+
+class VersionMismatchError(InspectionError):
+    """The object has changed since it was read, so nothing was written."""

@@ -18,6 +18,7 @@ from quorate.inspection.errors import (
     InspectionError,
     NotFoundError,
     UnreachableError,
+    VersionMismatchError,
 )
 from quorate.zookeeper.client import Request, WatchedEvent, requests
 from quorate.zookeeper.client.aio import AsyncClient, AuthFailedError, NoServerError
@@ -33,7 +34,7 @@ _ERRORS: Final[dict[int, tuple[type[InspectionError], str]]] = {
     Code.NODE_EXISTS: (AlreadyExistsError, "it already exists"),
     Code.NO_AUTH: (AccessDeniedError, "the ACL does not permit it"),
     Code.AUTH_FAILED: (AccessDeniedError, "the credentials were rejected"),
-    Code.BAD_VERSION: (InspectionError, "it has another version"),
+    Code.BAD_VERSION: (VersionMismatchError, "it has another version"),
     Code.NOT_EMPTY: (InspectionError, "it has children"),
     Code.NO_CHILDREN_FOR_EPHEMERALS: (InspectionError, "its parent is ephemeral"),
     Code.CONNECTION_LOSS: (UnreachableError, "the connection was lost, so the outcome is unknown"),

@@ -3,7 +3,7 @@
 It negotiates the version of each request, but is tested only with Quorate and Apache Kafka 4.4.
 
 ``client`` is the entry point, and ``model`` has its results. ``security`` reads client properties files.
-``connections`` sends and retries requests, for ``topics``, ``producer``, ``consumer`` and ``groups``.
+``connections`` sends and retries requests, for ``topics``, ``producer``, ``consumer``, ``search`` and ``groups``.
 """
 
 from quorate.inspection.kafka.client import KafkaClient
@@ -18,6 +18,7 @@ from quorate.inspection.kafka.model import (
     Partition,
     Record,
     ResetTarget,
+    SearchResult,
     Topic,
     TopicSetting,
 )
@@ -38,6 +39,7 @@ __all__ = [
     "Partition",
     "Record",
     "ResetTarget",
+    "SearchResult",
     "Topic",
     "TopicSetting",
     "read_client_properties",

@@ -1,13 +1,13 @@
 """The Kafka client of the commands, the console and the fixtures."""
 
 import ssl
-from collections.abc import AsyncGenerator, Collection, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Collection, Mapping, Sequence
 from contextlib import aclosing
 from typing import Final, Self
 
 from quorate.errors import UsageError
 from quorate.inspection.errors import AlreadyExistsError
-from quorate.inspection.kafka import groups, topics
+from quorate.inspection.kafka import groups, search, topics
 from quorate.inspection.kafka.connections import Connections, address_of, gather
 from quorate.inspection.kafka.consumer import Consumer
 from quorate.inspection.kafka.model import (
@@ -18,6 +18,7 @@ from quorate.inspection.kafka.model import (
     OffsetReset,
     Record,
     ResetTarget,
+    SearchResult,
     Topic,
     TopicSetting,
 )
@@ -205,6 +206,32 @@ class KafkaClient:
                     found.append(record)
         return found
 
+    async def search(
+        self,
+        topic: str,
+        matches: Callable[[Record], bool],
+        *,
+        partitions: Sequence[int],
+        offsets: Mapping[int, int],
+        timestamp: int | None,
+        limit: int,
+        max_bytes: int,
+    ) -> SearchResult:
+        """Scan committed records in the order of ``stream``, for a few seconds at most.
+
+        Args:
+            topic: The topic's name.
+            matches: Selects the records to return.
+            partitions: The partitions to read.
+            offsets: The first offset by partition. Add a result's ``positions`` to continue the search.
+            timestamp: Also skip to each partition's first record from this time on.
+            limit: Stop after this many matches.
+            max_bytes: Stop when the matches have reached this total size.
+        """
+        consumer = Consumer(self._connections, await self.topic(topic, offsets=False), partitions, committed=True)
+        await consumer.seek(offsets, timestamp)
+        return await search.scan(consumer, matches, limit, max_bytes)
+
     # ---- groups
 
     async def group_ids(self) -> list[str]:
@@ -252,6 +279,11 @@ class KafkaClient:
             # Only the commit is repeated, so that a lost response does not shift the offsets twice.
             await self.retry(lambda: groups.commit(self._connections, id, resets))
         return resets
+
+    async def apply_reset(self, id: str, resets: Sequence[OffsetReset]) -> None:
+        """Commit the result of a dry run. Raises VersionMismatchError if the group has committed other offsets."""
+        await groups.check_plan(self._connections, id, resets)
+        await self.retry(lambda: groups.commit(self._connections, id, resets))
 
     async def delete_group(self, id: str) -> None:
         """Delete a group that has no members, with its committed offsets. Raises NotFoundError."""

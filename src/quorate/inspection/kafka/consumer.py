@@ -73,6 +73,10 @@ class Consumer:
             first = ends[partition] if start < 0 else max(start, seek_offset)
             self._cursors.append(_Cursor(partition, first, ends[partition], timestamp))
 
+    def remaining(self, positions: Mapping[int, int]) -> int:
+        """Return the number of offsets before the noted ends. A partition without a position counts from its start."""
+        return sum(max((each.end or 0) - positions.get(each.partition, each.first), 0) for each in self._cursors)
+
     async def existing(self) -> AsyncGenerator[list[Record], None]:
         """Yield the records up to the noted ends. Each partition is in order, and they are merged by timestamp."""
         heads: list[tuple[int, int, Record, _Cursor]] = []

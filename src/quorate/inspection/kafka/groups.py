@@ -6,7 +6,7 @@ from dataclasses import replace
 from functools import partial
 
 from quorate.errors import RemoteProtocolError, UsageError
-from quorate.inspection.errors import AccessDeniedError, InspectionError, NotFoundError
+from quorate.inspection.errors import AccessDeniedError, InspectionError, NotFoundError, VersionMismatchError
 from quorate.inspection.kafka import topics
 from quorate.inspection.kafka.connections import Connections, UnsupportedApiError, address_of, check, gather
 from quorate.inspection.kafka.model import Group, GroupMember, GroupOffset, OffsetReset, ResetTarget
@@ -190,6 +190,17 @@ async def plan_reset(
     else:
         offsets = starts if target == "earliest" else ends
     return [OffsetReset(*key, committed.get(key), min(max(offsets[key], starts[key]), ends[key])) for key in keys]
+
+
+async def check_plan(connections: Connections, group: str, resets: Sequence[OffsetReset]) -> None:
+    """Raise InspectionError unless the group is inactive, and each offset is the plan's previous or new one."""
+    committed = await _inactive_offsets(connections, group, may_be_new=False)
+    for reset in resets:
+        if committed.get((reset.topic, reset.partition)) not in (reset.previous_offset, reset.new_offset):
+            raise VersionMismatchError(
+                f"cannot reset group {group}: its offset in partition {reset.partition} of topic {reset.topic} has "
+                "changed since the preview"
+            )
 
 
 async def _inactive_offsets(connections: Connections, group: str, may_be_new: bool) -> dict[topics.TopicPartition, int]:

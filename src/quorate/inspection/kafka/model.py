@@ -121,6 +121,25 @@ class Record:
 
 
 @dataclass(frozen=True)
+class SearchResult:
+    """The result of one step of a search.
+
+    Attributes:
+        records: The records that match.
+        scanned: The number of records that were examined.
+        positions: The next offset of each partition in which a record was examined.
+        remaining: The number of offsets that are left, or 0 if the search has reached the end.
+        reached: The time of the next record to examine, or None at the end.
+    """
+
+    records: list[Record]
+    scanned: int
+    positions: dict[int, int]
+    remaining: int
+    reached: int | None
+
+
+@dataclass(frozen=True)
 class GroupMember:
     """A member of a group. ``assignment`` has its partitions by topic."""
 

@@ -243,6 +243,8 @@ async def create(
 
 async def alter(connections: Connections, name: str, partitions: int | None, config: Mapping[str, str | None]) -> None:
     """Add partitions and change settings. The settings are validated first, so that a mistake changes nothing."""
+    if partitions is not None and partitions >= 1 << 31:
+        raise UsageError(f"cannot alter topic {name}: the partition count is out of range")
     await connections.retry(lambda: find(connections, name))
     if None in config.values():
         # A broker accepts the deletion of any name, which would hide a typo.

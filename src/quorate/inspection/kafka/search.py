@@ -1,0 +1,36 @@
+"""Searches a topic's records. Kafka has no index of keys or values, so this is a scan in bounded steps."""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import aclosing
+from typing import Final
+
+from quorate.inspection.kafka.consumer import Consumer
+from quorate.inspection.kafka.model import Record, SearchResult
+
+_RECORDS_MAX: Final = 100_000
+_SECONDS_MAX: Final = 3.0
+"""The limits of one step."""
+
+
+async def scan(consumer: Consumer, matches: Callable[[Record], bool], limit: int, max_bytes: int) -> SearchResult:
+    """Read from the consumer's position until its end or a limit. See ``KafkaClient.search``."""
+    loop = asyncio.get_running_loop()
+    deadline = loop.time() + _SECONDS_MAX
+    found: list[Record] = []
+    positions: dict[int, int] = {}
+    scanned = size = 0
+    async with aclosing(consumer.existing()) as chunks:
+        async for chunk in chunks:
+            late = scanned > 0 and loop.time() > deadline
+            for record in chunk:
+                if late or scanned == _RECORDS_MAX or len(found) == limit or size >= max_bytes:
+                    return SearchResult(found, scanned, positions, consumer.remaining(positions), record.timestamp)
+                scanned += 1
+                positions[record.partition] = record.offset + 1
+                if matches(record):
+                    found.append(record)
+                    size += record.size
+            # One Fetch has many chunks, and other tasks must not wait for all of them.
+            await asyncio.sleep(0)
+    return SearchResult(found, scanned, positions, 0, None)
