@@ -3,13 +3,15 @@
 import asyncio
 import http.client
 import json
+import re
 import subprocess
 import sys
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import closing
+from html import unescape
 from typing import NamedTuple
-from urllib.parse import urlsplit
+from urllib.parse import urlencode, urlsplit
 
 from confluent_kafka import Consumer, TopicPartition
 from tests.support.processes import free_ports
@@ -55,6 +57,11 @@ PAGES = {
     "keys": url("kv/keys"),
     "key": url("kv/key", key="shop/config"),
     "transactions": url("transactions"),
+    "search": url("kafka/topic", name=LONG_TOPIC, key=MARKUP),
+    "produce": url("kafka/produce", name=LONG_TOPIC),
+    "reset": url("kafka/reset", name=HOSTILE, target="earliest"),
+    "edit": url("zookeeper/edit", name="/shop/config"),
+    "delete": url("kv/delete", name=f"shop/{HOSTILE}"),
     "missing": url("kv/key", key=HOSTILE),
 }
 
@@ -121,6 +128,13 @@ def shown(target: str, status: int = 200, headers: Mapping[str, str] | None = No
         assert found.status in (status, 502) and time.monotonic() < deadline, found  # noqa: PT018
         time.sleep(0.2)
     return found.text
+
+
+def submit(target: str, headers: Mapping[str, str] | None = None, /, **inputs: object) -> Fetched:
+    """Load a form, and submit its hidden inputs together with ``inputs``."""
+    hidden = re.findall(r'type="hidden" name="(\w+)" value="([^"]*)"', shown(target, 200, headers))
+    fields = {name: unescape(value) for name, value in hidden} | {"key_format": "text", "value_format": "text"}
+    return get(target, headers, urlencode(fields | inputs).encode())
 
 
 def console_of(up: Up) -> str:

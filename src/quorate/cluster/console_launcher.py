@@ -60,7 +60,8 @@ class ConsoleLauncher:
         self._listener = listener
         self._token = new_token() if secured else ""
         self._log = os.path.join(data_dir, _LOG)
-        self._options = ["--data-dir", data_dir, "--listen-fd", str(listener.fileno()), *["--faults"] * faults]
+        self._options = ["--data-dir", data_dir, "--listen-fd", str(listener.fileno()), "--write"]
+        self._options += ["--faults"] * faults
         self._process: subprocess.Popen[bytes] | None = None
         self.url = url_of(listener, self._token)
 

@@ -4,6 +4,8 @@
     maps URLs to views, and turns their errors into pages;
 ``views``
     load the data of each page from ``sources``, through ``quorate.inspection``;
+``forms``
+    change data, if the console may write;
 ``rendering``, ``values``, ``templates/`` and ``static/``
     produce the HTML, in which all stored data is escaped text;
 ``members``, ``progress``

@@ -3,6 +3,7 @@
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from typing import Final, Generic, TypeVar
 from urllib.parse import urlencode
 
@@ -60,6 +61,8 @@ class Query:
     def __init__(self, path: str, parameters: Iterable[tuple[str, str]]) -> None:
         self.path = path
         self._parameters = dict(_decoded(*pair) for pair in parameters)
+        self.done = self._parameters.pop("done", "")
+        """The outcome of the form that has led to this page. Links and refreshes do not repeat it."""
 
     def here(self, /, **changes: object) -> str:
         """Return this URL with some parameters changed. None removes one."""
@@ -72,13 +75,23 @@ class Query:
     def required(self, name: str) -> str:
         """Return a parameter. Raises UsageError if it is missing."""
         if name not in self._parameters:
-            raise UsageError(f"the URL lacks the parameter {name!r}")
+            raise UsageError(f"the request lacks the parameter {name!r}")
         return self._parameters[name]
 
     def number(self, name: str) -> int | None:
         """Return a numeric parameter, or None if it is missing. Raises UsageError."""
         text = self.text(name)
         return natural(name, text) if text else None
+
+    def time(self, name: str) -> int | None:
+        """Return a time in Unix milliseconds, or None if it is missing. The default zone is UTC. Raises UsageError."""
+        if not (text := self.text(name)):
+            return None
+        try:
+            at = datetime.fromisoformat(text)
+            return max(round(at.replace(tzinfo=at.tzinfo or UTC).timestamp() * 1000), 0)
+        except (ValueError, OverflowError):
+            raise UsageError(f"{name} is {text[:40]!r}, expected one such as 2026-01-31T12:00:00") from None
 
     def page(self, rows: Sequence[_T], name_of: Callable[[_T], str] | None = None) -> ListPage[_T]:
         """Return the page ``page`` of ``rows``. With ``name_of``, keep only the rows whose name contains ``q``."""

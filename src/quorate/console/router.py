@@ -3,10 +3,10 @@
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterator
-from functools import cache
+from functools import cache, cached_property
 from importlib import import_module, resources
 from importlib.resources.abc import Traversable
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from urllib.parse import parse_qsl
 
 from quorate.console.query import ROOT, Query
@@ -14,6 +14,9 @@ from quorate.console.sources import Sources
 from quorate.errors import ConfigError, QuorateError, UsageError
 from quorate.inspection.errors import AccessDeniedError, NotFoundError
 from quorate.net.http.message import Pending, Request, Response, error_response, method_not_allowed
+
+if TYPE_CHECKING:
+    from quorate.console.forms.handler import FormHandler
 
 log = logging.getLogger(__name__)
 
@@ -47,6 +50,12 @@ class Section(NamedTuple):
     needs: tuple[str, ...]
     views: dict[str, str]
     """The ``module.function`` in ``views`` by path. Its template has the function's name."""
+    forms: tuple[str, ...] = ()
+    """The paths of its ``forms``."""
+
+
+def _editor(folder: str) -> tuple[str, ...]:
+    return f"{folder}/create", f"{folder}/edit", f"{folder}/delete"
 
 
 _SECTIONS: Final = (
@@ -58,29 +67,37 @@ _SECTIONS: Final = (
             "kafka/topics": "kafka.topics", "kafka/topic": "kafka.records", "kafka/record": "kafka.record",
             "kafka/partitions": "kafka.partitions", "kafka/settings": "kafka.settings",
         },
+        ("kafka/produce", "kafka/create", "kafka/extend", "kafka/setting"),
     ),
     Section(
         "Kafka", "Consumer groups", "kafka/groups", "groups", ("kafka",),
-        {"kafka/groups": "kafka.groups", "kafka/group": "kafka.group"},
+        {"kafka/groups": "kafka.groups", "kafka/group": "kafka.group"}, ("kafka/reset",),
     ),
     Section("Kafka", "Brokers", "kafka/brokers", "brokers", ("kafka",), {"kafka/brokers": "kafka.brokers"}),
-    Section("ZooKeeper", "Znodes", "zookeeper", "znodes", ("zookeeper",), {"zookeeper": "zookeeper.znode"}),
+    Section(
+        "ZooKeeper", "Znodes", "zookeeper", "znodes", ("zookeeper",),
+        {"zookeeper": "zookeeper.znode"}, _editor("zookeeper"),
+    ),
     Section(
         "Consul", "Services", "consul/services", "services", ("catalog",),
         {"consul/services": "consul.services", "consul/service": "consul.service"},
     ),
     Section("Consul", "Health checks", "consul/checks", "checks", ("catalog",), {"consul/checks": "consul.checks"}),
-    Section("Consul", "Key/value", "consul/keys", "consul-keys", ("consul",), {"consul/keys": "consul.consul_keys"}),
+    Section(
+        "Consul", "Key/value", "consul/keys", "consul-keys", ("consul",),
+        {"consul/keys": "consul.consul_keys"}, _editor("consul"),
+    ),
     Section(
         "Sentinel", "Masters", "sentinel/masters", "masters", ("sentinel",),
         {"sentinel/masters": "sentinel.masters", "sentinel/master": "sentinel.master"},
     ),
-    Section("Store", "Keys", "kv/keys", "keys", ("kv",), {"kv/keys": "kv.keys", "kv/key": "kv.key"}),
+    Section("Store", "Keys", "kv/keys", "keys", ("kv",), {"kv/keys": "kv.keys", "kv/key": "kv.key"}, _editor("kv")),
     Section(
         "Store", "Transactions", "transactions", "transactions", ("kv", "transactions"),
         {"transactions": "transactions.transactions"},
     ),
 )  # fmt: skip
+_FORMS: Final = {path for section in _SECTIONS for path in section.forms}
 
 
 class Console:
@@ -91,10 +108,17 @@ class Console:
         self._navigation = [one for one in _SECTIONS if any(getattr(sources, name) for name in one.needs)]
         self._loading: set[asyncio.Task[None]] = set()
 
+    @cached_property
+    def _forms(self) -> "FormHandler":
+        from quorate.console.forms.handler import FormHandler
+
+        return FormHandler(self.sources)
+
     def route(self, request: Request) -> Response | Pending:
         """Handle a request for ``/``, ``/ui`` or a path below it."""
         path = "" if request.path in ("/", "/ui") else request.path.removeprefix(ROOT)
-        if request.method != "GET" and not (self.sources.faults and request.method in _FAULT_METHODS.get(path, ())):
+        methods = ("POST",) if path in _FORMS else _FAULT_METHODS.get(path, ()) if self.sources.faults else ()
+        if request.method not in ("GET", *methods):
             return method_not_allowed("GET, HEAD")
         if (file := _static_files().get(path)) is not None:
             return file
@@ -120,10 +144,15 @@ class Console:
             response = await rules_api(self.sources, request)
             response.headers = _PRIVATE
             return response
-        section = next((one for one in self._navigation if query.path in one.views), None)
+        section = next((one for one in self._navigation if query.path in (*one.views, *one.forms)), None)
         try:
             if section is None:
                 raise NotFoundError("there is no such page, or this console was not given an address of its service")
+            if query.path in section.forms:
+                page = await self._forms.respond(query, request.body if request.method == "POST" else None)
+                if isinstance(page, str):
+                    return Response(303, headers=(("Location", page), *_PRIVATE))
+                return await self._page(request, query, section, *page)
             module, _, name = section.views[query.path].partition(".")
             # A view is imported on first use, and off the loop, because a registry node also serves clients.
             views = await asyncio.to_thread(import_module, f"quorate.console.views.{module}")
@@ -140,12 +169,17 @@ class Console:
         except (QuorateError, TimeoutError) as error:
             status, heading = _classify(error)
             name, found = "error", {"heading": heading, "reason": str(error) or f"no response within {_TIMEOUT_S:g} s"}
-        section = section or _SECTIONS[0]
+        return await self._page(request, query, section or _SECTIONS[0], status, name, found)
+
+    async def _page(
+        self, request: Request, query: Query, section: Section, status: int, name: str, found: dict[str, Any]
+    ) -> Response:
         context = {
             "title": section.title,
             "section": section,
             "navigation": self._navigation,
             "faults": self.sources.faults,
+            "writable": self.sources.writers is not None,
             "query": query,
             "here": query.here,
             # The page that reports a failed form stays, because a refresh would replace the message.

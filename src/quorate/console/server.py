@@ -17,6 +17,8 @@ from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 IDLE_S: Final = 30.0
 """The time without a request after which the console closes its connections. No page takes this long to load."""
 _BODY_MAX: Final = 4096
+_FORM_MAX: Final = 8 << 20
+"""The size of a form with a value of 1 MiB, in which a browser encodes a line break as six bytes."""
 
 
 class ConsoleServer:
@@ -49,7 +51,8 @@ class ConsoleServer:
         self._console = Console(connect())
         self._closing: asyncio.Task[None] | None = None
         self._timer = env.loop.call_later(IDLE_S, self._idle)
-        http = HttpServer(env, OriginCheck([host]).protect(self._route), max_body=_BODY_MAX)
+        max_body = _BODY_MAX if self._console.sources.writers is None else _FORM_MAX
+        http = HttpServer(env, OriginCheck([host]).protect(self._route), max_body=max_body)
         self._listener = env.listen_on([listener], http.accept)
 
     def _route(self, request: Request) -> Response | Pending:

@@ -41,6 +41,8 @@ class Sources:
         data_dir: The data directory of the ``quorate up`` that runs the members, or "".
         faults: Whether the user may inject faults into that cluster.
         on_node: Whether a registry node serves the console.
+        writers: The clients of the forms, or None if the console is read-only. They wait out an election, while a view
+            should report it at once.
     """
 
     env: Environment
@@ -55,6 +57,7 @@ class Sources:
     data_dir: str = ""
     faults: bool = False
     on_node: bool = False
+    writers: "Sources | None" = None
     plots: Plots = field(default_factory=Plots)
     recent: Recent = field(default_factory=Recent)
 
@@ -62,7 +65,7 @@ class Sources:
         """Close all connections."""
         if self.kafka is not None:
             self.kafka.close()
-        for client in (self.zookeeper, self.kv):
+        for client in (self.zookeeper, self.kv, self.writers):
             if client is not None:
                 await client.close()
 

@@ -1,23 +1,22 @@
 """The console for the original servers and for secured ones, with and without their credentials."""
 
-import asyncio
 import json
 import re
 from contextlib import closing
 from pathlib import Path
 
 import pytest
+from confluent_kafka import Consumer, TopicPartition
 from kazoo.client import KazooClient
 from kazoo.security import make_digest_acl
 from tests.support import ensembles, kafka, redis
-from tests.support.console import PAGES, Ui, console_of, get, shown
+from tests.support.console import PAGES, Ui, console_of, get, shown, submit
 from tests.support.consul import why_no_consul
 from tests.support.consul_agents import Consul
 from tests.support.processes import wait_until
 from tests.support.up import Up
 
 from quorate.console.query import url
-from quorate.inspection.kafka import KafkaClient, NewRecord
 
 SECRET = "6f1c1c0e-52b1-4a53-9d6f-0d8f4f6f3a11"
 
@@ -40,13 +39,14 @@ def test_consul_and_redis_sentinel(tmp_path: Path) -> None:
     try:
         with Consul(tmp_path / "consul", settings=acl, token=SECRET) as consul:
             service = json.dumps({"Name": "web", "Port": 80, "Tags": ["blue"], "Check": {"TTL": "1h"}}).encode()
-            for path, body in (("kv/shop/config", b"stored in Consul"), ("agent/service/register", service)):
+            for path, body in (("kv/shop/config?flags=7", b"stored in Consul"), ("agent/service/register", service)):
                 assert get(f"http://{consul.http}/v1/{path}", {"X-Consul-Token": SECRET}, body, "PUT").status == 200
             addresses = ("--consul", consul.http, "--sentinel", f"127.0.0.1:{sentinel.port}")
             with Ui(*addresses) as ui:
                 assert "Permission denied" in shown(ui.url + PAGES["consul-key"], 403)
                 assert "NOAUTH" in shown(ui.url + PAGES["masters"], 403)
-            with Ui(*addresses, "--token-file", str(secret), "--sentinel-password-file", str(secret)) as ui:
+            secrets = ("--token-file", str(secret), "--sentinel-password-file", str(secret))
+            with Ui(*addresses, *secrets, "--write") as ui:
                 cookie = log_in(ui.printed)
                 wait_until(lambda: "0 of 1 passing" in shown(ui.url + PAGES["services"], 200, cookie), 60, "web")
                 for target, text in (
@@ -60,6 +60,13 @@ def test_consul_and_redis_sentinel(tmp_path: Path) -> None:
                     assert text in html
                     assert SECRET not in html
                 assert "No such master" in shown(ui.url + PAGES["master"], 404, cookie)
+                edit, delete = (ui.url + url(f"consul/{action}", name="shop/config") for action in ("edit", "delete"))
+                assert submit(edit, cookie, value="edited").status == 303
+                assert [(key["Value"], key["Flags"]) for key in consul.get("/v1/kv/shop/config")] == [("ZWRpdGVk", 7)]
+                assert submit(delete, cookie, revision=1).status == 409
+                assert submit(delete, cookie).status == 303
+                assert submit(ui.url + url("consul/create"), cookie, name="shop/new?#", value="").status == 303
+                assert consul.get("/v1/kv/shop/?keys") == ["shop/new?#"]
     finally:
         sentinel.kill()
 
@@ -76,24 +83,35 @@ def test_a_znode_that_needs_credentials(kind: str, tmp_path: Path) -> None:
             html = shown(ui.url + url("zookeeper", path="/private"))
             assert "Access denied" in html
             assert "confidential" not in html
-        with Ui("--zookeeper", ensemble.addresses, "--zookeeper-auth-file", str(auth)) as ui:
-            assert "confidential" in shown(ui.url + url("zookeeper", path="/private"), 200, log_in(ui.printed))
+        with Ui("--zookeeper", ensemble.addresses, "--zookeeper-auth-file", str(auth), "--write") as ui:
+            view, cookie = ui.url + url("zookeeper", path="/private"), log_in(ui.printed)
+            assert "confidential" in shown(view, 200, cookie)
+            assert submit(ui.url + url("zookeeper/edit", name="/private"), cookie, value="edited").status == 303
+            assert "edited" in shown(view, 200, cookie)
 
 
 @pytest.mark.soak
 @pytest.mark.skipif(bool(kafka.why_no_apache()), reason="Apache Kafka is not installed")
 def test_apache_kafka(tmp_path: Path) -> None:
-    async def produce(bootstrap: str) -> None:
-        async with KafkaClient(bootstrap, timeout=60) as client:
-            await client.create_topic("orders", 2, 1)
-            await client.produce("orders", [NewRecord(b"stored in Kafka")])
-
-    with kafka.Cluster(kafka.APACHE, tmp_path, 1) as cluster, Ui("--kafka", cluster.bootstrap) as ui:
-        asyncio.run(produce(cluster.bootstrap))
-        assert "stored in Kafka" in shown(ui.url + PAGES["records"])
-        for name in ("topics", "partitions", "settings", "groups", "brokers"):
-            shown(ui.url + PAGES[name])
-        wait_until(lambda: bool(re.search("1 of 1 members serving.*healthy", shown(ui.url), re.S)), 60, "health")
+    with kafka.Cluster(kafka.APACHE, tmp_path, 1) as cluster, Ui("--kafka", cluster.bootstrap, "--write") as ui:
+        cookie = log_in(ui.printed)
+        for form, inputs in (
+            (url("kafka/create"), {"topic": "orders", "partitions": 2, "replicas": 1}),
+            (url("kafka/extend", name="orders"), {"partitions": 3}),
+            (url("kafka/setting", name="orders", setting="retention.ms"), {"value": 123456789}),
+            (url("kafka/produce", name="orders"), {"key": "", "value": "stored in Kafka", "partition": 2}),
+        ):
+            assert submit(ui.url + form, cookie, **inputs).status == 303
+        with closing(Consumer({"bootstrap.servers": cluster.bootstrap, "group.id": "billing"})) as consumer:
+            consumer.commit(offsets=[TopicPartition("orders", 2, 0)], asynchronous=False)
+            assert submit(ui.url + url("kafka/reset", name="billing", target="latest"), cookie).status == 303
+            assert consumer.committed([TopicPartition("orders", 2)], 60)[0].offset == 1
+        assert "stored in Kafka" in shown(ui.url + url("kafka/topic", name="orders", value="kafka"), 200, cookie)
+        assert "123456789" in shown(ui.url + PAGES["settings"], 200, cookie)
+        for name in ("records", "topics", "partitions", "groups", "brokers"):
+            shown(ui.url + PAGES[name], 200, cookie)
+        healthy = re.compile("1 of 1 members serving.*healthy", re.S)
+        wait_until(lambda: bool(healthy.search(shown(ui.url, 200, cookie))), 60, "health")
 
 
 def test_the_console_of_a_secured_cluster_requires_its_token(tmp_path: Path) -> None:

@@ -79,6 +79,11 @@ def test_a_node_shows_only_its_registry(node: RegistryNode, page: Page, path: st
     assert "Not found" in page.run("byId('view').innerText")
 
 
+@pytest.mark.parametrize("path", ["consul/create", "kv/create", "zookeeper/create"])
+def test_a_node_changes_nothing(node: RegistryNode, path: str) -> None:
+    assert get(f"http://{node.address}/ui/{path}", body=b"once=1&name=/a&value=&value_format=text").status == 404
+
+
 def test_a_node_without_a_leader_does_not_show_an_old_catalog_as_current(tmp_path: Path) -> None:
     with RegistryNodes(tmp_path, 2) as nodes:
         base = f"http://{nodes.http[0]}"

@@ -37,6 +37,7 @@ _ENDPOINTS: Final = {
     "kv": "the native ports of the key-value store",
 }
 _TIMEOUT_S: Final = 4.0
+_WRITE_TIMEOUT_S: Final = 20.0
 
 
 class _Access(NamedTuple):
@@ -60,6 +61,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--listen-fd", type=int, help=argparse.SUPPRESS)
     parser.add_argument(
         "--faults", action="store_true", help="add buttons that kill, pause and partition the members of `quorate up`"
+    )
+    parser.add_argument(
+        "--write",
+        action="store_true",
+        help="allow changes to records, topics, offsets, keys and znodes; the console then requires a token",
     )
     parser.add_argument("--txn", metavar="FILE.toml", help="show the transactions in doubt of this configuration")
     others = parser.add_argument_group("other servers", "Quorate's or the originals, instead of `quorate up`")
@@ -100,13 +106,19 @@ def run(arguments: argparse.Namespace) -> int:
     token = os.environ.get(console_launcher.TOKEN, "")
     # Without a token, the console would lend its credentials, or its place in the network, to other users.
     privileged = transactions is not None or any(access.secret or access.tls for access in endpoints.values())
-    if not token and (privileged or not is_loopback(host)):
+    # Only the console that `quorate up` starts on loopback may write without one.
+    if not token and (privileged or not is_loopback(host) or (arguments.write and not on_demand)):
         token = console_launcher.new_token()
     logs.configure(arguments.log_level, None)
 
+    def connect(env: AsyncioEnvironment) -> Sources:
+        create = partial(_sources, env, endpoints, transactions, data_dir, arguments.faults)
+        sources = create(_TIMEOUT_S)
+        sources.writers = create(_WRITE_TIMEOUT_S) if arguments.write else None
+        return sources
+
     def main(env: AsyncioEnvironment) -> loop.Stopper:
-        connect = partial(_sources, env, endpoints, transactions, data_dir, arguments.faults)
-        server = ConsoleServer(env, listener, host, token, connect, on_demand)
+        server = ConsoleServer(env, listener, host, token, partial(connect, env), on_demand)
         if not on_demand:
             url = console_launcher.url_of(listener, token)
             output.print_result(arguments, f"console {url}", {"console": url})
@@ -172,7 +184,12 @@ def _secret(path: str) -> str:
 
 
 def _sources(
-    env: AsyncioEnvironment, endpoints: Mapping[str, _Access], transactions: Config | None, data_dir: str, faults: bool
+    env: AsyncioEnvironment,
+    endpoints: Mapping[str, _Access],
+    transactions: Config | None,
+    data_dir: str,
+    faults: bool,
+    timeout: float,
 ) -> Sources:
     """Create the clients, which connect on first use. Raises UsageError for an invalid address."""
     members = {
@@ -184,18 +201,18 @@ def _sources(
     sources = Sources(env, members, transactions=transactions, data_dir=data_dir, faults=faults)
     if one := endpoints.get("kafka"):
         login = Login(one.mechanism, one.user, one.secret) if one.secret else None
-        sources.kafka = KafkaClient(one.addresses, tls=one.tls, login=login, timeout=_TIMEOUT_S)
+        sources.kafka = KafkaClient(one.addresses, tls=one.tls, login=login, timeout=timeout)
     if one := endpoints.get("zookeeper"):
         credentials = [(one.mechanism, f"{one.user}:{one.secret}".encode())] if one.secret else []
-        sources.zookeeper = ZooKeeperClient(one.addresses, tls=one.tls, credentials=credentials, timeout=_TIMEOUT_S)
+        sources.zookeeper = ZooKeeperClient(one.addresses, tls=one.tls, credentials=credentials, timeout=timeout)
     if one := endpoints.get("consul"):
-        sources.consul = ConsulInspector(one.addresses, tls=one.tls, token=one.secret, timeout=_TIMEOUT_S)
+        sources.consul = ConsulInspector(one.addresses, tls=one.tls, token=one.secret, timeout=timeout)
         # Without ZooKeeper, `quorate up` serves Consul's keys but no services.
         sources.catalog = sources.consul if not data_dir or "zookeeper" in endpoints else None
     if one := endpoints.get("sentinel"):
         sources.sentinel = SentinelInspector(
-            one.addresses, tls=one.tls, user=one.user, password=one.secret, timeout=_TIMEOUT_S
+            one.addresses, tls=one.tls, user=one.user, password=one.secret, timeout=timeout
         )
     if one := endpoints.get("kv"):
-        sources.kv = KvInspector(one.addresses, tls=one.tls, timeout=_TIMEOUT_S)
+        sources.kv = KvInspector(one.addresses, tls=one.tls, timeout=timeout)
     return sources

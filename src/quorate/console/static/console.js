@@ -9,6 +9,8 @@ const plots = new Map();
 const compact = new Intl.NumberFormat("en", { notation: "compact", maximumFractionDigits: 1 });
 
 if (localStorage.theme) root.dataset.theme = localStorage.theme;
+// A reload must neither repeat the message of a form, nor submit one again.
+history.replaceState(null, "", location.href.replace(/[?&]done=\w+$/, ""));
 
 function createPlot(element, points) {
   // The style sheet passes the theme's colours as properties of the element.
@@ -100,6 +102,10 @@ async function refresh() {
 }
 
 addEventListener("resize", drawPlots);
+// A user who goes back to a form submits it anew, which is not a double click.
+addEventListener("pageshow", ({ persisted }) => {
+  if (persisted) for (const once of document.getElementsByName("once")) once.value += Math.random();
+});
 addEventListener("DOMContentLoaded", () => {
   byId("theme").addEventListener("click", () => {
     const dark = root.dataset.theme ? root.dataset.theme === "dark" : matchMedia("(prefers-color-scheme: dark)").matches;

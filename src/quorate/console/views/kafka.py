@@ -1,21 +1,18 @@
 """The views of Kafka's topics, records, groups and brokers."""
 
-import heapq
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from datetime import UTC, datetime
-from typing import Any, Final
+from typing import Final
 
 from quorate.console.query import PAGE_SIZE, Query, natural
 from quorate.console.sources import Sources, require
 from quorate.console.views import Context, Summary, counted, health
-from quorate.errors import UsageError
 from quorate.inspection.errors import InspectionError, NotFoundError
-from quorate.inspection.kafka import Group, KafkaClient, Record, Topic
+from quorate.inspection.kafka import Group, Record, Topic
 
 _BYTES_MAX: Final = 4 << 20
-"""The size of the records on one page, unless a single record is larger."""
+"""The size of the records on one page, which one record may exceed."""
 _GROUPS_MAX: Final = 200
 """The number of groups whose lag the overview adds up."""
 
@@ -91,43 +88,52 @@ async def settings(sources: Sources, query: Query) -> Context:
 
 
 async def records(sources: Sources, query: Query) -> Context:
-    """Show the newest records, or those from ``offset`` or ``time`` on. ``after`` continues an earlier page."""
+    """Show the newest records, or scan forward for those that the URL selects. ``after`` continues an earlier page."""
     topic, context = await _topic(sources, query)
     kafka, chosen = require(sources.kafka), query.number("partition")
     if chosen is not None and chosen >= len(topic.partitions):
         raise NotFoundError(f"topic {topic.name} has no partition {chosen}")
     selected = [partition for partition in topic.partitions if chosen in (None, partition.id)]
-    readable = [partition.id for partition in selected if partition.end_offset is not None]
-    start = _start(query)
-    context |= {"unreadable": len(selected) - len(readable), "tail": not start, "following": None}
-    if not start:
-        return context | {"records": (await _read(kafka, topic.name, readable, last=PAGE_SIZE))[::-1]}
+    searching = any(map(query.text, ("key", "value", "until")))
+    # A search is not refreshed, so it waits for a slow leader.
+    ids = [one.id for one in selected if (one.leader if searching else one.end_offset) is not None]
+    tail = not (searching or query.text("offset") or query.text("time"))
+    context |= {"unreadable": len(selected) - len(ids), "tail": tail, "searching": searching, "following": None}
+    if tail:
+        newest = await kafka.read(topic.name, partitions=ids, last=PAGE_SIZE, max_bytes=_BYTES_MAX)
+        return context | {"records": newest[::-1]}
     cursor = _cursor(query.text("after"))
-    begun = await _read(kafka, topic.name, [id for id in readable if id in cursor], offset=cursor)
-    others = await _read(kafka, topic.name, [id for id in readable if id not in cursor], **start)
-    found = list(heapq.merge(begun, others, key=lambda record: record.timestamp))[:PAGE_SIZE]
-    cursor |= {record.partition: record.offset + 1 for record in found}
-    if found and any(cursor.get(one.id, one.start_offset or 0) < (one.end_offset or 0) for one in selected):
-        context["following"] = ",".join(f"{id}:{offset}" for id, offset in sorted(cursor.items()))
-    return context | {"records": found}
+    found = await kafka.search(
+        topic.name,
+        _filter(query),
+        partitions=ids,
+        offsets=dict.fromkeys(ids, query.number("offset") or 0) | cursor,
+        timestamp=query.time("time"),
+        limit=PAGE_SIZE,
+        max_bytes=_BYTES_MAX,
+    )
+    scanned = (query.number("scanned") or 0) + found.scanned
+    if found.remaining:
+        after = ",".join(f"{id}:{offset}" for id, offset in sorted((cursor | found.positions).items()))
+        context["following"] = query.here(after=after, scanned=scanned if searching else None)
+    # A search is too expensive to repeat every two seconds.
+    return context | {"records": found.records, "result": found, "scanned": scanned, "refreshes": not searching}
 
 
-async def _read(kafka: KafkaClient, topic: str, ids: list[int], **start: Any) -> list[Record]:
-    return await kafka.read(topic, partitions=ids, limit=PAGE_SIZE, max_bytes=_BYTES_MAX, **start) if ids else []
+def _filter(query: Query) -> Callable[[Record], bool]:
+    """Return the test for the URL's texts and times. Timestamps need not rise, so a late one ends no search."""
+    key, value = (query.text(name).encode(errors="surrogateescape").lower() for name in ("key", "value"))
+    since, until = query.time("time"), query.time("until")
 
+    def matches(record: Record) -> bool:
+        return (
+            (since is None or record.timestamp >= since)
+            and (until is None or record.timestamp < until)
+            and (not key or key in (record.key or b"").lower())
+            and (not value or value in (record.value or b"").lower())
+        )
 
-def _start(query: Query) -> dict[str, int]:
-    """Return the argument of ``KafkaClient.read`` that the URL selects, or none for the newest records."""
-    offset, text = query.number("offset"), query.text("time")
-    if not text:
-        return {} if offset is None else {"offset": offset}
-    if offset is not None:
-        raise UsageError("both an offset and a time are given, expected one of them")
-    try:
-        at = datetime.fromisoformat(text)
-        return {"timestamp": max(round(at.replace(tzinfo=at.tzinfo or UTC).timestamp() * 1000), 0)}
-    except (ValueError, OverflowError):
-        raise UsageError(f"time is {text[:40]!r}, expected one such as 2026-01-31T12:00:00") from None
+    return matches
 
 
 def _cursor(text: str) -> dict[int, int]:

@@ -1,0 +1,222 @@
+"""The forms that create, edit and delete the store's keys, Consul's keys and znodes.
+
+A form holds the revision of the value that it has shown. Version numbers would not do, because they start again when a
+key is deleted and created anew. The write itself is a compare-and-set, so repeating one is safe.
+"""
+
+from abc import ABC, abstractmethod
+from contextlib import suppress
+from functools import partial
+from typing import Final, Generic, NamedTuple, TypeVar
+
+from quorate.console.forms import Form, Notice
+from quorate.console.forms.fields import data_of, editable
+from quorate.console.query import Query, url
+from quorate.console.sources import Sources, require
+from quorate.console.views import Context
+from quorate.errors import UsageError
+from quorate.inspection.consul import ConsulKey
+from quorate.inspection.errors import AlreadyExistsError, InspectionError, NotFoundError, VersionMismatchError
+from quorate.inspection.zookeeper import Znode
+from quorate.kv.client.errors import ConflictError
+from quorate.kv.client.records import Item
+from quorate.zookeeper.protocol.paths import parent_path
+
+_Entry = TypeVar("_Entry")
+
+_VALUE_MAX: Final = 1 << 20
+"""The size of the largest value that a form may hold. Its encoding must fit into a request's body."""
+
+
+class Stored(NamedTuple):
+    """A value as a form shows it. ``revision`` changes with every write, and ``label`` names it for the user."""
+
+    value: bytes
+    revision: str
+    label: str
+    remark: str
+
+
+class _Editor(ABC, Generic[_Entry]):
+    """The forms of one service. The URL's parameter ``name`` is the key or the path."""
+
+    noun = "key"
+    creation_hint = ""
+
+    @abstractmethod
+    async def read(self, sources: Sources, name: str) -> _Entry | None:
+        """Return the latest entry, or None if there is none."""
+
+    @abstractmethod
+    async def write(self, sources: Sources, name: str, value: bytes | None, old: _Entry | None) -> bool:
+        """Replace ``old``, or return False if it has changed. A ``value`` of None deletes it."""
+
+    @abstractmethod
+    def stored(self, entry: _Entry) -> Stored: ...
+
+    @abstractmethod
+    def view(self, name: str, done: str | None = None) -> str:
+        """Return the URL of an entry."""
+
+    @abstractmethod
+    def listing(self, name: str, done: str | None = None) -> str:
+        """Return the URL of the list that has an entry."""
+
+    def forms(self, folder: str) -> dict[str, Form]:
+        return {
+            f"{folder}/{action}": Form(
+                "editor",
+                f"The {self.noun} was not {outcome}",
+                partial(self._describe, action),
+                partial(self._submit, action),
+                partial(self._load, action),
+            )
+            for action, outcome in (("create", "created"), ("edit", "changed"), ("delete", "deleted"))
+        }
+
+    def _describe(self, action: str, query: Query) -> Context:
+        context = {"action": action, "noun": self.noun, "hint": self.creation_hint}
+        if action == "create":
+            return context | {"title": f"Create a {self.noun}", "subject": "", "back": self.listing(query.text("name"))}
+        name = query.required("name")
+        return context | {"title": f"{action.title()} the {self.noun}", "subject": name, "back": self.view(name)}
+
+    async def _load(self, action: str, sources: Sources, query: Query) -> Context:
+        name = query.text("name")
+        if action == "create":
+            return {"fields": {"name": name}}
+        if (entry := await self.read(sources, name)) is None:
+            raise NotFoundError(f"there is no {self.noun} {name}")
+        current = self.stored(entry)
+        fields = _fields(current)
+        if action == "delete":
+            return {"fields": fields, "current": current}
+        if len(current.value) > _VALUE_MAX:
+            raise UsageError(f"the value has {len(current.value)} bytes, and the console edits at most {_VALUE_MAX}")
+        fields["value_format"], fields["value"] = editable(current.value)
+        return {"fields": fields}
+
+    async def _submit(self, action: str, sources: Sources, query: Query, form: Query) -> str | Context:
+        name = (form if action == "create" else query).required("name")
+        revision = "" if action == "create" else form.required("revision")
+        value = None if action == "delete" else data_of(form, "value")
+        target = self.listing if value is None else self.view
+        entry = await self.read(sources, name)
+        exists = entry is not None
+        if (exists or value is not None) and revision == ("" if entry is None else self.stored(entry).revision):
+            if await self.write(sources, name, value, entry):
+                return target(name, "deleted" if value is None else "saved" if exists else "created")
+            entry = await self.read(sources, name)
+        current = None if entry is None else self.stored(entry)
+        # An earlier attempt may have succeeded although its response was lost.
+        if (None if current is None else current.value) == value:
+            return target(name, "deleted" if value is None else "unchanged")
+        if action == "create":
+            notice = Notice(f"The {self.noun} exists already", "Nothing was changed. Choose another name.", "warn")
+            return {"notice": notice, "current": current}
+        heading = f"The {self.noun} was {'changed' if current else 'deleted'} after you opened it"
+        advice = "Check its current value first." if value is None else "Your text is still below."
+        notice = Notice(heading, f"Nothing was {'deleted' if value is None else 'saved'}. {advice}", "warn")
+        return {"notice": notice, "current": current, "fields": _fields(current) | {"conflict": "1"}}
+
+
+def _fields(current: Stored | None) -> dict[str, str]:
+    _, revision, label, remark = current or Stored(b"", "", "", "")
+    return {"revision": revision, "label": label, "remark": remark}
+
+
+def _folder(key: str) -> str:
+    return key[: key.rfind("/") + 1]
+
+
+class _StoreEditor(_Editor[Item]):
+    async def read(self, sources: Sources, name: str) -> Item | None:
+        return await require(require(sources.writers).kv).client.get(name)
+
+    async def write(self, sources: Sources, name: str, value: bytes | None, old: Item | None) -> bool:
+        client = require(require(sources.writers).kv).client
+        revision, lease = (old.modified, old.lease) if old else (0, 0)
+        try:
+            if value is None:
+                await client.delete(name, revision=revision)
+            else:
+                await client.put(name, value, revision=revision, lease=lease)
+        except ConflictError:
+            return False
+        return True
+
+    def stored(self, entry: Item) -> Stored:
+        remark = f"The key belongs to lease {entry.lease}, and ends with it." if entry.lease else ""
+        return Stored(entry.value, str(entry.modified), f"version {entry.version}", remark)
+
+    def view(self, name: str, done: str | None = None) -> str:
+        return url("kv/key", key=name, done=done)
+
+    def listing(self, name: str, done: str | None = None) -> str:
+        return url("kv/keys", prefix=_folder(name) or None, done=done)
+
+
+class _ConsulEditor(_Editor[ConsulKey]):
+    creation_hint = "A slash separates folders."
+
+    async def read(self, sources: Sources, name: str) -> ConsulKey | None:
+        # Consul's HTTP server would redirect such a path to another key.
+        if {"", ".", ".."} & set(name.removesuffix("/").split("/")):
+            raise UsageError(f"{name[:100]!r} is not a key of Consul, expected one such as app/config")
+        return await require(require(sources.writers).consul).key(name)
+
+    async def write(self, sources: Sources, name: str, value: bytes | None, old: ConsulKey | None) -> bool:
+        consul = require(require(sources.writers).consul)
+        index, flags = (old.modified, old.flags) if old else (0, 0)
+        return await (consul.delete(name, index) if value is None else consul.put(name, value, index, flags))
+
+    def stored(self, entry: ConsulKey) -> Stored:
+        remark = f"Session {entry.session} holds a lock on this key." if entry.session else ""
+        return Stored(entry.value, str(entry.modified), f"modify index {entry.modified}", remark)
+
+    def view(self, name: str, done: str | None = None) -> str:
+        return url("consul/keys", key=name, done=done)
+
+    def listing(self, name: str, done: str | None = None) -> str:
+        return url("consul/keys", key=_folder(name) or None, done=done)
+
+
+class _ZnodeEditor(_Editor[Znode]):
+    noun = "znode"
+    creation_hint = "Missing parents are created too. The new znodes are persistent, and their ACL is open to all."
+
+    async def read(self, sources: Sources, name: str) -> Znode | None:
+        client = require(require(sources.writers).zookeeper)
+        await client.sync()
+        with suppress(NotFoundError):
+            return await client.get(name)
+        return None
+
+    async def write(self, sources: Sources, name: str, value: bytes | None, old: Znode | None) -> bool:
+        client = require(require(sources.writers).zookeeper)
+        try:
+            if old is None:
+                await client.create(name, value or b"", parents=True)
+            elif value is None:
+                await client.delete(name, version=old.stat.version)
+            else:
+                await client.set(name, value, version=old.stat.version)
+        except (AlreadyExistsError, NotFoundError, VersionMismatchError):
+            return False
+        # The next page is read in another session, whose server may lag.
+        with suppress(InspectionError):
+            await require(sources.zookeeper).sync()
+        return True
+
+    def stored(self, entry: Znode) -> Stored:
+        remark = "The znode is ephemeral, and ends with its owner's session." if entry.stat.ephemeral_owner else ""
+        return Stored(entry.data, str(entry.stat.mzxid), f"version {entry.stat.version}", remark)
+
+    def view(self, name: str, done: str | None = None) -> str:
+        return url("zookeeper", path=name, done=done)
+
+    def listing(self, name: str, done: str | None = None) -> str:
+        return url("zookeeper", path=parent_path(name), done=done)
+
+
+FORMS: Final = _StoreEditor().forms("kv") | _ConsulEditor().forms("consul") | _ZnodeEditor().forms("zookeeper")

@@ -1,0 +1,343 @@
+"""The console's search and its forms, on a real cluster and in a real browser. Other clients check what was stored."""
+
+import asyncio
+import json
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import closing
+from pathlib import Path
+from typing import TypeVar
+
+import httpx
+import pytest
+from confluent_kafka import Consumer, Producer, TopicPartition
+from tests.support.browser import CHROMIUM, Page
+from tests.support.console import FIRST_MS, Ui, console_of, get, shown, submit
+from tests.support.processes import wait_until
+from tests.support.up import Up
+
+from quorate.console.query import url
+from quorate.inspection.kafka import KafkaClient, NewRecord
+from quorate.inspection.zookeeper import ZooKeeperClient
+from quorate.kv.client.sync import Client
+
+pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")
+
+_T = TypeVar("_T")
+
+EDITORS = ("kv", "consul", "zookeeper")
+FORMS = [f"{service}/{action}" for service in EDITORS for action in ("create", "edit", "delete")]
+FORMS += [f"kafka/{action}" for action in ("produce", "create", "extend", "setting", "reset")]
+
+
+class Session:
+    """A cluster, and a browser that shows its console."""
+
+    def __init__(self, page: Page, console: str, endpoints: dict[str, list[str]], data_dir: Path) -> None:
+        self.page = page
+        self.console = console.removesuffix("/")
+        self.at = {name: addresses[0] for name, addresses in endpoints.items()}
+        self.data_dir = data_dir
+
+    def open(self, path: str, /, **parameters: object) -> None:
+        self.page.open(self.console + url(path, **parameters))
+
+    def send(self, form: str = "form", button: str = "button", /, **inputs: object) -> None:
+        """Fill in a form, and click one of its buttons."""
+        self.page.until(f"byId('{form}') !== null")
+        for name, value in inputs.items():
+            field = "checked" if isinstance(value, bool) else "value"
+            self.page.run(f"byId('{form}').elements['{name}'].{field} = {json.dumps(value)}")
+        self.page.follow(f"#{form} {button}")
+
+    def sees(self, *texts: str) -> None:
+        self.page.until(f"{json.dumps(texts)}.every(text => document.body.innerText.includes(text))")
+
+    def kafka(self, call: Callable[[KafkaClient], Awaitable[_T]]) -> _T:
+        async def run() -> _T:
+            async with KafkaClient(self.at["kafka"], timeout=60) as client:
+                return await call(client)
+
+        return asyncio.run(run())
+
+    def lose_response(self, service: str, operation: str, **selectors: str) -> None:
+        rule = {"service": service, "action": "drop_response", "operation": operation, **selectors}
+        assert get(self.console + url("faults/rules"), body=json.dumps(rule).encode()).status == 201
+
+    def check_that_it_was_lost(self) -> None:
+        assert httpx.delete(self.console + url("faults/rules"), timeout=60).status_code == 200
+
+    def read(self, service: str, name: str) -> bytes | None:
+        async def znode() -> bytes | None:
+            async with ZooKeeperClient(self.at["zookeeper"], timeout=60) as client:
+                return (await client.get(name)).data if await client.stat(name) else None
+
+        if service == "zookeeper":
+            return asyncio.run(znode())
+        with Client(self.at["kv"], timeout=60) as store:
+            item = store.get(name)
+            return None if item is None else item.value
+
+    def replace(self, service: str, name: str, value: bytes | None) -> None:
+        """Delete a key, and create it again with ``value``, so that its version number starts again."""
+
+        async def znode() -> None:
+            async with ZooKeeperClient(self.at["zookeeper"], timeout=60) as client:
+                if await client.stat(name):
+                    await client.delete(name)
+                if value is not None:
+                    await client.create(name, value, parents=True)
+
+        if service == "zookeeper":
+            asyncio.run(znode())
+            return
+        with Client(self.at["kv"], timeout=60) as store:
+            store.delete(name)
+            if value is not None:
+                store.put(name, value)
+
+
+@pytest.fixture(scope="module")
+def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Session]:
+    folder = tmp_path_factory.mktemp("forms")
+    options = ("--nodes", "1", "--services", "zookeeper,kv,kafka", "--faults", "--with-parent", "--console-port", "0")
+    up = Up("--data-dir", str(folder / "data"), *options, lines=5)
+    try:
+        endpoints = up.services()
+        with Page("about:blank", folder / "profile", 1280) as page:
+            yield Session(page, console_of(up), endpoints, folder / "data")
+    finally:
+        up.end()
+
+
+@pytest.fixture
+def user(running: Session) -> Iterator[Session]:
+    yield running
+    assert not running.page.errors
+
+
+def test_a_search_continues_until_it_has_read_every_partition(user: Session) -> None:
+    total, needles = 110_000, [5, 60_001, 109_998]
+    user.kafka(lambda kafka: kafka.create_topic("haystack", 3, config={"retention.ms": "-1"}))
+    producer = Producer(
+        {"bootstrap.servers": user.at["kafka"], "enable.idempotence": True, "queue.buffering.max.messages": total}
+    )
+    for id in range(total):
+        # The last needle is late: it has an early timestamp, but follows records with later ones.
+        at = FIRST_MS + (0 if id == needles[-1] else id)
+        producer.produce("haystack", "a Needle" if id in needles else "hay", f"k{id}", partition=id % 3, timestamp=at)
+    assert producer.flush(120) == 0
+
+    def search(**inputs: object) -> tuple[list[int], int]:
+        user.open("kafka/topic", name="haystack")
+        user.send("seek", **inputs)
+        found, pages = [], 1
+        while True:
+            assert user.page.until("byId('scope')?.innerText").count("Searched") == 1
+            found += user.page.run("[...document.querySelectorAll('summary > :nth-child(4)')].map(e => e.innerText)")
+            if not user.page.run("byId('continue') !== null"):
+                return sorted(int(key[1:]) for key in found), pages
+            user.sees("remain")
+            user.page.follow("#continue")
+            pages += 1
+
+    found, pages = search(value="NEEDLE")
+    assert found == needles
+    assert pages > 1
+    user.sees("Searched 110,000 records, to the end")
+    assert search(key="k1099", time="2026-01-01T00:01:49")[0] == [
+        id for id in range(109_900, total) if id != needles[-1]
+    ]
+    assert search(partition=0, offset=36_000, until="2026-01-01T00:00:01")[0] == [needles[-1]]
+
+
+def test_create_and_configure_a_topic(user: Session) -> None:
+    def own_settings() -> dict[str, str | None]:
+        return {one.name: one.value for one in user.kafka(lambda kafka: kafka.topic_settings("made")) if one.overridden}
+
+    user.open("kafka/topics")
+    user.page.follow("a.primary")
+    user.send(topic="made", partitions=2, settings="cleanup.policy=compact\nretention.mss=1")
+    user.sees("The topic was not created", "retention.mss")
+    user.send(settings="cleanup.policy = compact")
+    user.sees("made", "There are no committed records yet")
+    user.page.follow(".tabs a[href*=settings]")
+    user.page.follow("[aria-label='Edit retention.ms']")
+    user.send(value="soon")
+    user.sees("The setting was not changed")
+    user.send(value="86400000")
+    wait_until(lambda: own_settings() == {"cleanup.policy": "compact", "retention.ms": "86400000"}, 60, "the change")
+    user.open("kafka/setting", name="made", setting="cleanup.policy")
+    user.send("form", "[name=restore]")
+    wait_until(lambda: own_settings() == {"retention.ms": "86400000"}, 60, "the default")
+    user.page.follow(".tabs a[href*=partitions]")
+    user.page.follow("a[href*=extend]")
+    user.send(partitions=5)
+    wait_until(lambda: len(user.kafka(lambda kafka: kafka.topic("made")).partitions) == 5, 60, "the partitions")
+    assert "already exists" in submit(user.console + url("kafka/create"), topic="made").text
+
+
+def test_each_record_is_produced_once(user: Session) -> None:
+    user.kafka(lambda kafka: kafka.create_topic("typed", 2))
+    user.open("kafka/topic", name="typed")
+    user.page.follow("a.primary")
+    user.send(key="zoë", value="\n1 + 1\n", partition=1, headers="no value")
+    user.sees("The record was not produced", "line 1 of the headers")
+    user.page.run("byId('form').headers.value = 'a=1=2\\na='")
+    user.lose_response("kafka", "Produce", topic="typed")
+    # These are the requests of a double click. The third follows them.
+    body = "String(new URLSearchParams(new FormData(byId('form')))).replaceAll('%0A', '%0D%0A')"
+    post = f"fetch(byId('form').action, {{method: 'POST', body: {body}}})"
+    user.page.run(f"Promise.all([{post}, {post}])")
+    user.send()
+    user.sees("The record was produced", "Partition 1, offset 0")
+    user.check_that_it_was_lost()
+    assert "done" not in user.page.run("location.href")
+    user.page.follow("a[href*=produce]")
+    user.send(tombstone=True, partition=1)
+    user.sees("a tombstone requires a key")
+    user.send(key="00 ff", key_format="hex")
+    assert [(one.partition, one.key, one.value, one.headers) for one in user.kafka(lambda k: k.read("typed"))] == [
+        (1, "zoë".encode(), b"\n1 + 1\n", [("a", b"1=2"), ("a", b"")]),
+        (1, b"\0\xff", None, []),
+    ]
+
+
+def test_a_reset_commits_its_preview_unless_the_group_has_moved_or_is_active(user: Session) -> None:
+    def committed() -> list[int | None]:
+        return [one.committed for one in user.kafka(lambda kafka: kafka.group("audit")).offsets]
+
+    def fill() -> None:
+        user.kafka(lambda kafka: kafka.produce("events", [NewRecord(b"", partition=id % 2) for id in range(20)]))
+
+    user.kafka(lambda kafka: kafka.create_topic("events", 2))
+    fill()
+    settings = {"bootstrap.servers": user.at["kafka"], "group.id": "audit", "enable.auto.commit": False}
+    with closing(Consumer(settings)) as consumer:
+        consumer.commit(offsets=[TopicPartition("events", 0, 4)], asynchronous=False)
+        user.open("kafka/group", name="audit")
+        user.page.follow("a[href*=reset]")
+        user.send("choice", target="latest")
+        user.sees("skips 6", "first commit")
+        assert committed() == [4, None]
+        fill()
+        user.send("plan")
+        assert committed() == [10, 10]
+        user.open("kafka/reset", name="audit")
+        user.send("choice", topic="events", partition=1, target="shift", shift=-3)
+        user.sees("repeats 3")
+        consumer.commit(offsets=[TopicPartition("events", 1, 15)], asynchronous=False)
+        user.send("plan")
+        user.sees("has changed since the preview")
+        user.send("choice")
+        consumer.subscribe(["events"])
+        wait_until(lambda: consumer.poll(0.1) is not None, 120, "the consumer joins")
+        user.send("plan")
+        user.sees("The offsets were not reset", "it has members")
+        user.send("choice")
+        user.sees("The offsets cannot be reset", "it has members")
+        assert committed() == [10, 15]
+
+
+@pytest.mark.parametrize("service", EDITORS)
+def test_create_edit_and_delete_check_the_version(user: Session, service: str) -> None:
+    name = f"{'/' * (service == 'zookeeper')}{service}-app/a b?#%2F"
+    user.open(f"{service}/create")
+    user.send(name=name, value="first")
+    assert user.read(service, name) == b"first"
+    assert submit(user.console + url(f"{service}/create"), name=name, value="again").status == 409
+    user.page.follow("a[href*='/edit']")
+    user.page.until("byId('form') && !byId('view').dataset.url")
+    user.replace(service, name, b"theirs")
+    user.send(value="\nmine\u200b")
+    user.sees("was changed after you opened it", "theirs")
+    assert user.read(service, name) == b"theirs"
+    user.replace(service, name, None)
+    user.send()
+    user.sees("was deleted after you opened it", "Create it again")
+    assert user.read(service, name) is None
+    user.send()
+    assert user.read(service, name) == "\nmine\u200b".encode()
+    user.page.follow("a[href*='/delete']")
+    user.sees("mine")
+    user.replace(service, name, b"newer")
+    user.send()
+    user.sees("Nothing was deleted", "newer")
+    assert user.read(service, name) == b"newer"
+    user.send()
+    user.sees("Deleted")
+    assert user.read(service, name) is None
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        b"\n\nleading and trailing \n",
+        b"\r\nwindows\r\n",
+        b"mixed\r\nends\n\r",
+        bytes(range(256)),
+        "\ufeff</textarea>&amp;\u202e\x85\u2028 😀".encode(),
+        b"longer than a view shows\n" * 4000,
+    ],
+    ids=["lf", "crlf", "mixed", "binary", "markup", "long"],
+)
+def test_an_edit_keeps_every_other_byte(user: Session, value: bytes) -> None:
+    name = "odd\r\n\udcff"
+    user.replace("kv", name, value)
+    user.open("kv/edit", name=name)
+    user.page.until("byId('form') && (byId('value').value += byId('form').value_format.value == 'hex' ? '21' : '!')")
+    user.send()
+    assert user.read("kv", name) == value + b"!"
+
+
+def test_an_edit_keeps_the_lease_the_flags_and_the_lock(user: Session) -> None:
+    with httpx.Client(base_url=f"http://{user.at['consul']}/v1", timeout=60) as consul:
+        session = consul.put("/session/create", json={"Checks": []}).json()["ID"]
+        assert consul.put("/kv/locked", params={"acquire": session, "flags": 2**64 - 1}).json()
+        for service in ("consul", "kv"):
+            assert submit(user.console + url(f"{service}/edit", name="locked"), value=service).status == 303
+            (entry,) = consul.get("/kv/locked").json()
+            assert (entry["Session"], entry["Flags"]) == (session, 2**64 - 1)
+    with Client(user.at["kv"], timeout=60) as store, store.lease(600) as lease:
+        store.put("leased", b"", lease=lease)
+        for service in ("consul", "kv"):
+            assert submit(user.console + url(f"{service}/edit", name="leased"), value=service).status == 303
+            item = store.get("leased")
+            assert item is not None
+            assert (item.value, item.lease) == (service.encode(), lease.id)
+
+
+def test_a_lost_response_is_reported_as_neither_a_failure_nor_a_conflict(user: Session) -> None:
+    user.replace("zookeeper", "/lost", b"old")
+    user.open("zookeeper/edit", name="/lost")
+    user.lose_response("zookeeper", "setData", path="/lost")
+    user.send(value="new")
+    user.sees("The outcome is unknown")
+    user.send()
+    user.sees("This value is stored already", "new")
+    user.open("consul/create")
+    user.lose_response("consul", "PUT", key="lost")
+    user.send(name="lost", value="new")
+    user.sees("This value is stored already", "new")
+    user.check_that_it_was_lost()
+
+
+def test_only_the_consoles_own_forms_may_write(user: Session) -> None:
+    form, body = url("kv/create"), b"once=1&name=forged&value=&value_format=text"
+    for header in ({"Origin": "http://other.example"}, {"Origin": "null"}, {"Sec-Fetch-Site": "same-site"}):
+        assert get(user.console + form, header, body).status == 403
+    assert get(user.console + form, {"Host": "rebound.example", "Origin": "http://rebound.example"}, body).status == 403
+    assert get(f"{user.console}{form}?{body.decode()}").status == 200
+    assert get(user.console + form, body=body.replace(b"forged", b"%ff")).status == 400
+    assert get(user.console + form, {"Content-Length": str(9 << 20)}, body).status == 413
+    with Ui("--data-dir", str(user.data_dir)) as ui:
+        assert "kv/create" not in shown(ui.url + url("kv/keys"))
+        for path in FORMS:
+            assert get(ui.url + url(path, name="forged"), body=body).status == 403
+    with Ui("--data-dir", str(user.data_dir), "--write") as ui:
+        assert get(ui.url + form, body=body).status == 403
+        assert user.read("kv", "forged") is None
+        user.page.open(ui.printed)
+        user.page.open(ui.url + form)
+        user.send(name="forged", value="with the token")
+        assert user.read("kv", "forged") == b"with the token"
+        user.page.open("about:blank")
