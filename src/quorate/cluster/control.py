@@ -10,6 +10,7 @@ import selectors
 import signal
 import socket
 import time
+import zlib
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
@@ -111,8 +112,8 @@ class ControlServer:
         """The clock offset in milliseconds, by service."""
         self._elapsed: dict[str, int] = {}
         """The clock offset that all members have confirmed, by service."""
-        self._held: dict[str, bytes] = {}
-        """The fault state that each member's process has confirmed, by member."""
+        self._held: dict[str, int] = {}
+        """The checksum of the fault state that each member's process has confirmed, by member."""
         self._sent: dict[str, bytes] = {}
         """The fault state that was last sent to each member's process, which may be paused."""
         self._folder = folder
@@ -333,12 +334,22 @@ class ControlServer:
 
         def hear() -> None:
             with suppress(OSError):
-                self._held[child.name] = ours.recv(_LINE_MAX)
+                self._held[child.name] = int.from_bytes(ours.recv(4))
 
         self._selector.register(ours, selectors.EVENT_READ, lambda _: hear())
-        self._sent[child.name] = self._state(child)
-        ours.send(self._sent[child.name])
+        self._send_state(child.name, ours, self._state(child))
         return theirs
+
+    def _send_state(self, name: str, line: socket.socket, state: bytes) -> None:
+        """Replace the file with a member's fault state, and send the member its path. Raises OSError."""
+        path = os.path.join(self._folder, f"faults-{name.replace('/', '-')}")
+        with open(f"{path}.new", "wb") as file:
+            file.write(state)
+        os.replace(f"{path}.new", path)
+        self._sent[name] = state
+        # If the channel is full, the member will read the file anyway. If it has died, its successor will.
+        with suppress(OSError):
+            line.send(os.fsencode(path))
 
     def _hang_up(self, child: Child) -> None:
         if child.line is not None:
@@ -387,14 +398,13 @@ class ControlServer:
         for name, state in fault_states.items():
             line = self._children[name].line
             if line is not None and self._sent[name] != state:
-                with suppress(OSError):  # the process has died, and its successor gets the state at start-up
-                    line.send(state)
-                    self._sent[name] = state
+                with suppress(OSError):  # The request then times out.
+                    self._send_state(name, line, state)
 
         def held() -> bool:
             # Another client may have changed the state meanwhile.
             return all(
-                self._held.get(name) in (state, self._state(self._children[name]))
+                self._held.get(name) in map(zlib.crc32, (state, self._state(self._children[name])))
                 or self._children[name].process is None
                 or (not await_paused and self._is_paused(self._children[name]))
                 for name, state in fault_states.items()

@@ -1,6 +1,7 @@
 """Faults per request, through the fixtures, ``quorate fault`` and HTTP."""
 
 import json
+import socket
 import subprocess
 import sys
 import time
@@ -19,6 +20,7 @@ from tests.support.zookeeper_wire import RawClient, ServerClosedError, create_bo
 from quorate.cli.main import main
 from quorate.common.address import split_host_port
 from quorate.errors import QuorateError
+from quorate.kafka.protocol import Api, encode_request
 from quorate.testing import Cluster, ClusterError, Kafka
 from quorate.zookeeper.protocol.constants import Code, Op
 
@@ -128,6 +130,18 @@ def test_consul(cluster: Cluster) -> None:
             assert http.get("lost").status_code == 404
 
 
+def test_keys_in_a_consul_transaction(cluster: Cluster) -> None:
+    def status(body: object) -> int:
+        return httpx.put(f"http://{cluster.kv.consul}/v1/txn", json=body, timeout=TIMEOUT_S).status_code
+
+    other = {"KV": {"Verb": "set", "Key": "txn/other"}}
+    with cluster.kv.faults.error("PUT", 429, key="txn/chosen", times=0):
+        assert status([other]) == 200
+        assert status([other, {"KV": {"Verb": "set", "Key": "txn/chosen"}}]) == 429
+        assert status([{"kv": {"verb": "get", "key": "txn/chosen"}}]) == 429
+        assert {status(body) for body in ({}, [1], [{"KV": []}], [{"KV": {"Key": 1}}])} == {400}
+
+
 def test_store(cluster: Cluster) -> None:
     faults = cluster.kv.store_faults
     with store_client(cluster.kv) as client:
@@ -167,6 +181,25 @@ def test_a_rejected_put_is_not_committed(cluster: Cluster) -> None:
         assert [httpx.put(url + query, timeout=TIMEOUT_S).status_code for query in ("?cas=x", "")] == [500, 429]
 
 
+@pytest.mark.parametrize("protocol", ["kafka", "consul"])
+def test_no_crash_is_counted_if_the_client_disconnects_first(cluster: Cluster, protocol: str) -> None:
+    """The request waits for data that never comes."""
+    if protocol == "kafka":
+        cluster.kafka.produce("abandoned", "first")
+        address, rule = cluster.kafka.hosts, cluster.kafka.faults.crash("Fetch", topic="abandoned", after_commit=True)
+        topics = [{"topic": "abandoned", "partitions": [{"partition": 0, "fetch_offset": 1}]}]
+        request = encode_request(Api.FETCH, 4, 1, "test", {"max_wait_ms": 600_000, "min_bytes": 1, "topics": topics})
+    else:
+        address, rule = cluster.kv.consul, cluster.kv.faults.crash("GET", key="abandoned", after_commit=True)
+        request = b"GET /v1/kv/abandoned?index=1000000&wait=10m HTTP/1.1\r\nHost: localhost\r\n\r\n"
+    with socket.create_connection(split_host_port(address), TIMEOUT_S) as client:
+        client.sendall(request)
+        wait_until(lambda: rule.fired == 1, TIMEOUT_S, "the request")
+    wait_until(lambda: rule.fired == 0, TIMEOUT_S, "the disconnection")
+    with pytest.raises(AssertionError, match="never fired"):
+        rule.remove()
+
+
 def test_a_delay_ends_with_its_rule(cluster: Cluster) -> None:
     with RawClient(*split_host_port(cluster.zookeeper.hosts)) as client:
         with cluster.zookeeper.faults.delay("create", 3_600_000) as rule:
@@ -183,6 +216,22 @@ def test_a_paused_member_learns_that_a_fault_has_ended(cluster: Cluster) -> None
     member.resume()
     for _ in range(2):  # The first request may be handled before the member reads its fault state.
         assert httpx.get(f"http://{cluster.kv.consul}/v1/status/leader", timeout=TIMEOUT_S).status_code == 200
+
+
+def test_large_rules_reach_a_paused_member(cluster: Cluster) -> None:
+    """Each state is larger than a datagram on macOS, and together they exceed a socket's buffer on Linux."""
+    faults, member, key = cluster.kv.faults, cluster.kv[1], "k" * 3000
+    member.pause()
+    try:
+        for _ in range(100):
+            with pytest.raises(AssertionError, match="never fired"):
+                faults.error("GET", 500, key=key).remove()
+        rule = faults.error("GET", 429, key=key)
+    finally:
+        member.resume()
+    url = f"http://{cluster.kv.consul}/v1/kv/{key}"
+    with rule:
+        wait_until(lambda: httpx.get(url, timeout=TIMEOUT_S).status_code == 429, TIMEOUT_S, "the last rule")
 
 
 @pytest.mark.parametrize(

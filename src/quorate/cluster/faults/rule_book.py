@@ -12,7 +12,7 @@ from quorate.errors import UsageError
 from quorate.runtime.net.request_rules import Rule
 
 _BYTES_MAX: Final = 32 << 10
-"""The size limit of all rules as JSON. A member gets them in one datagram."""
+"""The size limit of all rules as JSON."""
 _NUMBER_MAX: Final = 3_600_000
 _LISTED_MAX: Final = 20
 

@@ -1,7 +1,8 @@
 """Network, clock and request fault injection in a real process, for tests.
 
 The parent passes a socket and names its descriptor in an environment variable (``sd_notify.FAULTS``); only then is this
-module loaded. The process receives its fault state on that socket as JSON, and echoes each state once it is in effect.
+module loaded. Each datagram on that socket is the path of a file whose JSON is the new fault state, because a datagram
+on macOS holds only 2 KiB. The process responds with the state's checksum once the state is in effect.
 
 Advancing time moves the wall clock and ages what the process has registered (``AsyncioEnvironment.advancing``), such as
 the leases of clients. It does not move ``now()``, so no timeout between members fires.
@@ -17,6 +18,7 @@ import os
 import socket
 import struct
 import sys
+import zlib
 from collections import deque
 from collections.abc import Callable
 from typing import Final, cast
@@ -31,7 +33,7 @@ from quorate.runtime.process.sd_notify import FAULTS
 
 _CLIENT: Final = 0
 """Used in place of a destination port for an incoming connection."""
-_MESSAGE_MAX: Final = 1 << 16
+_PATH_MAX: Final = 4096
 _FRAME_MAX: Final = 16 << 20
 """No rule applies to a larger request, which may also be something else than a frame, such as a four-letter word."""
 _OPENING_BYTES: Final = 16
@@ -66,8 +68,9 @@ class Faults:
     def _receive(self) -> None:
         while True:
             try:
-                message = self._line.recv(_MESSAGE_MAX)
-            except (BlockingIOError, ConnectionResetError):  # macOS reports the parent's exit
+                with open(self._line.recv(_PATH_MAX), "rb") as file:
+                    message = file.read()
+            except (BlockingIOError, ConnectionResetError, FileNotFoundError):  # the last two after the parent's exit
                 return
             state = json.loads(message)
             self.ports, self.clients = frozenset(state["ports"]), state["clients"]
@@ -76,11 +79,11 @@ class Faults:
             self._advance(state["advanced_ms"], state["elapsed_ms"])
             for gate in list(self.gates):
                 gate.changed()
-            self._unacknowledged = message
+            self._unacknowledged = zlib.crc32(message).to_bytes(4)
             self._acknowledge(self.loop.time() + _ENDING_TIMEOUT)
 
     def _acknowledge(self, deadline: float) -> None:
-        """Echo the newest state once the expiries caused by advancing time have completed."""
+        """Confirm the newest state once the expiries caused by advancing time have completed."""
         ending = self._environment.ending
         if ending and self.loop.time() < deadline:
             self.loop.call_later(_ENDING_POLL, self._acknowledge, deadline)
@@ -347,11 +350,20 @@ class _FramedProxy(_Proxy):
     def _resume(self) -> None:
         self._in.put(0, lambda: self._deliver(b""))
 
+    def _end(self, reason: str) -> None:
+        self._buffer.clear()
+        for rule, request in self._awaited.values():
+            # A request that has no response needs only a crash to happen after its commit.
+            if rule.after_commit and (request.has_response or rule.action == "crash"):
+                refund(rule, "the connection was closed first")
+        self._awaited.clear()
+        super()._end(reason)
+
     def _claim(self, response: bytes) -> tuple[Rule, FramedRequest] | None:
         """Return the rule and the request if the response that starts here gets a fault."""
         awaited = self._awaited.pop(response[4:8], None)
         if awaited is not None and awaited[0].after_commit and awaited[1].rejected(response):
-            refund(awaited[0])
+            refund(awaited[0], "the server rejected the request")
             if not awaited[0].error:
                 self._ending = False
                 self.faults.loop.call_soon(self._resume)

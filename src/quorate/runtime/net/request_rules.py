@@ -111,9 +111,9 @@ def _count(rule: Rule) -> int:
         os.close(descriptor)
 
 
-def refund(rule: Rule) -> None:
-    """Undo the firing of a rule whose request was not committed, so that the next match gets the fault."""
-    log.info("no fault after all: rule %d, the server rejected the request", rule.id)
+def refund(rule: Rule, reason: str) -> None:
+    """Undo the firing of a rule whose request did not get the fault, so that the next match gets the fault."""
+    log.info("no fault after all: rule %d, %s", rule.id, reason)
     with suppress(FileNotFoundError):
         matches = os.path.getsize(rule.counter)
         os.truncate(rule.counter, min(matches, rule.skip + (rule.times or matches)) - 1)
