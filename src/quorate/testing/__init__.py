@@ -13,6 +13,7 @@ empty, healthy ensemble.
 from quorate.cluster.control_client import ClusterError
 from quorate.inspection.kafka import Partition, Record
 from quorate.testing.cluster import Cluster
+from quorate.testing.coordinator_crash import crash_coordinator
 from quorate.testing.faults import FaultRule, RequestFaults, Selection
 from quorate.testing.kafka import KafkaService
 from quorate.testing.kafka_container import KafkaContainer
@@ -44,4 +45,5 @@ __all__ = [
     "Service",
     "ZooKeeper",
     "ZooKeeperService",
+    "crash_coordinator",
 ]

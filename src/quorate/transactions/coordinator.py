@@ -76,7 +76,8 @@ class BaseCoordinator(ABC, Generic[ClientT, ExecutorT]):
             sweep_every: The seconds between recovery sweeps, counted across all coordinators. None disables this
                 coordinator's own sweeps.
             keep: The seconds after its deadline for which the record of a finished transaction is kept.
-            watch: Called before and after each step of the protocol, for tests and fault injection.
+            watch: Called with "before" or "after" and the name of each step of the protocol.
+                ``quorate.testing.crash_coordinator`` uses it.
 
         Raises:
             UsageError: An argument is invalid.

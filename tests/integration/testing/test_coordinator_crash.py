@@ -1,0 +1,58 @@
+"""``crash_coordinator``, with two participants in a real store."""
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from tests.support.clusters import running_cluster, store_client
+from tests.support.processes import wait_until
+
+from quorate.errors import UsageError
+from quorate.testing import KvService, crash_coordinator
+from quorate.transactions import Kv
+from quorate.transactions.sync import Coordinator
+
+pytestmark = pytest.mark.slow
+
+TIMEOUT_S = 60.0
+
+
+@pytest.fixture(scope="module")
+def store() -> Iterator[KvService]:
+    with running_cluster(kv=1) as cluster:
+        yield cluster.kv
+
+
+def coordinator_of(hosts: str, log: Path, **options: Any) -> Coordinator:
+    participants = [Kv("left", hosts), Kv("right", hosts)]
+    return Coordinator(log, participants, space=log.name, timeout=TIMEOUT_S, sweep_every=None, **options)
+
+
+def write_twice(hosts: str, log: Path, **options: Any) -> None:
+    with coordinator_of(hosts, log, **options) as coordinator:
+        for number in range(2):
+            with coordinator.transaction() as tx:
+                for name in ("left", "right"):
+                    tx.enlist(name).put(f"{log.name}/{number}/{name}", b"")
+
+
+def test_recovery_finishes_the_transaction(store: KvService, tmp_path: Path) -> None:
+    log = tmp_path / "decided"
+    crash_coordinator(write_twice, store.hosts, log, after="log: dec*", skip=1)
+    with store_client(store) as client, coordinator_of(store.hosts, log) as coordinator:
+        assert len(client.list("decided/0/")) == 2
+        assert len(client.coordinator.held(group=1)) == 2, "both branches of the second transaction are prepared"
+        wait_until(lambda: not coordinator.sweep().in_doubt, 2 * TIMEOUT_S, "recovery")
+        assert len(client.list("decided/1/")) == 2
+
+
+def test_a_crash_that_never_fired_fails_the_test(store: KvService, tmp_path: Path) -> None:
+    with pytest.raises(
+        AssertionError, match=r"never fired: the program returned, .*left: prepare.*log: decide.*: commit"
+    ):
+        crash_coordinator(write_twice, store.hosts, tmp_path / "missed", before="middle: prepare")
+    with pytest.raises(AssertionError, match="never fired: the program raised TypeError"):
+        crash_coordinator(write_twice, before="*")
+    with pytest.raises(UsageError, match="either"):
+        crash_coordinator(write_twice)
