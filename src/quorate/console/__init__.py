@@ -12,10 +12,12 @@
     probe the members, and compute their epochs and lag;
 ``history``
     keeps the samples of the plots, and the last results of slow queries;
+``writer``, ``writer_targets``
+    count the acknowledged and the lost writes for the Faults view;
 ``local_catalog``
     is a registry node's source of services;
 ``server``
     is the process of ``quorate ui``.
 
-The console does nothing between requests. An open page requests itself again every two seconds.
+Only a writer works between requests. An open page requests itself again every two seconds.
 """

@@ -17,7 +17,7 @@ _TONES: Final = {
     **dict.fromkeys(("follower", "broker", "replica", "sentinel", "observer", "passing", "up", "Stable"), "good"),
     **dict.fromkeys(("warning", "starting", "electing", "paused", "read-only"), "warn"),
     **dict.fromkeys(("PreparingRebalance", "CompletingRebalance", "Assigning", "Reconciling"), "warn"),
-    **dict.fromkeys(("critical", "down", "not answering", "Dead"), "bad"),
+    **dict.fromkeys(("critical", "down", "not answering", "Dead", "unavailable"), "bad"),
 }
 """The colour of each role and state. Others are grey."""
 

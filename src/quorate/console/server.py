@@ -4,6 +4,7 @@ import asyncio
 import hmac
 import socket
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Final
 
 from quorate.console.query import ROOT
@@ -46,9 +47,9 @@ class ConsoleServer:
         self._token = token.encode()
         # Browsers share cookies between the ports of a host, so each console needs its own name.
         self._cookie = f"quorate-console-{listener.getsockname()[1]}"
-        self._connect = connect
+        self._connect = lambda: replace(connect(), connect=connect)
         self._exit_when_idle = exit_when_idle
-        self._console = Console(connect())
+        self._console = Console(self._connect())
         self._closing: asyncio.Task[None] | None = None
         self._timer = env.loop.call_later(IDLE_S, self._idle)
         max_body = _BODY_MAX if self._console.sources.writers is None else _FORM_MAX
@@ -75,7 +76,9 @@ class ConsoleServer:
         return error_response(403, "this console requires a token: open the URL that was printed when it started")
 
     def _idle(self) -> None:
-        if self._exit_when_idle:
+        if any(writer.state != "stopped" for writer in self._console.sources.fault_writers.values()):
+            self._timer = self._env.loop.call_later(IDLE_S, self._idle)
+        elif self._exit_when_idle:
             self._env.end(0)
         else:
             self._closing = self._env.loop.create_task(self._console.sources.close())

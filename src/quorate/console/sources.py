@@ -1,6 +1,7 @@
 """The services that a console shows. The clients are imported only for typing, because a registry node needs none."""
 
-from collections.abc import Mapping, Sequence
+import asyncio
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Protocol, TypeVar
 
@@ -11,6 +12,7 @@ from quorate.inspection.errors import NotFoundError
 from quorate.inspection.service_model import CheckInfo, InstanceInfo
 
 if TYPE_CHECKING:
+    from quorate.console.writer import Writer
     from quorate.inspection.consul import ConsulInspector
     from quorate.inspection.kafka import KafkaClient
     from quorate.inspection.kv import KvInspector
@@ -43,6 +45,8 @@ class Sources:
         on_node: Whether a registry node serves the console.
         writers: The clients of the forms, or None if the console is read-only. They wait out an election, while a view
             should report it at once.
+        connect: Returns new clients of the same services.
+        fault_writers: The latest writer of the Faults view, by the attribute that has its service's client.
     """
 
     env: Environment
@@ -60,9 +64,12 @@ class Sources:
     writers: "Sources | None" = None
     plots: Plots = field(default_factory=Plots)
     recent: Recent = field(default_factory=Recent)
+    connect: "Callable[[], Sources] | None" = None
+    fault_writers: "dict[str, Writer]" = field(default_factory=dict)
 
     async def close(self) -> None:
-        """Close all connections."""
+        """End the writers, and close all connections."""
+        await asyncio.gather(*(writer.close() for writer in self.fault_writers.values()))
         if self.kafka is not None:
             self.kafka.close()
         for client in (self.zookeeper, self.kv, self.writers):

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from quorate.common.address import split_host_port
+from quorate.common.address import join_host_port, split_host_port
 from quorate.errors import RemoteProtocolError
 from quorate.inspection.addresses import split_addresses
 from quorate.inspection.errors import AccessDeniedError, InspectionError, NotFoundError, UnreachableError
@@ -68,7 +68,7 @@ class SentinelInspector:
         user: str = "",
         password: str = "",
     ) -> None:
-        self._addresses = [split_host_port(address) for address in split_addresses(addresses)]
+        self._addresses = split_addresses(addresses)
         self._timeout = timeout
         self._tls = tls
         self._login = [("AUTH", user, password) if user else ("AUTH", password)] if password else []
@@ -101,22 +101,47 @@ class SentinelInspector:
         )
         return list(map(_derived_health, masters, map(_instances, found[::2]), map(_instances, found[1::2])))
 
+    async def locate(self, name: str) -> tuple[int, str]:
+        """Query all sentinels. Return the highest configuration epoch of a master, and its address in that epoch."""
+        # During a failover, SENTINEL MASTER has the new epoch, but still the old address.
+        commands = ("SENTINEL", "MASTER", name), ("SENTINEL", "GET-MASTER-ADDR-BY-NAME", name)
+
+        async def query(sentinel: str) -> tuple[int, str]:
+            try:
+                master, address = await self.execute(sentinel, *commands)
+            except InspectionError as error:
+                return -1, str(error)
+            host, port = (word.decode() for word in _array(address) if isinstance(word, bytes))
+            return _instance(master).number("config-epoch"), join_host_port(host, int(port))
+
+        epoch, found = max(await asyncio.gather(*map(query, self._addresses)))
+        if epoch < 0:
+            raise UnreachableError(f"no sentinel named the master: {found}")
+        return epoch, found
+
+    async def execute(self, address: str, *commands: tuple[str, ...]) -> list[resp.Value]:
+        """Send commands once, on one connection, to a sentinel or to a server with the same credentials."""
+        try:
+            async with asyncio.timeout(self._timeout / min(len(self._addresses), 3)):
+                replies = await self._exchange(*split_host_port(address), [*self._login, *commands])
+        except (OSError, RemoteProtocolError) as error:
+            number = getattr(error, "errno", None) or 0
+            reason = os.strerror(number) if number > 1 else str(error) or "timed out"
+            raise UnreachableError(f"{address}: {reason}") from None
+        for reply in replies:
+            if isinstance(reply, resp.ReplyError):
+                raise _error_of(reply)(f"{address} replied: {reply}")
+        return replies[len(self._login) :]
+
     async def _call(self, *commands: tuple[str, ...]) -> tuple[str, list[resp.Value]]:
         failure = ""
-        for host, port in list(self._addresses):
+        for address in list(self._addresses):
             try:
-                async with asyncio.timeout(self._timeout / min(len(self._addresses), 3)):
-                    replies = await self._exchange(host, port, [*self._login, *commands])
-            except (OSError, RemoteProtocolError) as error:
-                number = getattr(error, "errno", None) or 0
-                failure = f"{host}:{port}: {os.strerror(number) if number > 1 else str(error) or 'timed out'}"
+                return address, await self.execute(address, *commands)
+            except UnreachableError as error:
+                failure = str(error)
                 # The next call starts with another sentinel.
-                self._addresses.sort(key=(host, port).__eq__)
-                continue
-            for reply in replies:
-                if isinstance(reply, resp.ReplyError):
-                    raise _error_of(reply)(f"the sentinel at {host}:{port} replied: {reply}")
-            return f"{host}:{port}", replies[len(self._login) :]
+                self._addresses.sort(key=address.__eq__)
         raise UnreachableError(f"no sentinel responded; last error: {failure}")
 
     async def _exchange(self, host: str, port: int, commands: Sequence[tuple[str, ...]]) -> list[resp.Value]:

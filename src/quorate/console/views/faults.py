@@ -1,4 +1,4 @@
-"""The fault buttons of ``quorate up --faults``, and the timeline of the roles that the supervisor has recorded."""
+"""The fault buttons of ``quorate up --faults``, the writer, and the timeline that the supervisor has recorded."""
 
 import asyncio
 import json
@@ -11,8 +11,10 @@ from typing import Any, Final, NamedTuple
 from quorate.cluster.control_client import ClusterError, ControlClient, never_fired
 from quorate.cluster.faults import ACTIONS, FIELDS, SERVICES
 from quorate.console.query import Query
-from quorate.console.sources import Sources
+from quorate.console.sources import Sources, require
 from quorate.console.views import Context
+from quorate.console.writer import Writer
+from quorate.console.writer_targets import TARGETS
 from quorate.errors import UsageError
 from quorate.inspection.errors import NotFoundError
 from quorate.net.http.message import Request, Response, json_response
@@ -48,7 +50,10 @@ async def supervised(sources: Sources, command: str, /, **details: object) -> An
 
 
 async def submit(sources: Sources, form: Query) -> None:
-    """Inject the fault that a button names."""
+    """Inject the fault that a button names, or start or stop a writer."""
+    if form.text("writer"):
+        _control_writer(sources, form)
+        return
     fault = form.required("fault")
     if fault not in _FAULTS:
         raise UsageError(f"there is no fault {fault[:40]!r}, expected one of {', '.join(_FAULTS)}")
@@ -58,6 +63,23 @@ async def submit(sources: Sources, form: Query) -> None:
         await supervised(sources, fault, id=form.required("id"))
     else:
         await supervised(sources, fault, **({} if fault == "heal" else {"member": form.required("member")}))
+
+
+def _control_writer(sources: Sources, form: Query) -> None:
+    """Start the writer of the service ``writer`` with the ``mode``, or ``stop`` it. Raises UsageError."""
+    kind, mode = TARGETS.get(form.text("writer")), form.text("mode")
+    if kind is None or getattr(sources, kind.source) is None:
+        raise UsageError(f"this cluster has no writer for {form.text('writer')[:40]!r}")
+    writer = sources.fault_writers.get(kind.source)
+    if form.text("stop"):
+        if writer is not None:
+            writer.stop()
+    elif mode not in kind.modes:
+        raise UsageError(f"the writer's mode is {mode[:40]!r}, expected {' or '.join(map(repr, kind.modes))}")
+    elif writer is not None and writer.state != "stopped":
+        raise UsageError("the writer is running; stop it first")
+    else:
+        sources.fault_writers[kind.source] = Writer(kind, mode, require(sources.connect))
 
 
 async def rules_api(sources: Sources, request: Request) -> Response:
@@ -90,7 +112,12 @@ async def faults(sources: Sources, query: Query) -> Context:
     members = [member for member in everyone if _service_of(member["name"]) == service]
     events = [event for event in events if _service_of(event["member"]) in (service, "")]
     window, now = query.number("window") or _WINDOW_S, time.time()
+    kind = TARGETS[service]
+    writer = sources.fault_writers.get(kind.source)
+    lanes = [lane(member, events, now, window) for member in members]
     return {
+        "modes": kind.modes if getattr(sources, kind.source) else (),
+        "writer": writer and _counts(writer, everyone),
         "services": services,
         "service": service,
         "members": members,
@@ -99,9 +126,34 @@ async def faults(sources: Sources, query: Query) -> Context:
         "actions": ACTIONS,
         "rules": [rule for rule in rules if SERVICES[rule["service"]] == service],
         "window": window,
-        "lanes": [lane(member, events, now, window) for member in members],
+        "lanes": [*lanes, _writer_lane(writer, now, window)] if writer else lanes,
         "events": with_delays(events)[::-1][:_EVENTS_SHOWN],
     }
+
+
+def _counts(writer: Writer, members: Sequence[Mapping[str, Any]]) -> Context:
+    """Return a copy of the writer's state, because the page is rendered in another thread."""
+    port = writer.target.server.rpartition(":")[2]
+    return {
+        "state": writer.state,
+        "mode": writer.target.mode,
+        "member": next((one["name"] for one in members if one["address"].endswith(f":{port}")), ""),
+        "acknowledged": len(writer.acknowledged),
+        "unverified": len(writer.acknowledged) - writer.verified,
+        "failed": writer.failed,
+        "lost": writer.lost,
+        "outages": [end - start for start, end in writer.outages],
+        "errors": dict(writer.errors),
+    }
+
+
+def _writer_lane(writer: Writer, now: float, window: float) -> Context:
+    changes = [(writer.started, "writing")] * (writer.state != "starting")
+    for start, end in writer.outages:
+        changes += [(start, "unavailable"), (end, "writing")]
+    changes += [(writer.ended, "stopped")] * bool(writer.ended)
+    events = [{"time": at, "member": "writer", "what": what, "fault": False} for at, what in changes if at < now]
+    return lane({"name": "writer", "role": writer.state}, events, now, window)
 
 
 def _service_of(member: str) -> str:

@@ -61,6 +61,10 @@ class KafkaClient:
         """Close all connections."""
         self._connections.close()
 
+    def switch_broker(self) -> None:
+        """Get metadata from the next bootstrap server from now on, because the current one may be out of date."""
+        self._connections.switch_broker()
+
     async def cluster(self) -> ClusterInfo:
         """Return the cluster's id and its live brokers."""
         response = await self.retry(lambda: self._connections.metadata([]))

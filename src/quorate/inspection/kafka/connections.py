@@ -199,6 +199,10 @@ class Connections:
             connection.close()
         self._open.clear()
 
+    def switch_broker(self) -> None:
+        self._bootstrap = [*self._bootstrap[1:], self._bootstrap[0]]
+        self._responsive = self._bootstrap[0]
+
     async def request(self, address: str, api: Api, message: Message) -> Message:
         """Send one request, once. Raises InspectionError."""
         connection = self._open.get(address)

@@ -1,0 +1,149 @@
+"""The writer of the Faults view: it writes numbers to one service, and counts those that the service loses.
+
+A write is lost if it was acknowledged before a read-back began, and that read-back lacks it. Each read-back reads all
+writes, so it also finds a loss of those that an earlier one has seen. It first writes a marker, and counts only if it
+finds that marker. A copy that has the marker is at least as new as every earlier write.
+
+A run has a time limit, which bounds its memory and its data. It deletes the data when it ends.
+"""
+
+import asyncio
+import itertools
+import logging
+import os
+import re
+import time
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Final
+
+from quorate.console.sources import Sources
+from quorate.console.writer_targets import PREFIX, Target
+from quorate.errors import QuorateError
+from quorate.inspection.errors import AlreadyExistsError, InspectionError, NotFoundError
+
+log = logging.getLogger(__name__)
+
+_RUN_S: Final = 600.0
+_ENDING_S: Final = 60.0
+"""The time for which the last read-back and the deletion are retried."""
+_WRITE_PAUSE_S: Final = 0.1
+_READ_PAUSE_S: Final = 1.0
+_SLOW_S: Final = 0.5
+"""A write that takes this long counts as an outage, because some clients wait for a leader instead of failing."""
+_NAME: Final = re.compile(rf"{PREFIX}(\d{{10}})-[0-9a-f]{{8}}")
+_ABANDONED_S: Final = 3600
+"""Data of this age was left by a console that was killed. Newer data may belong to another console."""
+
+
+class Writer:
+    """One run, which starts at once. Times are in seconds since the Unix epoch.
+
+    Attributes:
+        state: "starting", "writing", "stopping" or "stopped".
+        failed: The number of writes without an acknowledgement. They may or may not be stored.
+        verified: The number of acknowledged writes that the last successful read-back has looked for.
+        errors: The error of each activity whose last attempt failed.
+    """
+
+    def __init__(self, kind: type[Target], mode: str, connect: Callable[[], Sources]) -> None:
+        self._name = f"{PREFIX}{int(time.time())}-{os.urandom(4).hex()}"
+        self._clients = connect(), connect()
+        self.target = kind(self._name, mode, *self._clients)
+        self.state = "starting"
+        self.acknowledged: list[str] = []
+        self.failed = self.verified = self.lost = 0
+        self.errors: dict[str, str] = {}
+        self.started, self.ended = time.time(), 0.0
+        self._outages: list[tuple[float, float]] = []
+        self._waiting_since = 0.0
+        """The start of the first write since the last acknowledgement, or 0."""
+        self._markers = itertools.count(1)
+        self._until = time.monotonic() + _RUN_S
+        self._task = asyncio.create_task(self._run())
+
+    @property
+    def outages(self) -> list[tuple[float, float]]:
+        """The start and the end of each period without acknowledgements. The current one ends now."""
+        now, since = self.ended or time.time(), self._waiting_since
+        return self._outages + [(since, now)] * bool(since and ("write" in self.errors or now - since >= _SLOW_S))
+
+    def stop(self) -> None:
+        """Stop writing. A last read-back and the deletion follow."""
+        if self.state != "stopped":
+            self.state, self._until = "stopping", 0.0
+
+    async def close(self) -> None:
+        """End the run without a last read-back."""
+        self._task.cancel()
+        await asyncio.wait([self._task])
+
+    async def _run(self) -> None:
+        try:
+            await self._retry("start", self._create, lambda: self._until)
+            self.started = time.time()
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(self._keep_writing())
+                while time.monotonic() < self._until:
+                    await asyncio.sleep(_READ_PAUSE_S)
+                    await self._attempt("read-back", self._read_back)
+            deadline = time.monotonic() + _ENDING_S
+            if self.acknowledged:
+                await self._retry("read-back", self._read_back, lambda: deadline)
+            await self._retry("deletion", self._delete, lambda: deadline)
+        except asyncio.CancelledError:
+            await self._attempt("deletion", self._delete)
+            raise
+        except Exception:
+            log.exception("the writer of %s failed", self._name)
+            self.errors["run"] = "the console's log has the reason"
+        finally:
+            self.state, self.ended = "stopped", self.ended or time.time()
+            for clients in self._clients:
+                await clients.close()
+
+    async def _attempt(self, activity: str, action: Callable[[], Awaitable[None]]) -> bool:
+        try:
+            await action()
+        except QuorateError as error:
+            self.errors[activity] = str(error)
+            return False
+        self.errors.pop(activity, None)
+        return True
+
+    async def _retry(self, activity: str, action: Callable[[], Awaitable[None]], deadline: Callable[[], float]) -> None:
+        while not await self._attempt(activity, action):
+            if time.monotonic() >= deadline():
+                return
+            await asyncio.sleep(_READ_PAUSE_S)
+
+    async def _create(self) -> None:
+        for name in await self.target.names():
+            if (match := _NAME.fullmatch(name)) and int(match[1]) < time.time() - _ABANDONED_S:
+                await self._delete(name)
+        with suppress(AlreadyExistsError):  # The response to an earlier attempt was lost.
+            await self.target.create()
+
+    async def _delete(self, name: str = "") -> None:
+        with suppress(NotFoundError):
+            await self.target.delete(name or self._name)
+
+    async def _keep_writing(self) -> None:
+        while time.monotonic() < self._until:
+            self.state, self._waiting_since = "writing", self._waiting_since or time.time()
+            self.failed += not await self._attempt("write", self._write)
+            await asyncio.sleep(_WRITE_PAUSE_S)
+        self.state, self.ended = "stopping", time.time()
+
+    async def _write(self) -> None:
+        value = str(len(self.acknowledged) + self.failed + 1)
+        await self.target.write(value)
+        self.acknowledged.append(value)
+        self._outages, self._waiting_since = self.outages, 0.0
+
+    async def _read_back(self) -> None:
+        expected, marker = list(self.acknowledged), f"marker-{next(self._markers)}"
+        found = await self.target.read_back(marker)
+        if marker not in found:
+            raise InspectionError("the response came from a member that is behind")
+        self.verified, self.lost = len(expected), sum(value not in found for value in expected)

@@ -1,0 +1,203 @@
+"""The targets of the Faults view's ``writer``: a topic, a znode, a prefix of keys, or a Redis set."""
+
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Collection, Mapping
+from typing import ClassVar, Final
+
+from quorate.cluster.services.sentinel import MASTER
+from quorate.console.sources import Sources, require
+from quorate.inspection.errors import UnreachableError
+from quorate.inspection.kafka import KafkaClient
+from quorate.inspection.kafka.connections import check
+from quorate.kafka.protocol import Api, batches
+from quorate.kv.client.records import delete_prefix
+from quorate.sentinel.protocol import resp
+
+PREFIX: Final = "quorate-writer-"
+_REPLICATION_MS: Final = 1000
+"""The time that a server may wait for its replicas. It is below the timeouts of the console's clients."""
+
+
+class Target(ABC):
+    """A set of values with the name ``name``. Each method raises a ``QuorateError`` if it fails or times out.
+
+    The clients of ``reading`` have their own connections, so that a read-back does not hold up the writes.
+    """
+
+    source: ClassVar[str]
+    """The attribute of ``Sources`` that has the client."""
+    modes: ClassVar[tuple[str, ...]] = ("",)
+    """The ways to write, from which the user chooses ``mode``. The first is the safest."""
+
+    def __init__(self, name: str, mode: str, writing: Sources, reading: Sources) -> None:
+        self.name, self.mode, self._writing, self._reading = name, mode, writing, reading
+        self.server = ""
+        """The address of the server that acknowledged the last write, if the client chooses it."""
+
+    async def create(self) -> None:  # noqa: B027
+        """Create the empty set, if the first write does not."""
+
+    @abstractmethod
+    async def write(self, value: str) -> None:
+        """Add a value, and return when that is acknowledged."""
+
+    @abstractmethod
+    async def read_back(self, marker: str) -> Collection[str]:
+        """Add ``marker`` on the current leader, and then return all values."""
+
+    @abstractmethod
+    async def names(self) -> Collection[str]:
+        """Return the names of the sets of all writers, and possibly others."""
+
+    @abstractmethod
+    async def delete(self, name: str) -> None:
+        """Delete a set."""
+
+
+class KafkaTarget(Target):
+    """A topic with one partition. Like a producer, each client keeps its leader until a request fails."""
+
+    source = "kafka"
+    modes = ("acks=all", "acks=1")
+
+    def __init__(self, name: str, mode: str, writing: Sources, reading: Sources) -> None:
+        super().__init__(name, mode, writing, reading)
+        self._producer, self._consumer = require(writing.kafka), require(reading.kafka)
+        self._leaders: dict[KafkaClient, str] = {}
+
+    async def create(self) -> None:
+        unlimited = {"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1"}
+        self._producer.switch_broker()
+        await self._producer.create_topic(self.name, 1, config=unlimited)
+
+    async def _leader(self, client: KafkaClient) -> str:
+        client.switch_broker()  # A partitioned broker still names the former leader.
+        leader = (await client.topic(self.name, offsets=False)).partitions[0].leader
+        for broker in (await client.cluster()).brokers:
+            if broker.id == leader:
+                return broker.address
+        raise UnreachableError("the partition has no leader")
+
+    async def _produce(self, client: KafkaClient, value: str, acks: int) -> str:
+        """Send one record, once, and return the leader's address."""
+        address = self._leaders.pop(client, "") or await self._leader(client)
+        data = batches.build([batches.Record(None, value.encode(), time.time_ns() // 1_000_000)])
+        rows = [{"name": self.name, "partition_data": [{"index": 0, "records": data}]}]
+        message = {"acks": acks, "timeout_ms": _REPLICATION_MS, "topic_data": rows}
+        response = await client.request(address, Api.PRODUCE, message)
+        check(response["responses"][0]["partition_responses"][0], f"produce to {address}")
+        return address
+
+    async def write(self, value: str) -> None:
+        address = await self._produce(self._producer, value, 1 if self.mode == "acks=1" else -1)
+        self.server = self._leaders[self._producer] = address
+
+    async def read_back(self, marker: str) -> Collection[str]:
+        # With acks=all, the high watermark passes the marker, so all earlier records can be read.
+        address = await self._produce(self._consumer, marker, -1)
+        records = await self._consumer.read(self.name, partitions=[0], committed=False, limit=None, max_bytes=None)
+        found = {(record.value or b"").decode(errors="replace") for record in records}
+        if marker in found:
+            self._leaders[self._consumer] = address
+        return found
+
+    async def names(self) -> Collection[str]:
+        return [topic.name for topic in await self._consumer.topics(offsets=False)]
+
+    async def delete(self, name: str) -> None:
+        self._consumer.switch_broker()
+        await self._consumer.delete_topic(name)
+
+
+class ZooKeeperTarget(Target):
+    """The children of a znode."""
+
+    source = "zookeeper"
+
+    async def create(self) -> None:
+        await require(self._writing.zookeeper).create(f"/{self.name}")
+
+    async def write(self, value: str) -> None:
+        await require(self._writing.zookeeper).create(f"/{self.name}/{value}")
+
+    async def read_back(self, marker: str) -> Collection[str]:
+        client = require(self._reading.zookeeper)
+        await client.create(f"/{self.name}/{marker}")
+        return set(await client.children(f"/{self.name}"))
+
+    async def names(self) -> Collection[str]:
+        return await require(self._reading.zookeeper).children("/")
+
+    async def delete(self, name: str) -> None:
+        await require(self._reading.zookeeper).delete(f"/{name}", recursive=True)
+
+
+class KvTarget(Target):
+    """The keys with a prefix, in the store that also has Consul's keys."""
+
+    source = "kv"
+
+    async def write(self, value: str) -> None:
+        await require(self._writing.kv).client.put(f"{self.name}/{value}", b"")
+
+    async def read_back(self, marker: str) -> Collection[str]:
+        client = require(self._reading.kv).client
+        await client.put(f"{self.name}/{marker}", b"")
+        return {item.key.partition("/")[2] for item in await client.list(f"{self.name}/", keys_only=True)}
+
+    async def names(self) -> Collection[str]:
+        items = await require(self._reading.kv).client.list(PREFIX, keys_only=True)
+        return {item.key.partition("/")[0] for item in items}
+
+    async def delete(self, name: str) -> None:
+        await require(self._reading.kv).client.commit([], [delete_prefix(f"{name}/")])
+
+
+class RedisTarget(Target):
+    """A set on the master. A master is never followed by one of an older epoch, which would lack the newer writes."""
+
+    source = "sentinel"
+    modes = ("WAIT", "plain writes")
+    _epoch, _master = -1, ""
+    _failed = True
+
+    async def _execute(self, *commands: tuple[str, ...], locate: bool = True) -> tuple[str, resp.Value]:
+        """Send commands to the master on one connection. Return its address and the last reply."""
+        sentinels = require(self._writing.sentinel)
+        if locate and (located := await sentinels.locate(MASTER))[0] >= self._epoch:
+            self._epoch, self._master = located
+        master = self._master
+        return master, (await sentinels.execute(master, *commands))[-1]
+
+    async def _strings(self, *commands: tuple[str, ...]) -> set[str]:
+        _, reply = await self._execute(*commands)
+        items = reply if isinstance(reply, list) else []
+        return {item.decode(errors="replace") for item in items if isinstance(item, bytes)}
+
+    async def write(self, value: str) -> None:
+        locate, self._failed = self._failed, True
+        wait = [("WAIT", "1", str(_REPLICATION_MS))] * (self.mode == "WAIT")
+        master, reply = await self._execute(("SADD", self.name, value), *wait, locate=locate)
+        if wait and not reply:
+            raise UnreachableError(f"no replica of {master} has confirmed the write")
+        self.server, self._failed = master, False
+
+    async def read_back(self, marker: str) -> Collection[str]:
+        return await self._strings(("SADD", self.name, marker), ("SMEMBERS", self.name))
+
+    async def names(self) -> Collection[str]:
+        return await self._strings(("KEYS", f"{PREFIX}*"))
+
+    async def delete(self, name: str) -> None:
+        await self._execute(("DEL", name))
+
+
+TARGETS: Final[Mapping[str, type[Target]]] = {
+    "kafka": KafkaTarget,
+    "zookeeper": ZooKeeperTarget,
+    "kv": KvTarget,
+    "sentinel": RedisTarget,
+    "redis": RedisTarget,
+}
+"""The target for each service of ``quorate up``."""
