@@ -404,7 +404,7 @@ class ControlServer:
         def held() -> bool:
             # Another client may have changed the state meanwhile.
             return all(
-                self._held.get(name) in map(zlib.crc32, (state, self._state(self._children[name])))
+                self._held.get(name, -1) in map(zlib.crc32, (state, self._state(self._children[name])))
                 or self._children[name].process is None
                 or (not await_paused and self._is_paused(self._children[name]))
                 for name, state in fault_states.items()

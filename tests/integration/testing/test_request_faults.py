@@ -139,7 +139,7 @@ def test_keys_in_a_consul_transaction(cluster: Cluster) -> None:
         assert status([other]) == 200
         assert status([other, {"KV": {"Verb": "set", "Key": "txn/chosen"}}]) == 429
         assert status([{"kv": {"verb": "get", "key": "txn/chosen"}}]) == 429
-        assert {status(body) for body in ({}, [1], [{"KV": []}], [{"KV": {"Key": 1}}])} == {400}
+        assert status({}) == status([1]) == status([{"KV": []}]) == status([{"KV": {"Key": 1}}]) == 400
 
 
 def test_store(cluster: Cluster) -> None:
