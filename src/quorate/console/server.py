@@ -47,7 +47,7 @@ class ConsoleServer:
         self._token = token.encode()
         # Browsers share cookies between the ports of a host, so each console needs its own name.
         self._cookie = f"quorate-console-{listener.getsockname()[1]}"
-        self._connect = lambda: replace(connect(), connect=connect)
+        self._connect: Callable[[], Sources] = lambda: replace(connect(), connect=connect)
         self._exit_when_idle = exit_when_idle
         self._console = Console(self._connect())
         self._closing: asyncio.Task[None] | None = None
@@ -76,7 +76,7 @@ class ConsoleServer:
         return error_response(403, "this console requires a token: open the URL that was printed when it started")
 
     def _idle(self) -> None:
-        if any(writer.state != "stopped" for writer in self._console.sources.fault_writers.values()):
+        if any(job.state != "stopped" for job in self._console.sources.jobs.values()):
             self._timer = self._env.loop.call_later(IDLE_S, self._idle)
         elif self._exit_when_idle:
             self._env.end(0)

@@ -12,7 +12,6 @@ from quorate.inspection.errors import NotFoundError
 from quorate.inspection.service_model import CheckInfo, InstanceInfo
 
 if TYPE_CHECKING:
-    from quorate.console.writer import Writer
     from quorate.inspection.consul import ConsulInspector
     from quorate.inspection.kafka import KafkaClient
     from quorate.inspection.kv import KvInspector
@@ -33,6 +32,14 @@ class ServiceSource(Protocol):
     async def checks(self) -> Sequence[CheckInfo]: ...
 
 
+class Job(Protocol):
+    """Work that goes on between requests, until its ``state`` is "stopped"."""
+
+    state: str
+
+    async def close(self) -> None: ...
+
+
 @dataclass
 class Sources:
     """The client of each service, or None if the console does not show it.
@@ -46,7 +53,7 @@ class Sources:
         writers: The clients of the forms, or None if the console is read-only. They wait out an election, while a view
             should report it at once.
         connect: Returns new clients of the same services.
-        fault_writers: The latest writer of the Faults view, by the attribute that has its service's client.
+        jobs: The latest writer of the Faults view, by the attribute that has its service's client.
     """
 
     env: Environment
@@ -65,11 +72,11 @@ class Sources:
     plots: Plots = field(default_factory=Plots)
     recent: Recent = field(default_factory=Recent)
     connect: "Callable[[], Sources] | None" = None
-    fault_writers: "dict[str, Writer]" = field(default_factory=dict)
+    jobs: dict[str, Job] = field(default_factory=dict)
 
     async def close(self) -> None:
-        """End the writers, and close all connections."""
-        await asyncio.gather(*(writer.close() for writer in self.fault_writers.values()))
+        """End the jobs, and close all connections."""
+        await asyncio.gather(*(job.close() for job in self.jobs.values()))
         if self.kafka is not None:
             self.kafka.close()
         for client in (self.zookeeper, self.kv, self.writers):

@@ -14,7 +14,7 @@ from quorate.console.query import Query
 from quorate.console.sources import Sources, require
 from quorate.console.views import Context
 from quorate.console.writer import Writer
-from quorate.console.writer_targets import TARGETS
+from quorate.console.writer_targets import TARGETS, Target
 from quorate.errors import UsageError
 from quorate.inspection.errors import NotFoundError
 from quorate.net.http.message import Request, Response, json_response
@@ -65,12 +65,16 @@ async def submit(sources: Sources, form: Query) -> None:
         await supervised(sources, fault, **({} if fault == "heal" else {"member": form.required("member")}))
 
 
+def _writer_of(sources: Sources, kind: type[Target]) -> Writer | None:
+    return job if isinstance(job := sources.jobs.get(kind.source), Writer) else None
+
+
 def _control_writer(sources: Sources, form: Query) -> None:
     """Start the writer of the service ``writer`` with the ``mode``, or ``stop`` it. Raises UsageError."""
     kind, mode = TARGETS.get(form.text("writer")), form.text("mode")
     if kind is None or getattr(sources, kind.source) is None:
         raise UsageError(f"this cluster has no writer for {form.text('writer')[:40]!r}")
-    writer = sources.fault_writers.get(kind.source)
+    writer = _writer_of(sources, kind)
     if form.text("stop"):
         if writer is not None:
             writer.stop()
@@ -79,7 +83,7 @@ def _control_writer(sources: Sources, form: Query) -> None:
     elif writer is not None and writer.state != "stopped":
         raise UsageError("the writer is running; stop it first")
     else:
-        sources.fault_writers[kind.source] = Writer(kind, mode, require(sources.connect))
+        sources.jobs[kind.source] = Writer(kind, mode, require(sources.connect))
 
 
 async def rules_api(sources: Sources, request: Request) -> Response:
@@ -113,7 +117,7 @@ async def faults(sources: Sources, query: Query) -> Context:
     events = [event for event in events if _service_of(event["member"]) in (service, "")]
     window, now = query.number("window") or _WINDOW_S, time.time()
     kind = TARGETS[service]
-    writer = sources.fault_writers.get(kind.source)
+    writer = _writer_of(sources, kind)
     lanes = [lane(member, events, now, window) for member in members]
     return {
         "modes": kind.modes if getattr(sources, kind.source) else (),
