@@ -1,12 +1,12 @@
 """The console for the original servers and for secured ones, with and without their credentials."""
 
+import asyncio
 import json
 import re
 from contextlib import closing
 from pathlib import Path
 
 import pytest
-from confluent_kafka import Consumer, TopicPartition
 from kazoo.client import KazooClient
 from kazoo.security import make_digest_acl
 from tests.support import ensembles, kafka, redis
@@ -17,6 +17,7 @@ from tests.support.processes import wait_until
 from tests.support.up import Up
 
 from quorate.console.query import url
+from quorate.inspection.kafka import KafkaClient
 
 SECRET = "6f1c1c0e-52b1-4a53-9d6f-0d8f4f6f3a11"
 
@@ -93,6 +94,11 @@ def test_a_znode_that_needs_credentials(kind: str, tmp_path: Path) -> None:
 @pytest.mark.soak
 @pytest.mark.skipif(bool(kafka.why_no_apache()), reason="Apache Kafka is not installed")
 def test_apache_kafka(tmp_path: Path) -> None:
+    async def rewind(bootstrap: str) -> list[int | None]:
+        async with KafkaClient(bootstrap, timeout=60) as client:
+            resets = await client.reset_offsets("billing", "earliest", selection={"orders": ()})
+            return [reset.previous_offset for reset in resets]
+
     with kafka.Cluster(kafka.APACHE, tmp_path, 1) as cluster, Ui("--kafka", cluster.bootstrap, "--write") as ui:
         cookie = log_in(ui.printed)
         for form, inputs in (
@@ -102,10 +108,9 @@ def test_apache_kafka(tmp_path: Path) -> None:
             (url("kafka/produce", name="orders"), {"key": "", "value": "stored in Kafka", "partition": 2}),
         ):
             assert submit(ui.url + form, cookie, **inputs).status == 303
-        with closing(Consumer({"bootstrap.servers": cluster.bootstrap, "group.id": "billing"})) as consumer:
-            consumer.commit(offsets=[TopicPartition("orders", 2, 0)], asynchronous=False)
-            assert submit(ui.url + url("kafka/reset", name="billing", target="latest"), cookie).status == 303
-            assert consumer.committed([TopicPartition("orders", 2)], 60)[0].offset == 1
+        asyncio.run(rewind(cluster.bootstrap))
+        assert submit(ui.url + url("kafka/reset", name="billing", target="latest"), cookie).status == 303
+        assert asyncio.run(rewind(cluster.bootstrap)) == [0, 0, 1]
         assert "stored in Kafka" in shown(ui.url + url("kafka/topic", name="orders", value="kafka"), 200, cookie)
         assert "123456789" in shown(ui.url + PAGES["settings"], 200, cookie)
         for name in ("records", "topics", "partitions", "groups", "brokers"):

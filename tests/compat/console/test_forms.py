@@ -1,4 +1,4 @@
-"""The console's search and its forms, on a real cluster and in a real browser. Other clients check what was stored."""
+"""The console's search and its forms, on a real cluster and in a real browser. Each test checks what was stored."""
 
 import asyncio
 import json
@@ -9,7 +9,7 @@ from typing import TypeVar
 
 import httpx
 import pytest
-from confluent_kafka import Consumer, Producer, TopicPartition
+from confluent_kafka import Consumer, Producer
 from tests.support.browser import CHROMIUM, Page
 from tests.support.console import FIRST_MS, Ui, console_of, get, shown, submit
 from tests.support.processes import wait_until
@@ -206,6 +206,9 @@ def test_a_reset_commits_its_preview_unless_the_group_has_moved_or_is_active(use
     def committed() -> list[int | None]:
         return [one.committed for one in user.kafka(lambda kafka: kafka.group("audit")).offsets]
 
+    def commit(partition: int, offset: int) -> None:
+        user.kafka(lambda kafka: kafka.reset_offsets("audit", "offset", offset, selection={"events": [partition]}))
+
     def fill() -> None:
         user.kafka(lambda kafka: kafka.produce("events", [NewRecord(b"", partition=id % 2) for id in range(20)]))
 
@@ -213,7 +216,7 @@ def test_a_reset_commits_its_preview_unless_the_group_has_moved_or_is_active(use
     fill()
     settings = {"bootstrap.servers": user.at["kafka"], "group.id": "audit", "enable.auto.commit": False}
     with closing(Consumer(settings)) as consumer:
-        consumer.commit(offsets=[TopicPartition("events", 0, 4)], asynchronous=False)
+        commit(0, 4)
         user.open("kafka/group", name="audit")
         user.page.follow("a[href*=reset]")
         user.send("choice", target="latest")
@@ -225,7 +228,7 @@ def test_a_reset_commits_its_preview_unless_the_group_has_moved_or_is_active(use
         user.open("kafka/reset", name="audit")
         user.send("choice", topic="events", partition=1, target="shift", shift=-3)
         user.sees("repeats 3")
-        consumer.commit(offsets=[TopicPartition("events", 1, 15)], asynchronous=False)
+        commit(1, 15)
         user.send("plan")
         user.sees("has changed since the preview")
         user.send("choice")
