@@ -127,12 +127,19 @@ def test_a_search_continues_until_it_has_read_every_partition(user: Session) -> 
         producer.produce("haystack", "a Needle" if id in needles else "hay", f"k{id}", partition=id % 3, timestamp=at)
     assert producer.flush(120) == 0
 
+    def is_complete() -> bool:
+        """After a stall, the partitions may have no leader for a moment."""
+        user.sees("Searched")
+        if missing := "Some records are missing" in user.page.run("byId('view').innerText"):
+            user.page.open(user.page.run("location.href"))
+        return not missing
+
     def search(**inputs: object) -> tuple[list[int], int]:
         user.open("kafka/topic", name="haystack")
         user.send("seek", **inputs)
         found, pages = [], 1
         while True:
-            assert user.page.until("byId('scope')?.innerText").count("Searched") == 1
+            wait_until(is_complete, 120, "a search of all partitions")
             found += user.page.run("[...document.querySelectorAll('summary > :nth-child(4)')].map(e => e.innerText)")
             if not user.page.run("byId('continue') !== null"):
                 return sorted(int(key[1:]) for key in found), pages

@@ -1,22 +1,21 @@
 """The conversion between stored bytes and the inputs of the console's forms."""
 
 import re
+from itertools import product
 
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 
 from quorate.console.forms.fields import data_of, editable, pairs_of
 from quorate.console.query import Query
 from quorate.errors import UsageError
 
 
-@given(st.lists(st.sampled_from([b"a", b" ", b"\r", b"\n", b"\r\n", b"\0", b"\xff", "\u2028é".encode()])).map(b"".join))
-def test_a_value_survives_the_line_breaks_of_a_browser(data: bytes) -> None:
-    format, text = editable(data)
-    assert "\0" not in text
-    sent = re.sub(r"\r\n?|\n", "\r\n", text)
-    assert data_of(Query("", [("value", sent), ("value_format", format)]), "value") == data
+def test_a_value_survives_the_line_breaks_of_a_browser() -> None:
+    for parts in product([b"", b"a", b"\r", b"\n", b"\0", b"\xff", "\u2028é".encode()], repeat=4):
+        format, text = editable(data := b"".join(parts))
+        assert "\0" not in text
+        sent = re.sub(r"\r\n?|\n", "\r\n", text)
+        assert data_of(Query("", [("value", sent), ("value_format", format)]), "value") == data
 
 
 @pytest.mark.parametrize(
