@@ -3,15 +3,38 @@
 The coordinator runs in the user's process and needs no cluster, so the supervisor's rules cannot reach it.
 """
 
+import importlib.util
+import inspect
 import multiprocessing
 import os
 import signal
+import sys
 from collections.abc import Callable
 from fnmatch import fnmatchcase
 from itertools import count
 from multiprocessing.connection import Connection
+from typing import Any, NamedTuple
 
 from quorate.errors import UsageError
+
+
+class _Source(NamedTuple):
+    """The location of a function. With pytest's ``--import-mode=importlib``, its module has no importable name."""
+
+    module: str
+    file: str
+    name: str
+
+    def load(self) -> Any:
+        try:
+            module = importlib.import_module(self.module)
+        except ImportError:
+            spec = importlib.util.spec_from_file_location(self.module, self.file)
+            assert spec is not None
+            assert spec.loader is not None
+            module = sys.modules[self.module] = importlib.util.module_from_spec(spec)
+            spec.loader.exec_module(module)
+        return getattr(module, self.name)
 
 
 def crash_coordinator(
@@ -38,10 +61,13 @@ def crash_coordinator(
     """
     if bool(before) == bool(after) or skip < 0:
         raise UsageError("crash_coordinator expects either `before` or `after`, and a `skip` from 0 up")
+    if not inspect.isfunction(program) or "." in program.__qualname__ or program.__name__ == "<lambda>":
+        raise UsageError(f"the program is {program!r}, expected a function at the top level of a module")
+    source = _Source(program.__module__, inspect.getfile(sys.modules[program.__module__]), program.__name__)
     moment, step = ("before", before) if before else ("after", after)
     context = multiprocessing.get_context("spawn")
     ours, theirs = context.Pipe(duplex=False)
-    process = context.Process(target=_run, args=(theirs, moment, step, skip, program, arguments))
+    process = context.Process(target=_run, args=(theirs, moment, step, skip, source, arguments))
     with ours:
         with theirs:
             process.start()
@@ -56,9 +82,7 @@ def crash_coordinator(
         raise AssertionError(f"the crash {moment} `{step}` never fired: {failure}")
 
 
-def _run(
-    result: Connection, moment: str, step: str, skip: int, program: Callable[..., object], arguments: tuple[object, ...]
-) -> None:
+def _run(result: Connection, moment: str, step: str, skip: int, source: _Source, arguments: tuple[object, ...]) -> None:
     """Run the program. Send "" just before the crash, or else the reason why there was none."""
     seen: dict[str, None] = {}
     matches = count()
@@ -70,7 +94,7 @@ def _run(
             os.kill(os.getpid(), signal.SIGKILL)
 
     try:
-        program(*arguments, watch=watch)
+        source.load()(*arguments, watch=watch)
         ending = "returned"
     except Exception as error:
         ending = f"raised {error!r}"

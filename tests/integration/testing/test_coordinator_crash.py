@@ -1,5 +1,7 @@
 """``crash_coordinator``, with two participants in a real store."""
 
+import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -43,7 +45,7 @@ def test_recovery_finishes_the_transaction(store: KvService, tmp_path: Path) -> 
     with store_client(store) as client, coordinator_of(store.hosts, log) as coordinator:
         assert len(client.list("decided/0/")) == 2
         assert len(client.coordinator.held(group=1)) == 2, "both branches of the second transaction are prepared"
-        wait_until(lambda: not coordinator.sweep().in_doubt, 2 * TIMEOUT_S, "recovery")
+        wait_until(lambda: not ((one := coordinator.sweep()).in_doubt or one.unreachable), TIMEOUT_S, "recovery")
         assert len(client.list("decided/1/")) == 2
 
 
@@ -56,3 +58,17 @@ def test_a_crash_that_never_fired_fails_the_test(store: KvService, tmp_path: Pat
         crash_coordinator(write_twice, before="*")
     with pytest.raises(UsageError, match="either"):
         crash_coordinator(write_twice)
+    with pytest.raises(UsageError, match="top level"):
+        crash_coordinator(lambda watch: None, before="*")
+
+
+def test_a_module_that_pytest_has_imported_by_its_path(tmp_path: Path) -> None:
+    (tmp_path / "folder").mkdir()
+    (tmp_path / "folder/test_it.py").write_text(
+        "from quorate.testing import crash_coordinator\n"
+        "def program(watch): watch('before', 'log: decide')\n"
+        "def test_it(): crash_coordinator(program, before='log: decide')\n"
+    )
+    command = [sys.executable, "-P", "-m", "pytest", "-p", "no:cacheprovider", "--import-mode=importlib"]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=3 * TIMEOUT_S, cwd=tmp_path)
+    assert done.returncode == 0, done.stdout
