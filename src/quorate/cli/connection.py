@@ -4,7 +4,7 @@ import argparse
 import os
 import sys
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import suppress
 from datetime import datetime
 from typing import TYPE_CHECKING, Final
@@ -23,6 +23,9 @@ _KAFKA: Final = "QUORATE_KAFKA"
 _ZOOKEEPER: Final = "QUORATE_ZOOKEEPER"
 _PASSWORD: Final = "QUORATE_PASSWORD"
 _DAY_SECONDS: Final = 86_400
+_READ_BYTES: Final = 1 << 20
+RECORD_MAX_BYTES: Final = 100 << 20
+"""The default of ``socket.request.max.bytes``, beyond which a broker closes the connection."""
 
 
 def number(least: int, most: int = (1 << 63) - 1) -> Callable[[str], int]:
@@ -34,6 +37,13 @@ def number(least: int, most: int = (1 << 63) - 1) -> Callable[[str], int]:
         return int(text)
 
     return parse
+
+
+def pair(text: str) -> tuple[str, str]:
+    name, equals, value = text.partition("=")
+    if not name or not equals:
+        raise argparse.ArgumentTypeError(f"invalid value {text!r}, expected NAME=VALUE")
+    return name, value
 
 
 def timestamp(text: str) -> int:
@@ -63,6 +73,21 @@ def read_input(path: str, max_bytes: int) -> bytes:
     if len(data) > max_bytes:
         raise UsageError(f"{name} is too large, expected at most {max_bytes} bytes")
     return data
+
+
+async def input_lines() -> AsyncIterator[list[bytes]]:
+    """Yield the lines of standard input in lists, as soon as they arrive, so that a slow pipe is not delayed."""
+    import asyncio
+
+    rest = b""
+    while data := await asyncio.to_thread(os.read, sys.stdin.fileno(), _READ_BYTES):
+        *lines, rest = (rest + data).split(b"\n")
+        if lines:
+            yield lines
+        if len(rest) > RECORD_MAX_BYTES:
+            raise UsageError(f"standard input has a line of more than {RECORD_MAX_BYTES} bytes")
+    if rest:
+        yield [rest]
 
 
 def _common_options(variable: str, *aliases: str) -> argparse.ArgumentParser:

@@ -72,6 +72,11 @@ def print_value(data: bytes, end: bytes = b"") -> None:
         sys.stdout.buffer.write(data + end)
 
 
+def or_null(data: bytes | None) -> bytes:
+    """Return a key or value as Kafka's console consumer prints it."""
+    return b"null" if data is None else data
+
+
 def bytes_fields(name: str, data: bytes | None) -> dict[str, str | None]:
     """Return the JSON field ``name`` with the data as text. If it is not UTF-8, ``name_base64`` has the exact bytes."""
     try:

@@ -66,18 +66,19 @@ async def await_brokers(client: KafkaClient, count: int) -> None:
     await client.retry(verify)
 
 
-async def add_scram_users(client: KafkaClient, mechanism: str, users: Mapping[str, str]) -> None:
+async def add_scram_users(
+    client: KafkaClient, mechanism: str, users: Mapping[str, str], iterations: int = _SCRAM_ITERATIONS
+) -> None:
     """Create SCRAM credentials from passwords by user, and return once all brokers have them."""
     rows = []
     for user, password in users.items():
         salt = os.urandom(32)
-        salted = hashlib.pbkdf2_hmac(SCRAM_HASHES[mechanism], password.encode(), salt, _SCRAM_ITERATIONS)
-        row = {"name": user, "mechanism": _SCRAM_NUMBERS[mechanism], "iterations": _SCRAM_ITERATIONS}
+        salted = hashlib.pbkdf2_hmac(SCRAM_HASHES[mechanism], password.encode(), salt, iterations)
+        row = {"name": user, "mechanism": _SCRAM_NUMBERS[mechanism], "iterations": iterations}
         rows.append({**row, "salt": salt, "salted_password": salted})
 
     async def create() -> None:
-        address = (await client.cluster()).brokers[0].address
-        response = await client.request(address, Api.ALTER_USER_SCRAM_CREDENTIALS, {"upsertions": rows})
+        response = await client.request_any(Api.ALTER_USER_SCRAM_CREDENTIALS, {"upsertions": rows})
         for result in response["results"]:
             check(result, f"create the user {result['user']}")
 

@@ -1,9 +1,9 @@
 """The help, its examples, the names of actions, and the suggestions after a typo."""
 
 import argparse
+import pkgutil
 import shlex
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 from tests.support.commands import Commands
@@ -33,7 +33,7 @@ def actions_of(parser: argparse.ArgumentParser) -> Iterator[str]:
 
 def test_help_lists_every_module_under_a_heading(capsys: pytest.CaptureFixture[str]) -> None:
     text = help_of(capsys)
-    modules = {path.stem for path in Path(commands.__file__).parent.glob("[a-z]*.py")}
+    modules = {module.name for module in pkgutil.iter_modules(commands.__path__)}
     assert modules == commands.COMMANDS.keys()
     assert all(f"\n  {name} " in text for name in modules)
     assert text.index("\ndata:\n") < text.index("\n  topic ") < text.index("\nservers:\n")

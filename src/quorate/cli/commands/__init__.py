@@ -118,6 +118,11 @@ _GROUPS: dict[str, dict[str, tuple[str, ...]]] = {
             "rejoin zookeeper zoo.cfg",
         ),
         "unit": ("print a systemd unit for a server", "unit zookeeper /etc/zookeeper/zoo.cfg --user zookeeper"),
+        "tool": (
+            "run a script of Kafka's or ZooKeeper's images, without Java",
+            "tool kafka-topics --bootstrap-server kafka:9092 --list",
+            "tool cub kafka-ready -b kafka:9092 1 60",
+        ),
         "completion": ("print the completion script for bash, zsh or fish", "completion bash"),
     },
     "testing and verification": {

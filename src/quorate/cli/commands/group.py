@@ -2,6 +2,7 @@
 
 import argparse
 import asyncio
+from collections.abc import Iterable
 from dataclasses import asdict
 from typing import Any
 
@@ -17,7 +18,8 @@ def _shift(text: str) -> int:
         raise argparse.ArgumentTypeError(f"invalid value {text!r}, expected a number such as 10 or -10") from None
 
 
-def _partitions(text: str) -> tuple[str, list[int]]:
+def topic_partitions(text: str) -> tuple[str, list[int]]:
+    """Parse ``TOPIC[:0,1]``."""
     name, colon, partitions = text.partition(":")
     return name, [number(0)(each) for each in partitions.split(",")] if colon else []
 
@@ -49,7 +51,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     target.add_argument("--shift-by", type=_shift, metavar="N", help="the committed offset plus N; it may be negative")
     reset.add_argument(
         "--topic",
-        type=_partitions,
+        type=topic_partitions,
         action="append",
         default=[],
         metavar="TOPIC[:0,1]",
@@ -81,12 +83,10 @@ async def _describe(client: KafkaClient, arguments: argparse.Namespace) -> None:
 
 
 async def _reset(client: KafkaClient, arguments: argparse.Namespace) -> None:
-    selection: dict[str, list[int]] = {}
-    for name, partitions in arguments.topic:
-        whole = not partitions or selection.get(name) == []
-        selection[name] = [] if whole else selection.get(name, []) + partitions
-    target, value = _target(arguments)
-    resets = await client.reset_offsets(arguments.group, target, value, selection=selection, dry_run=arguments.dry_run)
+    chosen = selection(arguments.topic)
+    resets = await client.reset_offsets(
+        arguments.group, *reset_target(arguments), selection=chosen, dry_run=arguments.dry_run
+    )
     if arguments.json:
         for reset in resets:
             output.print_json({"group": arguments.group, **asdict(reset), "dry_run": arguments.dry_run})
@@ -97,7 +97,17 @@ async def _reset(client: KafkaClient, arguments: argparse.Namespace) -> None:
         output.print_line("dry run: no offset was changed")
 
 
-def _target(arguments: argparse.Namespace) -> tuple[ResetTarget, int]:
+def selection(topics: Iterable[tuple[str, list[int]]]) -> dict[str, list[int]]:
+    """Merge the values of ``--topic``. An empty list stands for all partitions."""
+    merged: dict[str, list[int]] = {}
+    for name, partitions in topics:
+        whole = not partitions or merged.get(name) == []
+        merged[name] = [] if whole else merged.get(name, []) + partitions
+    return merged
+
+
+def reset_target(arguments: argparse.Namespace) -> tuple[ResetTarget, int]:
+    """Return the ``target`` and the ``value`` for ``KafkaClient.reset_offsets``."""
     if arguments.to_offset is not None:
         return "offset", arguments.to_offset
     if arguments.to_time is not None:

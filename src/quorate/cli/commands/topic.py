@@ -11,23 +11,13 @@ from dataclasses import asdict
 from typing import Any, Final
 
 from quorate.cli import connection, output
-from quorate.cli.connection import number
+from quorate.cli.connection import RECORD_MAX_BYTES, number, pair
 from quorate.errors import UsageError
 from quorate.inspection.errors import AlreadyExistsError, NotFoundError
 from quorate.inspection.kafka import KafkaClient, NewRecord, Record, Topic
 from quorate.kafka.protocol.compression import NAMES
 
 _INT_MAX: Final = (1 << 31) - 1
-_READ_BYTES: Final = 1 << 20
-_RECORD_MAX_BYTES: Final = 100 << 20
-"""The default of ``socket.request.max.bytes``, beyond which a broker closes the connection."""
-
-
-def _pair(text: str) -> tuple[str, str]:
-    name, equals, value = text.partition("=")
-    if not name or not equals:
-        raise argparse.ArgumentTypeError(f"invalid value {text!r}, expected NAME=VALUE")
-    return name, value
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -46,7 +36,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     create.add_argument("-p", "--partitions", type=number(1, _INT_MAX), metavar="N", help="default: the broker's")
     create.add_argument("-r", "--replication-factor", type=number(1, 32767), metavar="N", help="default: the broker's")
     create.add_argument(
-        "-c", "--config", type=_pair, action="append", default=[], metavar="NAME=VALUE", help="a setting (repeatable)"
+        "-c", "--config", type=pair, action="append", default=[], metavar="NAME=VALUE", help="a setting (repeatable)"
     )
     create.add_argument("--if-not-exists", action="store_true", help="succeed if the topic exists already")
     describe = action("describe", "print a topic's partitions, leaders, offsets and settings")
@@ -60,7 +50,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="the new total; keys may move to new partitions",
     )
     alter.add_argument(
-        "-c", "--config", type=_pair, action="append", default=[], metavar="NAME=VALUE", help="a setting (repeatable)"
+        "-c", "--config", type=pair, action="append", default=[], metavar="NAME=VALUE", help="a setting (repeatable)"
     )
     alter.add_argument(
         "--delete-config", action="append", default=[], metavar="NAME", help="restore a setting's default (repeatable)"
@@ -83,7 +73,7 @@ def _add_produce_arguments(parser: argparse.ArgumentParser) -> None:
         "-k", "--key", help="the key of the records, which selects the partition as in Kafka's producer"
     )
     parser.add_argument(
-        "-H", "--header", type=_pair, action="append", default=[], metavar="NAME=VALUE", help="a header (repeatable)"
+        "-H", "--header", type=pair, action="append", default=[], metavar="NAME=VALUE", help="a header (repeatable)"
     )
     parser.add_argument("-p", "--partition", type=number(0, _INT_MAX), metavar="N", help="write to this partition")
     parser.add_argument("--compression", choices=NAMES, default="none", help="default: none")
@@ -222,23 +212,16 @@ async def _produce(client: KafkaClient, arguments: argparse.Namespace) -> None:
 
 
 async def _values(arguments: argparse.Namespace) -> AsyncIterator[list[bytes]]:
-    """Yield the input in lists. Lines are yielded as soon as they arrive, so that a slow pipe is not delayed."""
+    """Yield the input in lists."""
     if arguments.tombstone:
         yield [b""]
     elif arguments.values:
         yield [os.fsencode(value) for value in arguments.values]
     elif arguments.file:
-        yield [connection.read_input(arguments.file, _RECORD_MAX_BYTES)]
+        yield [connection.read_input(arguments.file, RECORD_MAX_BYTES)]
     else:
-        rest = b""
-        while data := await asyncio.to_thread(os.read, sys.stdin.fileno(), _READ_BYTES):
-            *lines, rest = (rest + data).split(b"\n")
-            if lines:
-                yield lines
-            if len(rest) > _RECORD_MAX_BYTES:
-                raise UsageError(f"standard input has a line of more than {_RECORD_MAX_BYTES} bytes")
-        if rest:
-            yield [rest]
+        async for lines in connection.input_lines():
+            yield lines
 
 
 def _new_record(arguments: argparse.Namespace, line: bytes, position: int) -> NewRecord:
@@ -309,11 +292,6 @@ async def _consume(client: KafkaClient, arguments: argparse.Namespace) -> None:
             sys.stdout.flush()
 
 
-def _or_null(data: bytes | None) -> bytes:
-    """Return a key or value as Kafka's console consumer prints it."""
-    return b"null" if data is None else data
-
-
 def _print_record(record: Record, arguments: argparse.Namespace) -> None:
     headers = [(name.encode(errors="surrogateescape"), value) for name, value in record.headers]
     if arguments.json:
@@ -332,14 +310,14 @@ def _print_record(record: Record, arguments: argparse.Namespace) -> None:
             record.partition,
             record.offset,
             output.format_time(record.timestamp),
-            _or_null(record.key),
-            b",".join(name + b"=" + _or_null(value) for name, value in headers) or "-",
-            _or_null(record.value),
+            output.or_null(record.key),
+            b",".join(name + b"=" + output.or_null(value) for name, value in headers) or "-",
+            output.or_null(record.value),
         )
     else:
         separator = arguments.key_separator
-        prefix = b"" if separator is None else _or_null(record.key) + os.fsencode(separator)
-        output.print_value(prefix + _or_null(record.value), b"\n")
+        prefix = b"" if separator is None else output.or_null(record.key) + os.fsencode(separator)
+        output.print_value(prefix + output.or_null(record.value), b"\n")
 
 
 _ACTIONS = {

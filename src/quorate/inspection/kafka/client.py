@@ -78,6 +78,10 @@ class KafkaClient:
         """
         return await self._connections.request(address, api, message)
 
+    async def request_any(self, api: Api, message: Message) -> Message:
+        """Like ``request``, to a broker that has just responded."""
+        return await self._connections.request_any(api, message)
+
     # ---- topics
 
     async def topics(self, *, internal: bool = False, offsets: bool = True) -> list[Topic]:

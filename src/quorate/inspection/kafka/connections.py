@@ -53,6 +53,8 @@ _VERSIONS: Final = {
     Api.ALTER_USER_SCRAM_CREDENTIALS: (0, 0),
     Api.LIST_TRANSACTIONS: (0, 2),
     Api.LIST_CONFIG_RESOURCES: (1, 1),
+    Api.DESCRIBE_QUORUM: (2, 2),
+    Api.DESCRIBE_TOPIC_PARTITIONS: (0, 0),
     Api.API_VERSIONS: (3, 3),
 }
 """The oldest and newest version that this client sends. Within each range, the fields that it uses are the same."""

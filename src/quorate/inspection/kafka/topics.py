@@ -271,14 +271,18 @@ async def _extend(connections: Connections, name: str, partitions: int) -> None:
         raise InspectionError(f"cannot alter topic {name}: it has {count} partitions, and Kafka cannot remove any")
 
 
-async def _configure(
-    connections: Connections, name: str, config: Mapping[str, str | None], *, validate_only: bool
-) -> None:
-    rows = [
+def config_changes(config: Mapping[str, str | None]) -> list[Message]:
+    """Return the rows of IncrementalAlterConfigs. None restores a setting's default."""
+    return [
         {"name": key, "config_operation": _DELETE if value is None else _SET, "value": value}
         for key, value in config.items()
     ]
-    resource = {"resource_type": _TOPIC_RESOURCE, "resource_name": name, "configs": rows}
+
+
+async def _configure(
+    connections: Connections, name: str, config: Mapping[str, str | None], *, validate_only: bool
+) -> None:
+    resource = {"resource_type": _TOPIC_RESOURCE, "resource_name": name, "configs": config_changes(config)}
     message = {"resources": [resource], "validate_only": validate_only}
     for result in (await connections.request_any(Api.INCREMENTAL_ALTER_CONFIGS, message))["responses"]:
         check(result, f"alter topic {name}")

@@ -1,0 +1,104 @@
+"""``kafka-broker-api-versions``, ``kafka-cluster cluster-id`` and ``kafka-metadata-quorum describe --status``."""
+
+import argparse
+import asyncio
+import json
+from collections.abc import Awaitable, Callable, Sequence
+
+from quorate.cli.commands.tool.common import Parser, connect, write
+from quorate.inspection.errors import InspectionError, UnreachableError
+from quorate.inspection.kafka import KafkaClient
+from quorate.inspection.kafka.connections import address_of, check
+from quorate.kafka.log.meta_properties import id_text
+from quorate.kafka.network.client_rules import broker_versions
+from quorate.kafka.protocol import Api, Message
+from quorate.kafka.protocol.apis import VERSIONS
+
+
+def _run(arguments: argparse.Namespace, work: Callable[[KafkaClient], Awaitable[None]], brokers: int = 1) -> int:
+    async def connected() -> None:
+        async with connect(arguments, brokers=brokers) as client:
+            await work(client)
+
+    asyncio.run(connected())
+    return 0
+
+
+def broker_api_versions(words: Sequence[str]) -> int:
+    parser = Parser("kafka-broker-api-versions")
+    parser.add_connection()
+    # Unlike the other tools, the original fails at once if it cannot connect.
+    return _run(parser.parse_args(words), _print_versions, brokers=0)
+
+
+async def _print_versions(client: KafkaClient) -> None:
+    brokers = (await client.cluster()).brokers
+    if not brokers:
+        raise UnreachableError("the cluster has no live broker")
+    software = {"client_software_name": "quorate", "client_software_version": "1"}
+    for broker in brokers:
+        name = f"{broker.address} (id: {broker.id} rack: {broker.rack or 'null'} isFenced: false)"
+        try:
+            versions = broker_versions(await client.request(broker.address, Api.API_VERSIONS, software))
+        except InspectionError as error:
+            write(f"{name} -> ERROR: {error}")
+            continue
+        rows = []
+        for api in sorted(VERSIONS.keys() & versions.keys()):
+            least, most = versions[api]
+            span = most if least == most else f"{least} to {most}"
+            title = Api(api).name.title().replace("_", "")
+            rows.append(f"\t{title}({api:d}): {span} [usable: {min(most, VERSIONS[Api(api)][1])}]")
+        write(f"{name} -> (", *(f"{row}," for row in rows[:-1]), *rows[-1:], ")")
+
+
+def cluster_id(words: Sequence[str]) -> int:
+    parser = Parser("kafka-cluster")
+    parser.add_argument("action", choices=["cluster-id"])
+    parser.add_connection("--config", "-c")
+
+    async def work(client: KafkaClient) -> None:
+        write(f"Cluster ID: {(await client.cluster()).id}")
+
+    return _run(parser.parse_args(words), work)
+
+
+def metadata_quorum(words: Sequence[str]) -> int:
+    parser = Parser("kafka-metadata-quorum")
+    parser.add_connection()
+    parser.add_argument("action", choices=["describe"])
+    parser.add_argument("--status", action="store_true", required=True)
+    return _run(parser.parse_args(words), lambda client: client.retry(lambda: _print_quorum(client)))
+
+
+async def _print_quorum(client: KafkaClient) -> None:
+    message = {"topics": [{"topic_name": "__cluster_metadata", "partitions": [{"partition_index": 0}]}]}
+    response = await client.request_any(Api.DESCRIBE_QUORUM, message)
+    check(response, "describe the quorum")
+    quorum = response["topics"][0]["partitions"][0]
+    check(quorum, "describe the quorum")
+    endpoints = {
+        node["node_id"]: [f"{each['name']}://{address_of(each)}" for each in node["listeners"]]
+        for node in response["nodes"]
+    }
+
+    def replica(row: Message) -> Message:
+        directory, id = row["replica_directory_id"], row["replica_id"]
+        optional = {"directoryId": any(directory) and id_text(directory), "endpoints": endpoints.get(id)}
+        return {"id": id} | {name: value for name, value in optional.items() if value}
+
+    voters = quorum["current_voters"]
+    last = min(voters, key=lambda row: row["log_end_offset"])
+    leader = next((row for row in voters if row["replica_id"] == quorum["leader_id"]), last)
+    times = leader["last_caught_up_timestamp"], last["last_caught_up_timestamp"]
+    fields = {
+        "ClusterId": (await client.cluster()).id,
+        "LeaderId": quorum["leader_id"],
+        "LeaderEpoch": quorum["leader_epoch"],
+        "HighWatermark": quorum["high_watermark"],
+        "MaxFollowerLag": leader["log_end_offset"] - last["log_end_offset"],
+        "MaxFollowerLagTimeMs": 0 if last is leader else -1 if -1 in times else times[0] - times[1],
+        "CurrentVoters": json.dumps([replica(row) for row in voters]),
+        "CurrentObservers": json.dumps([replica(row) for row in quorum["observers"]]),
+    }
+    write(*(f"{name + ':':24}{value}" for name, value in fields.items()))

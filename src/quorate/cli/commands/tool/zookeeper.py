@@ -1,0 +1,113 @@
+"""``zkServer.sh status``, and the basic commands of ``zkCli.sh`` and ``zookeeper-shell``."""
+
+import argparse
+import asyncio
+import os
+import shlex
+import sys
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
+
+from quorate.cli import connection, output
+from quorate.cli.commands.tool.common import TIMEOUT_S, Parser, with_ports, write
+from quorate.common.address import join_host_port
+from quorate.errors import QuorateError, UsageError
+from quorate.inspection.errors import AlreadyExistsError, NotFoundError, UnreachableError
+from quorate.inspection.zookeeper import ZooKeeperClient
+
+_COMMANDS: Final = "ls PATH, get PATH, create PATH [DATA], set PATH DATA, delete PATH, deleteall PATH, quit"
+
+
+def server(words: Sequence[str]) -> int:
+    from quorate.zookeeper.config import environment
+    from quorate.zookeeper.config.parser import read_file
+
+    parser = Parser("zkServer.sh", description="In the images, start-foreground [ZOO.CFG] starts the server.")
+    parser.add_argument("action", choices=["status"])
+    parser.add_argument("file", metavar="ZOO.CFG", nargs="?")
+    file = parser.parse_args(words).file
+    config = environment.load(file) if file else environment.parse(os.environ, read_file, os.path.exists)
+    if config.client_address is None:
+        raise UsageError("the server has only a TLS port: use `quorate status --cacert FILE HOST:PORT`")
+    host, port = config.client_address
+    host = "localhost" if host in ("", "0.0.0.0", "::") else host
+    write(f"Client port found: {port}. Client address: {host}. Client SSL: false.")
+
+    async def query() -> str:
+        async with ZooKeeperClient(join_host_port(host, port)) as client:
+            with suppress(UnreachableError):
+                return await client.mode(host, port, TIMEOUT_S)
+        return ""
+
+    mode = asyncio.run(query())
+    write(f"Mode: {mode}" if mode else "Error contacting service. It is probably not running.")
+    return 0 if mode else 1
+
+
+def cli(words: Sequence[str]) -> int:
+    parser = Parser("zkCli.sh")
+    parser.add_argument("-server", default="localhost:2181", metavar="HOST:PORT[,…]")
+    return _run(parser, words)
+
+
+def shell(words: Sequence[str]) -> int:
+    parser = Parser("zookeeper-shell")
+    parser.add_argument("server", metavar="HOST:PORT[,…]")
+    return _run(parser, words)
+
+
+def _run(parser: Parser, words: Sequence[str]) -> int:
+    parser.add_argument("command", nargs=argparse.REMAINDER, help=f"{_COMMANDS}; default: those on standard input")
+    arguments = parser.parse_args(words)
+
+    async def work() -> int:
+        write(f"Connecting to {arguments.server}")
+        async with ZooKeeperClient(with_ports(arguments.server)) as client:
+            if arguments.command:
+                return await _status(client, shlex.join(arguments.command))
+            status = 0
+            async for lines in connection.input_lines():
+                for line in filter(None, (os.fsdecode(each).strip() for each in lines)):
+                    if line == "quit":
+                        return status
+                    status = await _status(client, line)
+                    sys.stdout.flush()
+            return status
+
+    return asyncio.run(work())
+
+
+async def _status(client: ZooKeeperClient, line: str) -> int:
+    """Run one command, print its result or its error, and return its exit status."""
+    words: list[str] = []
+    try:
+        words = shlex.split(line)
+        await _execute(client, words)
+    except NotFoundError:
+        write(f"Node does not exist: {words[1]}", error=True)
+    except AlreadyExistsError:
+        write(f"Node already exists: {words[1]}", error=True)
+    except (QuorateError, ValueError) as error:
+        write(str(error), error=True)
+    else:
+        return 0
+    return 1
+
+
+async def _execute(client: ZooKeeperClient, words: Sequence[str]) -> None:
+    match [] if any(word.startswith("-") for word in words) else words:
+        case ["ls", path]:
+            write(f"[{', '.join(await client.children(path))}]")
+        case ["get", path]:
+            output.print_value((await client.get(path)).data, b"\n")
+        case ["create", path, *data] if len(data) < 2:
+            write(f"Created {await client.create(path, os.fsencode(''.join(data)))}", error=True)
+        case ["set", path, text]:
+            await client.set(path, os.fsencode(text))
+        case ["delete" | "deleteall" as name, path]:
+            await client.delete(path, recursive=name == "deleteall")
+        case ["quit"]:
+            pass
+        case _:
+            raise UsageError(f"Quorate's version of this tool supports only these commands: {_COMMANDS}")
