@@ -1,8 +1,10 @@
-# Three images, which differ only in their user, folders and command:
+# Three images, which differ only in their user, folders and commands:
 #
-#     podman build -t quorate .          # or: docker build -f Containerfile -t quorate .
+#     podman build --format docker -t quorate .    # or: docker build -f Containerfile -t quorate .
 #     podman build --target kafka -t quorate-kafka .            # replaces apache/kafka in a compose file
 #     podman build --target zookeeper -t quorate-zookeeper .    # replaces zookeeper
+#
+# Without `--format docker`, podman and buildah drop the HEALTHCHECK of the default image.
 #
 # BASE is an image with Python 3.11 or newer. PIP_INDEX_URL overrides pip's default package index. The
 # images run the full build, which takes minutes to compile; `--build-arg BUILD=default` takes seconds.
@@ -38,27 +40,35 @@ COPY --from=build /opt/quorate /opt/quorate
 ENV PATH=/opt/quorate/bin:$PATH PYTHONUNBUFFERED=1
 STOPSIGNAL SIGTERM
 
+# The commands that health checks and init containers call. As in the originals' images, there is no ENTRYPOINT, so a
+# compose file's `command:` can be any program.
+FROM runtime AS commands
+RUN if command -v apk; then apk add --no-cache bash curl netcat-openbsd setpriv; \
+    else apt-get update && apt-get install --yes --no-install-recommends curl netcat-openbsd \
+    && rm -rf /var/lib/apt/lists/*; fi
+COPY deploy/image/command.sh deploy/image/install.sh /opt/quorate/
+RUN sh /opt/quorate/install.sh
+RUN ln -s /opt/kafka/bin/* /opt/confluent/bin/* /usr/bin/
+ENV PATH=$PATH:/opt/confluent/bin:/opt/kafka/bin:/opt/zookeeper/bin
+
 # The user ID and the folders are those of Apache's and Confluent's images, so that their volumes can be reused.
-FROM runtime AS kafka
-RUN install -d -o 1000 -g 0 -m 775 /var/lib/kafka /var/lib/kafka/data /etc/kafka/secrets /mnt/shared/config \
-    /bitnami/kafka
+FROM commands AS kafka
+RUN install -d -o 1000 -g 0 -m 775 /var/lib/kafka /var/lib/kafka/data /etc/kafka /etc/kafka/secrets \
+    /mnt/shared/config /bitnami/kafka /opt/kafka/config
+ENV QUORATE_IMAGE=kafka
 USER 1000:0
-WORKDIR /var/lib/kafka
 VOLUME /var/lib/kafka/data
 EXPOSE 9092
-ENTRYPOINT ["quorate"]
-CMD ["kafka"]
+CMD ["/etc/kafka/docker/run"]
 
 # Like the official image, this one starts as root, takes over the data folders and continues as user 1000.
-FROM runtime AS zookeeper
-COPY deploy/zookeeper-entrypoint.sh /opt/quorate/
+FROM commands AS zookeeper
 RUN install -d -o 1000 -g 0 -m 775 /conf /data /datalog /bitnami/zookeeper/data /var/lib/zookeeper/data \
     /var/lib/zookeeper/log
-ENV ZOO_CONF_DIR=/conf
+ENV QUORATE_IMAGE=zookeeper ZOO_CONF_DIR=/conf
 VOLUME /data /datalog /var/lib/zookeeper/data /var/lib/zookeeper/log
 EXPOSE 2181 2888 3888 8080
-ENTRYPOINT ["sh", "/opt/quorate/zookeeper-entrypoint.sh"]
-CMD ["zookeeper"]
+CMD ["zkServer.sh", "start-foreground"]
 
 # The default image runs any server:
 #

@@ -92,13 +92,15 @@ class Container:
 
     def _build(self, target: str) -> list[str]:
         """Carry out the target's instructions, and return its command."""
-        words: dict[str, list[str]] = {}
+        words: dict[str, list[str]] = {"ENTRYPOINT": []}
         for instruction, rest in _instructions(target):
-            if instruction == "RUN":
+            # A command that changes /usr is skipped, because that directory is this machine's.
+            if instruction == "RUN" and not re.search(r"apt-get| /usr/", rest):
                 subprocess.run(self._inside(["sh", "-c", rest]), check=True)
             elif instruction == "COPY" and not rest.startswith("--from=build "):
-                source, destination = rest.split()
-                shutil.copy(ROOT / source, f"{self.root}{destination}")
+                *sources, destination = rest.split()
+                for source in sources:
+                    shutil.copy(ROOT / source, f"{self.root}{destination}")
             elif instruction == "ENV":
                 expanded = re.sub(r"\$(\w+)", lambda found: self._environment[found[1]], rest)
                 self._environment |= dict(pair.split("=", 1) for pair in expanded.split())
