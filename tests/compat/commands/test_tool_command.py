@@ -240,9 +240,7 @@ def test_zookeeper_tools_and_brokers_that_are_registered_there(both: Both, tmp_p
             "endpoints": ["OUTSIDE://localhost:1", f"INSIDE://{both.address}"],
             "listener_security_protocol_map": {"OUTSIDE": "SSL", "INSIDE": "PLAINTEXT"},
         }
-        script = (
-            f"create /brokers\ncreate /brokers/ids\ncreate /brokers/ids/1 '{json.dumps(broker)}'"
-        )
+        script = f"create /brokers\ncreate /brokers/ids\ncreate /brokers/ids/1 '{json.dumps(broker)}'"
         command = Commands().command("tool", "zookeeper-shell", address)
         subprocess.run(command, input=script, text=True, check=True, timeout=TIMEOUT_S)
         assert tool(f"kafka-topics --zookeeper {address} --list --topic orders") == (0, "orders\n")

@@ -1,4 +1,4 @@
-"""``cub``, with which Confluent's images wait for a service."""
+"""``cub``: the command of Confluent's images that waits for a service."""
 
 import argparse
 import asyncio
