@@ -20,6 +20,7 @@ from quorate.kafka.apis.busy_thresholds import DEFAULT_THRESHOLDS, BusyThreshold
 from quorate.kafka.apis.describe_producers import DescribeProducersApi
 from quorate.kafka.apis.fetch import FetchApi
 from quorate.kafka.apis.forwarding import ForwardingManager
+from quorate.kafka.apis.initial_topics import InitialTopicCreator, ReplicationFitter
 from quorate.kafka.apis.list_offsets import ListOffsetsApis
 from quorate.kafka.apis.metadata import MetadataApis
 from quorate.kafka.apis.produce import ProduceApi
@@ -200,6 +201,9 @@ class Broker:
             self._cluster_time,
             creator,
         )
+        if config.fitted_topics:
+            metadata.listen(ReplicationFitter(creator.custom_topics, config.fitted_topics))
+        self._initial_topics = InitialTopicCreator(env, metadata.controllers, config.initial_topics)
         self.lifecycle: BrokerLifecycleManager | None = None
         quotas = ClientQuotaManager(env, config, metadata.image)
         clients = MetadataApis(config, metadata, creator)
@@ -334,6 +338,7 @@ class Broker:
                 " kafka-configs --alter --entity-type brokers --entity-default",
                 *(MIN_ISR, own, shared),
             )
+        self._initial_topics.start()
         self.connections.serve()
         self._node._ready()
 
@@ -373,6 +378,7 @@ class Broker:
             listener.close()
         if self.lifecycle is not None:
             self.lifecycle.stop()
+        self._initial_topics.stop()
         self.replicas.log_dirs.end_moves()
         self.coordinators.stop()
         self.fetchers.stop()

@@ -12,7 +12,7 @@ from functools import partial
 from pathlib import Path
 
 from quorate import builds
-from quorate.common.environment import MILLISECOND, Listener
+from quorate.common.environment import MILLISECOND, Environment, Listener
 from quorate.errors import ConfigError, UnavailableError, UsageError
 from quorate.kafka.config.server import ServerConfig
 from quorate.kafka.network.transports import Transports
@@ -46,15 +46,30 @@ _LOCK = ".lock"
 
 def run(config: ServerConfig) -> int:
     """Serve until SIGTERM or SIGINT, and return the exit status. Raises UsageError or StorageError."""
+    return serve(lambda env: KafkaProcess(env, config).stop)
+
+
+def serve(main: Callable[[AsyncioEnvironment], loop.Stopper]) -> int:
+    """Run the main loop of a process that has a ``KafkaProcess``. See ``loop.run``."""
     allocator.keep_freed(_ALLOCATOR_RETAINED_BYTES)
-    return loop.run(lambda env: KafkaProcess(env, config).stop, _STOP_TIMEOUT_S)
+    return loop.run(main, _STOP_TIMEOUT_S)
 
 
 class KafkaProcess:
-    """The resources of a Kafka process. The constructor starts it."""
+    """The resources of a Kafka process. The constructor starts it.
 
-    def __init__(self, env: AsyncioEnvironment, config: ServerConfig) -> None:
+    ``controllers`` wraps the environment of the controller listener. ``ready`` is called as by ``KafkaNode``.
+    """
+
+    def __init__(
+        self,
+        env: AsyncioEnvironment,
+        config: ServerConfig,
+        controllers: Callable[[Environment], Environment] = lambda env: env,
+        ready: Callable[[], None] = lambda: None,
+    ) -> None:
         self._env = env
+        self._on_ready = ready
         self._config = config
         self._disks: list[FileDisk] = []
         self._unusable: dict[str, str] = {}
@@ -62,6 +77,7 @@ class KafkaProcess:
         env.socket_options = _socket_options(config)
         # The certificates are loaded first, so that a bad one leaves the disk unchanged.
         self._transports = _transports(env, config)
+        self._transports.controllers = controllers(self._transports.controllers)
         self._locks: list[int] = []
         self._created: list[Path] = []
         """The directories and lock files that this start has created, each after its parent."""
@@ -231,6 +247,7 @@ class KafkaProcess:
                 log.info("the record loops run interpreted; an installation with a C compiler makes them faster")
             log.info("ready")
         self._env.report_role("controller" if self.node.metadata.leader == self._config.node_id else "broker")
+        self._on_ready()
 
     def _fail(self, reason: str) -> None:
         log.error("%s", reason)

@@ -6,14 +6,21 @@ import os
 import re
 import socket
 import sys
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 from quorate.cli import logs, strict_config
 from quorate.common import properties
-from quorate.common.settings import IgnoredSettings, from_properties
+from quorate.common.settings import IgnoredSettings, Setting, from_properties
 from quorate.errors import ConfigError, UsageError
 from quorate.kafka.config import parser as serverfile
+from quorate.kafka.config import zookeeper_mode
 from quorate.kafka.config.server import ServerConfig
+from quorate.kafka.config.zookeeper_mode import ZooKeeperSettings
 from quorate.runtime.disk.secret_files import hide_arguments, serve_privately
+
+if TYPE_CHECKING:
+    from quorate.kafka.config.variables import ImageSettings
 
 _SECRET = re.compile(r"password|secret|jaas\.config|\.key$")
 """Matches the keys whose values must not appear in the process list."""
@@ -58,38 +65,81 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     logs.add_argument(parser)
 
 
-def _load(arguments: argparse.Namespace) -> ServerConfig:
-    ignored = IgnoredSettings(arguments.strict_config)
-    overrides = serverfile.overrides(arguments.override)
-    if arguments.file is not None:
-        settings = [*from_properties(properties.read(arguments.file), arguments.file), *overrides]
-        config = serverfile.build(settings, arguments.file, socket.gethostname(), os.environ, ignored)
-        config.cluster_id = arguments.cluster_id
+class _Source:
+    """The settings from the file or the variables, and the options. The constructor raises ConfigError."""
+
+    def __init__(self, arguments: argparse.Namespace, ignored: IgnoredSettings) -> None:
+        overrides = serverfile.overrides(arguments.override)
+        self._arguments = arguments
+        self._image: ImageSettings | None = None
+        self.cluster_id: str = arguments.cluster_id
+        if arguments.file is None:
+            from quorate.kafka.config import variables
+
+            self._image = variables.read(os.environ, overrides, ignored)
+            self.settings = self._image.settings
+            self.cluster_id = self.cluster_id or self._image.cluster_id
+        else:
+            self.settings = [*from_properties(properties.read(arguments.file), arguments.file), *overrides]
+
+    def build(self, settings: list[Setting], ignored: IgnoredSettings) -> ServerConfig:
+        """Return the configuration with these settings. Raises UsageError."""
+        image = self._image
+        if image is None:
+            config = serverfile.build(settings, self._arguments.file, socket.gethostname(), os.environ, ignored)
+        else:
+            from quorate.kafka.config.variables import DEFAULT_CLUSTER_ID
+
+            config = serverfile.build(settings, image.file, socket.gethostname(), image.environ, ignored)
+            config.new_cluster_id = DEFAULT_CLUSTER_ID
+            config.scram_users = image.scram_users
+            config.initial_topics, config.fitted_topics = image.initial_topics, image.fitted_topics
+        config.cluster_id = self.cluster_id
+        config.salvage = self._arguments.salvage
+        for name in config.salvage:
+            if not any(os.path.isdir(folder) and name in os.listdir(folder) for folder in config.log_dirs):
+                raise UsageError(f"--salvage: {', '.join(config.log_dirs)} has no partition {name}, expected TOPIC-N")
         return config
-    from quorate.kafka.config import variables
-
-    image = variables.read(os.environ, overrides, ignored)
-    config = serverfile.build(image.settings, image.file, socket.gethostname(), image.environ, ignored)
-    config.cluster_id = arguments.cluster_id or image.cluster_id
-    config.new_cluster_id = variables.DEFAULT_CLUSTER_ID
-    config.scram_users = image.scram_users
-    return config
 
 
-def run(arguments: argparse.Namespace) -> int:
-    hide_arguments(option for option in arguments.override if _SECRET.search(option.partition("=")[0]))
-    config = _load(arguments)
-    config.salvage = arguments.salvage
-    for name in config.salvage:
-        if not any(os.path.isdir(folder) and name in os.listdir(folder) for folder in config.log_dirs):
-            raise UsageError(f"--salvage: {', '.join(config.log_dirs)} has no partition {name}, expected TOPIC-N")
-    logs.configure(arguments.log_level, config.node_id)
+def _announce(arguments: argparse.Namespace, config: ServerConfig, node_id: int | None) -> None:
+    logs.configure(arguments.log_level, node_id)
     serve_privately(config.file)
     log = logging.getLogger(__name__)
     for warning in config.warnings:
         log.warning("%s", warning)
     if arguments.file is None:
         log.info("configured by %s; the data is in %s", config.file, ", ".join(config.log_dirs))
+
+
+def _run_with_zookeeper(
+    arguments: argparse.Namespace, source: _Source, settings: ZooKeeperSettings, ignored: IgnoredSettings
+) -> int:
+    def configure(node_id: int, peers: Sequence[int]) -> ServerConfig:
+        logs.configure(arguments.log_level, node_id)
+        return source.build(settings.kraft_settings(node_id, peers), IgnoredSettings())
+
+    if source.cluster_id:
+        ignored.add(settings.connect, "the brokers choose the cluster id, so the configured one has no effect")
+    draft = source.build(settings.kraft_settings(0, ()), ignored)
+    _announce(arguments, draft, settings.broker_id)
+    from quorate.node import kafka_zookeeper
+
+    try:
+        return kafka_zookeeper.run(settings, draft, configure)
+    except ConfigError as error:
+        raise draft.locate(error) from None
+
+
+def run(arguments: argparse.Namespace) -> int:
+    hide_arguments(option for option in arguments.override if _SECRET.search(option.partition("=")[0]))
+    ignored = IgnoredSettings(arguments.strict_config)
+    source = _Source(arguments, ignored)
+    found = {setting.key: setting for setting in source.settings}
+    if zookeeper_mode.is_used(found) and not arguments.export:
+        return _run_with_zookeeper(arguments, source, ZooKeeperSettings(found, ignored), ignored)
+    config = source.build(source.settings, ignored)
+    _announce(arguments, config, config.node_id)
     # Imported late, so that configuration errors are reported without loading the server.
     if arguments.export:
         from quorate.node.kafka_export import export

@@ -9,7 +9,16 @@ from collections.abc import Iterable, Mapping
 
 from quorate.common.settings import IgnoredSettings, Setting, from_properties
 from quorate.errors import ConfigError
-from quorate.kafka.config import constraints, definitions, listeners, providers, security, security_checks, unsafe
+from quorate.kafka.config import (
+    constraints,
+    definitions,
+    listeners,
+    providers,
+    security,
+    security_checks,
+    unsafe,
+    zookeeper_mode,
+)
 from quorate.kafka.config.listeners import Listeners
 from quorate.kafka.config.server import QUORATE_NUMERIC_SETTINGS, ServerConfig
 from quorate.kafka.config.static_settings import StaticSettings
@@ -106,9 +115,9 @@ def _is_secret(name: str) -> bool:
 
 def _check_required(settings: StaticSettings) -> None:
     if "process.roles" not in settings:
-        if "zookeeper.connect" in settings:
-            message = "ZooKeeper mode was removed in Kafka 4: set process.roles and controller.quorum.voters"
-            raise settings.error("zookeeper.connect", message)
+        if zookeeper_mode.is_used(settings.found):
+            message = "this command needs the settings of KRaft mode: set process.roles and controller.quorum.voters"
+            raise settings.error(zookeeper_mode.CONNECT, message)
         raise settings.error("process.roles", "is missing, expected broker, controller or broker,controller")
     if listeners.CONTROLLER_NAMES not in settings:
         raise settings.error(listeners.CONTROLLER_NAMES, "is missing, expected the name of the controllers' listener")

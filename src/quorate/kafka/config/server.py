@@ -26,6 +26,15 @@ class ScramUser(NamedTuple):
     password: str
 
 
+class InitialTopic(NamedTuple):
+    """A topic that a broker creates at its start, unless it exists. An empty ``cleanup_policy`` is the default."""
+
+    name: str
+    partitions: int
+    replicas: int
+    cleanup_policy: str
+
+
 class Listener:
     """One entry of ``listeners``.
 
@@ -98,6 +107,9 @@ class ServerConfig:
         self.new_cluster_id = ""
         """The id for unformatted directories if ``cluster_id`` is empty. By default, it is derived from ``voters``."""
         self.scram_users: Sequence[ScramUser] = ()
+        self.initial_topics: Sequence[InitialTopic] = ()
+        self.fitted_topics: Sequence[str] = ()
+        """The internal topics that are created with fewer than three replicas if there are fewer brokers."""
         self.locate: Callable[[ConfigError], ConfigError] = lambda error: error
         """Adds the line or the variable to an error about a setting. The parser sets it."""
         self.resolve: Callable[[str, Callable[[Sequence[str]], None]], None] = lambda host, done: done(())

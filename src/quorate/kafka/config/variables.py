@@ -1,12 +1,13 @@
 """A node's settings from environment variables, as the apache/kafka, cp-kafka and Bitnami images derive them.
 
 ``KAFKA_NUM_PARTITIONS`` and ``KAFKA_CFG_NUM_PARTITIONS`` both set ``num.partitions``. In a name, ``_`` stands for a
-dot, ``__`` for an underscore and ``___`` for a hyphen. ``bitnami`` has the variables that only Bitnami's image has.
+dot, ``__`` for an underscore and ``___`` for a hyphen. ``bitnami`` and ``script_variables`` have the variables that
+are not settings.
 """
 
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
@@ -14,9 +15,9 @@ from typing import NamedTuple
 from quorate.common import mounts, properties
 from quorate.common.settings import IgnoredSettings, Setting, from_properties
 from quorate.errors import ConfigError
-from quorate.kafka.config import bitnami
+from quorate.kafka.config import bitnami, script_variables, zookeeper_mode
 from quorate.kafka.config.listeners import ADVERTISED, BOOTSTRAP_SERVERS, CONTROLLER_NAMES, LISTENERS, VOTERS
-from quorate.kafka.config.server import ScramUser
+from quorate.kafka.config.server import InitialTopic, ScramUser
 
 SOURCE = "the environment"
 """The origin to report for a setting that is missing or has its default."""
@@ -41,7 +42,7 @@ LOG_DIRS = ("/var/lib/kafka/data", "/tmp/kraft-combined-logs", "/tmp/kafka-logs"
 _PREFIX = "KAFKA_"
 _NOT_SETTINGS = re.compile(
     r"KAFKA_(VERSION|HOME|DATA_DIRS|((HEAP|JVM_PERFORMANCE|JMX|GC_LOG)_)?OPTS|JMX_HOSTNAME|(TOOLS_)?LOG4J_\w+"
-    r"|(\w+_)?(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT_[0-9]+_(TCP|UDP|SCTP)(_\w+)?))"
+    r"|CREATE_TOPICS(_SEPARATOR)?|(\w+_)?(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT_[0-9]+_(TCP|UDP|SCTP)(_\w+)?))"
 )
 """The variables for the JVM and the images' scripts, and those that Kubernetes sets for a service named kafka*."""
 _SERVICE_ADDRESS = ("tcp://", "udp://", "sctp://")
@@ -58,6 +59,10 @@ _ONE_REPLICA = {
     "transaction.state.log.replication.factor": "1",
     "transaction.state.log.min.isr": "1",
 }
+_INTERNAL_TOPICS = {
+    "offsets.topic.replication.factor": "__consumer_offsets",
+    "transaction.state.log.replication.factor": "__transaction_state",
+}
 
 
 class ImageSettings(NamedTuple):
@@ -69,6 +74,8 @@ class ImageSettings(NamedTuple):
         cluster_id: The cluster id from Bitnami's variables, or an empty string.
         scram_users: The users to create in a new cluster.
         environ: The environment as the image passes it on to Kafka.
+        initial_topics: The topics to create.
+        fitted_topics: See ``ServerConfig``. The images for ZooKeeper mode differ in their defaults for these.
     """
 
     settings: list[Setting]
@@ -76,6 +83,8 @@ class ImageSettings(NamedTuple):
     cluster_id: str
     scram_users: list[ScramUser]
     environ: Mapping[str, str]
+    initial_topics: Sequence[InitialTopic]
+    fitted_topics: Sequence[str] = ()
 
 
 def read(environ: Mapping[str, str], overrides: list[Setting], ignored: IgnoredSettings) -> ImageSettings:
@@ -83,6 +92,8 @@ def read(environ: Mapping[str, str], overrides: list[Setting], ignored: IgnoredS
 
     If they say nothing about roles and controllers, the node is a cluster of its own. Raises ConfigError.
     """
+    environ = script_variables.translate(environ, ignored)
+    topics = script_variables.initial_topics(environ)
     image = bitnami.Variables(environ, ignored) if bitnami.is_used(environ) else None
     cluster_id = "" if image is None else image.cluster_id()
     from_env = from_variables(environ if image is None else image.others, ignored)
@@ -95,18 +106,19 @@ def read(environ: Mapping[str, str], overrides: list[Setting], ignored: IgnoredS
         users = image.apply(found)
         image.report_unused()
         ignored.warnings += _missed_volumes(found)
-        return ImageSettings(list(found.values()), image.mounted_file, cluster_id, users, environ)
+        return ImageSettings(list(found.values()), image.mounted_file, cluster_id, users, environ, topics)
     file = MOUNTED_FILE if os.path.exists(MOUNTED_FILE) else SOURCE
     if ADVERTISED in from_env and LISTENERS not in from_env and environ.get("KAFKA_PROCESS_ROLES") != "controller":
         value = re.sub(r"://(\[[^\]]*\]|[^:]*):", "://0.0.0.0:", from_env[ADVERTISED].value)
         from_env[LISTENERS] = from_env[ADVERTISED]._replace(key=LISTENERS, value=value)
     found = {each.key: each for each in (*(() if file == SOURCE else _from_file(file)), *from_env.values(), *overrides)}
+    has_zookeeper = zookeeper_mode.is_used(found)
     is_single = file == SOURCE and found.keys().isdisjoint(
-        ("process.roles", "zookeeper.connect", VOTERS, BOOTSTRAP_SERVERS)
+        ("process.roles", zookeeper_mode.CONNECT, VOTERS, BOOTSTRAP_SERVERS)
     )
     for path in filter(os.path.isfile, UNREAD_FILES if file == SOURCE else ()):
         message = f"is not read; pass it as the argument of quorate kafka, or mount it as {MOUNTED_FILE}"
-        if is_single and _is_mounted(path):
+        if (is_single or has_zookeeper) and _is_mounted(path):
             raise ConfigError(message, path)
         ignored.warnings.append(f"{path} {message}")
     if is_single:
@@ -114,14 +126,17 @@ def read(environ: Mapping[str, str], overrides: list[Setting], ignored: IgnoredS
     users = []
     if image is not None:
         # A file for another image may contain a stray Bitnami variable, which must not cost a cluster its replicas.
-        if "KAFKA_PROCESS_ROLES" not in environ or _is_only_controller(found):
+        if not has_zookeeper and ("KAFKA_PROCESS_ROLES" not in environ or _is_only_controller(found)):
             _add_defaults(found, _ONE_REPLICA)
         users = image.apply(found)
         image.report_unused()
     if "log.dir" not in found:
-        _add_defaults(found, {"log.dirs": _log_dir()})
+        volume, folder = script_variables.log_dir(environ)
+        is_chosen = has_zookeeper and mounts.is_on_volume(volume, _read_bytes, os.path.exists)
+        _add_defaults(found, {"log.dirs": folder if is_chosen else _log_dir()})
     ignored.warnings += _missed_volumes(found)
-    return ImageSettings(list(found.values()), file, cluster_id, users, environ)
+    fitted = [topic for key, topic in _INTERNAL_TOPICS.items() if has_zookeeper and key not in found]
+    return ImageSettings(list(found.values()), file, cluster_id, users, environ, topics, fitted)
 
 
 def _read_bytes(path: str) -> bytes:

@@ -353,13 +353,14 @@ security-template-with-unused-parts:
 
 # Apache Kafka refuses the following. `refused` is a part of Quorate's error.
 
-zookeeper-mode:
+zookeeper-mode-with-controllers:
   refused: process.roles
   nodes:
     - file: |
         broker.id=0
         listeners=PLAINTEXT://localhost:9092
         log.dirs=/var/lib/kafka/data
+        controller.quorum.voters=1@localhost:9093
         zookeeper.connect=localhost:2181
 
 sasl-without-a-protocol-map:

@@ -176,7 +176,7 @@ def test_bitnami_warns_of_variables_without_effect(root: Path) -> None:
 @pytest.mark.parametrize(
     ("environ", "text"),
     [
-        ({"KAFKA_ZOOKEEPER_CONNECT": "a:2181"}, "KAFKA_ZOOKEEPER_CONNECT: zookeeper.connect: ZooKeeper mode was"),
+        ({"KAFKA_ZOOKEEPER_CONNECT": "a:2181"}, "KAFKA_ZOOKEEPER_CONNECT: zookeeper.connect: this command needs"),
         ({"KAFKA_CONTROLLER_QUORUM_VOTERS": "1@a:1"}, "the environment: process.roles: is missing"),
         ({"KAFKA_LISTENERS": "SASL_SSL://:1"}, "KAFKA_LISTENERS: listeners: CONTROLLER is not listed"),
         ({"KAFKA_SSL_KEY_CREDENTIALS": "missing"}, "KAFKA_SSL_KEY_CREDENTIALS: there is no such file"),

@@ -1,0 +1,84 @@
+"""The topics that the container images provide: those of ``KAFKA_CREATE_TOPICS``, and internal ones for any size."""
+
+from collections.abc import Iterable, Mapping
+from logging import getLogger
+
+from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.kafka.config.server import InitialTopic
+from quorate.kafka.metadata.image import MetadataDelta, MetadataImage
+from quorate.kafka.metadata.interfaces import ControllerClient
+from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
+
+log = getLogger(__name__)
+
+_TIMEOUT = 30_000 * MILLISECOND
+_RETRY_BACKOFF = 250 * MILLISECOND
+_TEMPORARY = (ErrorCode.INVALID_REPLICATION_FACTOR, ErrorCode.REQUEST_TIMED_OUT, ErrorCode.NOT_CONTROLLER)
+_INTERNAL_REPLICAS = 3
+"""Kafka's default replication factor for internal topics."""
+
+
+class InitialTopicCreator:
+    """Creates the topics that do not exist. A topic with more replicas than there are brokers waits for them."""
+
+    def __init__(self, env: Environment, controllers: ControllerClient, topics: Iterable[InitialTopic]) -> None:
+        self._env = env
+        self._controllers = controllers
+        self._pending = {topic.name: topic for topic in topics}
+        self._reported: set[str] = set()
+        self._started = False
+        self._timer: Timer | None = None
+
+    def start(self) -> None:
+        """Begin once the broker serves. Later calls have no effect."""
+        if not self._started:
+            self._started = True
+            self._send()
+
+    def stop(self) -> None:
+        self._pending.clear()
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def _send(self) -> None:
+        if self._pending:
+            topics = [_entry(topic) for topic in self._pending.values()]
+            message = {"topics": topics, "timeout_ms": _TIMEOUT // MILLISECOND, "validate_only": False}
+            self._controllers.request(Api.CREATE_TOPICS, message, self._on_response, _TIMEOUT)
+
+    def _on_response(self, response: Message | KafkaError) -> None:
+        for row in () if isinstance(response, KafkaError) else response["topics"]:
+            name, code = row["name"], row["error_code"]
+            if code in _TEMPORARY:
+                if name not in self._reported:
+                    self._reported.add(name)
+                    log.warning("topic %s is not created yet: %s", name, row["error_message"])
+                continue
+            self._pending.pop(name, None)
+            if code == ErrorCode.NONE:
+                log.info("created topic %s", name)
+            elif code != ErrorCode.TOPIC_ALREADY_EXISTS:
+                log.error("cannot create topic %s: %s", name, row["error_message"])
+        if self._pending:
+            self._timer = self._env.call_at(self._env.now() + _RETRY_BACKOFF, self._send)
+
+
+def _entry(topic: InitialTopic) -> Message:
+    return {
+        "name": topic.name,
+        "num_partitions": topic.partitions,
+        "replication_factor": topic.replicas,
+        "assignments": [],
+        "configs": [{"name": "cleanup.policy", "value": topic.cleanup_policy}] if topic.cleanup_policy else [],
+    }
+
+
+class ReplicationFitter:
+    """A ``MetadataListener`` that gives the CreateTopics ``entries`` of ``names`` a replica per broker, up to three."""
+
+    def __init__(self, entries: Mapping[str, Message], names: Iterable[str]) -> None:
+        self._entries = [entries[name] for name in names]
+
+    def metadata_changed(self, image: MetadataImage, delta: MetadataDelta) -> None:
+        for entry in self._entries:
+            entry["replication_factor"] = min(max(len(image.brokers), 1), _INTERNAL_REPLICAS)

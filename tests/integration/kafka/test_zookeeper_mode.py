@@ -1,0 +1,263 @@
+"""Brokers with ZooKeeper-mode settings form one cluster or none, whatever happens to their data and to ZooKeeper's."""
+
+import json
+import shutil
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+
+import pytest
+from confluent_kafka import KafkaException
+from confluent_kafka.admin import AdminClient, ClusterMetadata, ConfigResource
+from kazoo.client import KazooClient
+from tests.support.kafka_round_trip import TOPIC, round_trip
+from tests.support.processes import (
+    ServerProcess,
+    apache_command,
+    free_ports,
+    quorate_command,
+    wait_until,
+    why_no_apache,
+)
+
+pytestmark = pytest.mark.slow
+
+TIMEOUT_S = 180.0
+
+
+class Broker:
+    """A broker on a port of its own, configured by variables."""
+
+    def __init__(self, folder: Path, variables: dict[str, object]) -> None:
+        self.data = folder
+        self.port = free_ports(1)[0]
+        self.client = {"bootstrap.servers": f"127.0.0.1:{self.port}"}
+        own = {"LOG_DIRS": folder, "HOST_NAME": "127.0.0.1", "PORT": self.port, **variables}
+        prefix = ["env", *(f"KAFKA_{name}={value}".replace("@PORT@", str(self.port)) for name, value in own.items())]
+        self.process = ServerProcess([sys.executable, "-m", "quorate", "kafka"], folder.with_suffix(".log"), prefix)
+
+    def start(self) -> "Broker":
+        self.process.log.unlink(missing_ok=True)
+        self.process.start()
+        return self
+
+    def wait_for_log(self, text: str) -> None:
+        def found() -> bool:
+            alive, output = self.process.alive, self.process.output()
+            assert alive or text in output, output
+            return text in output
+
+        wait_until(found, TIMEOUT_S, f"the broker logs {text!r}")
+
+    def metadata(self, brokers: int = 1, topic: str = "") -> ClusterMetadata:
+        """Wait until this broker serves, and lists so many brokers, and all replicas of the topic as in sync."""
+        self.wait_for_log("quorate.node.kafka: ready")
+        admin = AdminClient({**self.client, "log_level": 0})
+        seen: list[ClusterMetadata] = []
+
+        def complete() -> bool:
+            assert self.process.alive, self.process.output()
+            with suppress(KafkaException):
+                seen[:] = [admin.list_topics(timeout=5)]
+            if not seen or len(seen[0].brokers) != brokers or (topic and topic not in seen[0].topics):
+                return False
+            partitions = [each for found in seen[0].topics.values() for each in found.partitions.values()]
+            return not topic or all(len(each.isrs) == len(each.replicas) for each in partitions)
+
+        wait_until(complete, TIMEOUT_S, f"{brokers} brokers serve")
+        return seen[0]
+
+    def lose_data(self) -> None:
+        self.process.kill()
+        shutil.rmtree(self.data)
+
+    def assert_refused(self, text: str) -> None:
+        wait_until(lambda: not self.process.alive, TIMEOUT_S, "the broker exits")
+        assert self.process.stop() == 2, self.process.output()
+        assert text in self.process.output().splitlines()[-1]
+
+
+class Deployment:
+    """A ZooKeeper server, which is not started yet, and its brokers."""
+
+    def __init__(self, folder: Path, stack: ExitStack, apache: bool) -> None:
+        self._folder, self._stack = folder, stack
+        self._count = 0
+        port = free_ports(1)[0]
+        self.address = f"127.0.0.1:{port}"
+        config = folder / "zoo.cfg"
+        config.write_text(f"dataDir={folder}/zookeeper\nclientPort={port}\nadmin.enableServer=false\ntickTime=2000\n")
+        self.zookeeper = ServerProcess((apache_command if apache else quorate_command)(config), folder / "zk.log")
+        stack.callback(self.zookeeper.kill)
+
+    def broker(self, chroot: str = "", /, **variables: object) -> Broker:
+        self._count += 1
+        common = {
+            "ZOOKEEPER_CONNECT": self.address + chroot,
+            "ZOOKEEPER_SESSION_TIMEOUT_MS": 4000,
+            "OFFSETS_TOPIC_NUM_PARTITIONS": 1,
+            "GROUP_INITIAL_REBALANCE_DELAY_MS": 0,
+        }
+        broker = Broker(self._folder / f"broker-{self._count}", common | variables)
+        self._stack.callback(lambda: sys.stderr.write(f"--- {broker.data.name}\n{broker.process.output()[-4000:]}"))
+        self._stack.callback(broker.process.kill)
+        return broker.start()
+
+    def empty_zookeeper(self) -> None:
+        self.zookeeper.kill()
+        shutil.rmtree(self._folder / "zookeeper")
+        self.zookeeper.start()
+
+    @contextmanager
+    def client(self) -> Iterator[KazooClient]:
+        retry = {"max_tries": -1, "max_delay": 0.2, "deadline": TIMEOUT_S}
+        client = KazooClient(self.address, timeout=40, connection_retry=retry, command_retry=retry)
+        client.start(TIMEOUT_S)
+        try:
+            yield client
+        finally:
+            client.stop()
+            client.close()
+
+
+@pytest.fixture
+def deployment(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Deployment]:
+    with ExitStack() as stack:
+        yield Deployment(tmp_path, stack, getattr(request, "param", False))
+
+
+APACHE = pytest.param(
+    True, marks=[pytest.mark.compat, pytest.mark.skipif(bool(why_no_apache()), reason=why_no_apache())]
+)
+
+
+@pytest.mark.parametrize("deployment", [False, APACHE], ids=["quorate", "apache"], indirect=True)
+def test_single_broker_keeps_its_cluster_until_it_loses_its_data(deployment: Deployment) -> None:
+    broker = deployment.broker("/apps/kafka", CREATE_TOPICS=f"state:1:1:compact,{TOPIC}:3:1")
+    broker.wait_for_log("searching for the cluster")
+    deployment.zookeeper.start()
+    broker.wait_for_log("broker 1001 runs in KRaft mode, in a cluster of its own")
+    first = broker.metadata(topic=TOPIC)
+    assert len(first.topics[TOPIC].partitions) == 3
+    assert round_trip(broker.client, "one") == ["one"]
+    admin = AdminClient({**broker.client})
+    (described,) = admin.describe_configs([ConfigResource("topic", "state")], request_timeout=TIMEOUT_S).values()
+    assert described.result()["cleanup.policy"].value == "compact"
+
+    broker.process.kill()
+    assert round_trip(broker.start().client, "two") == ["one", "two"]
+
+    deployment.empty_zookeeper()
+    with deployment.client() as client:
+        path = "/apps/kafka/brokers/ids/1001"
+        wait_until(lambda: bool(client.retry(client.exists, path)), TIMEOUT_S, "the broker is registered again")
+        registration = json.loads(client.retry(client.get, path)[0])
+    assert (registration["endpoints"], registration["port"]) == ([f"PLAINTEXT://127.0.0.1:{broker.port}"], broker.port)
+
+    broker.lose_data()
+    second = broker.start().metadata(topic=TOPIC)
+    assert (list(second.brokers), second.cluster_id != first.cluster_id) == ([1001], True)
+    assert broker.process.stop() == 0
+
+
+def test_brokers_that_start_together_form_one_cluster(deployment: Deployment) -> None:
+    brokers = [deployment.broker(CREATE_TOPICS=f"{TOPIC}:1:3") for _ in range(3)]
+    for broker in brokers:
+        broker.wait_for_log("searching for the cluster")
+    deployment.zookeeper.start()
+    (cluster_id,) = {broker.metadata(3, TOPIC).cluster_id for broker in brokers}
+    assert round_trip(brokers[0].client, "one") == ["one"]
+    offsets = brokers[0].metadata(3, "__consumer_offsets").topics["__consumer_offsets"]
+    assert len(offsets.partitions[0].replicas) == 3
+
+    (founder,) = [broker for broker in brokers if "a cluster of its own" in broker.process.output()]
+    other = next(broker for broker in brokers if broker is not founder)
+    founder.lose_data()
+    assert round_trip(other.client, "two") == ["one", "two"]
+    replaced = founder.start().metadata(3, TOPIC)
+    assert (replaced.cluster_id, set(replaced.brokers)) == (cluster_id, set(other.metadata(3).brokers))
+
+    # After a restart, each controller has another port.
+    for broker in brokers:
+        broker.process.kill()
+    deployment.empty_zookeeper()
+    for broker in brokers:
+        broker.start()
+    assert {broker.metadata(3, TOPIC).cluster_id for broker in brokers} == {cluster_id}
+    assert round_trip(other.client, "three") == ["one", "two", "three"]
+
+    for broker in brokers:
+        broker.lose_data()
+    for broker in brokers:
+        broker.start()
+    (new_id,) = {broker.metadata(3).cluster_id for broker in brokers}
+    assert new_id != cluster_id
+
+
+def test_later_broker_waits_for_the_first_and_a_duplicate_is_refused(deployment: Deployment) -> None:
+    module = "org.apache.kafka.common.security.plain.PlainLoginModule"
+    shared = {
+        "ZOOKEEPER_SESSION_TIMEOUT_MS": 40_000,  # If a stall ended its session, broker 2 would lose its id.
+        "LISTENERS": "PLAINTEXT://127.0.0.1:@PORT@,IN://127.0.0.1:0",
+        "LISTENER_SECURITY_PROTOCOL_MAP": "PLAINTEXT:PLAINTEXT,IN:SASL_PLAINTEXT",
+        "INTER_BROKER_LISTENER_NAME": "IN",
+        "SASL_ENABLED_MECHANISMS": "PLAIN",
+        "SASL_MECHANISM_INTER_BROKER_PROTOCOL": "PLAIN",
+        "LISTENER_NAME_IN_PLAIN_SASL_JAAS_CONFIG": f'{module} required username="a" password="b" user_a="b";',
+    }
+    deployment.zookeeper.start()
+    first = deployment.broker(BROKER_ID=1, **shared)
+    cluster_id = first.metadata().cluster_id
+    assert first.process.stop() == 0
+    second = deployment.broker(BROKER_ID=2, **shared)
+    second.wait_for_log("one of the brokers 1")
+    assert second.process.stop() == 0
+    second.start()
+    first.start()
+    assert second.metadata(2).cluster_id == cluster_id
+    with deployment.client() as client:
+        wait_until(lambda: bool(client.retry(client.exists, "/brokers/ids/2")), TIMEOUT_S, "broker 2 is registered")
+    deployment.broker(BROKER_ID=2, **shared).assert_refused("another broker with the id 2 is running")
+
+
+def test_broker_1_starts_without_zookeeper_and_stops_if_that_has_another_cluster(deployment: Deployment) -> None:
+    single = {"OFFSETS_TOPIC_REPLICATION_FACTOR": 1, "ZOOKEEPER_CONNECTION_TIMEOUT_MS": 1}
+    first, second = (deployment.broker(BROKER_ID=number, **single) for number in (1, 2))
+    first.wait_for_log("does not respond, so broker 1 starts as a cluster of its own")
+    first.metadata()
+    second.wait_for_log("waiting for ZooKeeper")
+    assert first.process.stop() == 0
+    deployment.zookeeper.start()
+    second.metadata()
+    first.start().assert_refused("but this broker's data belongs to the cluster")
+
+
+def test_zookeeper_of_an_apache_cluster_is_refused_and_unchanged(deployment: Deployment) -> None:
+    deployment.zookeeper.start()
+    ours = deployment.broker("/mixed", BROKER_ID=1)
+    ours.metadata()
+    with deployment.client() as client:
+        for chroot in ("/apache", "/mixed"):
+            client.retry(client.ensure_path, f"{chroot}/cluster/id")
+        deployment.broker("/apache", BROKER_ID=1).assert_refused("a cluster of Apache Kafka uses this ZooKeeper")
+        assert client.retry(client.get_children, "/apache") == ["cluster"]
+    ours.assert_refused("a cluster of Apache Kafka uses this ZooKeeper")
+
+
+@pytest.mark.parametrize(
+    ("properties", "text"),
+    [("version=0\nbroker.id=1\n", "a broker in ZooKeeper mode"), ("version=1\nnode.id=1\n", "a node in KRaft mode")],
+)
+def test_other_data_is_refused_and_unchanged(tmp_path: Path, properties: str, text: str) -> None:
+    data, file = tmp_path / "data", tmp_path / "server.properties"
+    (data / "orders-0").mkdir(parents=True)
+    (data / "meta.properties").write_text(f"{properties}cluster.id=old\n")
+    file.write_text(f"broker.id=1\nlog.dirs={data}\nzookeeper.connect=127.0.0.1:{free_ports(1)[0]}\n")
+    broker = Broker(data, {})
+    broker.process.command.append(str(file))
+    try:
+        broker.start().assert_refused(f"has the data of {text}")
+    finally:
+        broker.process.kill()
+    assert sorted(path.name for path in data.rglob("*")) == ["meta.properties", "orders-0"]
