@@ -54,7 +54,7 @@ ENV PATH=$PATH:/opt/confluent/bin:/opt/kafka/bin:/opt/zookeeper/bin
 # The user ID and the folders are those of Apache's and Confluent's images, so that their volumes can be reused.
 FROM commands AS kafka
 RUN install -d -o 1000 -g 0 -m 775 /var/lib/kafka /var/lib/kafka/data /etc/kafka /etc/kafka/secrets \
-    /mnt/shared/config /bitnami/kafka /opt/kafka/config
+    /mnt/shared/config /bitnami/kafka /opt/kafka/config /kafka /kafka/data /tmp/kraft-combined-logs /tmp/kafka-logs
 ENV QUORATE_IMAGE=kafka
 USER 1000:0
 VOLUME /var/lib/kafka/data

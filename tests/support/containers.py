@@ -4,6 +4,8 @@ Each service is a real process with its own root directory, host name and networ
 variables and command of its Containerfile target, and the variables and volumes of the compose file. This machine's
 system directories and Python take the place of the base image and the build stage. Ports are not published: clients
 connect to ``Container.host``, or run in a container.
+
+A service that is to end by itself has its exit status in the field ``x-exits``.
 """
 
 import json
@@ -14,6 +16,7 @@ import subprocess
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
+from graphlib import TopologicalSorter
 from pathlib import Path
 from typing import Any
 
@@ -25,7 +28,10 @@ from quorate import builds
 
 TIMEOUT_S = 180.0
 _PATH = "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-_SYSTEM = ("/usr", "/bin", "/sbin", "/lib", "/lib64", "/dev", "/proc")
+_OWN_BIN = "/usr/local/sbin"
+_NOT_FOUND = 127
+"""The exit status for a command that does not exist."""
+_SYSTEM = ("/usr", "/bin", "/sbin", "/lib", "/lib64", "/dev", "/proc", "/etc/alternatives")
 
 
 def _instructions(target: str) -> list[tuple[str, str]]:
@@ -42,6 +48,11 @@ def _instructions(target: str) -> list[tuple[str, str]]:
     return stages[target]
 
 
+def _words(command: str | list[str]) -> list[str]:
+    """Return the arguments of a command in a compose file, where ``$$`` stands for a dollar sign."""
+    return [word.replace("$$", "$") for word in (shlex.split(command) if isinstance(command, str) else command)]
+
+
 class Container:
     """One service. ``root`` is its root directory, and ``host`` its IP address."""
 
@@ -49,16 +60,19 @@ class Container:
         self.name, self.host = name, host
         self.root = folder / name
         self.service = service
+        self._hostname: str = service.get("hostname", name)
         self._prefix = prefix
         self._folder = folder
         self._create()
 
     def _create(self) -> None:
         folder, name, service = self._folder, self.name, self.service
-        self._environment = {"PATH": _PATH, builds.VARIABLE: builds.running()}
+        self._environment = {"PATH": _PATH, "HOSTNAME": self._hostname, builds.VARIABLE: builds.running()}
         self._user, self._directory = "0:0", "/"
         python = (sys.prefix, sys.base_prefix, PACKAGES, *sys.path)
         self._mounts = {path: path for path in (*_SYSTEM, *sorted(filter(None, python))) if Path(path).is_dir()}
+        (self.root / ".bin").mkdir(parents=True)
+        self._mounts[_OWN_BIN] = str(self.root / ".bin")
         self._write("/etc/hosts", "127.0.0.1 localhost\n")
         self._write("/etc/nsswitch.conf", "hosts: files\n")
         self._write(
@@ -66,13 +80,16 @@ class Container:
         )
         (self.root / "tmp").mkdir()
         (self.root / "tmp").chmod(0o1777)
-        command = self._build(service["build"]["target"] if "build" in service else service["image"].split("-")[-1])
+        image = self._build(service["build"]["target"] if "build" in service else service["image"].split("-")[-1])
+        # An entry point in the compose file also discards the image's command.
+        arguments = _words(service.get("command", [] if "entrypoint" in service else image["CMD"]))
+        command = [*_words(service.get("entrypoint", image["ENTRYPOINT"])), *arguments]
         if "user" in service:
             self._user = f"{service['user']}:0"
         for volume in service.get("volumes", ()):
-            source, inside = volume.split(":")[:2]
+            source, inside = volume.split(":")[:2] if ":" in volume else (f"{name}-{volume.replace('/', '-')}", volume)
             outside = folder / "volumes" / source
-            if not source.startswith(".") and not outside.exists():
+            if not source.startswith(".") and not outside.exists() and Path(f"{self.root}{inside}").exists():
                 # A new named volume is a copy of the image's folder, but a new bind mount belongs to root.
                 outside.parent.mkdir(exist_ok=True)
                 subprocess.run(["cp", "-a", f"{self.root}{inside}", outside], check=True)
@@ -90,13 +107,13 @@ class Container:
         file.write_text(text)
         file.chmod(0o755)
 
-    def _build(self, target: str) -> list[str]:
-        """Carry out the target's instructions, and return its command."""
+    def _build(self, target: str) -> dict[str, list[str]]:
+        """Carry out the target's instructions, and return its ENTRYPOINT and CMD."""
         words: dict[str, list[str]] = {"ENTRYPOINT": []}
         for instruction, rest in _instructions(target):
-            # A command that changes /usr is skipped, because that directory is this machine's.
-            if instruction == "RUN" and not re.search(r"apt-get| /usr/", rest):
-                subprocess.run(self._inside(["sh", "-c", rest]), check=True)
+            # /usr is this machine's, so no package is installed, and links for /usr/bin go to another usual folder.
+            if instruction == "RUN" and "apt-get" not in rest:
+                subprocess.run(self._inside(["sh", "-c", rest.replace(" /usr/bin/", f" {_OWN_BIN}/")]), check=True)
             elif instruction == "COPY" and not rest.startswith("--from=build "):
                 *sources, destination = rest.split()
                 for source in sources:
@@ -110,11 +127,11 @@ class Container:
                 self._directory = rest
             elif instruction in ("ENTRYPOINT", "CMD"):
                 words[instruction] = json.loads(rest)
-        return [*words["ENTRYPOINT"], *words["CMD"]]
+        return words
 
     def _inside(self, command: list[str]) -> list[str]:
         """Return the command that runs ``command`` in the container. Its mounts are visible only there."""
-        steps = [["hostname", self.name]]
+        steps = [["hostname", self._hostname]]
         for inside, outside in self._mounts.items():
             steps += [["mkdir", "-p", f"{self.root}{inside}"], ["mount", "--rbind", outside, f"{self.root}{inside}"]]
         script = " && ".join(map(shlex.join, steps)) + ' && exec "$@"'
@@ -140,13 +157,34 @@ class Container:
 
     def wait_until_healthy(self) -> None:
         """Wait until the service's health check passes, if it has one."""
-        if check := self.service.get("healthcheck"):
-            done = self.run(*check["test"][1:], "--wait", str(TIMEOUT_S))
-            assert done.returncode == 0, done.stdout + done.stderr + self.process.output()
+        if "healthcheck" not in self.service:
+            return
+        test = self.service["healthcheck"]["test"]
+        kind, *words = _words(["CMD-SHELL", test] if isinstance(test, str) else test)
+
+        def healthy() -> bool:
+            done = self.run(*(words if kind == "CMD" else ["/bin/sh", "-c", *words]))
+            sys.stderr.write(done.stderr)
+            assert done.returncode != _NOT_FOUND, done.stderr
+            assert self.process.alive, self.process.output()
+            return done.returncode == 0
+
+        wait_until(healthy, TIMEOUT_S, f"{self.name} is healthy")
+
+    def names(self) -> list[str]:
+        """Return the names by which containers reach this one."""
+        networks = self.service.get("networks", {})
+        options = networks.values() if isinstance(networks, dict) else ()
+        aliases = [alias for each in options for alias in (each or {}).get("aliases", ())]
+        return [self.name, self._hostname, self.service.get("container_name", self.name), *aliases]
 
     def start(self) -> None:
-        """Start the server, and wait until it has left root and has a socket in the state LISTEN (0A)."""
+        """Start the process. Wait for its exit, or until it has left root and has a socket in the state LISTEN (0A)."""
         self.process.start()
+        if "x-exits" in self.service:
+            wait_until(lambda: not self.process.alive, TIMEOUT_S, f"{self.name} exits")
+            assert self.process.stop() == self.service["x-exits"], self.process.output()
+            return
 
         def listening() -> bool:
             assert self.process.alive, self.process.output()
@@ -156,19 +194,33 @@ class Container:
         wait_until(listening, TIMEOUT_S, f"{self.name} listens")
 
 
+def _conditions(service: Mapping[str, Any]) -> dict[str, str]:
+    """Return the conditions of ``depends_on`` by service."""
+    needs = service.get("depends_on", ())
+    return {name: needs[name]["condition"] if isinstance(needs, dict) else "service_started" for name in needs}
+
+
 @contextmanager
-def compose_up(file: Path, folder: Path) -> Iterator[list[Container]]:
-    """Start the services in order. As in Docker's DNS, a service's name resolves only once it has started."""
-    services = yaml.safe_load(file.read_text())["services"]
+def compose_up(file: Path | Mapping[str, Any], folder: Path) -> Iterator[list[Container]]:
+    """Start the services of a compose file or of its content, each after those that it depends on.
+
+    As in Docker's DNS, a service's name resolves only once it has started.
+    """
+    services = (yaml.safe_load(file.read_text()) if isinstance(file, Path) else file)["services"]
+    order = TopologicalSorter({name: _conditions(service) for name, service in services.items()}).static_order()
     containers: list[Container] = []
     with network_or_skip(len(services)) as network:
         try:
             for index, (name, service) in enumerate(services.items()):
                 containers.append(Container(folder, name, service, network.host(index), network.prefix(index)))
-            for container in containers:
+            by_name = {container.name: container for container in containers}
+            for container in (by_name[name] for name in order):
+                for name, condition in _conditions(container.service).items():
+                    if condition == "service_healthy":
+                        by_name[name].wait_until_healthy()
                 for other in containers:
                     with (other.root / "etc" / "hosts").open("a") as hosts:
-                        hosts.write(f"{container.host} {container.name}\n")
+                        hosts.write(f"{container.host} {' '.join(container.names())}\n")
                 container.start()
             for container in containers:
                 container.wait_until_healthy()

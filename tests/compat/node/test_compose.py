@@ -3,8 +3,6 @@
 No container engine is involved: see ``tests.support.containers``.
 """
 
-import shutil
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -12,7 +10,7 @@ from pathlib import Path
 import pytest
 from kazoo.client import KazooClient
 from kazoo.retry import KazooRetry
-from tests.support import kafka_round_trip
+from tests.support.compose_sample import produce_and_consume
 from tests.support.containers import TIMEOUT_S, Container, compose_up
 from tests.support.processes import ROOT
 
@@ -58,13 +56,6 @@ def test_zookeeper_keeps_a_znode_when_a_container_is_lost(tmp_path: Path, file: 
             assert sorted(client.retry(client.get_children, "/")) == ["after", "before", "zookeeper"]
 
 
-def produce_and_consume(container: Container, bootstrap: str, value: str) -> list[str]:
-    shutil.copy(kafka_round_trip.__file__, container.root / "tmp" / "client.py")
-    done = container.run(sys.executable, "/tmp/client.py", bootstrap, value)
-    assert done.returncode == 0, done.stderr
-    return done.stdout.split()
-
-
 @files_of("kafka")
 def test_kafka_keeps_a_record_when_a_container_is_lost(tmp_path: Path, file: Path) -> None:
     with compose_up(file, tmp_path) as containers:
@@ -74,3 +65,11 @@ def test_kafka_keeps_a_record_when_a_container_is_lost(tmp_path: Path, file: Pat
         if "volumes" in client.service:
             fail_over(containers)
             assert produce_and_consume(client, bootstrap, "after") == ["before", "after"]
+
+
+def test_brokers_in_zookeeper_mode_form_one_cluster_that_outlives_its_first_broker(tmp_path: Path) -> None:
+    with compose_up(Path(__file__).with_name("compose") / "three-brokers-with-zookeeper.yml", tmp_path) as containers:
+        first, _, _, client = containers
+        assert produce_and_consume(client, "kafka3:19092", "before") == ["before"]
+        first.process.kill()
+        assert produce_and_consume(client, "kafka3:19092", "after") == ["before", "after"]
