@@ -190,7 +190,7 @@ class Broker:
             config.get("replica.lag.time.max.ms") * MILLISECOND,
         )
         self.fetchers = ReplicaFetcherManager(node.transports.brokers, config, self.replicas)
-        creator = AutoTopicCreationManager(config, metadata, self.replicas.deadlines)
+        creator = AutoTopicCreationManager(config, metadata.controllers)
         self.coordinators = CoordinatorService(
             node.transports.brokers,
             config,
@@ -242,7 +242,7 @@ class Broker:
             metadata.listen(self.connections.authorizer)
             self.dispatcher.guard = guard(metadata.image)
         self.replicas.broker_epoch = self.epoch
-        for listener in (topics, self.replicas, self.coordinators, quotas, creator):
+        for listener in (topics, self.replicas, self.coordinators, quotas):
             metadata.listen(listener)
         node.dynamic.on_change(self._reconfigure)
 

@@ -4,7 +4,7 @@ import pytest
 from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.client_requests import batch, create, fetch, leader_of, produce, values
 
-from quorate.kafka.protocol import Api, ErrorCode
+from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.kafka.replication.replica_manager import ReplicaManager
 
 
@@ -23,12 +23,20 @@ def test_single_node_produces_and_fetches() -> None:
     assert fetch(client, "t", 4)["error_code"] == ErrorCode.OFFSET_OUT_OF_RANGE
 
 
+def auto_created(client: Client, name: str) -> Message:
+    """Return a new topic's metadata. As in Apache Kafka, the request that creates it gets an error."""
+    message = {"topics": [{"name": name}], "allow_auto_topic_creation": True}
+    (first,) = client.request(Api.METADATA, 12, **message)["topics"]
+    assert (first["error_code"], first["partitions"]) == (ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, [])
+    client.nodes.until(lambda: name in client.nodes.nodes[1].metadata.image.topics)
+    return dict(client.request(Api.METADATA, 12, **message)["topics"][0])
+
+
 def test_metadata_request_auto_creates_a_topic() -> None:
     nodes = Nodes()
     nodes.serve()
     client = Client(nodes, 1)
-    response = client.request(Api.METADATA, 12, topics=[{"name": "new"}], allow_auto_topic_creation=True)
-    (topic,) = response["topics"]
+    topic = auto_created(client, "new")
     assert (topic["error_code"], [row["leader_id"] for row in topic["partitions"]]) == (0, [1])
     assert produce(client, "new", batch("a"))["error_code"] == 0
     response = client.request(
@@ -74,8 +82,7 @@ def test_three_nodes_replicate_and_survive_leader_failure() -> None:
 def test_auto_created_internal_topic_gets_its_required_config() -> None:
     nodes = Nodes(offsets_topic_num_partitions=7)
     nodes.serve()
-    client = Client(nodes, 1)
-    (topic,) = client.request(Api.METADATA, 12, topics=[{"name": "__consumer_offsets"}])["topics"]
+    topic = auto_created(Client(nodes, 1), "__consumer_offsets")
     assert (topic["error_code"], len(topic["partitions"]), topic["is_internal"]) == (0, 7, True)
     assert nodes.nodes[1].metadata.image.config(2, "__consumer_offsets")["cleanup.policy"] == "compact"
 

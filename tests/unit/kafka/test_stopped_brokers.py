@@ -39,9 +39,10 @@ def test_stopped_broker_gets_replicas_and_has_lost_none(
     assert client.request(Api.CREATE_PARTITIONS, 3, topics=grown)["results"][0]["error_code"] == ErrorCode.NONE
     client.request(Api.METADATA, 12, topics=[{"name": "automatic"}], allow_auto_topic_creation=True)
     for key_type in (0, 1):
-        assert client.request(Api.FIND_COORDINATOR, 3, key="k", key_type=key_type)["error_code"] == ErrorCode.NONE
+        response = client.request(Api.FIND_COORDINATOR, 3, key="k", key_type=key_type)
+        assert response["error_code"] == ErrorCode.COORDINATOR_NOT_AVAILABLE
     topics = nodes.nodes[1].metadata.image.topics
-    assert topics.keys() == {"grown", "t", "automatic", OFFSETS_TOPIC, STATE_TOPIC}
+    nodes.until(lambda: topics.keys() == {"grown", "t", "automatic", OFFSETS_TOPIC, STATE_TOPIC}, 1)
 
     def states() -> set[tuple[int, ...]]:
         found = [state for topic in topics.values() for state in topic.partitions]

@@ -2,8 +2,8 @@
 
 All three are served from this broker's metadata image.
 
-With ``auto.create.topics.enable``, a requested topic is created before the response is sent. Kafka first responds with
-UNKNOWN_TOPIC_OR_PARTITION, and the client retries. Quorate saves the client that delay.
+With ``auto.create.topics.enable``, a request for a missing topic begins its creation. As in Kafka, the response has
+UNKNOWN_TOPIC_OR_PARTITION, and the client retries.
 
 All clients ask for the same partitions, often at the same moment, so their encoded form is cached. It does not depend
 on the principal: the ACL rules filter the topics around it, which are built for each response.
@@ -91,11 +91,10 @@ class MetadataApis:
             rows = [{**row, "name": row["name"] or "", "error_code": ErrorCode.INVALID_REQUEST} for row in topic_rows]
             request.respond({"topics": rows})
             return
-        missing = {row["name"] for row in topic_rows if row["name"] and row["name"] not in self._image.topics}
-        if not (missing and self._auto_create and message.get("allow_auto_topic_creation", True)):
-            self._respond(request, topic_rows)
-            return
-        self._creator.create(missing, lambda: self._respond(request, topic_rows))
+        missing = [row["name"] for row in topic_rows if row["name"] and row["name"] not in self._image.topics]
+        self._respond(request, topic_rows)
+        if missing and self._auto_create and message.get("allow_auto_topic_creation", True):
+            self._creator.create(missing)
 
     def _respond(self, request: Request, topic_rows: list[Message] | None) -> None:
         """Respond with the requested topics, or with all topics if ``topic_rows`` is None."""
@@ -298,8 +297,13 @@ def _missing_topic(name: str, operations: bool) -> Message:
         code = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
     except KafkaError as error:
         code = error.code
-    allowed = TOPIC_OPERATIONS if operations else OPERATIONS_OMITTED
-    return {"error_code": code, "name": name, "partitions": [], "topic_authorized_operations": allowed}
+    return {
+        "error_code": code,
+        "name": name,
+        "is_internal": name in INTERNAL,
+        "partitions": [],
+        "topic_authorized_operations": TOPIC_OPERATIONS if operations else OPERATIONS_OMITTED,
+    }
 
 
 def brokers(image: MetadataImage, listener: str, fenced: bool = False) -> list[Message]:

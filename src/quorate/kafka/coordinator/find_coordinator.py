@@ -1,10 +1,10 @@
 """FindCoordinator (versions 0 to 6, KIP-699): the broker that coordinates a group or a transactional id.
 
-The first request creates the internal topic. Kafka responds with COORDINATOR_NOT_AVAILABLE until the topic exists, and
-the client retries. Quorate delays the response until the topic exists.
+The first request begins to create the internal topic. As in Kafka, the response is COORDINATOR_NOT_AVAILABLE until the
+topic exists, and the client retries.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import Protocol
 
 from quorate.kafka.coordinator.internal_topics import InternalTopic, partition_of
@@ -32,8 +32,8 @@ class TopicCreator(Protocol):
     custom_topics: dict[str, Message]
     """CreateTopics entries, by name, for topics that do not get the default settings."""
 
-    def create(self, names: Iterable[str], then: Callable[[], None]) -> None:
-        """Create the topics. Call ``then`` when they exist, or when the attempt has failed or timed out."""
+    def create(self, names: Iterable[str]) -> None:
+        """Begin to create the topics."""
 
 
 class FindCoordinatorApi:
@@ -53,23 +53,19 @@ class FindCoordinatorApi:
         return {Api.FIND_COORDINATOR: self.find}
 
     def find(self, request: Request) -> None:
-        topic = self.topics.get(request.message["key_type"])
-        if topic is None or topic.name in self._image.topics:
-            self._respond(request, topic)
-            return
-        self.create(topic.name, lambda: self._respond(request, topic))
-
-    def create(self, name: str, done: Callable[[], None]) -> None:
-        """Create a coordinator's topic. ``done`` is called after the attempt, even if it fails."""
-        self._creator.create([name], done)
-
-    def _respond(self, request: Request, topic: InternalTopic | None) -> None:
         message = request.message
+        topic = self.topics.get(message["key_type"])
         batched = request.header.version >= _BATCHED_FROM
         rows = [
             self._row(request, topic, key) for key in (message["coordinator_keys"] if batched else [message["key"]])
         ]
         request.respond({"coordinators": rows} if batched else rows[0])
+        if topic is not None and topic.name not in self._image.topics:
+            self.create(topic.name)
+
+    def create(self, name: str) -> None:
+        """Begin to create a coordinator's topic."""
+        self._creator.create([name])
 
     def _row(self, request: Request, topic: InternalTopic | None, key: str) -> Message:
         row: Message = {"node_id": -1, "host": "", "port": -1}

@@ -175,7 +175,8 @@ def metadata(session: Session) -> None:
     if session.version >= 10:
         session.outcome(**request(None, topic_id))
         session.failure(**request(None, UNKNOWN_ID))
-    # Apache Kafka's first response has UNKNOWN_TOPIC_OR_PARTITION. The placement of the replicas is random.
+    session.failure(**request(session.name, create=True))
+    # The placement of the replicas is random.
     created = session.call(Api.METADATA, session.version, **request(session.name, create=True))
     session.record([len(row["replica_nodes"]) for row in created["topics"][0]["partitions"]])
 

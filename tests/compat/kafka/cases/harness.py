@@ -83,6 +83,8 @@ class Harness:
         self.cluster = cluster
         self._wires: dict[int, Wire] = {}
         self._ids: dict[str, UUID] = {}
+        self.first_responses: tuple[Any, ...] = ()
+        """The responses that only a new cluster gives."""
 
     def close(self) -> None:
         for wire in self._wires.values():
@@ -145,7 +147,13 @@ class Harness:
         )
 
     def prepare(self) -> None:
-        """Create TOPICS, and write some records to ``events`` and ``moved``."""
+        """Create TOPICS and the internal topics, and write some records to ``events`` and ``moved``."""
+        self.first_responses = (
+            self.request("FindCoordinator", 3, key="first", key_type=1),
+            self.request("Metadata", 12, topics=[{"name": "__consumer_offsets", "topic_id": NO_ID}])["topics"],
+        )
+        for name in ("__transaction_state", "__consumer_offsets"):
+            self.cluster.wait_for_topic(name)
         created = self.create(
             *(topic(name, assignments=replicas, configs=configs) for name, (replicas, configs) in TOPICS.items())
         )

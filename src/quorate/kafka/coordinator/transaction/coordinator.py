@@ -250,7 +250,8 @@ class TransactionCoordinator:
 
         if topic is None:
             # Clients retry this request, and look up the group's coordinator only after it has succeeded.
-            self._finder.create(OFFSETS_TOPIC, lambda: on_result(ErrorCode.COORDINATOR_NOT_AVAILABLE))
+            self._finder.create(OFFSETS_TOPIC)
+            on_result(ErrorCode.COORDINATOR_NOT_AVAILABLE)
             return
         topic_partition = (OFFSETS_TOPIC, partition_of(message["group_id"], len(topic.partitions)))
         self._add_to_transaction(message, frozenset((topic_partition,)), 0, on_result, confirm=False)

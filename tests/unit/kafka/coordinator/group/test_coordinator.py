@@ -54,7 +54,10 @@ def test_group_rebalances_when_a_member_stops_heartbeating() -> None:
         response = begin_join(client, "g")
         nodes.until(lambda response=response: response() is not None)  # type: ignore[misc]
         ids.append(response()["member_id"])  # type: ignore[index]
-    waiting = [begin_join(client, "g", member) for client, member in zip(clients, ids, strict=True)]
+    waiting = []
+    for client, member in zip(clients, ids, strict=True):
+        waiting.append(begin_join(client, "g", member))
+        nodes.advance(0.1)  # The first to arrive leads the group.
     nodes.until(lambda: all(response() for response in waiting))
     joined = [response() or {} for response in waiting]
     assert [response["generation_id"] for response in joined] == [1, 1, 1]
