@@ -380,6 +380,7 @@ class TestReplication:
         """With the default timeouts, the follower would leave the ISR first, and the writes would succeed."""
         node = cluster.node(1)
         Topic(node, "read").create()
+        assert when_loaded(lambda: send_request(node, "InitProducerId", 1, transactional_id=None)["error_code"]) == 0
         for name in ("__consumer_offsets", "__transaction_state"):
             Topic(node, name).create({"cleanup.policy": "compact"}, replicas=[1, 2])
         codes = {commit(node, "readers", "read", 1)}

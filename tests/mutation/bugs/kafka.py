@@ -150,8 +150,8 @@ def _own_records_alone(
     _append(self, data, acks if client else 1, timeout, callback, client=client)
 
 
-def _the_same_ids(self: ProducerIdManager, given: Callable[[int], None]) -> None:
-    given(1000 + self._broker_epoch() % 3)
+def _the_same_ids(self: ProducerIdManager) -> int:
+    return 1000 + self._broker_epoch() % 3
 
 
 def _own_clock(self: ClusterClock, controller: int, broker: int, wall_ms: int, registered: object) -> int:

@@ -4,7 +4,7 @@ from typing import Any
 
 from tests.support.kafka_nodes import Client, Nodes
 
-from quorate.kafka.protocol import Api, Message
+from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.kafka.protocol.batches import Record, batches, build, records
 
 
@@ -18,6 +18,13 @@ def create(client: Client, topic: str, **settings: Any) -> None:
     row = {"name": topic, "num_partitions": 1, "replication_factor": -1, **settings}
     (response,) = client.request(Api.CREATE_TOPICS, 7, topics=[row], timeout_ms=10_000)["topics"]
     assert response["error_code"] == 0, response
+
+
+def allocate_producer_ids(client: Client) -> None:
+    """Have a broker that has just started get its first block of producer ids. As in Kafka, this request fails."""
+    response = client.request(Api.INIT_PRODUCER_ID, 4, transactional_id=None, transaction_timeout_ms=1000)
+    assert response["error_code"] == ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
+    client.nodes.advance(1)
 
 
 def begin_produce(

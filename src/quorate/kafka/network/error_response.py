@@ -12,7 +12,6 @@ from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message, RequestH
 from quorate.kafka.protocol.messages import schemas_of
 from quorate.kafka.protocol.schema import ZERO_UUID, Field
 
-_SAFE_DOWNGRADE: Final = 2
 _ALIASES: Final = {"partition_index": "partition", "topic_name": "name"}
 """Response fields that have another name in some requests."""
 
@@ -98,8 +97,7 @@ def upgrade_request(api: Api, message: Message) -> None:
         message["topic_names"] = []
     elif api is Api.UPDATE_FEATURES:
         for row in message["feature_updates"]:
-            if row["allow_downgrade"]:
-                row["allow_downgrade"], row["upgrade_type"] = False, _SAFE_DOWNGRADE
+            row["allow_downgrade"] = False  # Kafka ignores this field of version 0.
 
 
 def error_response(header: RequestHeader, frame: bytes, body: int, code: ErrorCode) -> Message | None:

@@ -92,10 +92,14 @@ def update_features(session: Session) -> None:
     session.failure(**_update("unheard.version", 1))
 
 
-@case(Api.UPDATE_FEATURES, 0, 0, BOTH, compared=False)
+@case(Api.UPDATE_FEATURES, 0, 0, BOTH)
+def downgrade_is_refused(session: Session) -> None:
+    """Apache Kafka ignores ``allow_downgrade``."""
+    session.failure(**_update("transaction.version", 1, downgrade=True))
+
+
 @case(Api.UPDATE_FEATURES, 1, 2, BOTH)
 def downgrade_feature(session: Session) -> None:
-    """Apache Kafka ignores ``allow_downgrade`` of version 0, and refuses the downgrade."""
     session.success(**_update("transaction.version", 1, downgrade=True))
     session.success(**_update("transaction.version", 2))
     # The controller has both changes. Wait until the brokers have them too.

@@ -65,6 +65,8 @@ def init_producer_id(session: Session) -> None:
     session.failure(session.ports.brokers[2], **request)
     topic = session.create_topic()
     Transaction(session).add(topic)
+    # This request aborts the open transaction, and gets CONCURRENT_TRANSACTIONS.
+    session.record(session.send(Api.INIT_PRODUCER_ID, session.version, **request))
     session.success(**request)
     if session.version >= 3:
         session.failure(**request, producer_id=producer, producer_epoch=0)

@@ -89,7 +89,7 @@ def _member_lifecycle(harness: Harness) -> Any:
 
 
 CASES = [
-    Case("a new cluster has no coordinators", (15, 3), lambda harness: harness.first_responses),
+    Case("a new cluster has no producer ids or coordinators", (14, 15, 3), lambda harness: harness.first_responses),
     Case(
         "find coordinator: unknown key type",
         (42,),

@@ -149,6 +149,7 @@ class Harness:
     def prepare(self) -> None:
         """Create TOPICS and the internal topics, and write some records to ``events`` and ``moved``."""
         self.first_responses = (
+            self.request("InitProducerId", 4, transactional_id=None, transaction_timeout_ms=0),
             self.request("FindCoordinator", 3, key="first", key_type=1),
             self.request("Metadata", 12, topics=[{"name": "__consumer_offsets", "topic_id": NO_ID}])["topics"],
         )

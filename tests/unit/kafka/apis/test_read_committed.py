@@ -18,6 +18,7 @@ class Producer:
         self.name = name
         self.sequence = 0
         client.request(Api.FIND_COORDINATOR, 4, key_type=1, coordinator_keys=[name])
+        client.request(Api.INIT_PRODUCER_ID, 5, transactional_id=None)  # A new broker now requests producer ids.
         client.nodes.advance(1)
         response = client.request(
             Api.INIT_PRODUCER_ID,

@@ -2,7 +2,7 @@
 
 import pytest
 from tests.support.kafka_nodes import Client, Nodes
-from tests.unit.kafka.client_requests import create, produce
+from tests.unit.kafka.client_requests import allocate_producer_ids, create, produce
 from tests.unit.kafka.cluster_operations import read_records, rejoin_broker, restart, start_cluster
 
 from quorate.kafka.protocol import Api, ErrorCode
@@ -72,6 +72,8 @@ def test_ids_are_not_issued_again_after_the_metadata_is_lost() -> None:
     nodes = start_cluster(3)
 
     def new_ids() -> set[int]:
+        for node in (1, 2, 3):
+            allocate_producer_ids(Client(nodes, node))
         message = {"transactional_id": None, "transaction_timeout_ms": 1000}
         return {Client(nodes, node).request(Api.INIT_PRODUCER_ID, 4, **message)["producer_id"] for node in (1, 2, 3)}
 

@@ -2,6 +2,7 @@
 
 from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.client_requests import (
+    allocate_producer_ids,
     batch,
     create,
     fetch_topic,
@@ -76,7 +77,7 @@ def test_transaction_of_version_2_does_not_continue_without_its_first_batches() 
     client = Client(nodes, 1)
     create(client, "t")
     client.request(Api.FIND_COORDINATOR, 3, key="x", key_type=1)
-    nodes.advance(1)
+    allocate_producer_ids(client)
     own = client.request(Api.INIT_PRODUCER_ID, 4, transactional_id="x", transaction_timeout_ms=60_000)
     header = {"producer_id": own["producer_id"], "producer_epoch": own["producer_epoch"], "attributes": TRANSACTIONAL}
 

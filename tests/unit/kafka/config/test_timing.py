@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 from tests.support.kafka_nodes import PORT, Client, Nodes
-from tests.unit.kafka.client_requests import batch, create, produce
+from tests.unit.kafka.client_requests import allocate_producer_ids, batch, create, produce
 from tests.unit.kafka.cluster_operations import partition_state
 from tests.unit.kafka.coordinator.group.group_requests import commit, committed, consumer_heartbeat, coordinator, join
 from tests.unit.kafka.coordinator.transaction.transactional_client import Producer
@@ -260,6 +260,7 @@ def test_coordinator_writes_time_out(controllers: int) -> None:
     cluster.create("__consumer_offsets")
     cluster.create("__transaction_state")
     client = cluster.client()
+    allocate_producer_ids(client)
     cut_replication(cluster)
     start = cluster.scheduler.now
     assert commit(client, "g", {0: 5}) == {0: ErrorCode.COORDINATOR_NOT_AVAILABLE}

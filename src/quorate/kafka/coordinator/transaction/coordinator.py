@@ -119,25 +119,16 @@ class TransactionCoordinator:
         if (producer_id == NONE) != (epoch == NONE) or transactional_id == "":
             respond(ErrorCode.INVALID_REQUEST)
         elif transactional_id is None:
-            self._ids.generate(
-                lambda result: (
-                    respond(result.code)
-                    if isinstance(result, KafkaError)
-                    else respond(ErrorCode.NONE, TransactionMetadata(result, 0, 0))
-                )
-            )
+            try:
+                respond(ErrorCode.NONE, TransactionMetadata(self._ids.generate(), 0, 0))
+            except KafkaError as error:
+                respond(error.code)
         elif not 0 < timeout <= self._settings.max_timeout:
             respond(ErrorCode.INVALID_TRANSACTION_TIMEOUT)
         else:
 
-            def start(code: ErrorCode = ErrorCode.NONE) -> None:
-                if code:
-                    respond(code)
-                else:
-                    TransactionOperation(self._context, transactional_id, action, respond, needs_id=True).run()
-
             def action(shard: TransactionShard, fresh_id: int) -> None:
-                """Store the new producer epoch, or abort the ongoing transaction first. Raises KafkaError."""
+                """Store the new epoch, or abort the ongoing transaction before a retry. Raises KafkaError."""
                 transaction = shard.transactions.get(transactional_id)
                 if transaction is None:
                     transaction = TransactionEntry(transactional_id, TransactionMetadata(fresh_id, NONE, timeout))
@@ -147,12 +138,13 @@ class TransactionCoordinator:
                 now, state = self._env.wall_ms(), transaction.state
                 if state.status == ONGOING:
                     transitions.check_owner(state, producer_id, epoch)
-                    shard.change(transaction, transitions.fence(state, now), start)
+                    fenced = transitions.fence(state, now)
+                    shard.change(transaction, fenced, lambda code: respond(code or ErrorCode.CONCURRENT_TRANSACTIONS))
                 else:
                     next_state = transitions.initialize(state, now, timeout, producer_id, epoch, fresh_id)
                     shard.change(transaction, next_state, lambda code: respond(code, next_state))
 
-            start()
+            TransactionOperation(self._context, transactional_id, action, respond, needs_id=True).run()
 
     # ---- AddPartitionsToTxn, AddOffsetsToTxn
 

@@ -64,14 +64,12 @@ class TransactionOperation:
         self._held = False
         self.completed = False
 
-    def run(self, fresh_id: int | KafkaError = NONE) -> None:
-        """Make one attempt. ``fresh_id`` is the result of the request for a producer id, if there was one."""
+    def run(self) -> None:
+        """Make one attempt."""
         if self.completed:
             return
         context = self._context
         try:
-            if isinstance(fresh_id, KafkaError):
-                raise fresh_id
             shard = context.shards.for_key(self._id)
             transaction = shard.transactions.get(self._id)
             if transaction is not None and self._must_wait(transaction):
@@ -79,10 +77,10 @@ class TransactionOperation:
                 if not self._held:
                     self._held = True
                     context.deadlines.add(HOLD_MAX, self)
-            elif self._needs_id and fresh_id == NONE and (transaction is None or transaction.state.exhausted):
-                context.ids.generate(self.run)
+            elif self._needs_id and (not self._ends if transaction is None else transaction.state.exhausted):
+                self._execute(shard, context.ids.generate())
             else:
-                self._execute(shard, fresh_id)
+                self._execute(shard, NONE)
         except KafkaError as error:
             self.fail(error.code)
 

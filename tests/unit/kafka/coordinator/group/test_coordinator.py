@@ -4,6 +4,7 @@ from typing import Any
 
 import pytest
 from tests.support.kafka_nodes import Client, Nodes
+from tests.unit.kafka.client_requests import allocate_producer_ids
 from tests.unit.kafka.coordinator.group.group_requests import (
     begin_join,
     commit,
@@ -161,6 +162,7 @@ def test_producer_ids_are_never_reused() -> None:
     nodes = Nodes()
     nodes.serve()
     client = Client(nodes, 1)
+    allocate_producer_ids(client)
     ids = [
         client.request(Api.INIT_PRODUCER_ID, 4, transactional_id=None, transaction_timeout_ms=1000)["producer_id"]
         for _ in range(1200)
@@ -169,6 +171,7 @@ def test_producer_ids_are_never_reused() -> None:
     nodes.start(1)
     nodes.serve()
     client = Client(nodes, 1)
+    allocate_producer_ids(client)
     ids.append(
         client.request(Api.INIT_PRODUCER_ID, 4, transactional_id=None, transaction_timeout_ms=1000)["producer_id"]
     )

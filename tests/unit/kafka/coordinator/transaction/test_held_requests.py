@@ -77,9 +77,11 @@ def test_next_transaction_begins_without_a_backoff_and_replaces_the_complete_rec
     assert stored_states(nodes) == ["Empty", "Ongoing", "PrepareCommit", "Ongoing", "PrepareAbort", "CompleteAbort"]
 
 
-def test_new_producer_needs_one_request_to_abort_the_open_transaction() -> None:
+def test_new_producer_aborts_the_open_transaction_and_needs_one_retry() -> None:
     _, producer, client, _ = start()
-    response = producer.client.request(Api.INIT_PRODUCER_ID, 4, transactional_id="x", transaction_timeout_ms=1000)
+    message = {"transactional_id": "x", "transaction_timeout_ms": 1000}
+    first, response = (producer.client.request(Api.INIT_PRODUCER_ID, 4, **message) for _ in range(2))
+    assert first["error_code"] == ErrorCode.CONCURRENT_TRANSACTIONS
     assert (response["error_code"], response["producer_epoch"]) == (0, producer.epoch + 2)
     assert read(client, "t") == []
 
