@@ -58,11 +58,13 @@ def _assert_no_crash(cluster: Cluster) -> None:
 def zookeeper_spec(nodes: int = 1, settings: Mapping[str, str] | None = None) -> ZooKeeper:
     """Return an ensemble with Apache's usual timeouts. With the shorter default ones, a busy machine causes elections.
 
+    It has no limit on connections, because many tests share it.
+
     Args:
         nodes: The number of members.
         settings: Further keys of zoo.cfg.
     """
-    return ZooKeeper(nodes, config={**SETTINGS, **(settings or {})})
+    return ZooKeeper(nodes, config={**SETTINGS, "maxClientCnxns": "0", **(settings or {})})
 
 
 @contextmanager

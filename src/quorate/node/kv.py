@@ -241,6 +241,7 @@ class KvProcess:
                 route = consul.with_faults(env.request_rules, route)
             http = create_http_server(env, route, store.api.router, hosts, backlog)
             http.headers = default_policy_header(access.default_allow or not access.enabled)
+            http.limiter.limit = config.consul.http_max_conns_per_client
             self._listeners.append(tls.clients.listen(*config.address("http"), http.accept))
             if store.registry is not None:
                 store.registry.listen_for_eureka(tls.clients, http)

@@ -129,7 +129,11 @@ async def delete_data(client: KafkaClient) -> None:
 
     await client.retry(abort_transactions)
     await client.retry(lambda: _delete_groups(client))
-    await gather(delete_topic(topic.name) for topic in await client.topics(offsets=False))
+    # A client's Metadata request may have begun to create a topic. The same broker's later request waits for that.
+    await _request_all(client, Api.CREATE_TOPICS, {"topics": [], "timeout_ms": 0})
+    responses = (await _request_all(client, Api.METADATA, {"topics": None})).values()
+    names = {row["name"] for response in responses for row in response["topics"] if not row["is_internal"]}
+    await gather(map(delete_topic, names))
 
 
 async def _delete_groups(client: KafkaClient) -> None:

@@ -117,14 +117,16 @@ class ZooKeeperService(HostsService):
         return self._run(work)
 
     def _has_clients(self) -> bool:
-        async def sessions(address: str) -> int:
+        async def connections(address: str) -> bytes:
             reader, writer = await asyncio.open_connection(*split_host_port(address), ssl=self.ssl_context())
             try:
                 writer.write(b"cons")
-                return (await reader.read()).count(b"sid=")
+                return await reader.read()
             finally:
                 writer.transport.abort()
 
         registry = self._parts.specs.get("kv")
         own = registry.nodes if registry else 0
-        return sum(self._client.run(sessions(address)) for address in self.addresses) > own
+        listings = [self._client.run(connections(address)) for address in self.addresses]
+        # A server that refuses the word or the connection does not even list this connection.
+        return not all(b"queued=" in each for each in listings) or b"".join(listings).count(b"sid=") > own

@@ -79,7 +79,7 @@ def test_a_signal_ends_only_that_member_and_its_successor_is_separate(running: R
     def serves() -> bool:
         host, _, port = running.addresses["zookeeper"][0].partition(":")
         try:
-            return four_letter_word(host, int(port), "ruok") == "imok"
+            return "Mode: " in four_letter_word(host, int(port), "srvr")
         except OSError:
             return False
 

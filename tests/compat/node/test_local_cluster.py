@@ -38,6 +38,7 @@ BIND = "127.28.0.1"
 SETTINGS = (
     "kafka.num.partitions=4",
     "zookeeper.maxSessionTimeout=33000",
+    "zookeeper.4lw.commands.whitelist=*",
     "sentinel.down-after-milliseconds=20000",
     "redis.maxmemory=10mb",
     "consul.session_ttl_min=2s",

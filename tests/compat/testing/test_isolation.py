@@ -138,6 +138,11 @@ def zookeeper_session_of_another_process(cluster: Cluster, stack: ExitStack) -> 
     assert process.stdout.readline()
 
 
+@leftover(ZooKeeper(config={"4lw.commands.whitelist": "ruok"}))
+def zookeeper_session_that_cannot_be_listed(cluster: Cluster, stack: ExitStack) -> None:
+    LEFTOVERS["zookeeper_session_of_another_process"][1](cluster, stack)
+
+
 @leftover(ZooKeeper())
 def zookeeper_acl(cluster: Cluster, stack: ExitStack) -> None:
     with ExitStack() as own:

@@ -35,7 +35,7 @@ from quorate.kafka.protocol import Api, encode_request
 from quorate.kv.server.admin import SOCKET
 from quorate.runtime.net import unix_socket
 from quorate.sentinel.protocol.resp import command as resp
-from quorate.testing import Cluster
+from quorate.testing import Cluster, Kv, ZooKeeper
 from quorate.zookeeper.protocol.constants import Op
 
 SEED = soaking.seed("QUORATE_FUZZ_SEED")
@@ -55,7 +55,10 @@ def extra_nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ExtraNodes
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
-    with Cluster(zookeeper=3, kv=3, sentinel=3, kafka=3) as found:
+    # The fuzzer must reach every feature, and its connections must not exclude those of the checks.
+    settings = {"maxClientCnxns": 0, "4lw.commands.whitelist": "*", "extendedTypesEnabled": True}
+    kv = Kv(3, config={"consul.http_max_conns_per_client": 0})
+    with Cluster(zookeeper=ZooKeeper(3, config=settings), kv=kv, sentinel=3, kafka=3) as found:
         admin = KafkaAdminClient(bootstrap_servers=found.kafka.hosts)
         admin.create_topics([NewTopic(TOPIC, 1, 3)])
         admin.close()

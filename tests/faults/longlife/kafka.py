@@ -22,6 +22,7 @@ from confluent_kafka import (
 from confluent_kafka.admin import AdminClient, NewTopic
 from tests.faults.longlife.harness import TIMEOUT, Server, Workload
 from tests.support.kafka import OURS, Cluster
+from tests.support.kafka_observer import Observer
 from tests.support.kafka_wire import Wire
 from tests.support.processes import wait_until
 
@@ -105,6 +106,7 @@ class Kafka(Workload):
         topics = [NewTopic(name, 1, 3, config=config) for name, config in _TOPICS.items()]
         for created in self.admin.create_topics(topics).values():
             created.result(TIMEOUT)
+        Observer(self.cluster).create_internal_topics()
         self.wires = {one.number: self.stack.enter_context(Wire(one.host, one.port)) for one in self.cluster.nodes}
         self.producer = Producer({**self.common, "enable.idempotence": True, "linger.ms": 0})
         self.reader = self._consumer("pipeline", {"enable.partition.eof": True, "fetch.wait.max.ms": 10})

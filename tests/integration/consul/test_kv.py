@@ -20,14 +20,14 @@ from tests.support.consul import why_no_consul
 from tests.support.go import CONSUL_TEMPLATE, build_go_program
 from tests.support.processes import wait_until
 
-from quorate.testing import KvService
+from quorate.testing import Kv, KvService
 
 Consuls = list[consul.Consul]
 
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[KvService]:
-    with running_cluster(kv=3) as running:
+    with running_cluster(kv=Kv(3, config={"consul.http_max_conns_per_client": 0})) as running:
         yield running.kv
 
 

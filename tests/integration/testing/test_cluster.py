@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import http.client
 import os
 import shutil
 import signal
@@ -18,22 +19,24 @@ import httpx
 import pytest
 from kazoo.client import KazooClient, KazooState
 from kazoo.exceptions import NoNodeError
-from tests.support.processes import QUICK_JAVA, ROOT, wait_until
+from tests.support.kafka_wire import Wire
+from tests.support.processes import QUICK_JAVA, ROOT, four_letter_word, wait_until
 from tests.support.zookeeper_wire import RawClient, create_body
 
 from quorate.cli.main import main
 from quorate.cluster.services import SERVICES
+from quorate.common.address import split_host_port
 from quorate.errors import UsageError
 from quorate.testing import Cluster, ClusterError, Kv, ZooKeeper
 from quorate.testing.parts import SERVICE_TYPES
-from quorate.zookeeper.protocol.constants import EPHEMERAL, PERSISTENT_WITH_TTL, Op
+from quorate.zookeeper.protocol.constants import EPHEMERAL, PERSISTENT_WITH_TTL, Code, Op
 
 TIMEOUT_S = 60.0
 
 
 @pytest.fixture(scope="module")
 def shared() -> Iterator[Cluster]:
-    with Cluster(registry=3, kafka=3) as cluster:
+    with Cluster(registry=3, zookeeper=ZooKeeper(3, config={"extendedTypesEnabled": True}), kafka=3) as cluster:
         yield cluster
 
 
@@ -202,6 +205,38 @@ def test_reset_empties_every_service(cluster: Cluster, client: KazooClient) -> N
     client.sync("/")
     with pytest.raises(NoNodeError):
         client.get_children("/some")
+
+
+def test_reset_deletes_a_topic_whose_creation_has_only_begun() -> None:
+    with Cluster(kafka=1) as cluster, Wire(*split_host_port(cluster.kafka.hosts)) as wire:
+        wire.request("Metadata", 9, topics=[{"name": "automatic"}])
+        cluster.kafka.reset()
+        cluster.kafka.create_topic("later")
+        assert [topic["name"] for topic in wire.request("Metadata", 9, topics=None)["topics"]] == ["later"]
+
+
+def test_default_limits_are_those_of_the_originals() -> None:
+    with Cluster(zookeeper=1, kv=1) as cluster, contextlib.ExitStack() as opened:
+        where, admin = split_host_port(cluster.zookeeper.hosts), cluster.zookeeper[1].ports["admin"]
+        assert "not in the whitelist" in four_letter_word(*where, "ruok")
+        with RawClient(*where, timeout_ms=40_000) as raw:
+            ttl = create_body("/brief", flags=PERSISTENT_WITH_TTL) + pack(">q", 1000)
+            assert raw.call(Op.CREATE_TTL, ttl)[-1].err == Code.UNIMPLEMENTED
+        settings = httpx.get(f"http://127.0.0.1:{admin}/commands/configuration", timeout=TIMEOUT_S).json()
+        assert settings["max_client_cnxns"] == 60
+
+        def refused() -> bool:
+            """Open one more connection, and keep it."""
+            connection = http.client.HTTPConnection(cluster.kv.consul, timeout=TIMEOUT_S)
+            opened.callback(connection.close)
+            try:
+                connection.request("GET", "/v1/status/leader")
+                return connection.getresponse().status == 503
+            except ConnectionError:
+                return True
+
+        # The supervisor's status requests count too.
+        assert 190 <= next(count for count in range(210) if refused()) <= 200
 
 
 def test_reset_distinguishes_instances_from_registry_members() -> None:

@@ -42,6 +42,8 @@ def _files(layout: MemberLayout) -> dict[str, str]:
         "kv.cluster_key": os.path.relpath(layout.key, layout.folder),
         # Snapshots have the ports of an earlier start.
         "kv.override_addresses": True,
+        # Consul's default, so that a client that leaks connections also fails here.
+        "kv.consul.http_max_conns_per_client": 200,
     }
     if options.bind != options.host:
         values |= {f"kv.listen.{name}": f"{options.bind}:{layout.ports[name]}" for name in ("client", "http")}

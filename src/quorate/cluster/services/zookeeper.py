@@ -43,10 +43,9 @@ def _files(layout: MemberLayout) -> dict[str, str]:
         "tickTime": 500,
         "initLimit": 20,
         "syncLimit": 6,
-        "maxClientCnxns": 0,
         "maxSessionTimeout": 40000,
-        "4lw.commands.whitelist": "*",
-        "extendedTypesEnabled": "true",
+        # Only the words that `quorate status` and the fixtures need. Other limits stay as strict as Apache's defaults.
+        "4lw.commands.whitelist": "srvr,mntr,cons",
         "autopurge.purgeInterval": 1,
         "admin.serverAddress": HOST,
         "admin.serverPort": ports["admin"],

@@ -1,10 +1,11 @@
-"""The ``[kv.consul]`` table of node.toml: the server settings that clients notice, with Consul's names and defaults.
+"""The ``[kv.consul]`` table of node.toml: the server settings that clients notice, with Consul's names.
 
 ::
 
     session_ttl_min = "10s"       # the shortest TTL that a session may have
     kv_max_value_size = 524288    # the size limit of a value, in bytes
     txn_max_req_len = 524288      # the size limit of a transaction's body; at least kv_max_value_size
+    http_max_conns_per_client = 0 # the HTTP connections of one address; 0 is no limit, whereas Consul's default is 200
 """
 
 from quorate.common.go_duration import parse_duration
@@ -20,17 +21,19 @@ SIZE_DEFAULT = 512 << 10
 class ConsulSettings:
     """The parsed table. ``session_ttl_min`` is in nanoseconds, and 0 selects the default."""
 
-    __slots__ = ("kv_max_value_size", "session_ttl_min", "txn_max_req_len")
+    __slots__ = ("http_max_conns_per_client", "kv_max_value_size", "session_ttl_min", "txn_max_req_len")
 
     def __init__(
         self,
         session_ttl_min: int = 0,
         kv_max_value_size: int = SIZE_DEFAULT,
         txn_max_req_len: int = SIZE_DEFAULT,
+        http_max_conns_per_client: int = 0,
     ) -> None:
         self.session_ttl_min = session_ttl_min or TTL_MIN_DEFAULT
         self.kv_max_value_size = kv_max_value_size
         self.txn_max_req_len = max(txn_max_req_len, kv_max_value_size)
+        self.http_max_conns_per_client = http_max_conns_per_client
 
 
 def load(table: Table) -> ConsulSettings:
@@ -49,6 +52,7 @@ def load(table: Table) -> ConsulSettings:
         ttl_min,
         table.number("kv_max_value_size", 1, commands.VALUE_MAX, SIZE_DEFAULT),
         table.number("txn_max_req_len", 1, commands.COMMAND_MAX, SIZE_DEFAULT),
+        table.number("http_max_conns_per_client", 0, (1 << 31) - 1, 0),
     )
     table.reject_unknown_keys()
     return settings
