@@ -56,7 +56,7 @@ def extra_nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ExtraNodes
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
     # The fuzzer must reach every feature, and its connections must not exclude those of the checks.
-    settings = {"maxClientCnxns": 0, "4lw.commands.whitelist": "*", "extendedTypesEnabled": True}
+    settings = {"maxClientCnxns": "0", "4lw.commands.whitelist": "*", "extendedTypesEnabled": "true"}
     kv = Kv(3, config={"consul.http_max_conns_per_client": 0})
     with Cluster(zookeeper=ZooKeeper(3, config=settings), kv=kv, sentinel=3, kafka=3) as found:
         admin = KafkaAdminClient(bootstrap_servers=found.kafka.hosts)
