@@ -115,6 +115,16 @@ def user(running: Session) -> Iterator[Session]:
     assert not running.page.errors
 
 
+def transactional(user: Session, id: str) -> Producer:
+    """Return a producer that has begun a transaction."""
+    producer = Producer(
+        {"bootstrap.servers": user.at["kafka"], "transactional.id": id, "transaction.timeout.ms": 600_000}
+    )
+    producer.init_transactions(120)
+    producer.begin_transaction()
+    return producer
+
+
 def test_a_search_continues_until_it_has_read_every_partition(user: Session) -> None:
     total, needles = 110_000, [5, 60_001, 109_998]
     user.kafka(lambda kafka: kafka.create_topic("haystack", 3, config={"retention.ms": "-1"}))
@@ -155,6 +165,23 @@ def test_a_search_continues_until_it_has_read_every_partition(user: Session) -> 
         id for id in range(109_900, total) if id != needles[-1]
     ]
     assert search(partition=0, offset=36_000, until="2026-01-01T00:00:01")[0] == [needles[-1]]
+
+
+def test_records_behind_an_open_transaction_are_not_reported_as_missing(user: Session) -> None:
+    user.kafka(lambda kafka: kafka.create_topic("pending", 1))
+    producer = transactional(user, "pending")
+    producer.produce("pending", "undecided")
+    assert producer.flush(120) == 0
+    user.open("kafka/produce", name="pending")
+    user.send(value="needle")
+    user.sees("Partition 0, offset 1", "needle", "An open transaction holds this record back")
+    assert "holds back the last 2 " in shown(user.console + url("kafka/topic", name="pending"))
+    search = user.console + url("kafka/topic", name="pending", value="needle")
+    assert "cannot read the last 2 " in shown(search)
+    producer.abort_transaction(120)
+    wait_until(lambda: "open transaction" not in shown(search), 60, "the end of the transaction")
+    assert "1 match." in shown(search)
+    shown(user.console + url("kafka/record", name="pending", partition=0, offset=0), 404)
 
 
 def test_create_and_configure_a_topic(user: Session) -> None:

@@ -99,6 +99,7 @@ async def records(sources: Sources, query: Query) -> Context:
     ids = [one.id for one in selected if (one.leader if searching else one.end_offset) is not None]
     tail = not (searching or query.text("offset") or query.text("time"))
     context |= {"unreadable": len(selected) - len(ids), "tail": tail, "searching": searching, "following": None}
+    context["held_back"] = sum(map(len, (await kafka.held_back(topic.name, ids)).values()))
     if tail:
         newest = await kafka.read(topic.name, partitions=ids, last=PAGE_SIZE, max_bytes=_BYTES_MAX)
         return context | {"records": newest[::-1]}
@@ -145,12 +146,16 @@ def _cursor(text: str) -> dict[int, int]:
 async def record(sources: Sources, query: Query) -> Context | bytes:
     name = query.required("name")
     partition, offset = (natural(what, query.required(what)) for what in ("partition", "offset"))
-    found = await require(sources.kafka).read(name, partitions=[partition], offset=offset, limit=1)
+    kafka = require(sources.kafka)
+    if partition >= len((await kafka.topic(name, offsets=False)).partitions):
+        raise NotFoundError(f"topic {name} has no partition {partition}")
+    held_back = offset in (await kafka.held_back(name, [partition]))[partition]
+    found = await kafka.read(name, partitions=[partition], offset=offset, committed=not held_back, limit=1)
     if not found or found[0].offset != offset:
         raise NotFoundError(f"partition {partition} of topic {name} has no committed record at offset {offset}")
     if query.text("download"):
         return found[0].value or b""
-    return {"title": f"Partition {partition}, offset {offset}", "record": found[0]}
+    return {"title": f"Partition {partition}, offset {offset}", "record": found[0], "held_back": held_back}
 
 
 async def groups(sources: Sources, query: Query) -> Context:

@@ -240,6 +240,16 @@ class KafkaClient:
         await consumer.seek(offsets, timestamp)
         return await search.scan(consumer, matches, limit, max_bytes)
 
+    async def held_back(self, topic: str, partitions: Sequence[int]) -> dict[int, range]:
+        """Return the offsets of each partition that a reader of committed records cannot reach yet.
+
+        They begin with an open transaction, and include all later records, also those outside of transactions.
+        """
+        keys = [(topic, partition) for partition in partitions]
+        ends = await topics.list_offsets(self._connections, keys, topics.LATEST)
+        stable = await topics.list_offsets(self._connections, keys, topics.LATEST, committed=True)
+        return {key[1]: range(stable[key], ends[key]) for key in keys}
+
     # ---- groups
 
     async def group_ids(self) -> list[str]:
