@@ -5,7 +5,7 @@ import json
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import closing
 from pathlib import Path
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import httpx
 import pytest
@@ -16,7 +16,8 @@ from tests.support.processes import wait_until
 from tests.support.up import Up
 
 from quorate.console.query import url
-from quorate.inspection.kafka import KafkaClient, NewRecord
+from quorate.inspection.kafka import KafkaClient, NewRecord, SearchResult
+from quorate.inspection.kafka.consumer import Consumer as TopicReader
 from quorate.inspection.zookeeper import ZooKeeperClient
 from quorate.kv.client.sync import Client
 
@@ -165,6 +166,47 @@ def test_a_search_continues_until_it_has_read_every_partition(user: Session) -> 
         id for id in range(109_900, total) if id != needles[-1]
     ]
     assert search(partition=0, offset=36_000, until="2026-01-01T00:00:01")[0] == [needles[-1]]
+
+
+def step(user: Session, topic: str, partitions: int, offsets: dict[int, int]) -> SearchResult:
+    return user.kafka(
+        lambda kafka: kafka.search(
+            topic, bool, partitions=range(partitions), offsets=offsets, timestamp=None, limit=50, max_bytes=1 << 30
+        )
+    )
+
+
+def test_a_search_can_pause_amid_aborted_records(user: Session, monkeypatch: pytest.MonkeyPatch) -> None:
+    user.kafka(lambda kafka: kafka.create_topic("aborted", 1))
+    producer = transactional(user, "aborted")
+    for _ in range(4):
+        producer.produce("aborted", bytes(600_000))
+    assert producer.flush(120) == 0
+    user.kafka(lambda kafka: kafka.produce("aborted", [NewRecord(b"needle")]))
+    producer.abort_transaction(120)
+    wait_until(lambda: bool(user.kafka(lambda kafka: kafka.read("aborted"))), 60, "the end of the transaction")
+    monkeypatch.setattr("quorate.inspection.kafka.search._SECONDS_MAX", -1)
+    steps = [step(user, "aborted", 1, {})]
+    while steps[-1].remaining and len(steps) < 10:
+        steps.append(step(user, "aborted", 1, steps[-1].positions))
+    assert not steps[0].records
+    assert not steps[-1].remaining
+    assert [record.value for one in steps for record in one.records] == [b"needle"]
+
+
+def test_one_fetch_has_large_batches_of_several_partitions(user: Session, monkeypatch: pytest.MonkeyPatch) -> None:
+    user.kafka(lambda kafka: kafka.create_topic("wide", 36))
+    user.kafka(lambda kafka: kafka.produce("wide", [NewRecord(bytes(500_000), partition=id) for id in range(36)]))
+    rounds: list[object] = []
+    fetch = TopicReader._fetch
+
+    def counted(reader: TopicReader, cursors: Any) -> Awaitable[None]:
+        rounds.append(cursors)
+        return fetch(reader, cursors)
+
+    monkeypatch.setattr(TopicReader, "_fetch", counted)
+    assert step(user, "wide", 36, {}).records
+    assert len(rounds) < 18
 
 
 def test_records_behind_an_open_transaction_are_not_reported_as_missing(user: Session) -> None:

@@ -176,7 +176,8 @@ class KafkaClient:
         for source in (consumer.existing, consumer.follow) if follow else (consumer.existing,):
             async with aclosing(source()) as chunks:
                 async for chunk in chunks:
-                    yield chunk
+                    if chunk:
+                        yield chunk
 
     async def read(
         self,

@@ -41,6 +41,8 @@ class _Cursor:
         """The offset of the next Fetch."""
         self.fetched: Iterator[Record] = iter(())
         """The records of the last Fetch that were not returned yet. They are decoded on demand."""
+        self.shares = 1
+        """Its number of shares of a response. It grows until a batch fits, or each Fetch would serve one partition."""
 
     @property
     def finished(self) -> bool:
@@ -58,6 +60,8 @@ class Consumer:
         self._partitions = sorted({each.id for each in topic.partitions} if partitions is None else set(partitions))
         self._committed = committed
         self._cursors: list[_Cursor] = []
+        self.passed: dict[int, int] = {}
+        """For some partitions, an offset before which ``existing`` has yielded every record."""
 
     async def _offsets(self, timestamp: int) -> dict[int, int]:
         keys = [(self._topic.name, partition) for partition in self._partitions]
@@ -78,7 +82,10 @@ class Consumer:
         return sum(max((each.end or 0) - positions.get(each.partition, each.first), 0) for each in self._cursors)
 
     async def existing(self) -> AsyncGenerator[list[Record], None]:
-        """Yield the records up to the noted ends. Each partition is in order, and they are merged by timestamp."""
+        """Yield the records up to the noted ends. Each partition is in order, and they are merged by timestamp.
+
+        A list precedes each Fetch, even if it is empty, so that the caller can stop amid aborted transactions.
+        """
         heads: list[tuple[int, int, Record, _Cursor]] = []
         empty = list(self._cursors)
         chunk: list[Record] = []
@@ -90,7 +97,8 @@ class Consumer:
                     heapq.heappush(heads, (record.timestamp, record.partition, record, cursor))
                 elif not cursor.finished:
                     empty.append(cursor)
-            if chunk and (empty or not heads or size >= _CHUNK_BYTES or len(chunk) >= _CHUNK_RECORDS):
+            if empty or (chunk and (not heads or size >= _CHUNK_BYTES or len(chunk) >= _CHUNK_RECORDS)):
+                self.passed = {each.partition: each.position for each in empty if each.position > each.first}
                 yield chunk
                 chunk, size = [], 0
             if empty:
@@ -179,9 +187,13 @@ class Consumer:
 
     async def _fetch_from(self, address: str, cursors: list[_Cursor]) -> None:
         name = self._topic.name
-        share = min(_PARTITION_BYTES, _FETCH_BYTES // len(self._cursors))
+        share = _FETCH_BYTES // len(self._cursors)
         rows = [
-            {"partition": each.partition, "fetch_offset": each.position, "partition_max_bytes": share}
+            {
+                "partition": each.partition,
+                "fetch_offset": each.position,
+                "partition_max_bytes": min(share * each.shares, _PARTITION_BYTES),
+            }
             for each in cursors
         ]
         message = {
@@ -214,6 +226,8 @@ class Consumer:
             first = max(cursor.first, cursor.position)
             cursor.fetched = self._decode(cursor, first, data, found, result["aborted_transactions"] or [], action)
             cursor.position = max(cursor.position, found[-1][1].next_offset)
+        elif cursor.end is not None:
+            cursor.shares *= 2
 
     def _decode(
         self,

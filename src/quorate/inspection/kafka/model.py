@@ -127,9 +127,9 @@ class SearchResult:
     Attributes:
         records: The records that match.
         scanned: The number of records that were examined.
-        positions: The next offset of each partition in which a record was examined.
+        positions: The next offset of each partition in which the search has advanced.
         remaining: The number of offsets that are left, or 0 if the search has reached the end.
-        reached: The time of the next record to examine, or None at the end.
+        reached: The time of the next record to examine, or None if none has been fetched.
     """
 
     records: list[Record]

@@ -1,6 +1,7 @@
 """Searches a topic's records. Kafka has no index of keys or values, so this is a scan in bounded steps."""
 
 import asyncio
+import math
 from collections.abc import Callable
 from contextlib import aclosing
 from typing import Final
@@ -16,13 +17,15 @@ _SECONDS_MAX: Final = 3.0
 async def scan(consumer: Consumer, matches: Callable[[Record], bool], limit: int, max_bytes: int) -> SearchResult:
     """Read from the consumer's position until its end or a limit. See ``KafkaClient.search``."""
     loop = asyncio.get_running_loop()
-    deadline = loop.time() + _SECONDS_MAX
+    deadline = math.inf
     found: list[Record] = []
     positions: dict[int, int] = {}
     scanned = size = 0
     async with aclosing(consumer.existing()) as chunks:
         async for chunk in chunks:
-            late = scanned > 0 and loop.time() > deadline
+            late = loop.time() > deadline
+            if late and not chunk:
+                return SearchResult(found, scanned, positions, consumer.remaining(positions), None)
             for record in chunk:
                 if late or scanned == _RECORDS_MAX or len(found) == limit or size >= max_bytes:
                     return SearchResult(found, scanned, positions, consumer.remaining(positions), record.timestamp)
@@ -31,6 +34,10 @@ async def scan(consumer: Consumer, matches: Callable[[Record], bool], limit: int
                 if matches(record):
                     found.append(record)
                     size += record.size
+            positions |= consumer.passed
+            # Each step first fetches from all partitions. If that counted, a wide topic would leave no time to scan.
+            if positions:
+                deadline = min(deadline, loop.time() + _SECONDS_MAX)
             # One Fetch has many chunks, and other tasks must not wait for all of them.
             await asyncio.sleep(0)
     return SearchResult(found, scanned, positions, 0, None)
