@@ -4,6 +4,7 @@ import asyncio
 import json
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -315,6 +316,26 @@ def test_a_reset_commits_its_preview_unless_the_group_has_moved_or_is_active(use
         user.send("choice")
         user.sees("The offsets cannot be reset", "it has members")
         assert committed() == [10, 15]
+
+
+def test_a_preview_that_is_out_of_date_cannot_be_committed(user: Session) -> None:
+    for name in ("kept", "replaced"):
+        user.kafka(partial(KafkaClient.create_topic, name=name, partitions=1))
+    user.kafka(lambda kafka: kafka.reset_offsets("stale", "earliest", selection={"kept": ()}))
+    user.kafka(lambda kafka: kafka.produce("replaced", [NewRecord(b"")] * 5))
+    user.open("kafka/reset", name="stale", topic="replaced", target="latest")
+    user.sees("first commit")
+    user.kafka(lambda kafka: kafka.delete_topic("replaced"))
+    user.kafka(lambda kafka: kafka.create_topic("replaced", 1))
+    user.send("plan")
+    user.sees("The offsets were not reset", "no longer has offset 5")
+    user.send("choice")
+    user.sees("first commit")
+    user.page.run(
+        "byId('choice').offset.value = -1;"
+        "byId('choice').elements.target.dispatchEvent(new Event('input', {bubbles: true}))"
+    )
+    assert user.page.run("byId('plan') === null && byId('choice').checkValidity()")
 
 
 @pytest.mark.parametrize("service", EDITORS)

@@ -106,6 +106,12 @@ addEventListener("resize", drawPlots);
 addEventListener("pageshow", ({ persisted }) => {
   if (persisted) for (const once of document.getElementsByName("once")) once.value += Math.random();
 });
+// A reset's preview is of the earlier choice. An invalid input that is hidden would block the form without a message.
+addEventListener("input", ({ target: input }) => {
+  if (input.form?.id !== "choice") return;
+  byId("plan")?.remove();
+  if (input.name === "target") for (const name of ["offset", "time", "shift"]) input.form.elements[name].value = "";
+});
 addEventListener("DOMContentLoaded", () => {
   byId("theme").addEventListener("click", () => {
     const dark = root.dataset.theme ? root.dataset.theme === "dark" : matchMedia("(prefers-color-scheme: dark)").matches;

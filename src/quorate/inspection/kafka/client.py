@@ -300,7 +300,7 @@ class KafkaClient:
         return resets
 
     async def apply_reset(self, id: str, resets: Sequence[OffsetReset]) -> None:
-        """Commit the result of a dry run. Raises VersionMismatchError if the group has committed other offsets."""
+        """Commit the result of a dry run. Raises VersionMismatchError if it is out of date."""
         await groups.check_plan(self._connections, id, resets)
         await self.retry(lambda: groups.commit(self._connections, id, resets))
 

@@ -193,13 +193,27 @@ async def plan_reset(
 
 
 async def check_plan(connections: Connections, group: str, resets: Sequence[OffsetReset]) -> None:
-    """Raise InspectionError unless the group is inactive, and each offset is the plan's previous or new one."""
+    """Raise InspectionError unless the group is inactive, and each offset is the plan's previous or new one.
+
+    The new offsets must also still be in their logs. Otherwise ``auto.offset.reset`` would choose the position.
+    """
     committed = await _inactive_offsets(connections, group, may_be_new=False)
     for reset in resets:
         if committed.get((reset.topic, reset.partition)) not in (reset.previous_offset, reset.new_offset):
             raise VersionMismatchError(
                 f"cannot reset group {group}: its offset in partition {reset.partition} of topic {reset.topic} has "
                 "changed since the preview"
+            )
+    moves = {(each.topic, each.partition): each.new_offset for each in resets}
+    keys = [key for key, offset in moves.items() if offset != committed.get(key)]
+    for name in {name for name, _ in keys}:
+        topic = await connections.retry(partial(topics.find, connections, name))
+        topics.check_partitions(topic, (partition for other, partition in keys if other == name))
+    starts, ends = await gather(topics.list_offsets(connections, keys, at) for at in (topics.EARLIEST, topics.LATEST))
+    for key in keys:
+        if not starts[key] <= moves[key] <= ends[key]:
+            raise VersionMismatchError(
+                f"cannot reset group {group}: partition {key[1]} of topic {key[0]} no longer has offset {moves[key]}"
             )
 
 
