@@ -20,6 +20,7 @@ from quorate.console.query import url
 from quorate.inspection.kafka import KafkaClient, NewRecord, SearchResult
 from quorate.inspection.kafka.consumer import Consumer as TopicReader
 from quorate.inspection.zookeeper import ZooKeeperClient
+from quorate.kv.client.records import put
 from quorate.kv.client.sync import Client
 
 pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")
@@ -366,6 +367,17 @@ def test_create_edit_and_delete_check_the_version(user: Session, service: str) -
     user.send()
     user.sees("Deleted")
     assert user.read(service, name) is None
+
+
+def test_another_value_with_the_same_revision_is_a_conflict(user: Session) -> None:
+    """Two keys of one commit stand for one key in two clusters that were filled by the same script."""
+    with Client(user.at["kv"], timeout=60) as store:
+        store.commit([], [put("twin/1", b"seen"), put("twin/2", b"never seen")])
+    user.open("kv/edit", name="twin/1")
+    user.page.until(f"byId('form') && (byId('form').action = '{url('kv/edit', name='twin/2')}')")
+    user.send(value="mine")
+    assert user.read("kv", "twin/2") == b"never seen"
+    user.sees("was changed after you opened it")
 
 
 @pytest.mark.parametrize(

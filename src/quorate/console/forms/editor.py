@@ -1,9 +1,11 @@
 """The forms that create, edit and delete the store's keys, Consul's keys and znodes.
 
 A form holds the revision of the value that it has shown. Version numbers would not do, because they start again when a
-key is deleted and created anew. The write itself is a compare-and-set, so repeating one is safe.
+key is deleted and created anew. Revisions start again in a new cluster at the same address, so the form also holds a
+digest of the value. The write itself is a compare-and-set, so repeating one is safe.
 """
 
+import hashlib
 from abc import ABC, abstractmethod
 from contextlib import suppress
 from functools import partial
@@ -35,6 +37,10 @@ class Stored(NamedTuple):
     revision: str
     label: str
     remark: str
+
+    @property
+    def identity(self) -> str:
+        return f"{self.revision}-{hashlib.sha256(self.value).hexdigest()}"
 
 
 class _Editor(ABC, Generic[_Entry]):
@@ -103,7 +109,7 @@ class _Editor(ABC, Generic[_Entry]):
         target = self.listing if value is None else self.view
         entry = await self.read(sources, name)
         exists = entry is not None
-        if (exists or value is not None) and revision == ("" if entry is None else self.stored(entry).revision):
+        if (exists or value is not None) and revision == ("" if entry is None else self.stored(entry).identity):
             if await self.write(sources, name, value, entry):
                 return target(name, "deleted" if value is None else "saved" if exists else "created")
             entry = await self.read(sources, name)
@@ -121,8 +127,9 @@ class _Editor(ABC, Generic[_Entry]):
 
 
 def _fields(current: Stored | None) -> dict[str, str]:
-    _, revision, label, remark = current or Stored(b"", "", "", "")
-    return {"revision": revision, "label": label, "remark": remark}
+    if current is None:
+        return {"revision": "", "label": "", "remark": ""}
+    return {"revision": current.identity, "label": current.label, "remark": current.remark}
 
 
 def _folder(key: str) -> str:
