@@ -401,6 +401,15 @@ def test_an_edit_keeps_every_other_byte(user: Session, value: bytes) -> None:
     assert user.read("kv", name) == value + b"!"
 
 
+def test_choosing_another_format_warns_that_it_changes_the_value(user: Session) -> None:
+    user.replace("kv", "binary", b"\0")
+    user.open("kv/edit", name="binary")
+    user.sees("Input format")
+    assert "was not converted" not in user.page.run("document.body.innerText")
+    user.page.run("byId('form').value_format.value = 'text'")
+    user.sees("was not converted")
+
+
 def test_an_edit_keeps_the_lease_the_flags_and_the_lock(user: Session) -> None:
     with httpx.Client(base_url=f"http://{user.at['consul']}/v1", timeout=60) as consul:
         session = consul.put("/session/create", json={"Checks": []}).json()["ID"]
