@@ -3,12 +3,14 @@
 The coordinator runs in the user's process and needs no cluster, so the supervisor's rules cannot reach it.
 """
 
+import asyncio
 import importlib.util
 import inspect
 import multiprocessing
 import os
 import signal
 import sys
+import time
 from collections.abc import Callable
 from fnmatch import fnmatchcase
 from itertools import count
@@ -48,7 +50,8 @@ def crash_coordinator(
     """Call ``program(*arguments, watch=hook)`` in a new process, and kill it with SIGKILL at a step.
 
     Args:
-        program: A function at the top level of a module. It must pass ``watch`` to its ``Coordinator``.
+        program: A function or coroutine function at the top level of a module. It must pass ``watch`` to its
+            ``Coordinator``.
         *arguments: Its arguments, which are pickled.
         before: The step before which the process dies, such as ``log: decide``. It is a shell pattern.
         after: The step after whose success it dies, instead of ``before``.
@@ -72,9 +75,7 @@ def crash_coordinator(
         with theirs:
             process.start()
         try:
-            failure = ours.recv() if ours.poll(timeout) else f"the program did not reach it within {timeout:g} s"
-        except EOFError:
-            failure = "the process ended; its standard error may have the reason"
+            failure = _await_crash(ours, timeout)
         finally:
             process.kill()
             process.join()
@@ -82,20 +83,44 @@ def crash_coordinator(
         raise AssertionError(f"the crash {moment} `{step}` never fired: {failure}")
 
 
-def _run(result: Connection, moment: str, step: str, skip: int, source: _Source, arguments: tuple[object, ...]) -> None:
-    """Run the program. Send "" just before the crash, or else the reason why there was none."""
-    seen: dict[str, None] = {}
+def _await_crash(reports: Connection, timeout: float) -> str:
+    """Return "" when the program crashes, or else the reason why it does not."""
+    steps: dict[str, None] = {}
+    deadline = time.monotonic() + timeout
+    ending = f"the program still ran at the timeout of {timeout:g} s"
+    try:
+        while (left := deadline - time.monotonic()) > 0 and reports.poll(left):
+            kind, text = reports.recv()
+            if kind == "crash":
+                return ""
+            if kind == "end":
+                ending = f"the program {text}"
+                break
+            steps[text] = None
+    except EOFError:
+        ending = "the process ended (its standard error may have the reason)"
+    return f"{ending}, after these steps: {', '.join(steps) or 'none'}"
+
+
+def _run(
+    reports: Connection, moment: str, step: str, skip: int, source: _Source, arguments: tuple[object, ...]
+) -> None:
+    """Run the program, and report each step, and then the crash or the end."""
+    from quorate.transactions.protocol.flow import MethodPoint
+
     matches = count()
 
     def watch(when: str, name: str) -> None:
-        seen[name] = None
+        if not isinstance(name, MethodPoint):
+            return
         if when == moment and fnmatchcase(name, step) and next(matches) == skip:
-            result.send("")
+            reports.send(("crash", ""))
             os.kill(os.getpid(), signal.SIGKILL)
+        reports.send(("step", str(name)))
 
     try:
-        source.load()(*arguments, watch=watch)
-        ending = "returned"
+        if inspect.iscoroutine(result := source.load()(*arguments, watch=watch)):
+            asyncio.run(result)
+        reports.send(("end", "returned"))
     except Exception as error:
-        ending = f"raised {error!r}"
-    result.send(f"the program {ending}, after these steps: {', '.join(seen) or 'none'}")
+        reports.send(("end", f"raised {error!r}"))

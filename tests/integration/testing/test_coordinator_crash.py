@@ -1,5 +1,6 @@
 """``crash_coordinator``, with two participants in a real store."""
 
+import os
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -13,6 +14,8 @@ from tests.support.processes import wait_until
 from quorate.errors import UsageError
 from quorate.testing import KvService, crash_coordinator
 from quorate.transactions import Kv
+from quorate.transactions.executors.aio import AsyncExecutor, StepHook
+from quorate.transactions.protocol.flow import invoke
 from quorate.transactions.sync import Coordinator
 
 pytestmark = pytest.mark.slow
@@ -49,6 +52,24 @@ def test_recovery_finishes_the_transaction(store: KvService, tmp_path: Path) -> 
         assert len(client.list("decided/1/")) == 2
 
 
+def test_the_requests_of_a_step_are_not_counted(store: KvService, tmp_path: Path) -> None:
+    """The store's participant gives its request to a shard the name of the step."""
+    crash_coordinator(write_twice, store.hosts, tmp_path / "second", before="left: prepare", skip=1)
+    with store_client(store) as client:
+        assert [item.key for item in client.list("second/")] == ["second/0/left", "second/0/right"]
+
+
+async def decide_and_exit(watch: StepHook) -> None:
+    await AsyncExecutor(watch).run(invoke("log: decide", None, int))
+    os._exit(1)
+
+
+def test_an_asynchronous_program() -> None:
+    crash_coordinator(decide_and_exit, after="log: decide")
+    with pytest.raises(AssertionError, match=r"the process ended .* steps: log: decide$"):
+        crash_coordinator(decide_and_exit, after="log: amend")
+
+
 def test_a_crash_that_never_fired_fails_the_test(store: KvService, tmp_path: Path) -> None:
     with pytest.raises(
         AssertionError, match=r"never fired: the program returned, .*left: prepare.*log: decide.*: commit"
@@ -66,7 +87,8 @@ def test_a_module_that_pytest_has_imported_by_its_path(tmp_path: Path) -> None:
     (tmp_path / "folder").mkdir()
     (tmp_path / "folder/test_it.py").write_text(
         "from quorate.testing import crash_coordinator\n"
-        "def program(watch): watch('before', 'log: decide')\n"
+        "from quorate.transactions.protocol.flow import MethodPoint\n"
+        "def program(watch): watch('before', MethodPoint('log: decide'))\n"
         "def test_it(): crash_coordinator(program, before='log: decide')\n"
     )
     command = [sys.executable, "-P", "-m", "pytest", "-p", "no:cacheprovider", "--import-mode=importlib"]

@@ -16,6 +16,12 @@ Arguments = TypeVarTuple("Arguments")
 Flow = Generator["Step", Any, Value]
 
 
+class MethodPoint(str):
+    """The name of a step that calls a participant or a log. The method's own requests may have the same text."""
+
+    __slots__ = ()
+
+
 class Call:
     """A step that calls a function.
 
@@ -93,7 +99,7 @@ def call(point: str, function: Callable[[*Arguments], Any], *arguments: *Argumen
 
 def invoke(point: str, owner: object, method: Callable[[*Arguments], Any], *arguments: *Arguments) -> Flow[Any]:
     """Call a method of a participant or a log, like ``call``. It may block if ``owner.blocks`` is true."""
-    return (yield Call(point, partial(method, *arguments), getattr(owner, "blocks", False)))
+    return (yield Call(MethodPoint(point), partial(method, *arguments), getattr(owner, "blocks", False)))
 
 
 def now() -> Flow[float]:
