@@ -23,5 +23,9 @@ class AlreadyExistsError(InspectionError):
     """The object to create exists already."""
 
 
+class NotEmptyError(InspectionError):
+    """The znode to delete has children."""
+
+
 class VersionMismatchError(InspectionError):
     """The object has changed since it was read, so nothing was written."""

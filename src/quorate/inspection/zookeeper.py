@@ -16,6 +16,7 @@ from quorate.inspection.errors import (
     AccessDeniedError,
     AlreadyExistsError,
     InspectionError,
+    NotEmptyError,
     NotFoundError,
     UnreachableError,
     VersionMismatchError,
@@ -35,7 +36,7 @@ _ERRORS: Final[dict[int, tuple[type[InspectionError], str]]] = {
     Code.NO_AUTH: (AccessDeniedError, "the ACL does not permit it"),
     Code.AUTH_FAILED: (AccessDeniedError, "the credentials were rejected"),
     Code.BAD_VERSION: (VersionMismatchError, "it has another version"),
-    Code.NOT_EMPTY: (InspectionError, "it has children"),
+    Code.NOT_EMPTY: (NotEmptyError, "it has children"),
     Code.NO_CHILDREN_FOR_EPHEMERALS: (InspectionError, "its parent is ephemeral"),
     Code.CONNECTION_LOSS: (UnreachableError, "the connection was lost, so the outcome is unknown"),
 }

@@ -3,12 +3,12 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 from quorate.cluster.control_client import ClusterError
 from quorate.cluster.services.table import ADMIN
 from quorate.common.address import split_host_port
-from quorate.inspection.errors import NotFoundError
+from quorate.inspection.errors import NotEmptyError, NotFoundError
 from quorate.inspection.zookeeper import ZooKeeperClient
 from quorate.testing.blocking_client import TIMEOUT_S
 from quorate.testing.members import HostsService
@@ -16,6 +16,9 @@ from quorate.zookeeper.client.aio import AsyncClient
 from quorate.zookeeper.client.session import UnsentError
 
 Value = TypeVar("Value")
+
+_DELETE_RETRIES: Final = 20
+"""A recursive deletion fails if a client adds a child meanwhile, as the console's writer does."""
 
 
 class ZooKeeperService(HostsService):
@@ -100,11 +103,17 @@ class ZooKeeperService(HostsService):
     def reset(self) -> None:
         """Delete all znodes except those of the servers. It fails if an ACL forbids that."""
 
+        async def delete(client: ZooKeeperClient, path: str) -> None:
+            for _ in range(_DELETE_RETRIES):
+                with suppress(NotEmptyError):
+                    return await client.delete(path, recursive=True)
+            return await client.delete(path, recursive=True)
+
         async def work(client: ZooKeeperClient) -> None:
             for name in await client.children("/"):
                 if name != "zookeeper":
                     with suppress(NotFoundError):
-                        await client.delete(f"/{name}", recursive=True)
+                        await delete(client, f"/{name}")
 
         self._run(work)
 

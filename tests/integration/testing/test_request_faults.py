@@ -200,6 +200,16 @@ def test_no_crash_is_counted_if_the_client_disconnects_first(cluster: Cluster, p
         rule.remove()
 
 
+def test_reset_deletes_a_znode_that_gets_a_child_meanwhile() -> None:
+    with running_cluster(zookeeper=zookeeper_spec()) as cluster:
+        with RawClient(*split_host_port(cluster.zookeeper.hosts)) as client:
+            client.call(Op.CREATE, create_body("/busy", b""))
+        with cluster.zookeeper.faults.error("delete", "NotEmpty", path="/busy", times=2):
+            cluster.reset()
+        with RawClient(*split_host_port(cluster.zookeeper.hosts)) as client:
+            assert client.call(Op.CREATE, create_body("/busy", b""))[-1].err == 0
+
+
 def test_a_delay_ends_with_its_rule(cluster: Cluster) -> None:
     with RawClient(*split_host_port(cluster.zookeeper.hosts)) as client:
         with cluster.zookeeper.faults.delay("create", 3_600_000) as rule:
