@@ -63,10 +63,15 @@ class Writer:
         self._task = asyncio.create_task(self._run())
 
     @property
+    def unavailable(self) -> bool:
+        """Whether the latest write has failed or is slow."""
+        since = self._waiting_since
+        return bool(since) and ("write" in self.errors or time.time() - since >= _SLOW_S)
+
+    @property
     def outages(self) -> list[tuple[float, float]]:
         """The start and the end of each period without acknowledgements. The current one ends now."""
-        now, since = self.ended or time.time(), self._waiting_since
-        return self._outages + [(since, now)] * bool(since and ("write" in self.errors or now - since >= _SLOW_S))
+        return self._outages + [(self._waiting_since, self.ended or time.time())] * self.unavailable
 
     def stop(self) -> None:
         """Stop writing. A last read-back and the deletion follow."""
@@ -143,7 +148,11 @@ class Writer:
 
     async def _read_back(self) -> None:
         expected, marker = list(self.acknowledged), f"marker-{next(self._markers)}"
-        found = await self.target.read_back(marker)
+        try:
+            found = await self.target.read_back(marker)
+        except NotFoundError:
+            await self._create()  # The set is gone, as after a reset. The next read-back counts the loss.
+            raise
         if marker not in found:
             raise InspectionError("the response came from a member that is behind")
         self.verified, self.lost = len(expected), sum(value not in found for value in expected)

@@ -97,6 +97,15 @@ def test_a_partitioned_kafka_leader(brokers: Cluster, mode: str) -> None:
         assert card["Lost"] < card["Acknowledged"]
 
 
+def test_a_deleted_topic_is_a_loss() -> None:
+    with running_cluster(kafka=1) as cluster, writing(cluster, "kafka", "acks=all") as card:
+        stored = card.verified
+        cluster.reset()
+        card.until(lambda: card["Lost"] >= stored, "the loss")
+        card.progress(safe=False)
+        card.stop()
+
+
 def has_failed_over(sentinels: SentinelService, old: Member) -> bool:
     """Return whether another server is the master. If not, request a failover, which may be refused or in progress."""
     with Redis(*sentinels.hosts[0]) as sentinel, suppress(RedisError):
@@ -144,8 +153,11 @@ def test_the_store_and_the_writers_data() -> None:
         with writing(cluster, "kv") as card:
             assert card.post() == card.post(writer="kafka") == card.post(mode="acks=1") == 400
             with cluster.kv.store_faults.error("list", "REFUSED", times=0):
-                card.until(lambda: "The last read-back failed" in card.html, "a read-back that fails")
+                card.until(lambda: re.search("read-back failed: [^<]*injected", card.html), "a refused read-back")
                 assert card["Lost"] == 0
+            with cluster.kv.store_faults.error("write", "REFUSED", times=0):
+                card.until(lambda: re.search("write failed: [^<]*injected", card.html), "a refused write")
+                assert ">unavailable<" in card.html
             cluster.kv.leader.kill()
             card.progress(safe=True)
             card.stop()

@@ -139,7 +139,7 @@ def _counts(writer: Writer, members: Sequence[Mapping[str, Any]]) -> Context:
     """Return a copy of the writer's state, because the page is rendered in another thread."""
     port = writer.target.server.rpartition(":")[2]
     return {
-        "state": writer.state,
+        "state": "unavailable" if writer.state == "writing" and writer.unavailable else writer.state,
         "mode": writer.target.mode,
         "member": next((one["name"] for one in members if one["address"].endswith(f":{port}")), ""),
         "acknowledged": len(writer.acknowledged),
