@@ -14,7 +14,7 @@ _T = TypeVar("_T")
 ROOT: Final = "/ui/"
 """The path below which all views are. Consul's users expect it."""
 PAGE_SIZE: Final = 50
-_HEX: Final = ".hex"
+HEX: Final = ".hex"
 """The suffix of a parameter whose value is in hexadecimal. Keys may be any bytes, but a URL must be UTF-8."""
 
 
@@ -30,14 +30,14 @@ def _encoded(name: str, value: str) -> tuple[str, str]:
     try:
         value.encode()
     except UnicodeEncodeError:
-        return name + _HEX, value.encode(errors="surrogateescape").hex()
+        return name + HEX, value.encode(errors="surrogateescape").hex()
     return name, value
 
 
 def _decoded(name: str, value: str) -> tuple[str, str]:
-    if name.endswith(_HEX):
+    if name.endswith(HEX):
         with suppress(ValueError):
-            return name.removesuffix(_HEX), bytes.fromhex(value).decode(errors="surrogateescape")
+            return name.removesuffix(HEX), bytes.fromhex(value).decode(errors="surrogateescape")
     return name, value
 
 

@@ -449,6 +449,7 @@ def test_only_the_consoles_own_forms_may_write(user: Session) -> None:
     assert get(user.console + form, {"Host": "rebound.example", "Origin": "http://rebound.example"}, body).status == 403
     assert get(f"{user.console}{form}?{body.decode()}").status == 200
     assert get(user.console + form, body=body.replace(b"forged", b"%ff")).status == 400
+    assert get(user.console + form, body=body.replace(b"name=forged", b"name.hex=ff")).status == 400
     assert get(user.console + form, {"Content-Length": str(9 << 20)}, body).status == 413
     with Ui("--data-dir", str(user.data_dir)) as ui:
         assert "kv/create" not in shown(ui.url + url("kv/keys"))

@@ -11,7 +11,7 @@ from typing import Final
 from urllib.parse import parse_qsl
 
 from quorate.console.forms import Form, Notice, editor, kafka
-from quorate.console.query import Query
+from quorate.console.query import HEX, Query
 from quorate.console.sources import Sources
 from quorate.console.views import Context
 from quorate.errors import QuorateError, RemoteProtocolError, UsageError
@@ -78,7 +78,8 @@ def _parse(body: bytes) -> dict[str, str]:
         fields = dict(parse_qsl(body.decode(), keep_blank_values=True, errors="strict", max_num_fields=_FIELDS_MAX))
     except ValueError:
         fields = {}
-    if not fields.get("once"):
+    # Only a URL may have parameters in hexadecimal, which can be any bytes.
+    if not fields.get("once") or any(name.endswith(HEX) for name in fields):
         raise UsageError("the request's body is not one of the console's forms in UTF-8")
     return fields
 
