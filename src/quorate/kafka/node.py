@@ -201,8 +201,10 @@ class Broker:
             self._cluster_time,
             creator,
         )
-        if config.fitted_topics:
-            metadata.listen(ReplicationFitter(creator.custom_topics, config.fitted_topics))
+        fitted = [creator.custom_topics[name] for name in config.fitted_topics]
+        self._fitter = ReplicationFitter(env, config.node_id, metadata, fitted)
+        if fitted:
+            metadata.listen(self._fitter)
         self._initial_topics = InitialTopicCreator(env, metadata.controllers, config.initial_topics)
         self.lifecycle: BrokerLifecycleManager | None = None
         quotas = ClientQuotaManager(env, config, metadata.image)
@@ -339,6 +341,7 @@ class Broker:
                 *(MIN_ISR, own, shared),
             )
         self._initial_topics.start()
+        self._fitter.start()
         self.connections.serve()
         self._node._ready()
 
@@ -379,6 +382,7 @@ class Broker:
         if self.lifecycle is not None:
             self.lifecycle.stop()
         self._initial_topics.stop()
+        self._fitter.stop()
         self.replicas.log_dirs.end_moves()
         self.coordinators.stop()
         self.fetchers.stop()
