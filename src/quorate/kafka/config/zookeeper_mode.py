@@ -21,10 +21,12 @@ from quorate.kafka.config.listeners import (
     PROTOCOLS,
     VOTERS,
 )
-from quorate.kafka.config.server import PLAINTEXT
+from quorate.kafka.config.server import PLAINTEXT, ServerConfig
 
 CONNECT = "zookeeper.connect"
 _LISTENER = "QUORUM"
+_PORT = 9093
+"""The port of the placeholder addresses."""
 _SERVER = re.compile(r"(?:\[(?P<ipv6>[0-9a-fA-F:.]+)\]|(?P<host>[\w.-]+))(?::(?P<port>[0-9]{1,5}))?")
 _CHROOT = re.compile(r"(/(?!\.\.?(/|$))[!-.0-~]+)*")
 _SECURITY = {"zookeeper.set.acl": "false", "zookeeper.ssl.client.enable": "false", "zookeeper.protocol": "plaintext"}
@@ -42,6 +44,13 @@ def is_used(found: Mapping[str, Setting]) -> bool:
 def placeholder(node_id: int) -> str:
     """Return the host name by which the quorum knows a broker. DNS never resolves it (RFC 6761)."""
     return f"broker-{node_id}.invalid"
+
+
+def share_jaas_section(config: ServerConfig) -> None:
+    """Give the controller listener, if this module has added it, the inter-broker listener's JAAS section."""
+    is_added = any(each.advertised == (placeholder(config.node_id), _PORT) for each in config.controller_listeners)
+    if is_added:
+        config.security.copy_jaas_section(config.inter_broker_listener, _LISTENER)
 
 
 class ZooKeeperSettings:
@@ -83,12 +92,12 @@ class ZooKeeperSettings:
             "process.roles": "broker,controller",
             "node.id": str(node_id),
             CONTROLLER_NAMES: _LISTENER,
-            BOOTSTRAP_SERVERS: ",".join(f"{placeholder(each)}:9093" for each in peers or (node_id,)),
+            BOOTSTRAP_SERVERS: ",".join(f"{placeholder(each)}:{_PORT}" for each in peers or (node_id,)),
             "controller.quorum.auto.join.enable": "true",
         }
         return [
             *self._found.values(),
-            _appended(advertised, f"{_LISTENER}://{placeholder(node_id)}:9093"),
+            _appended(advertised, f"{_LISTENER}://{placeholder(node_id)}:{_PORT}"),
             *(self.connect._replace(key=key, value=value) for key, value in added.items()),
         ]
 

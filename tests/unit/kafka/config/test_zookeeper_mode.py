@@ -80,6 +80,22 @@ def test_controller_listener_has_the_security_of_the_inter_broker_listener() -> 
     assert config.security.users(listener.name) == {"a": "b"}
 
 
+@pytest.mark.parametrize("general", ["", f"KafkaServer {{ {LOGIN.replace('user_a', 'user_guest')} }};"])
+def test_controller_listener_has_the_jaas_section_of_the_inter_broker_listener(root: Path, general: str) -> None:
+    (root / "jaas.conf").write_text(f"in.KafkaServer {{ {LOGIN} }};\n{general}")
+    environ = {
+        **CONNECT,
+        "KAFKA_LISTENERS": "IN://:2",
+        "KAFKA_LISTENER_SECURITY_PROTOCOL_MAP": "IN:SASL_PLAINTEXT",
+        "KAFKA_INTER_BROKER_LISTENER_NAME": "IN",
+        "KAFKA_SASL_MECHANISM_INTER_BROKER_PROTOCOL": "PLAIN",
+        "KAFKA_SASL_ENABLED_MECHANISMS": "PLAIN",
+        "KAFKA_OPTS": f"-Djava.security.auth.login.config={root}/jaas.conf",
+    }
+    _, config = read(environ, (2,))
+    assert config.security.users(config.controller_listener) == {"a": "b"}
+
+
 @pytest.mark.parametrize(("broker", "replicas", "expected"), [("1", "1", True), ("2", "1", False), ("1", "3", False)])
 def test_only_a_single_broker_1_may_start_alone(broker: str, replicas: str, expected: bool) -> None:
     settings, _ = read({**CONNECT, "KAFKA_BROKER_ID": broker, "KAFKA_OFFSETS_TOPIC_REPLICATION_FACTOR": replicas})
