@@ -184,7 +184,7 @@ class Rendezvous:
             raise _RetryError(f"a connection to one of the brokers {listed}")
         raise _RetryError(
             f"one of the brokers {', '.join(map(str, others))}, which have the metadata of the cluster"
-            f" {view.cluster_id}. If they are gone for good, delete {self._root} in {self._name}"
+            f" {view.cluster_id}. If they are gone for good, run `deleteall {self._root}` in {self._name}"
         )
 
     # ---- a broker with data
@@ -219,7 +219,8 @@ class Rendezvous:
         if view.cluster_id not in ("", own.cluster_id):
             raise self._error(
                 f"this ZooKeeper has the cluster {view.cluster_id}, but this broker's data belongs to the cluster"
-                f" {own.cluster_id}: use another ZooKeeper or path, or empty the log directories of one of the clusters"
+                f" {own.cluster_id}. To keep this broker's data, stop the other cluster's brokers, and run"
+                f" `deleteall {self._root}` in ZooKeeper. To give it up, empty this broker's log directories"
             )
         for node_id, presence in view.running.items():
             if presence.cluster_id == own.cluster_id and presence.controller:

@@ -225,12 +225,19 @@ def test_broker_1_starts_without_zookeeper_and_stops_if_that_has_another_cluster
     single = {"OFFSETS_TOPIC_REPLICATION_FACTOR": 1, "ZOOKEEPER_CONNECTION_TIMEOUT_MS": 1}
     first, second = (deployment.broker(BROKER_ID=number, **single) for number in (1, 2))
     first.wait_for_log("does not respond, so broker 1 starts as a cluster of its own")
-    first.metadata()
+    cluster_id = first.metadata().cluster_id
     second.wait_for_log("waiting for ZooKeeper")
     assert first.process.stop() == 0
     deployment.zookeeper.start()
     second.metadata()
-    first.start().assert_refused("but this broker's data belongs to the cluster")
+    first.start().assert_refused("stop the other cluster's brokers, and run `deleteall /quorate-kafka`")
+
+    second.lose_data()
+    with deployment.client() as client:
+        client.retry(client.delete, "/quorate-kafka", recursive=True)
+        first.start()
+        wait_until(lambda: bool(client.retry(client.exists, "/brokers/ids/1")), TIMEOUT_S, "broker 1 is registered")
+    assert first.metadata().cluster_id == cluster_id
 
 
 def test_zookeeper_of_an_apache_cluster_is_refused_and_unchanged(deployment: Deployment) -> None:
