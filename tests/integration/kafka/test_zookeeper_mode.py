@@ -11,6 +11,7 @@ import pytest
 from confluent_kafka import KafkaException
 from confluent_kafka.admin import AdminClient, ClusterMetadata, ConfigResource
 from kazoo.client import KazooClient
+from kazoo.exceptions import NoNodeError
 from tests.support.kafka_round_trip import TOPIC, round_trip
 from tests.support.processes import (
     ServerProcess,
@@ -120,6 +121,19 @@ class Deployment:
             client.stop()
             client.close()
 
+    def registration(self, broker_id: int, chroot: str = "") -> dict[str, object]:
+        """Wait for the broker's znode, and return its content. A stall may end its session at any time."""
+        found: dict[str, object] = {}
+
+        def read() -> bool:
+            with suppress(NoNodeError):
+                found.update(json.loads(client.retry(client.get, f"{chroot}/brokers/ids/{broker_id}")[0]))
+            return bool(found)
+
+        with self.client() as client:
+            wait_until(read, TIMEOUT_S, f"broker {broker_id} is registered")
+        return found
+
 
 @pytest.fixture
 def deployment(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Deployment]:
@@ -149,10 +163,7 @@ def test_single_broker_keeps_its_cluster_until_it_loses_its_data(deployment: Dep
     assert round_trip(broker.start().client, "two") == ["one", "two"]
 
     deployment.empty_zookeeper()
-    with deployment.client() as client:
-        path = "/apps/kafka/brokers/ids/1001"
-        wait_until(lambda: bool(client.retry(client.exists, path)), TIMEOUT_S, "the broker is registered again")
-        registration = json.loads(client.retry(client.get, path)[0])
+    registration = deployment.registration(1001, "/apps/kafka")
     assert (registration["endpoints"], registration["port"]) == ([f"PLAINTEXT://127.0.0.1:{broker.port}"], broker.port)
 
     broker.lose_data()
@@ -187,6 +198,9 @@ def test_brokers_that_start_together_form_one_cluster(deployment: Deployment) ->
     assert {broker.metadata(3, TOPIC).cluster_id for broker in brokers} == {cluster_id}
     assert round_trip(other.client, "three") == ["one", "two", "three"]
 
+    # An empty broker finds its id by its listeners, so ZooKeeper must have them again.
+    for broker_id in replaced.brokers:
+        deployment.registration(broker_id)
     for broker in brokers:
         broker.lose_data()
     for broker in brokers:
@@ -216,8 +230,7 @@ def test_later_broker_waits_for_the_first_and_a_duplicate_is_refused(deployment:
     second.start()
     first.start()
     assert second.metadata(2).cluster_id == cluster_id
-    with deployment.client() as client:
-        wait_until(lambda: bool(client.retry(client.exists, "/brokers/ids/2")), TIMEOUT_S, "broker 2 is registered")
+    deployment.registration(2)
     deployment.broker(BROKER_ID=2, **shared).assert_refused("another broker with the id 2 is running")
 
 
@@ -235,8 +248,8 @@ def test_broker_1_starts_without_zookeeper_and_stops_if_that_has_another_cluster
     second.lose_data()
     with deployment.client() as client:
         client.retry(client.delete, "/quorate-kafka", recursive=True)
-        first.start()
-        wait_until(lambda: bool(client.retry(client.exists, "/brokers/ids/1")), TIMEOUT_S, "broker 1 is registered")
+    first.start()
+    deployment.registration(1)
     assert first.metadata().cluster_id == cluster_id
 
 
