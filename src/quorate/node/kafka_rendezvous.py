@@ -20,7 +20,7 @@ from contextlib import suppress
 from itertools import accumulate
 from typing import Any, NamedTuple
 
-from quorate.common.address import is_host_port, is_loopback, split_host_port
+from quorate.common.address import is_host_port, is_loopback, names_this_machine, split_host_port
 from quorate.errors import QuorateError
 from quorate.kafka.config.zookeeper_mode import ZooKeeperSettings
 from quorate.kafka.log.meta_properties import id_text
@@ -114,7 +114,7 @@ class Rendezvous:
         """Wait until this empty broker has begun or joined a cluster. Raises ConfigError if it must not."""
         settings, token, now = self._settings, secrets.token_hex(8), asyncio.get_running_loop().time
         deadline = now() + settings.connection_timeout_ms / 1000
-        reached = False
+        reached, may_start_alone = False, settings.may_start_alone
         log.info("searching for the cluster in %s", self._name)
         while True:
             try:
@@ -125,7 +125,10 @@ class Rendezvous:
                         await asyncio.sleep(_HEAD_START_S)
                 return await self._try_to_enter(token)
             except _RetryError as error:
-                if not reached and settings.may_start_alone and now() > deadline:
+                is_due = not reached and may_start_alone and now() > deadline
+                if is_due and await self._has_remote_server():
+                    may_start_alone = False
+                elif is_due:
                     log.warning(
                         "%s does not respond, so broker 1 starts as a cluster of its own. It stops if that ZooKeeper"
                         " turns out to have another cluster",
@@ -133,6 +136,13 @@ class Rendezvous:
                     )
                     return Identity(1, _new_cluster_id(), [], token)
                 await self._wait(error)
+
+    async def _has_remote_server(self) -> bool:
+        """Return whether ZooKeeper's name leads to another host. Then it exists, and may have a cluster."""
+        for host, _ in self._settings.servers:
+            if not all(map(names_this_machine, (await resolver.resolve(host)).addresses)):
+                return True
+        return False
 
     async def _try_to_enter(self, token: str) -> Identity:
         view = await self._read()

@@ -253,6 +253,18 @@ def test_broker_1_starts_without_zookeeper_and_stops_if_that_has_another_cluster
     assert first.metadata().cluster_id == cluster_id
 
 
+def test_broker_1_waits_for_a_zookeeper_on_another_host(deployment: Deployment) -> None:
+    broker = deployment.broker(
+        BROKER_ID=1,
+        OFFSETS_TOPIC_REPLICATION_FACTOR=1,
+        ZOOKEEPER_CONNECT="192.0.2.1:2181",  # Reserved for documentation (RFC 5737).
+        ZOOKEEPER_CONNECTION_TIMEOUT_MS=1,
+        ZOOKEEPER_SESSION_TIMEOUT_MS=100,
+    )
+    broker.wait_for_log("still waiting for ZooKeeper")
+    assert "a cluster of its own" not in broker.process.output()
+
+
 def test_zookeeper_of_an_apache_cluster_is_refused_and_unchanged(deployment: Deployment) -> None:
     deployment.zookeeper.start()
     ours = deployment.broker("/mixed", BROKER_ID=1)

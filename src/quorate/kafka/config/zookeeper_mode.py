@@ -61,7 +61,7 @@ class ZooKeeperSettings:
         chroot: The path that precedes all znodes, or an empty string.
         broker_id: The configured id, or None if it is to be generated.
         first_generated_id: The lowest id that may be generated.
-        may_start_alone: Whether the broker begins a cluster if ZooKeeper does not respond. This needs ``broker.id=1``,
+        may_start_alone: Whether the broker begins a cluster if there is no ZooKeeper. This needs ``broker.id=1``,
             so it is true for at most one broker of a cluster.
     """
 
