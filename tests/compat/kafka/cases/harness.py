@@ -153,6 +153,12 @@ class Harness:
             self.request("FindCoordinator", 3, key="first", key_type=1),
             self.request("Metadata", 12, topics=[{"name": "__consumer_offsets", "topic_id": NO_ID}])["topics"],
         )
+        # A broker does not repeat a creation that has timed out, unless it is asked again.
+        wait_until(
+            lambda: not codes([self.request("FindCoordinator", 3, key="first", key_type=kind) for kind in (0, 1)]),
+            TIMEOUT_S,
+            "the coordinators exist",
+        )
         for name in ("__transaction_state", "__consumer_offsets"):
             self.cluster.wait_for_topic(name)
         created = self.create(
