@@ -1,4 +1,4 @@
-"""``cub``: the command of Confluent's images that waits for a service."""
+"""The command ``cub`` of Confluent's images, which waits for a service."""
 
 import argparse
 import asyncio
