@@ -32,7 +32,7 @@ class KafkaService(HostsService):
     """
 
     name = "kafka"
-    leader_role = "controller"
+    leader_roles = ("controller",)
 
     def _run(self, work: Callable[[KafkaClient], Awaitable[Value]], extra_seconds: float = 0.0) -> Value:
         password = self._credentials.get("password")

@@ -138,8 +138,8 @@ class Service:
     """The service's name in the service table."""
     needs: ClassVar[tuple[str, ...]] = ()
     """The other services that must run with it."""
-    leader_role: ClassVar[str] = "leader"
-    """The role that ``quorate status`` shows for the leader."""
+    leader_roles: ClassVar[tuple[str, ...]] = ("leader", "standalone")
+    """The roles that ``quorate status`` shows for the leader."""
 
     def __init__(self, parts: Parts) -> None:
         self._parts = parts
@@ -192,7 +192,7 @@ class Service:
         return [
             member
             for member in self.members
-            if rows[member.name]["role"] == self.leader_role and 2 * rows[member.name]["lost"] < len(self.members)
+            if rows[member.name]["role"] in self.leader_roles and 2 * rows[member.name]["lost"] < len(self.members)
         ]
 
     @property

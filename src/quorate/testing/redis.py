@@ -59,7 +59,7 @@ class RedisService(_RespService):
     """The Redis servers. ``leader`` is the server that considers itself the master."""
 
     name = "redis"
-    leader_role = "master"
+    leader_roles = ("master",)
 
     def env(self) -> dict[str, str]:
         """Return ``REDIS_HOSTS``, which begins with the first master, and those that apply of the following.

@@ -372,6 +372,12 @@ def test_advance_is_unsupported_for_redis_and_sentinel() -> None:
             cluster.sentinel.advance(1)
 
 
+def test_a_single_member_is_the_leader() -> None:
+    with Cluster(zookeeper=1, kafka=1) as cluster:
+        for service in (cluster.zookeeper, cluster.kafka):
+            assert (service.leader, service.followers) == (service[1], [])
+
+
 def test_a_store_without_zookeeper_names_its_leader() -> None:
     with Cluster(kv=Kv(token="secret")) as cluster:
         url, peer = f"http://{cluster.kv.consul}/v1", cluster.kv[1].ports["peer"]
