@@ -115,7 +115,7 @@ class Container:
             yield
             # An engine signals only the first process, so no shell may stand between buildah and the server.
             first = process.pid
-            while Path(f"/proc/{first}/exe").resolve().name == "buildah":
+            while Path(f"/proc/{first}/cmdline").read_bytes().startswith(b"buildah"):
                 (first,) = (pid for pid in self._processes() if status_of(pid, "PPid") == first)
             assert status_of(first, "Uid") == user
             os.kill(first, signal.SIGTERM)
@@ -159,7 +159,7 @@ def test_the_kafka_image_serves_and_has_the_originals_commands(
         del producer
     consume = f"/opt/kafka/bin/kafka-console-consumer.sh {server} --topic t --from-beginning --max-messages 1"
     with kafka.serving(tmp_path / "second.log", check, 1000):
-        assert kafka.shell(consume) == "apples\n"
+        assert kafka.shell(f"{consume} --timeout-ms 180000") == "apples\n"
     with kafka.serving(tmp_path / "third.log", check, 1000, "bin/kafka-server-start.sh", "config/server.properties"):
         assert kafka.shell(f"/opt/bitnami/kafka/bin/kafka-topics.sh {server} --list") == "t\n"
     kafka.shell(f"for name in {' '.join(TOOLS)}; do command -v $name || command -v $name.sh; done; ! command -v gcc")
@@ -169,7 +169,8 @@ def test_the_zookeeper_image_serves_and_has_the_originals_commands(
     buildah: Buildah, network: Network, tmp_path: Path
 ) -> None:
     (tmp_path / "data").mkdir()
-    options = [f"--volume={tmp_path}/data:/data", "--env=ZOO_4LW_COMMANDS_WHITELIST=ruok"]
+    # buildah 1.28 may prefer its own volume to a bind mount. Bitnami's folder has none.
+    options = [f"--volume={tmp_path}/data:/bitnami/zookeeper/data", "--env=ZOO_4LW_COMMANDS_WHITELIST=ruok"]
     zookeeper = Container(buildah, "zookeeper", network, options)
     assert zookeeper.run("zkServer.sh", "status").returncode == 1
     with zookeeper.serving(tmp_path / "log", ["zkServer.sh", "status"], 1000):
