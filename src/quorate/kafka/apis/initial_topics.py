@@ -77,7 +77,8 @@ class ReplicationFitter:
     """A ``MetadataListener`` that gives internal topics a replica per broker, up to three.
 
     It sets the replication factors of their CreateTopics ``entries``. A client may cause a topic to be created before
-    the other brokers have joined, so it also adds replicas to the partitions that this broker leads.
+    the other brokers have joined, so it also adds replicas to the partitions that this broker leads. It leaves a
+    partition to the operator once it has seen a reassignment remove one of its replicas.
     """
 
     def __init__(self, env: Environment, node_id: int, metadata: MetadataSource, entries: Iterable[Message]) -> None:
@@ -86,6 +87,8 @@ class ReplicationFitter:
         self._image = metadata.image
         self._controllers = metadata.controllers
         self._entries = {entry["name"]: entry for entry in entries}
+        self._seen: dict[tuple[bytes, int], set[int]] = {}
+        """All replicas that each partition has had, by topic id and number."""
         self._serves = False
         self._in_flight = False
 
@@ -99,8 +102,11 @@ class ReplicationFitter:
 
     def metadata_changed(self, image: MetadataImage, delta: MetadataDelta) -> None:
         if delta.is_snapshot or delta.brokers or not self._entries.keys().isdisjoint(delta.topics):
-            for entry in self._entries.values():
+            for name, entry in self._entries.items():
                 entry["replication_factor"] = min(max(len(image.brokers), 1), _INTERNAL_REPLICAS)
+                if (topic := image.topics.get(name)) is not None:
+                    for number, state in enumerate(topic.partitions):
+                        self._seen.setdefault((topic.id, number), set()).update(state.replicas)
             self._add_replicas()
 
     def _add_replicas(self) -> None:
@@ -115,10 +121,15 @@ class ReplicationFitter:
 
     def _assignments(self, name: str) -> list[Message]:
         """Return the new replicas of the partitions that this broker leads, if they have too few."""
-        topic = self._image.topics.get(name)
-        active = sorted(each.id for each in self._image.brokers.values() if not each.fenced and not each.shutting_down)
+        topic, brokers = self._image.topics.get(name), self._image.brokers
+        if topic is None:
+            return []
+        active = sorted(each.id for each in brokers.values() if not each.fenced and not each.shutting_down)
         rows = []
-        for number, state in enumerate(topic.partitions if topic is not None else ()):
+        for number, state in enumerate(topic.partitions):
+            # An operator has removed a replica, or has unregistered its broker, which no assignment may name.
+            if not self._seen.get((topic.id, number), set()) <= brokers.keys() & state.replicas:
+                continue
             spare = [broker for broker in active if broker not in state.replicas]
             is_short = len(state.replicas) < _INTERNAL_REPLICAS
             if state.leader == self._node_id and is_short and spare and not state.adding and not state.removing:

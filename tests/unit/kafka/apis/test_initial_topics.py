@@ -1,5 +1,8 @@
 """Internal topics whose replication factors follow the number of brokers, in virtual time."""
 
+import logging
+
+import pytest
 from tests.support.kafka_nodes import Client, Nodes
 
 from quorate.kafka.config.server import ServerConfig
@@ -44,3 +47,31 @@ def test_topic_that_was_created_before_the_other_brokers_joined_grows_to_three_r
     nodes.serve()
     nodes.advance(5)
     assert (nodes.copies(OFFSETS_TOPIC), nodes.copies(STATE_TOPIC)) == ({(3, 3)}, {(1, 1)})
+
+
+def with_offsets_on_two_brokers() -> GrowingCluster:
+    nodes = GrowingCluster()
+    nodes.start(2)
+    nodes.serve()
+    Client(nodes, 1).request(Api.FIND_COORDINATOR, 3, key="k", key_type=0)
+    nodes.until(lambda: nodes.copies(OFFSETS_TOPIC) == {(2, 2)})
+    return nodes
+
+
+def test_reassignment_that_drains_a_running_broker_is_not_undone() -> None:
+    nodes = with_offsets_on_two_brokers()
+    topics = [{"name": OFFSETS_TOPIC, "partitions": [{"partition_index": each, "replicas": [1]} for each in range(4)]}]
+    Client(nodes, 1).request(Api.ALTER_PARTITION_REASSIGNMENTS, 0, timeout_ms=1000, topics=topics)
+    nodes.advance(5)
+    assert nodes.copies(OFFSETS_TOPIC) == {(1, 1)}
+
+
+def test_unregistered_replica_causes_no_requests_that_must_fail(caplog: pytest.LogCaptureFixture) -> None:
+    nodes = with_offsets_on_two_brokers()
+    nodes.stop(2)
+    assert not Client(nodes, 1).request(Api.UNREGISTER_BROKER, 0, broker_id=2)["error_code"]
+    with caplog.at_level(logging.INFO):
+        nodes.start(3)
+        nodes.serve()
+        nodes.advance(5)
+    assert caplog.text.count("adding replicas") == 0
