@@ -147,10 +147,7 @@ class Rendezvous:
     async def _try_to_enter(self, token: str) -> Identity:
         view = await self._read()
         node_id = self._choose_id(view, token)
-        own = view.running.get(node_id)
-        if own is not None and own.token != token and await _accepts(own.controller):
-            raise self._error(f"another broker with the id {node_id} is running at {own.controller}")
-        _require_free(view, node_id, token)
+        await self._require_free(view, node_id, token, "")
         if await self._hold(view, node_id, _Presence(token, "", "")):
             raise _RetryError
         if all(each in view.running and not view.running[each].cluster_id for each in view.members):
@@ -235,7 +232,7 @@ class Rendezvous:
         for node_id, presence in view.running.items():
             if presence.cluster_id == own.cluster_id and presence.controller:
                 self.addresses[node_id] = split_host_port(presence.controller)
-        _require_free(view, own.node_id, own.token)
+        await self._require_free(view, own.node_id, own.token, controller)
         members = {**dict.fromkeys(voters, ""), **view.members, own.node_id: self._listeners}
         if members != view.members:
             await self._write(self._set_cluster(view, own.cluster_id, members))
@@ -292,6 +289,17 @@ class Rendezvous:
             )
         except (ValueError, TypeError, KeyError, AttributeError):
             raise self._error(f"{self._root} has content that no broker has written: delete it") from None
+
+    async def _require_free(self, view: _View, node_id: int, token: str, controller: str) -> None:
+        """Raise ConfigError if another broker with this id responds, and _RetryError if one only holds its znode."""
+        found = view.running.get(node_id)
+        if found is None or view.stats[node_id].ephemeral_owner == self._client.session_id:
+            return
+        # A broker on a copy of this broker's directory has the same token.
+        if found.controller != controller and await _accepts(found.controller):
+            raise self._error(f"another broker with the id {node_id} is running at {found.controller}")
+        if found.token != token:
+            raise _RetryError(f"the end of the session of another process with the broker id {node_id}")
 
     def _set_cluster(self, view: _View, cluster_id: str, members: Mapping[int, str]) -> Request:
         content = json.dumps({"cluster_id": cluster_id, "members": members}).encode()
@@ -352,12 +360,6 @@ class Rendezvous:
 
     def _error(self, message: str) -> QuorateError:
         return self._settings.connect.error(message)
-
-
-def _require_free(view: _View, node_id: int, token: str) -> None:
-    """Raise _RetryError if another broker holds the znode of this id."""
-    if node_id in view.running and view.running[node_id].token != token:
-        raise _RetryError(f"the end of the session of another process with the broker id {node_id}")
 
 
 def _new_cluster_id() -> str:

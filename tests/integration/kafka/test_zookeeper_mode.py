@@ -22,6 +22,8 @@ from tests.support.processes import (
     why_no_apache,
 )
 
+from quorate.node.kafka_zookeeper import IDENTITY
+
 pytestmark = pytest.mark.slow
 
 TIMEOUT_S = 180.0
@@ -232,6 +234,16 @@ def test_later_broker_waits_for_the_first_and_a_duplicate_is_refused(deployment:
     assert second.metadata(2).cluster_id == cluster_id
     deployment.registration(2)
     deployment.broker(BROKER_ID=2, **shared).assert_refused("another broker with the id 2 is running")
+
+
+def test_copy_of_a_running_broker_is_refused(deployment: Deployment, tmp_path: Path) -> None:
+    deployment.zookeeper.start()
+    first = deployment.broker(ZOOKEEPER_SESSION_TIMEOUT_MS=40_000)  # No stall may end its session.
+    deployment.registration(1001)
+    (tmp_path / "copy").mkdir()
+    shutil.copy(first.data / IDENTITY, tmp_path / "copy")
+    deployment.broker(LOG_DIRS=tmp_path / "copy").assert_refused("another broker with the id 1001 is running")
+    first.metadata()
 
 
 def test_broker_1_starts_without_zookeeper_and_stops_if_that_has_another_cluster(deployment: Deployment) -> None:
