@@ -4,7 +4,7 @@
 the ephemeral ``/quorate-kafka/ID``. A broker with data never changes its cluster. An empty broker does one of these:
 
 - It begins a cluster if there is none, or if every member is running with empty directories.
-- It joins the cluster if it can connect to a member that has data.
+- It joins the cluster if it can connect to a member that has the metadata.
 - Otherwise it waits.
 
 Nothing is written to a ZooKeeper that Apache Kafka uses.
@@ -59,11 +59,15 @@ class Identity(NamedTuple):
 
 
 class _Presence(NamedTuple):
-    """A broker's ephemeral znode. ``cluster_id`` is empty until it has one, and ``controller`` until it listens."""
+    """A broker's ephemeral znode. ``cluster_id`` is empty until it has one, and ``controller`` until it listens.
+
+    A broker that has joined may have no metadata until it ``is_voter``.
+    """
 
     token: str
     cluster_id: str
     controller: str
+    is_voter: bool = False
 
 
 class _View(NamedTuple):
@@ -174,12 +178,12 @@ class Rendezvous:
         return [*held, *replaced, unused][0]
 
     async def _require_member(self, view: _View, node_id: int) -> None:
-        """Raise _RetryError unless a member responds. Its znode proves nothing, because it outlives a crash."""
+        """Raise _RetryError unless a voter responds. Its znode proves nothing, because it outlives a crash."""
         others = sorted(view.members.keys() - {node_id})
         addresses = {
             each: presence.controller
             for each, presence in view.running.items()
-            if each in others and presence.cluster_id == view.cluster_id and presence.controller
+            if each in others and presence.cluster_id == view.cluster_id and presence.is_voter
         }
         for each, address in addresses.items():
             if await _accepts(address):
@@ -189,9 +193,16 @@ class Rendezvous:
         if addresses:
             listed = ", ".join(f"{each} at {address}" for each, address in addresses.items())
             raise _RetryError(f"a connection to one of the brokers {listed}")
+        if absent := [each for each in others if each not in view.running]:
+            raise _RetryError(
+                f"one of the brokers {', '.join(map(str, absent))}, which have the metadata of the cluster"
+                f" {view.cluster_id}. If they are gone for good, run `deleteall {self._root}` in {self._name}"
+            )
+        joined = [each for each in others if view.running[each].cluster_id]
         raise _RetryError(
-            f"one of the brokers {', '.join(map(str, others))}, which have the metadata of the cluster"
-            f" {view.cluster_id}. If they are gone for good, run `deleteall {self._root}` in {self._name}"
+            f"a broker with the metadata of the cluster {view.cluster_id}. All its brokers run, but none has that yet."
+            " If this lasts, restore the lost directories, or begin a new cluster: empty the log directories of the"
+            f" brokers {', '.join(map(str, joined))}, and restart them"
         )
 
     # ---- a broker with data
@@ -236,13 +247,19 @@ class Rendezvous:
         members = {**dict.fromkeys(voters, ""), **view.members, own.node_id: self._listeners}
         if members != view.members:
             await self._write(self._set_cluster(view, own.cluster_id, members))
-        await self._hold(view, own.node_id, _Presence(own.token, own.cluster_id, controller))
+        is_voter = own.node_id in voters
+        await self._hold(view, own.node_id, _Presence(own.token, own.cluster_id, controller, is_voter))
         if registration is not None:
             path = f"{self._settings.chroot}/brokers/ids/{own.node_id}"
             (found,) = await self._send(requests.exists(path, watch=True))
             if found.value is None or found.value.ephemeral_owner != self._client.session_id:
                 await self._create_parents(path)
                 await self._replace(path, json.dumps(registration, separators=(",", ":")).encode(), found.value)
+        if not is_voter:
+            raise _RetryError(
+                f"the quorum of the cluster {own.cluster_id} to add this broker. If the other brokers have lost their"
+                " data, empty this broker's log directories too, and restart it"
+            )
 
     async def _local_host(self) -> str:
         for host, port in self._settings.servers:

@@ -22,6 +22,7 @@ from tests.support.processes import (
     why_no_apache,
 )
 
+from quorate.node.kafka_rendezvous import Identity
 from quorate.node.kafka_zookeeper import IDENTITY
 
 pytestmark = pytest.mark.slow
@@ -234,6 +235,21 @@ def test_later_broker_waits_for_the_first_and_a_duplicate_is_refused(deployment:
     assert second.metadata(2).cluster_id == cluster_id
     deployment.registration(2)
     deployment.broker(BROKER_ID=2, **shared).assert_refused("another broker with the id 2 is running")
+
+
+def test_brokers_say_what_to_do_if_the_metadata_is_lost_during_a_join(deployment: Deployment, tmp_path: Path) -> None:
+    deployment.zookeeper.start()
+    first = deployment.broker(BROKER_ID=1)
+    lost_id = first.metadata().cluster_id
+    assert first.process.stop() == 0
+    first.lose_data()
+    (tmp_path / "broker-2").mkdir()
+    (tmp_path / "broker-2" / IDENTITY).write_text(json.dumps(Identity(2, lost_id, [1], "token")._asdict()))
+    second = deployment.broker(BROKER_ID=2)
+    second.wait_for_log("If the other brokers have lost their data, empty this broker's log directories")
+    first.start().wait_for_log("empty the log directories of the brokers 2")
+    second.lose_data()
+    assert second.start().metadata(2).cluster_id == first.metadata(2).cluster_id != lost_id
 
 
 def test_copy_of_a_running_broker_is_refused(deployment: Deployment, tmp_path: Path) -> None:
