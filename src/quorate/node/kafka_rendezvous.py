@@ -312,8 +312,9 @@ class Rendezvous:
         found = view.running.get(node_id)
         if found is None or view.stats[node_id].ephemeral_owner == self._client.session_id:
             return
-        # A broker on a copy of this broker's directory has the same token.
-        if found.controller != controller and await _accepts(found.controller):
+        # A broker on a copy of this broker's directory has the same token. This host's address may have changed.
+        is_own_port = found.controller.rpartition(":")[2] == controller.rpartition(":")[2]
+        if not is_own_port and await _accepts(found.controller):
             raise self._error(f"another broker with the id {node_id} is running at {found.controller}")
         if found.token != token:
             raise _RetryError(f"the end of the session of another process with the broker id {node_id}")
