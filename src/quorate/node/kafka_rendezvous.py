@@ -314,9 +314,10 @@ class Rendezvous:
             return
         # A broker on a copy of this broker's directory has the same token. This host's address may have changed.
         is_own_port = found.controller.rpartition(":")[2] == controller.rpartition(":")[2]
-        if not is_own_port and await _accepts(found.controller):
+        is_running = False if is_own_port else await _accepts(found.controller)
+        if is_running:
             raise self._error(f"another broker with the id {node_id} is running at {found.controller}")
-        if found.token != token:
+        if is_running is None or found.token != token:
             raise _RetryError(f"the end of the session of another process with the broker id {node_id}")
 
     def _set_cluster(self, view: _View, cluster_id: str, members: Mapping[int, str]) -> Request:
@@ -397,14 +398,16 @@ def _unpack(data: bytes) -> _Presence:
     return presence
 
 
-async def _accepts(address: str) -> bool:
-    """Return whether a TCP connection to ``address`` succeeds. It may be empty."""
+async def _accepts(address: str) -> bool | None:
+    """Return whether a TCP connection to ``address`` succeeds, or None if it times out. The address may be empty."""
     if not address:
         return False
     host, port = split_host_port(address)
     try:
         async with asyncio.timeout(_PROBE_TIMEOUT_S):
             _, writer = await resolver.connect(host, lambda ip: asyncio.open_connection(ip, port))
+    except TimeoutError:
+        return None
     except OSError:
         return False
     writer.close()
