@@ -240,7 +240,7 @@ def test_later_broker_waits_for_the_first_and_a_duplicate_is_refused(deployment:
 def test_brokers_say_what_to_do_if_the_metadata_is_lost_during_a_join(deployment: Deployment, tmp_path: Path) -> None:
     deployment.zookeeper.start()
     first = deployment.broker(BROKER_ID=1)
-    lost_id = first.metadata().cluster_id
+    lost_id = str(first.metadata().cluster_id)
     assert first.process.stop() == 0
     first.lose_data()
     (tmp_path / "broker-2").mkdir()
