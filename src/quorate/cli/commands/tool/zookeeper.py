@@ -3,7 +3,7 @@
 import argparse
 import asyncio
 import os
-import shlex
+import re
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
@@ -13,10 +13,12 @@ from quorate.cli import connection, output
 from quorate.cli.commands.tool.common import TIMEOUT_S, Parser, with_ports, write
 from quorate.common.address import join_host_port
 from quorate.errors import QuorateError, UsageError
-from quorate.inspection.errors import AlreadyExistsError, NotFoundError, UnreachableError
+from quorate.inspection.errors import AlreadyExistsError, NotEmptyError, NotFoundError, UnreachableError
 from quorate.inspection.zookeeper import ZooKeeperClient
 
 _COMMANDS: Final = "ls PATH, get PATH, create PATH [DATA], set PATH DATA, delete PATH, deleteall PATH, quit"
+_WORD: Final = re.compile(r""""([^"]*)"|'([^']*)'|(\S+)""")
+"""A word of a command. Quotes inside a word are data, as in JSON, and so are backslashes."""
 
 
 def server(words: Sequence[str]) -> int:
@@ -65,30 +67,30 @@ def _run(parser: Parser, words: Sequence[str]) -> int:
         write(f"Connecting to {arguments.server}")
         async with ZooKeeperClient(with_ports(arguments.server)) as client:
             if arguments.command:
-                return await _status(client, shlex.join(arguments.command))
+                return await _status(client, arguments.command)
             status = 0
             async for lines in connection.input_lines():
                 for line in filter(None, (os.fsdecode(each).strip() for each in lines)):
                     if line == "quit":
                         return status
-                    status = await _status(client, line)
+                    status = await _status(client, ["".join(groups) for groups in _WORD.findall(line)])
                     sys.stdout.flush()
             return status
 
     return asyncio.run(work())
 
 
-async def _status(client: ZooKeeperClient, line: str) -> int:
+async def _status(client: ZooKeeperClient, words: Sequence[str]) -> int:
     """Run one command, print its result or its error, and return its exit status."""
-    words: list[str] = []
     try:
-        words = shlex.split(line)
         await _execute(client, words)
     except NotFoundError:
         write(f"Node does not exist: {words[1]}", error=True)
     except AlreadyExistsError:
         write(f"Node already exists: {words[1]}", error=True)
-    except (QuorateError, ValueError) as error:
+    except NotEmptyError:
+        write(f"Node not empty: {words[1]}", error=True)
+    except QuorateError as error:
         write(str(error), error=True)
     else:
         return 0
