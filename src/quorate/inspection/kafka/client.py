@@ -253,9 +253,9 @@ class KafkaClient:
 
     # ---- groups
 
-    async def group_ids(self) -> list[str]:
-        """Return the ids of all groups, sorted."""
-        return await self.retry(lambda: groups.list_ids(self._connections))
+    async def group_ids(self, *, only_consumers: bool = False) -> list[str]:
+        """Return the ids of all groups, sorted. ``only_consumers`` omits others, such as share and Connect groups."""
+        return await self.retry(lambda: groups.list_ids(self._connections, only_consumers))
 
     async def groups(self, *, ids: Sequence[str] | None = None, limit: int | None = 1000) -> list[Group]:
         """Return the first ``limit`` groups of ``ids``, by default of all, with their members and lag."""

@@ -20,10 +20,11 @@ async def _listed(connections: Connections, address: str) -> list[Message]:
     return rows
 
 
-async def list_ids(connections: Connections) -> list[str]:
+async def list_ids(connections: Connections, only_consumers: bool) -> list[str]:
     await connections.metadata([])
     listed = await gather(_listed(connections, address) for address in connections.brokers.values())
-    return sorted({row["group_id"] for rows in listed for row in rows})
+    found = (row for rows in listed for row in rows if not only_consumers or row["protocol_type"] in ("", "consumer"))
+    return sorted({row["group_id"] for row in found})
 
 
 async def _coordinator(connections: Connections, group: str) -> Message:

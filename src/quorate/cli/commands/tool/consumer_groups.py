@@ -2,7 +2,8 @@
 
 import argparse
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 
 from quorate.cli.commands import group as group_command
 from quorate.cli.commands.tool.common import Parser, connect, only_with, write
@@ -39,26 +40,30 @@ def main(words: Sequence[str]) -> int:
             raise UsageError("--reset-offsets requires --to-earliest, --to-latest, --to-offset or --shift-by")
         if not (arguments.execute or arguments.dry_run):
             write("WARN: No action will be performed as the --execute option is missing.", error=True)
-    try:
+    with _printing_errors():
         asyncio.run(_run(arguments))
+    return 0
+
+
+@contextmanager
+def _printing_errors() -> Iterator[None]:
+    try:
+        yield
     except InspectionError as error:
         write("", f"Error: Executing consumer group command failed due to {error}")
-    return 0
 
 
 async def _run(arguments: argparse.Namespace) -> None:
     async with connect(arguments) as client:
         if arguments.action == "list":
-            write(*await client.group_ids())
+            write(*await client.group_ids(only_consumers=True))
             return
-        ids = sorted(set(arguments.group or await client.group_ids()))
+        ids = sorted(set(arguments.group or await client.group_ids(only_consumers=True)))
         if arguments.action == "describe":
             for id in ids:
                 _describe(await client.group(id))
         elif arguments.action == "delete":
-            for id in ids:
-                await client.delete_group(id)
-            write(f"Deletion of requested consumer groups ({', '.join(map(repr, ids))}) was successful.")
+            await _delete(client, ids)
         else:
             await _reset(client, ids, arguments)
 
@@ -90,11 +95,30 @@ def _describe(group: Group) -> None:
         _table({"GROUP": 15, "TOPIC": 15, "PARTITION": 10, **dict.fromkeys(columns, 15)}, rows)
 
 
+async def _delete(client: KafkaClient, ids: Sequence[str]) -> None:
+    deleted = []
+    for id in ids:
+        with _printing_errors():
+            await client.delete_group(id)
+            deleted.append(repr(id))
+    if len(deleted) == len(ids):
+        write(f"Deletion of requested consumer groups ({', '.join(deleted)}) was successful.")
+    elif deleted:
+        write("", f"These consumer groups were deleted successfully: {', '.join(deleted)}")
+
+
 async def _reset(client: KafkaClient, ids: Sequence[str], arguments: argparse.Namespace) -> None:
-    selection, (target, value) = group_command.selection(arguments.topic or ()), group_command.reset_target(arguments)
-    rows = [
-        (id, reset.topic, reset.partition, reset.new_offset)
-        for id in ids
-        for reset in await client.reset_offsets(id, target, value, selection=selection, dry_run=not arguments.execute)
-    ]
+    target, value = group_command.reset_target(arguments)
+    rows = []
+    for id in ids:
+        with _printing_errors():
+            # --all-topics means the partitions with a committed offset, and not the other ones of their topics.
+            topics = arguments.topic or [
+                (each.topic, [each.partition])
+                for each in (await client.group(id)).offsets
+                if each.committed is not None
+            ]
+            selection = group_command.selection(topics)
+            resets = await client.reset_offsets(id, target, value, selection=selection, dry_run=not arguments.execute)
+            rows += [(id, reset.topic, reset.partition, reset.new_offset) for reset in resets]
     _table({"GROUP": 15, "TOPIC": 15, "PARTITION": 10, "NEW-OFFSET": 0}, rows)
