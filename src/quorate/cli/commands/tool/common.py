@@ -7,7 +7,7 @@ import re
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
-from typing import Final, NoReturn, TypeVar
+from typing import Any, Final, NoReturn, TypeVar
 
 from quorate.common import properties
 from quorate.common.address import split_host_port
@@ -28,8 +28,26 @@ BROKER: Final = 4
 _POLL_S: Final = 0.25
 
 
+class _StoreOnce(argparse.Action):
+    """Stores an option's value. As in Kafka's tools, a second one is an error, and does not replace the first."""
+
+    _seen = False
+
+    def __call__(
+        self, parser: argparse.ArgumentParser, namespace: argparse.Namespace, values: object, option: str | None = None
+    ) -> None:
+        if self._seen:
+            raise argparse.ArgumentError(self, "expected only once")
+        self._seen = True
+        setattr(namespace, self.dest, values)
+
+
 class Parser(argparse.ArgumentParser):
     """A parser that raises UsageError, also for the original's options that the tool does not carry out."""
+
+    def __init__(self, prog: str, **options: Any) -> None:
+        super().__init__(prog, **options)
+        self.register("action", None, _StoreOnce)
 
     def error(self, message: str) -> NoReturn:
         raise UsageError(f"{message}; --help lists what Quorate's version of this tool supports")
