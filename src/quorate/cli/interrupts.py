@@ -17,7 +17,12 @@ INTERRUPTED = 130
 
 
 def end_at_once() -> None:
-    """Make Ctrl-C exit the program, unless SIGINT was ignored at start-up (``nohup``, or ``&`` in a script)."""
+    """Make Ctrl-C exit the program, unless SIGINT was ignored at start-up (``nohup``, or ``&`` in a script).
+
+    A container's first process also needs a handler for SIGTERM, because the kernel does not end it by default.
+    """
+    if os.getpid() == 1:
+        signal.signal(signal.SIGTERM, _end)
     if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
         signal.signal(signal.SIGINT, _end)
 
@@ -26,7 +31,7 @@ def _end(number: int, frame: object) -> None:
     # The flush fails if the signal interrupted a write, or if the reader has exited.
     with suppress(Exception):
         sys.stdout.flush()
-    os._exit(INTERRUPTED)
+    os._exit(128 + number)
 
 
 @contextmanager
