@@ -65,6 +65,10 @@ def storage(words: Sequence[str]) -> int:
     return 0
 
 
+def _is_formatted(folder: str) -> bool:
+    return os.path.exists(os.path.join(folder, PROPERTIES))
+
+
 async def _format(config: ServerConfig, ignore_formatted: bool) -> None:
     from quorate.kafka.log_dir_checks import StorageDirectories
     from quorate.node.kafka import lock
@@ -74,8 +78,10 @@ async def _format(config: ServerConfig, ignore_formatted: bool) -> None:
     loop = asyncio.get_running_loop()
     paths = dict.fromkeys([*config.log_dirs, config.metadata_dir] if config.controller else config.log_dirs)
     with ExitStack() as stack:
-        for path in paths:
-            stack.callback(os.close, lock(path))
+        # `docker compose up` repeats an init container while the node runs, and then there is nothing to write.
+        if not all(map(_is_formatted, paths)):
+            for path in paths:
+                stack.callback(os.close, lock(path))
         env = stack.enter_context(closing(AsyncioEnvironment(loop)))
         found = StorageDirectories(env, lambda path: stack.enter_context(closing(FileDisk(path, loop))), config, {})
         folders = {each.path: each for each in (*found.logs, found.metadata) if each is not None}
