@@ -1,10 +1,15 @@
 """``quorate tool`` beside Apache's own tools, on the same servers."""
 
 import json
+import os
 import re
+import signal
+import socket
 import subprocess
+import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
 import pytest
@@ -13,6 +18,7 @@ from tests.support.commands import TIMEOUT_S, Commands
 from tests.support.ensembles import OURS as OUR_ZOOKEEPER
 from tests.support.ensembles import Ensemble
 from tests.support.kafka import OURS, Cluster, Tools, why_no_apache
+from tests.support.kafka_wire import Wire
 from tests.support.processes import free_ports, wait_until
 
 CLASSES = {
@@ -102,6 +108,7 @@ def both(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Both]:
         "kafka-consumer-groups @ --describe --group billing",
         "kafka-consumer-groups @ --reset-offsets --group billing --topic orders --to-latest --dry-run",
         "kafka-consumer-groups @ --reset-offsets --group billing --topic orders:0 --shift-by -1 --dry-run",
+        "kafka-consumer-groups @ --reset-offsets --group billing --all-topics --to-latest --dry-run",
         f"kafka-console-consumer @ --topic orders --partition 0 --offset earliest --max-messages 3 {ALL_FIELDS}",
         "kafka-console-consumer @ --topic orders --partition 0 --offset 1 --max-messages 1",
         "kafka-console-consumer @ --topic orders --partition 0 --timeout-ms 300",
@@ -122,6 +129,8 @@ def test_output_and_status_are_apaches(both: Both, line: str) -> None:
         "kafka-topics @ --create --topic wide --replication-factor 3",
         "kafka-topics @ --create --topic wrong --config no.such=1",
         "kafka-topics @ --alter --topic orders --partitions 1",
+        "kafka-topics @ --create --topic one --topic two",
+        "kafka-configs @ --alter --topic orders --add-config retention.ms=-1 --add-config retention.ms=-1",
         "kafka-configs @ --alter --topic missing --add-config retention.ms=1",
         "kafka-configs @ --alter --broker 1 --add-config log.retention.ms=soon",
         "kafka-consumer-groups @ --describe --group missing",
@@ -163,11 +172,31 @@ def test_groups_are_described_reset_and_deleted(both: Both) -> None:
     both.compare("kafka-consumer-groups @ --delete --group %")
     assert "second" not in both.compare("kafka-consumer-groups @ --list")
     settings = {"bootstrap.servers": both.address, "group.id": "live", "enable.auto.commit": False}
-    with closing(Consumer(settings)) as consumer:
+    with closing(Consumer(settings | {"session.timeout.ms": 300_000})) as consumer:
         consumer.subscribe(["orders"])
         wait_until(lambda: consumer.poll(0.1) is None and bool(consumer.assignment()), TIMEOUT_S, "an assignment")
         consumer.commit(offsets=[TopicPartition("orders", 0, 3)], asynchronous=False)
         assert "rdkafka" in both.compare("kafka-consumer-groups @ --describe --group live")
+        # An active group does not keep the later ones from being changed.
+        both.compare("kafka-consumer-groups @ --reset-offsets --group % --topic orders --to-offset 1 --execute")
+        line = "kafka-consumer-groups @ --group live --group %"
+        reset = both.compare(f"{line} --reset-offsets --topic orders:0 --to-offset 2 --execute", text=False)
+        assert re.search(r"(?s)Error: .*group live: it has members.*second +orders +0 +2", reset)
+        assert "Error: " in both.compare(f"{line} --delete", text=False)
+        assert both.compare("kafka-consumer-groups @ --list") == "billing\nlive\n"
+
+
+def test_all_groups_are_only_those_of_consumers(both: Both) -> None:
+    host, port = both.address.split(":")
+    with Wire(host, int(port), TIMEOUT_S) as wire:
+        timeouts = {"session_timeout_ms": 600_000, "rebalance_timeout_ms": 600_000}
+        protocols = [{"name": "default", "metadata": b""}]
+        joined = wire.request(
+            "JoinGroup", 3, group_id="workers", protocol_type="connect", protocols=protocols, **timeouts
+        )
+        assert joined["error_code"] == 0
+    assert "workers" not in both.compare("kafka-consumer-groups @ --list")
+    assert "workers" not in both.ours("kafka-consumer-groups @ --reset-offsets --all-groups --topic orders --to-latest")
 
 
 def test_the_producer_creates_its_topic_and_splits_keys(both: Both) -> None:
@@ -209,6 +238,36 @@ def test_tools_fail_without_a_server(tmp_path: Path) -> None:
         assert (status, message in text) == (1, True), text
 
 
+def test_cub_waits_for_a_schema_registrys_settings() -> None:
+    responses = [(200, b'{"compatibilityLevel":"BACKWARD"}'), (200, b"another server"), (503, b"compatibilityLevel")]
+
+    class Registry(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            status, body = responses.pop()
+            self.wfile.write(b"HTTP/1.0 %d X\r\n\r\n%s" % (status, body))
+
+    with HTTPServer(("127.0.0.1", 0), Registry) as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        try:
+            assert (tool(f"cub sr-ready 127.0.0.1 {server.server_port} 180"), responses) == ((0, ""), [])
+        finally:
+            server.shutdown()
+
+
+def test_sigterm_ends_a_tool_that_is_a_containers_first_process() -> None:
+    first = ["unshare", "--pid", "--kill-child"]
+    if subprocess.run(f"{' '.join(first)} true", shell=True, capture_output=True).returncode:
+        pytest.skip("PID namespaces need root on Linux")
+    with socket.create_server(("127.0.0.1", 0)) as silent, ExitStack() as stack:
+        silent.settimeout(TIMEOUT_S)
+        command = Commands().command("tool", "cub", "sr-ready", "127.0.0.1", str(silent.getsockname()[1]), "3600")
+        parent = stack.enter_context(subprocess.Popen([*first, *command]))
+        stack.callback(parent.kill)
+        stack.enter_context(silent.accept()[0])
+        os.kill(int(subprocess.check_output(["pgrep", "-P", str(parent.pid)])), signal.SIGTERM)
+        assert parent.wait(TIMEOUT_S) == 128 + signal.SIGTERM
+
+
 def test_an_init_container_waits_for_a_node_that_was_formatted(tmp_path: Path) -> None:
     cluster = Cluster(OURS, tmp_path)
     id = tool("kafka-storage random-uuid")[1].strip()
@@ -217,7 +276,7 @@ def test_an_init_container_waits_for_a_node_that_was_formatted(tmp_path: Path) -
     status, text = tool(format)
     assert (status, "is already formatted. Use --ignore-formatted" in text) == (1, True)
     assert tool(f"{format} --ignore-formatted") == (0, "All of the log directories are already formatted.\n")
-    assert f"the cluster id stays {id}" in tool(f"{format} -g -t another")[1]
+    assert f"the cluster id stays {id}" in tool(f"{format.replace(id, 'another')} -g")[1]
     (tmp_path / "client").write_text(f"default.api.timeout.ms={TIMEOUT_S * 1000:.0f}\n")
     options = ("--bootstrap-server", cluster.bootstrap, "--config", str(tmp_path / "client"))
     with ExitStack() as stack:
@@ -226,6 +285,7 @@ def test_an_init_container_waits_for_a_node_that_was_formatted(tmp_path: Path) -
         stack.callback(waiting.kill)
         stack.enter_context(cluster)
         assert waiting.communicate(timeout=TIMEOUT_S)[0] == f"Cluster ID: {id}\n"
+        assert tool(f"{format} -g") == (0, "All of the log directories are already formatted.\n")
         assert tool(f"cub kafka-ready -b {cluster.bootstrap} 1 180") == (0, "")
         assert tool(f"cub kafka-ready -b {cluster.bootstrap} 2 1")[0] == 1
 
@@ -243,6 +303,10 @@ def test_zookeeper_tools_and_brokers_that_are_registered_there(both: Both, tmp_p
         script = f"create /brokers\ncreate /brokers/ids\ncreate /brokers/ids/1 '{json.dumps(broker)}'"
         command = Commands().command("tool", "zookeeper-shell", address)
         subprocess.run(command, input=script, text=True, check=True, timeout=TIMEOUT_S)
+        # As in Apache's shell, quotes count only around a word, and a backslash is an ordinary character.
+        for typed, stored in {'{"a":"b"}': '{"a":"b"}', "it's\\n": "it's\\n", '"a  b"': "a  b", "''": ""}.items():
+            data = f"set /brokers {typed}\nget /brokers".encode()
+            assert Commands().piped(data, "tool", "zookeeper-shell", address).decode().endswith(f"\n{stored}\n")
         assert tool(f"kafka-topics --zookeeper {address} --list --topic orders") == (0, "orders\n")
         assert tool(f"cub kafka-ready -z {address} 1 180") == (0, "")
         for line, (status, text) in {
@@ -251,6 +315,7 @@ def test_zookeeper_tools_and_brokers_that_are_registered_there(both: Both, tmp_p
             "create /a": (1, "Node already exists: /a\n"),
             "set /a c": (0, ""),
             "get /a": (0, "c\n"),
+            "delete /brokers": (1, "Node not empty: /brokers\n"),
             "deleteall /brokers": (0, ""),
             "ls /brokers": (1, "Node does not exist: /brokers\n"),
         }.items():
