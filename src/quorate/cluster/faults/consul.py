@@ -7,7 +7,7 @@ from typing import Final
 from quorate.consul.errors import HttpError
 from quorate.consul.http.go_json import Fields, decode, of_kind
 from quorate.net.http.message import Pending, Request, Response, Router, error_response
-from quorate.runtime.net.request_rules import RequestRules, crash_if_due, refund
+from quorate.runtime.net.request_rules import RequestRules, confirm, crash_if_due, refund
 
 OPERATIONS: Final = {method: method for method in ("GET", "PUT", "POST", "DELETE")}
 ERRORS: Final = ("400", "401", "403", "404", "408", "409", "413", "429", "500", "502", "503", "504")
@@ -45,6 +45,9 @@ def with_faults(rules: RequestRules, router: Router) -> Router:
             pending.cancelled = None
             if response is not None and response.status >= 400 and request.method != "GET":
                 refund(rule, "the server rejected the request")
+                pending.respond(response)
+                return
+            if response is not None and not confirm(rule):
                 pending.respond(response)
                 return
             crash_if_due(rule, committed=rule.after_commit)

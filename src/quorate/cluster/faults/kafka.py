@@ -43,8 +43,9 @@ def parse(image: MetadataImage, frame: bytes, opening: bytes) -> FramedRequest |
 
     def error(name: str, _: bytes) -> bytes | None:
         if header.api is Api.FETCH and "FETCH_SESSION" not in name:
-            return encode_response(header, _fetch_error(message, ErrorCode[name]))
-        response = error_response(header, frame, body, ErrorCode[name])
+            response = _fetch_error(message, ErrorCode[name]) if message["topics"] else None
+        else:
+            response = error_response(header, frame, body, ErrorCode[name])
         return None if response is None else encode_response(header, response)
 
     operation, has_response = OPERATIONS[header.api], message.get("acks") != 0
@@ -54,8 +55,12 @@ def parse(image: MetadataImage, frame: bytes, opening: bytes) -> FramedRequest |
             return False
         return _has_error(decode_response(header.api, header.version, response[4:])[1])
 
+    def can_fail(name: str) -> bool:
+        # A broker reports an error for acks=0 by closing the connection.
+        return not has_response or error(name, b"") is not None
+
     no_op = encode_request(Api.API_VERSIONS, 0, header.correlation_id, header.client_id, {})
-    return FramedRequest(operation, names, frame[4:8], no_op, error, rejected, has_response)
+    return FramedRequest(operation, names, frame[4:8], no_op, error, rejected, has_response, can_fail)
 
 
 def _has_error(message: Message) -> bool:

@@ -27,7 +27,7 @@ class RuleBook:
         self._last_id = 0
         self._rules: dict[int, Rule] = {}
         self._ended: dict[int, int] = {}
-        """The final number of matches of the rules that have ended, but are still listed."""
+        """The final number of faults of the rules that have ended, but are still listed."""
 
     def add(self, fields: Mapping[str, Any]) -> dict[str, Any]:
         """Add a rule, and return its description. Fields that are None or "" count as missing. Raises UsageError."""
@@ -59,7 +59,8 @@ class RuleBook:
         if len(json.dumps([*self._rules.values(), rule])) > _BYTES_MAX:
             raise UsageError(f"the rules would have more than {_BYTES_MAX} bytes; remove some")
         try:
-            open(rule.counter, "xb").close()
+            for counter in (rule.counter, rule.fault_counter):
+                open(counter, "wb").close()
         except OSError as error:
             raise UsageError(f"{rule.counter}: {error.strerror}") from None
         self._last_id = rule.id
@@ -73,13 +74,11 @@ class RuleBook:
     def describe(self) -> list[dict[str, Any]]:
         return [self._describe(rule) for rule in self._rules.values()]
 
-    def _matches(self, rule: Rule) -> int:
-        if rule.id in self._ended:
-            return self._ended[rule.id]
-        return os.path.getsize(rule.counter) if os.path.exists(rule.counter) else 0
+    def _fired(self, rule: Rule) -> int:
+        return self._ended[rule.id] if rule.id in self._ended else _value(rule.fault_counter)
 
     def _describe(self, rule: Rule) -> dict[str, Any]:
-        matches = self._matches(rule)
+        matches = _value(rule.counter)
         words = [rule.action, rule.error, rule.operation, *(f"{name}={text}" for name, text in rule.patterns.items())]
         words += [f"{name}={value}" for name, value in (("ms", rule.ms), ("skip", rule.skip)) if value]
         words += [f"times={rule.times}", "after_commit" * (rule.after_commit and rule.action != "drop_response")]
@@ -87,14 +86,15 @@ class RuleBook:
             "id": rule.id,
             "service": rule.service,
             "rule": " ".join(filter(None, words)),
-            "fired": min(max(matches - rule.skip, 0), rule.times or matches),
+            "fired": self._fired(rule),
             "active": rule.id not in self._ended and (not rule.times or matches < rule.skip + rule.times),
         }
 
     def _end(self, rule: Rule) -> None:
-        self._ended[rule.id] = self._matches(rule)
-        if os.path.exists(rule.counter):
-            os.unlink(rule.counter)
+        self._ended[rule.id] = self._fired(rule)
+        for counter in (rule.fault_counter, rule.counter):
+            if os.path.exists(counter):
+                os.unlink(counter)
 
     def end_all(self) -> None:
         """Stop applying the rules. They stay listed, so that their owners can still check that they fired."""
@@ -112,6 +112,10 @@ class RuleBook:
             removed.append(self._describe(rule))
             del self._rules[rule.id], self._ended[rule.id]
         return removed
+
+
+def _value(counter: str) -> int:
+    return os.path.getsize(counter) if os.path.exists(counter) else 0
 
 
 def _choice(what: str, value: object, choices: Sequence[str]) -> str:

@@ -27,7 +27,7 @@ from quorate.common.disk import File
 from quorate.common.environment import MILLISECOND, Connection, Handler
 from quorate.errors import RemoteProtocolError
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment, _Listener
-from quorate.runtime.net.request_rules import FramedRequest, Parser, RequestRules, Rule, crash_if_due, refund
+from quorate.runtime.net.request_rules import FramedRequest, Parser, RequestRules, Rule, confirm, crash_if_due, refund
 from quorate.runtime.net.stream import Stream
 from quorate.runtime.process.sd_notify import FAULTS
 
@@ -276,6 +276,11 @@ class _Proxy:
         return self._out.size + (0 if self._connection is None else self._connection.queued())
 
 
+def _depends_on_response(rule: Rule, request: FramedRequest) -> bool:
+    """Return whether the fault happens only once the server responds. Without a response, only a crash waits."""
+    return rule.after_commit and (request.has_response or rule.action == "crash")
+
+
 class _FramedProxy(_Proxy):
     """A client's connection whose frames start with their length. It applies the rules for requests.
 
@@ -327,7 +332,10 @@ class _FramedProxy(_Proxy):
             request = self._parse(frame[4:], self._opening)
         except (RemoteProtocolError, struct.error):
             return None  # The server decides about it.
-        if request is None or not (rule := self.faults.rules.fire(self._service, request.operation, request.names)):
+        if request is None:
+            return None
+        rule = self.faults.rules.fire(self._service, request.operation, request.names, request.can_fail)
+        if rule is None:
             return None
         if rule.action == "delay":
             self._held = True
@@ -340,6 +348,8 @@ class _FramedProxy(_Proxy):
         self._ending = not rule.error
         if not rule.after_commit:
             return request.no_op
+        if not _depends_on_response(rule, request):
+            confirm(rule)
         return frame if request.has_response else frame + request.no_op
 
     def _release(self) -> None:
@@ -353,8 +363,7 @@ class _FramedProxy(_Proxy):
     def _end(self, reason: str) -> None:
         self._buffer.clear()
         for rule, request in self._awaited.values():
-            # A request that has no response needs only a crash to happen after its commit.
-            if rule.after_commit and (request.has_response or rule.action == "crash"):
+            if _depends_on_response(rule, request):
                 refund(rule, "the connection was closed first")
         self._awaited.clear()
         super()._end(reason)
@@ -362,13 +371,17 @@ class _FramedProxy(_Proxy):
     def _claim(self, response: bytes) -> tuple[Rule, FramedRequest] | None:
         """Return the rule and the request if the response that starts here gets a fault."""
         awaited = self._awaited.pop(response[4:8], None)
-        if awaited is not None and awaited[0].after_commit and awaited[1].rejected(response):
-            refund(awaited[0], "the server rejected the request")
-            if not awaited[0].error:
-                self._ending = False
-                self.faults.loop.call_soon(self._resume)
-            return None
-        return awaited
+        if awaited is None or not _depends_on_response(*awaited):
+            return awaited
+        rule, request = awaited
+        if request.rejected(response):
+            refund(rule, "the server rejected the request")
+        elif confirm(rule) or not request.has_response:  # The client must not get the response to the no-op.
+            return awaited
+        if not rule.error:
+            self._ending = False
+            self.faults.loop.call_soon(self._resume)
+        return None
 
     def write(self, data: bytes) -> None:
         pieces, at, closing = [], 0, False

@@ -1,7 +1,8 @@
 """The rules that inject faults into single requests, as a member applies them (docs/testing.md).
 
 A rule counts its matches over all members. Each match appends one byte to the rule's file, in the supervisor's private
-directory, and the resulting offset is the number of the match. So the count is shared, and survives a crash.
+directory, and the resulting offset is the number of the match. So the count is shared, and survives a crash. A second
+file counts the faults in the same way, because a fault after the commit happens later than its match, or not at all.
 """
 
 import asyncio
@@ -35,6 +36,11 @@ class Rule(NamedTuple):
     counter: str
     """The path of the file that counts the matches. It is deleted when the rule ends."""
 
+    @property
+    def fault_counter(self) -> str:
+        """The path of the file that counts the faults. It is deleted when the rule ends."""
+        return f"{self.counter}-faults"
+
 
 class FramedRequest(NamedTuple):
     """A request of a protocol whose responses start with a four-byte length and a four-byte request id."""
@@ -50,6 +56,8 @@ class FramedRequest(NamedTuple):
     rejected: Callable[[bytes], bool]
     """Takes the start of the real response. Returns whether the request is a write that the server rejected."""
     has_response: bool = True
+    can_fail: Callable[[str], bool] | None = None
+    """Takes an error's name. Returns whether the client can be given this error. None means that it always can."""
 
 
 Parser = Callable[[bytes, bytes], FramedRequest | None]
@@ -84,24 +92,35 @@ class RequestRules:
         self._delays.pop(release)[1].cancel()
         asyncio.get_running_loop().call_soon(release)
 
-    def fire(self, service: str, operation: str, names: Mapping[str, Sequence[str]]) -> Rule | None:
-        """Count a request, and return the oldest rule that applies to it. Later rules do not count it."""
+    def fire(
+        self,
+        service: str,
+        operation: str,
+        names: Mapping[str, Sequence[str]],
+        can_fail: Callable[[str], bool] | None = None,
+    ) -> Rule | None:
+        """Count a request, and return the oldest rule that applies to it. Later rules do not count it.
+
+        For a fault after the commit, the caller must later call ``confirm`` or ``refund``.
+        """
         for rule in self.active:
             if (rule.service, rule.operation) == (service, operation) and all(
                 any(fnmatchcase(name, pattern) for name in names.get(selector, ()))
                 for selector, pattern in rule.patterns.items()
             ):
-                number = _count(rule) - rule.skip
-                if 0 < number <= (rule.times or number):
+                if rule.error and can_fail is not None and not can_fail(rule.error):
+                    continue
+                number = _count(rule.counter) - rule.skip
+                if 0 < number <= (rule.times or number) and (rule.after_commit or confirm(rule)):
                     log.info("injecting a fault: rule %d, %s for %s", rule.id, rule.action, operation)
                     return rule
         return None
 
 
-def _count(rule: Rule) -> int:
-    """Count a match, and return its number, or 0 if the rule has ended."""
+def _count(counter: str) -> int:
+    """Increment a rule's counter, and return its value, or 0 if the rule has ended."""
     try:
-        descriptor = os.open(rule.counter, os.O_WRONLY | os.O_APPEND)
+        descriptor = os.open(counter, os.O_WRONLY | os.O_APPEND)
     except FileNotFoundError:
         return 0
     try:
@@ -111,8 +130,13 @@ def _count(rule: Rule) -> int:
         os.close(descriptor)
 
 
+def confirm(rule: Rule) -> bool:
+    """Count a fault that is about to happen. Return False if the rule has ended, and the fault must not happen."""
+    return _count(rule.fault_counter) > 0
+
+
 def refund(rule: Rule, reason: str) -> None:
-    """Undo the firing of a rule whose request did not get the fault, so that the next match gets the fault."""
+    """Undo the match of a request that did not get the fault, so that the next match gets the fault."""
     log.info("no fault after all: rule %d, %s", rule.id, reason)
     with suppress(FileNotFoundError):
         matches = os.path.getsize(rule.counter)
