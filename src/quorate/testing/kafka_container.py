@@ -6,6 +6,7 @@ import shlex
 import warnings
 from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
+from types import TracebackType
 from typing import Any, Final, NoReturn, Self
 
 from quorate.cluster.services import HOST, SERVICES
@@ -196,8 +197,15 @@ class KafkaContainer:
     def __enter__(self) -> Self:
         return self.start()
 
-    def __exit__(self, *_: object) -> None:
-        self.stop()
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        """Stop the broker. Raises AssertionError if a fault rule never fired."""
+        try:
+            if error is None and self._cluster is not None and (failure := self._cluster._end_rules()):
+                raise AssertionError(failure)
+        finally:
+            self.stop()
 
     # ---- After the start
 

@@ -2,6 +2,7 @@
 
 import os
 from collections.abc import Callable
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -99,3 +100,12 @@ def test_env_file(tmp_path: Path) -> None:
         path.write_text(f"\n{line}\n")
         with pytest.raises(ConfigError, match=r"\.env:2: expected NAME=VALUE"):
             KafkaContainer().with_env_file(path)
+
+
+@pytest.mark.slow
+def test_a_rule_that_never_fired_fails_the_block() -> None:
+    container = KafkaContainer().start(TIMEOUT_S)
+    with pytest.raises(AssertionError, match="never fired"), ExitStack() as block:  # noqa: PT012
+        block.push(container)
+        container.cluster.kafka.faults.drop_response("Produce")
+    assert container.status == "exited"
