@@ -324,8 +324,8 @@ class ControlServer:
 
     # ---- Network faults
 
-    def open_fault_channel(self, child: Child) -> socket.socket:
-        """Return the child's end of a new fault channel for its next process, with the current state already queued."""
+    def open_fault_channel(self, child: Child) -> tuple[socket.socket, bytes]:
+        """Return the child's end of a new fault channel for its next process, and the state with which that starts."""
         self._hang_up(child)
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
         ours.setblocking(False)
@@ -337,8 +337,8 @@ class ControlServer:
                 self._held[child.name] = int.from_bytes(ours.recv(4))
 
         self._selector.register(ours, selectors.EVENT_READ, lambda _: hear())
-        self._send_state(child.name, ours, self._state(child))
-        return theirs
+        self._sent[child.name] = self._state(child)
+        return theirs, self._sent[child.name]
 
     def _send_state(self, name: str, line: socket.socket, state: bytes) -> None:
         """Replace the file with a member's fault state, and send the member its path. Raises OSError."""

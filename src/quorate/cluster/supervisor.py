@@ -302,8 +302,8 @@ class Supervisor:
         inherited = [self._lock]
         theirs: socket.socket | None = None
         if self._control is not None and self._network and child.ours:
-            theirs = self._control.open_fault_channel(child)
-            environment[FAULTS] = str(theirs.fileno())
+            theirs, state = self._control.open_fault_channel(child)
+            environment[FAULTS] = f"{theirs.fileno()} {state.decode()}"
             inherited.append(theirs.fileno())
         with open(child.log, "ab") as log, theirs or nullcontext():
             try:

@@ -1,11 +1,13 @@
 """Faults per request, through the fixtures, ``quorate fault`` and HTTP."""
 
 import json
+import shutil
 import socket
 import subprocess
 import sys
 import time
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from struct import pack
 from typing import Any
@@ -22,6 +24,7 @@ from quorate.common.address import split_host_port
 from quorate.errors import QuorateError
 from quorate.kafka.protocol import Api, encode_request
 from quorate.testing import Cluster, ClusterError, Kafka
+from quorate.testing.faults import FaultRule
 from quorate.zookeeper.protocol.constants import Code, Op
 
 pytestmark = pytest.mark.slow
@@ -181,23 +184,78 @@ def test_a_rejected_put_is_not_committed(cluster: Cluster) -> None:
         assert [httpx.put(url + query, timeout=TIMEOUT_S).status_code for query in ("?cas=x", "")] == [500, 429]
 
 
-@pytest.mark.parametrize("protocol", ["kafka", "consul"])
-def test_no_crash_is_counted_if_the_client_disconnects_first(cluster: Cluster, protocol: str) -> None:
-    """The request waits for data that never comes."""
+def waiting_read(cluster: Cluster, protocol: str, name: str) -> tuple[socket.socket, FaultRule]:
+    """Send a read that waits for the next write to ``name``, and return once a crash after it is due."""
     if protocol == "kafka":
-        cluster.kafka.produce("abandoned", "first")
-        address, rule = cluster.kafka.hosts, cluster.kafka.faults.crash("Fetch", topic="abandoned", after_commit=True)
-        topics = [{"topic": "abandoned", "partitions": [{"partition": 0, "fetch_offset": 1}]}]
+        cluster.kafka.produce(name, "first")
+        address, rule = cluster.kafka.hosts, cluster.kafka.faults.crash("Fetch", topic=name, after_commit=True)
+        topics = [{"topic": name, "partitions": [{"partition": 0, "fetch_offset": 1}]}]
         request = encode_request(Api.FETCH, 4, 1, "test", {"max_wait_ms": 600_000, "min_bytes": 1, "topics": topics})
     else:
-        address, rule = cluster.kv.consul, cluster.kv.faults.crash("GET", key="abandoned", after_commit=True)
-        request = b"GET /v1/kv/abandoned?index=1000000&wait=10m HTTP/1.1\r\nHost: localhost\r\n\r\n"
-    with socket.create_connection(split_host_port(address), TIMEOUT_S) as client:
-        client.sendall(request)
-        wait_until(lambda: rule.fired == 1, TIMEOUT_S, "the request")
-    wait_until(lambda: rule.fired == 0, TIMEOUT_S, "the disconnection")
+        url = f"http://{cluster.kv.consul}/v1/kv/{name}"
+        httpx.put(url, timeout=TIMEOUT_S).raise_for_status()
+        index = httpx.get(url, timeout=TIMEOUT_S).headers["X-Consul-Index"]
+        address, rule = cluster.kv.consul, cluster.kv.faults.crash("GET", key=name, after_commit=True)
+        request = f"GET /v1/kv/{name}?index={index}&wait=10m HTTP/1.1\r\nHost: localhost\r\n\r\n".encode()
+    client = socket.create_connection(split_host_port(address), TIMEOUT_S)
+    client.sendall(request)
+    wait_until(lambda: not newest_rule_is_active(cluster), TIMEOUT_S, "the request")
+    return client, rule
+
+
+def newest_rule_is_active(cluster: Cluster) -> bool:
+    return bool(cluster._running().control.request("rules")[-1]["active"])
+
+
+@pytest.mark.parametrize("protocol", ["kafka", "consul"])
+def test_no_crash_is_counted_if_the_client_disconnects_first(cluster: Cluster, protocol: str) -> None:
+    client, rule = waiting_read(cluster, protocol, "abandoned")
+    client.close()
+    wait_until(lambda: newest_rule_is_active(cluster), TIMEOUT_S, "the disconnection")
     with pytest.raises(AssertionError, match="never fired"):
         rule.remove()
+
+
+@pytest.mark.parametrize("protocol", ["kafka", "consul"])
+def test_a_rule_that_ends_before_the_response_has_no_effect(cluster: Cluster, protocol: str) -> None:
+    client, rule = waiting_read(cluster, protocol, "outlived")
+    with client:
+        with pytest.raises(AssertionError, match="never fired"):
+            rule.remove()
+        if protocol == "kafka":
+            cluster.kafka.produce("outlived", "second")
+        else:
+            httpx.put(f"http://{cluster.kv.consul}/v1/kv/outlived", content=b"second", timeout=TIMEOUT_S)
+        assert client.recv(1)
+
+
+def test_an_error_passes_over_a_request_without_a_place_for_it() -> None:
+    """An idle consumer's incremental Fetch names no topic, and neither does a producer's first Metadata request."""
+    with running_cluster(kafka=1) as cluster:  # No client of an earlier test can match the rule here.
+        for api in (Api.FETCH, Api.METADATA):
+            rule = cluster.kafka.faults.error(api.name, "NOT_LEADER_OR_FOLLOWER")
+            with socket.create_connection(split_host_port(cluster.kafka.hosts), TIMEOUT_S) as client:
+                client.sendall(encode_request(api, 11, 1, "test", {"topics": []}))
+                assert client.recv(1)
+            with pytest.raises(AssertionError, match="never fired"):
+                rule.remove()
+
+
+def test_a_member_restarts_with_its_faults_after_the_temporary_folder_was_cleaned() -> None:
+    with Cluster(kv=1) as cluster:
+        control, url = cluster._running().control, f"http://{cluster.kv.consul}/v1/status/leader"
+
+        def responds() -> bool:
+            with suppress(httpx.TransportError):
+                return httpx.get(url, timeout=TIMEOUT_S).is_success
+            return False
+
+        cluster.kv[1].delay(100)
+        cluster.kv[1].kill()
+        shutil.rmtree(Path(control.path).parent)
+        control.request("start", member="kv/1")
+        wait_until(responds, TIMEOUT_S, "the restart")
+        assert httpx.get(url, timeout=TIMEOUT_S).elapsed.total_seconds() >= 0.1
 
 
 def test_reset_deletes_a_znode_that_gets_a_child_meanwhile() -> None:

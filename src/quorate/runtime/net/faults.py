@@ -1,8 +1,9 @@
 """Network, clock and request fault injection in a real process, for tests.
 
 The parent passes a socket and names its descriptor in an environment variable (``sd_notify.FAULTS``); only then is this
-module loaded. Each datagram on that socket is the path of a file whose JSON is the new fault state, because a datagram
-on macOS holds only 2 KiB. The process responds with the state's checksum once the state is in effect.
+module loaded. The variable also has the first fault state, so that a restart needs no temporary file. Each datagram on
+the socket is the path of a file whose JSON is the new state, because a datagram on macOS holds only 2 KiB. The process
+responds with the state's checksum once the state is in effect.
 
 Advancing time moves the wall clock and ages what the process has registered (``AsyncioEnvironment.advancing``), such as
 the leases of clients. It does not move ``now()``, so no timeout between members fires.
@@ -45,7 +46,7 @@ _ENDING_TIMEOUT: Final = 5.0
 class Faults:
     """The fault state of this process. ``ports`` are the destination ports that it cannot reach."""
 
-    def __init__(self, environment: AsyncioEnvironment, line: socket.socket) -> None:
+    def __init__(self, environment: AsyncioEnvironment, line: socket.socket, first_state: bytes) -> None:
         self.loop = loop = environment.loop
         self._environment = environment
         self.advanced_ms = -1
@@ -63,6 +64,7 @@ class Faults:
         self._unacknowledged = b""
         line.setblocking(False)
         loop.add_reader(line, self._receive)
+        self._apply(first_state)
         self._receive()
 
     def _receive(self) -> None:
@@ -72,15 +74,18 @@ class Faults:
                     message = file.read()
             except (BlockingIOError, ConnectionResetError, FileNotFoundError):  # the last two after the parent's exit
                 return
-            state = json.loads(message)
-            self.ports, self.clients = frozenset(state["ports"]), state["clients"]
-            self.delay = state["delay_ms"] / 1000
-            self.rules.update([Rule(*fields) for fields in state["rules"]])
-            self._advance(state["advanced_ms"], state["elapsed_ms"])
-            for gate in list(self.gates):
-                gate.changed()
-            self._unacknowledged = zlib.crc32(message).to_bytes(4)
-            self._acknowledge(self.loop.time() + _ENDING_TIMEOUT)
+            self._apply(message)
+
+    def _apply(self, message: bytes) -> None:
+        state = json.loads(message)
+        self.ports, self.clients = frozenset(state["ports"]), state["clients"]
+        self.delay = state["delay_ms"] / 1000
+        self.rules.update([Rule(*fields) for fields in state["rules"]])
+        self._advance(state["advanced_ms"], state["elapsed_ms"])
+        for gate in list(self.gates):
+            gate.changed()
+        self._unacknowledged = zlib.crc32(message).to_bytes(4)
+        self._acknowledge(self.loop.time() + _ENDING_TIMEOUT)
 
     def _acknowledge(self, deadline: float) -> None:
         """Confirm the newest state once the expiries caused by advancing time have completed."""
@@ -419,9 +424,10 @@ class FaultyEnvironment(AsyncioEnvironment):
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         super().__init__(loop)
-        line = socket.socket(fileno=int(os.environ.pop(FAULTS)))
+        descriptor, _, state = os.environ.pop(FAULTS).partition(" ")
+        line = socket.socket(fileno=int(descriptor))
         line.set_inheritable(False)
-        self.faults = Faults(self, line)
+        self.faults = Faults(self, line, state.encode())
         self.request_rules = self.faults.rules
 
     def wall_ms(self) -> int:

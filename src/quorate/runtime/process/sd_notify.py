@@ -12,7 +12,7 @@ from quorate.common.environment import Environment, Timer
 SOCKET = "NOTIFY_SOCKET"
 WATCHDOG = "WATCHDOG_USEC"
 FAULTS = "QUORATE_FAULTS"
-"""Quorate's own variable: the descriptor on which a process receives injected faults (``runtime.net.faults``)."""
+"""Quorate's own variable: a descriptor for injected faults, a space, and their first state (``runtime.net.faults``)."""
 _WATCHDOG_PID = "WATCHDOG_PID"
 _MICROSECOND = 1_000
 ELECTING = "electing"
