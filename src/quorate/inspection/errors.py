@@ -27,5 +27,9 @@ class NotEmptyError(InspectionError):
     """The znode to delete has children."""
 
 
+class NoOffsetError(InspectionError):
+    """The group has no committed offset to shift."""
+
+
 class VersionMismatchError(InspectionError):
     """The object has changed since it was read, so nothing was written."""

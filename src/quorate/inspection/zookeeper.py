@@ -58,11 +58,12 @@ _SRVR_MAX: Final = 64 << 10
 
 @dataclass(frozen=True)
 class Znode:
-    """A znode's data and metadata."""
+    """A znode's data and metadata. ``is_null`` tells null data from empty data."""
 
     path: str
     data: bytes
     stat: Stat
+    is_null: bool = False
 
 
 @dataclass(frozen=True)
@@ -173,8 +174,8 @@ class ZooKeeperClient:
 
     async def get(self, path: str) -> Znode:
         """Return a znode. Raises NotFoundError."""
-        data, stat = await self._call(requests.get_data(self._full(path)), f"read znode {path}")
-        return Znode(path, data, stat)
+        data, stat = await self._call(requests.get_nullable_data(self._full(path)), f"read znode {path}")
+        return Znode(path, data or b"", stat, data is None)
 
     async def stat(self, path: str) -> Stat | None:
         """Return a znode's metadata, or None if it does not exist."""
@@ -270,7 +271,9 @@ class ZooKeeperClient:
 
     # ---- writes
 
-    async def create(self, path: str, data: bytes = b"", *, parents: bool = False, sequential: bool = False) -> str:
+    async def create(
+        self, path: str, data: bytes | None = b"", *, parents: bool = False, sequential: bool = False
+    ) -> str:
         """Create a persistent znode that is open to all, and return its path. Raises AlreadyExistsError.
 
         ``parents`` creates missing ancestors. ``sequential`` appends a sequence number to the path.
@@ -287,7 +290,7 @@ class ZooKeeperClient:
             created = await self._call(request, f"create znode {path}")
         return created.removeprefix(self._chroot) or "/"
 
-    async def set(self, path: str, data: bytes, *, version: int = -1) -> Stat:
+    async def set(self, path: str, data: bytes | None, *, version: int = -1) -> Stat:
         """Replace a znode's data if it has this version (-1: any), and return its metadata. Raises NotFoundError."""
         stat: Stat = await self._call(requests.set_data(self._full(path), data, version), f"set znode {path}")
         return stat

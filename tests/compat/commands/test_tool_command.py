@@ -131,6 +131,11 @@ def test_output_and_status_are_apaches(both: Both, line: str) -> None:
         "kafka-topics @ --alter --topic orders --partitions 1",
         "kafka-topics @ --create --topic one --topic two",
         "kafka-configs @ --alter --topic orders --add-config retention.ms=-1 --add-config retention.ms=-1",
+        "kafka-topics @ --delete --topic missing --if-exists --if-not-exists",
+        "kafka-topics @ --delete --topic missing --if-exists --exclude-internal",
+        "kafka-topics @ --create --topic orders --if-not-exists --if-exists",
+        "kafka-configs @ --alter --topic orders --add-config retention.ms=-1 --delete-config retention.ms",
+        "kafka-consumer-groups @ --reset-offsets --group billing --topic orders --shift-by 1 --execute",
         "kafka-configs @ --alter --topic missing --add-config retention.ms=1",
         "kafka-configs @ --alter --broker 1 --add-config log.retention.ms=soon",
         "kafka-consumer-groups @ --describe --group missing",
@@ -147,14 +152,22 @@ def test_topics_are_created_changed_and_deleted(both: Both) -> None:
     both.ours("kafka-topics @ --create --topic first0")
     both.ours("kafka-topics @ --create --topic second")
     both.compare("kafka-topics @ --alter --topic % --partitions 4")
-    both.compare("kafka-configs @ --alter --topic % --add-config retention.ms=7,cleanup.policy=[compact,delete]")
-    both.compare("kafka-configs @ --alter --topic % --delete-config retention.ms")
+    both.compare("kafka-configs @ --alter --topic % --add-config retention.ms=7,cleanup.policy=[compact,delete],")
+    both.compare("kafka-configs @ --alter --topic % --delete-config no.such,retention.ms,")
     described = both.compare("kafka-topics @ --describe --topic second")
     assert re.search(r"PartitionCount: 4\t.*Configs: cleanup.policy=compact,delete,min.insync.replicas=1\n", described)
     both.compare("kafka-topics @ --delete --topic %")
     assert both.ours("kafka-topics @ --list --topic second") == "\n"
     # The other tests compare lists of topics, which must not change meanwhile.
     wait_until(lambda: both.ours("kafka-topics @ --list --topic first0.*") == "first0.new\n", TIMEOUT_S, "deletion")
+
+
+def test_a_topic_that_cannot_be_extended_does_not_stop_the_others(both: Both) -> None:
+    for name, count in {"a": 3, "b": 2, "c": 1}.items():
+        both.ours(f"kafka-topics @ --create --topic grown-{name} --partitions {count}")
+    assert tool(f"kafka-topics -b {both.address} --alter --topic grown-.* --partitions 2")[0] == 1
+    line = "kafka-topics @ --describe --topic grown-c"
+    wait_until(lambda: "PartitionCount: 2" in both.ours(line), TIMEOUT_S, "the new partition")
 
 
 def test_brokers_and_users_are_configured(both: Both) -> None:
@@ -201,9 +214,11 @@ def test_all_groups_are_only_those_of_consumers(both: Both) -> None:
 
 def test_the_producer_creates_its_topic_and_splits_keys(both: Both) -> None:
     words = f"tool kafka-console-producer --broker-list PLAINTEXT://{both.address} --topic typed"
-    Commands().piped(b"k:a:b\r\n:c", *words.split(), "--property", "parse.key=true", "--property", "key.separator=:")
-    line = "kafka-console-consumer @ --topic typed --from-beginning --max-messages 2 --property print.key=true"
-    assert both.ours(line) == "k\ta:b\n\tc\nProcessed a total of 2 messages\n"
+    Commands().piped(
+        b"k:a:b\r\n:c\rd:", *words.split(), "--property", "parse.key=true", "--property", "key.separator=:"
+    )
+    line = "kafka-console-consumer @ --topic typed --from-beginning --max-messages 3 --property print.key=true"
+    assert both.ours(line) == "k\ta:b\n\tc\nd\t\nProcessed a total of 3 messages\n"
 
 
 @pytest.mark.parametrize(
@@ -272,7 +287,13 @@ def test_an_init_container_waits_for_a_node_that_was_formatted(tmp_path: Path) -
     cluster = Cluster(OURS, tmp_path)
     id = tool("kafka-storage random-uuid")[1].strip()
     format = f"kafka-storage format -t {id} -c {cluster.nodes[0].config}"
-    assert tool(f"{format} --standalone")[0] == 0
+    status, text = tool(f"{format} --standalone")
+    assert (status, "cannot be used with controller.quorum.voters" in text) == (1, True)
+    # The last line for a key counts.
+    node = cluster.nodes[0]
+    dynamic = f"controller.quorum.voters=\ncontroller.quorum.bootstrap.servers={node.host}:{node.controller_port}"
+    (tmp_path / "dynamic").write_text(f"{node.config.read_text()}\n{dynamic}")
+    assert tool(f"kafka-storage format -t {id} -c {tmp_path}/dynamic --standalone")[0] == 0
     status, text = tool(format)
     assert (status, "is already formatted. Use --ignore-formatted" in text) == (1, True)
     assert tool(f"{format} --ignore-formatted") == (0, "All of the log directories are already formatted.\n")
@@ -313,6 +334,7 @@ def test_zookeeper_tools_and_brokers_that_are_registered_there(both: Both, tmp_p
             "ls /": (0, "[brokers, zookeeper]\n"),
             "create /a b": (0, "Created /a\n"),
             "create /a": (1, "Node already exists: /a\n"),
+            "get /brokers/ids": (0, "null\n"),
             "set /a c": (0, ""),
             "get /a": (0, "c\n"),
             "delete /brokers": (1, "Node not empty: /brokers\n"),

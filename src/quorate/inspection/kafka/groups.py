@@ -6,7 +6,13 @@ from dataclasses import replace
 from functools import partial
 
 from quorate.errors import RemoteProtocolError, UsageError
-from quorate.inspection.errors import AccessDeniedError, InspectionError, NotFoundError, VersionMismatchError
+from quorate.inspection.errors import (
+    AccessDeniedError,
+    InspectionError,
+    NoOffsetError,
+    NotFoundError,
+    VersionMismatchError,
+)
 from quorate.inspection.kafka import topics
 from quorate.inspection.kafka.connections import Connections, UnsupportedApiError, address_of, check, gather
 from quorate.inspection.kafka.model import Group, GroupMember, GroupOffset, OffsetReset, ResetTarget
@@ -177,7 +183,7 @@ async def plan_reset(
     if target == "shift":
         if selection and (missing := [key for key in keys if key not in committed]):
             name, partition = missing[0]
-            raise InspectionError(
+            raise NoOffsetError(
                 f"cannot shift group {group}: it has no committed offset in partition {partition} of topic {name}"
             )
         keys = [key for key in keys if key in committed]

@@ -5,6 +5,7 @@ Each function builds one :class:`Request`. If the code of its :class:`Reply` is 
     create                       the path, with its sequence number if it is sequential
     create2                      Stat
     get_data                     (data, Stat)
+    get_nullable_data            (data or None, Stat)
     set_data                     Stat
     exists                       Stat, or None if the node does not exist
     get_children                 (names, Stat)
@@ -144,9 +145,18 @@ class Request:
         return Reply(0 if done else next(filter(None, results), Code.RUNTIME_INCONSISTENCY), zxid, results)
 
 
+class _NullableRead(Request):
+    __slots__ = ()
+
+    def reply(self, frame: bytes) -> Reply:
+        _, zxid, code = HEADER.unpack_from(frame)
+        reader = Reader(frame, HEADER.size)
+        return Reply(code, zxid, None if code else (reader.buffer(), _stat(reader)))
+
+
 def create(
     path: str,
-    data: bytes = b"",
+    data: bytes | None = b"",
     acl: Acl = OPEN_ACL,
     *,
     ephemeral: bool = False,
@@ -185,7 +195,7 @@ def delete(path: str, version: int = -1) -> Request:
     return Request(Op.DELETE, path, pack_string(path) + INT.pack(version))
 
 
-def set_data(path: str, data: bytes, version: int = -1) -> Request:
+def set_data(path: str, data: bytes | None, version: int = -1) -> Request:
     """Replace a znode's data.
 
     Args:
@@ -220,6 +230,11 @@ def multi(operations: Sequence[Request]) -> Request:
 def get_data(path: str, watch: bool = False) -> Request:
     """Read a znode's data and Stat. With ``watch``, also watch for its next change or its deletion."""
     return Request(Op.GET_DATA, path, pack_string(path) + BOOL.pack(watch), watch)
+
+
+def get_nullable_data(path: str) -> Request:
+    """Like ``get_data``, but null data is None, and not empty."""
+    return _NullableRead(Op.GET_DATA, path, get_data(path).body)
 
 
 def exists(path: str, watch: bool = False) -> Request:

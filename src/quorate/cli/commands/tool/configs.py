@@ -36,7 +36,7 @@ _SOURCES: Final = {
 def _settings(text: str) -> dict[str, str]:
     """Parse ``a=1,b=[2,3]``. The error does not quote the text, which may hold a password."""
     found = {}
-    for item in re.split(r",(?![^\[]*\])", text):
+    for item in re.split(r",(?![^\[]*\])", text.rstrip(",")):
         name, equals, value = item.partition("=")
         if not equals:
             raise argparse.ArgumentTypeError("expected NAME=VALUE or NAME=[VALUE,VALUE], separated by commas")
@@ -64,7 +64,9 @@ def main(words: Sequence[str]) -> int:
     if others or (arguments.entity_name is not None and not arguments.entity_type):
         raise UsageError("expected one --entity-type with at most one name, or one of --topic, --broker and --user")
     name = arguments.entity_name if arguments.entity_type else getattr(arguments, kind)
-    deleted = [key.strip() for keys in arguments.delete_config or () for key in keys.split(",")]
+    deleted = [key.strip() for keys in arguments.delete_config or () for key in keys.rstrip(",").split(",")]
+    if twice := [key for key in deleted if key in (arguments.add_config or ())]:
+        raise UsageError(f"{twice[0]} is in both --add-config and --delete-config")
     changes = dict.fromkeys(deleted) | (arguments.add_config or {})
     if name == "" and kind != "brokers":
         raise UsageError(f"--entity-default is supported only for brokers, and not for {kind}")
@@ -114,7 +116,10 @@ async def _alter(client: KafkaClient, kind: str, name: str, changes: Mapping[str
             check(result, f"alter the settings of {f'broker {name}' if name else 'the cluster'}")
 
     if kind == "topics":
-        await client.alter_topic(name, config=changes)
+        # Apache's tool accepts the deletion of any name, such as a setting of an older Kafka.
+        known = {setting.name for setting in await client.topic_settings(name)}
+        config = {key: value for key, value in changes.items() if value is not None or key in known}
+        await client.alter_topic(name, config=config)
     elif kind == "brokers":
         await client.retry(alter_broker)
     else:

@@ -66,11 +66,13 @@ async def _produce(arguments: argparse.Namespace) -> None:
         raise UsageError("key.separator is empty, expected for example :")
     count = 0
     async with connect(arguments) as client:
-        async for lines in connection.input_lines():
+        async for chunk in connection.input_lines():
             if not count:
                 await _await_topic(client, arguments.topic)
+            # As in Java, CR ends a line too.
+            lines = [line for each in chunk for line in each.removesuffix(b"\r").split(b"\r")]
             records = []
-            for line in (each.removesuffix(b"\r") for each in lines):
+            for line in lines:
                 key, found, value = line.partition(separator) if separator else (None, b"-", line)
                 if not found:
                     break

@@ -9,7 +9,7 @@ from quorate.cli.commands import group as group_command
 from quorate.cli.commands.tool.common import Parser, connect, only_with, write
 from quorate.cli.connection import number
 from quorate.errors import UsageError
-from quorate.inspection.errors import InspectionError
+from quorate.inspection.errors import InspectionError, NoOffsetError
 from quorate.inspection.kafka import Group, KafkaClient
 
 
@@ -49,6 +49,8 @@ def main(words: Sequence[str]) -> int:
 def _printing_errors() -> Iterator[None]:
     try:
         yield
+    except NoOffsetError as error:
+        raise UsageError(str(error)) from None
     except InspectionError as error:
         write("", f"Error: Executing consumer group command failed due to {error}")
 

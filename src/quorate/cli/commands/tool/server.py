@@ -16,6 +16,7 @@ from quorate.common.settings import IgnoredSettings, from_properties
 from quorate.errors import StorageError, UsageError
 from quorate.kafka.config import parser as serverfile
 from quorate.kafka.config import variables
+from quorate.kafka.config.listeners import BOOTSTRAP_SERVERS, VOTERS
 from quorate.kafka.config.server import ServerConfig
 from quorate.kafka.log.file_names import TEMPORARY
 from quorate.kafka.log.meta_properties import PROPERTIES, id_text, pack_meta_properties
@@ -57,6 +58,8 @@ def storage(words: Sequence[str]) -> int:
         settings = variables.read(os.environ, [], ignored).settings
     else:
         settings = from_properties(properties.read(file), file)
+        if arguments.standalone and {each.key: each.value for each in settings}.get(VOTERS, "").strip():
+            raise UsageError(f"--standalone cannot be used with {VOTERS}; remove it, and set {BOOTSTRAP_SERVERS}")
     config = serverfile.build(settings, file, socket.gethostname(), os.environ, ignored)
     if arguments.standalone and not (config.controller and len(config.voters) == 1):
         raise UsageError("--standalone: expected the settings of a controller that lists no other controllers")

@@ -11,7 +11,7 @@ from typing import Final
 from quorate.cli.commands.tool.common import TOPIC, Parser, connect, describe_configs, only_with, write
 from quorate.cli.connection import number, pair
 from quorate.errors import UsageError
-from quorate.inspection.errors import AlreadyExistsError, InspectionError, NotFoundError
+from quorate.inspection.errors import AlreadyExistsError, InspectionError, NotFoundError, UnreachableError
 from quorate.inspection.kafka import KafkaClient, Topic
 from quorate.inspection.kafka.connections import check
 from quorate.kafka.protocol import Api, Message
@@ -35,7 +35,9 @@ def main(words: Sequence[str]) -> int:
     for flag in ("if-not-exists", "if-exists", "exclude-internal", *_FILTERS):
         parser.add_argument(f"--{flag}", action="store_true")
     arguments = parser.parse_args(words)
-    only_with(arguments, ["create"], "replication-factor", "config")
+    only_with(arguments, ["create"], "replication-factor", "config", "if-not-exists")
+    only_with(arguments, ["describe", "alter", "delete"], "if-exists")
+    only_with(arguments, ["list", "describe"], "exclude-internal")
     only_with(arguments, ["create", "alter"], "partitions")
     only_with(arguments, ["describe"], *_FILTERS)
     if arguments.topic is None and arguments.action not in ("list", "describe"):
@@ -64,16 +66,31 @@ async def _run(arguments: argparse.Namespace) -> None:
             return
         if arguments.topic and not topics and not arguments.if_exists:
             raise NotFoundError(f"Topic '{arguments.topic}' does not exist as expected")
-        for topic in topics:
-            if arguments.action == "describe":
+        if arguments.action == "describe":
+            for topic in topics:
                 await _describe(client, topic, arguments)
-            elif arguments.action == "delete":
-                with suppress(NotFoundError):
-                    await client.delete_topic(topic.name)
-            elif len(topic.partitions) == arguments.partitions:
-                raise InspectionError(f"Topic already has {arguments.partitions} partition(s).")
-            else:
-                await client.alter_topic(topic.name, arguments.partitions)
+            return
+        # Apache's tool sends one request for all topics, so one that is refused does not stop the others.
+        errors = []
+        for topic in topics:
+            try:
+                await _change(client, topic, arguments)
+            except UnreachableError:
+                raise
+            except InspectionError as error:
+                errors.append(error)
+        if errors:
+            raise errors[0]
+
+
+async def _change(client: KafkaClient, topic: Topic, arguments: argparse.Namespace) -> None:
+    if arguments.action == "delete":
+        with suppress(NotFoundError):
+            await client.delete_topic(topic.name)
+    elif len(topic.partitions) == arguments.partitions:
+        raise InspectionError(f"Topic already has {arguments.partitions} partition(s).")
+    else:
+        await client.alter_topic(topic.name, arguments.partitions)
 
 
 def _pattern(text: str) -> re.Pattern[str]:

@@ -102,9 +102,10 @@ async def _execute(client: ZooKeeperClient, words: Sequence[str]) -> None:
         case ["ls", path]:
             write(f"[{', '.join(await client.children(path))}]")
         case ["get", path]:
-            output.print_value((await client.get(path)).data, b"\n")
+            znode = await client.get(path)
+            output.print_value(b"null" if znode.is_null else znode.data, b"\n")
         case ["create", path, *data] if len(data) < 2:
-            write(f"Created {await client.create(path, os.fsencode(''.join(data)))}", error=True)
+            write(f"Created {await client.create(path, os.fsencode(data[0]) if data else None)}", error=True)
         case ["set", path, text]:
             await client.set(path, os.fsencode(text))
         case ["delete" | "deleteall" as name, path]:
