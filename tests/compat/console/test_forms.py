@@ -12,16 +12,21 @@ import httpx
 import pytest
 from confluent_kafka import Consumer, Producer
 from tests.support.browser import CHROMIUM, Page
+from tests.support.commands import Commands
 from tests.support.console import FIRST_MS, Ui, console_of, get, shown, submit
 from tests.support.processes import wait_until
 from tests.support.up import Up
 
-from quorate.console.query import url
+from quorate.console.forms import editor
+from quorate.console.query import Query, url
+from quorate.console.sources import Sources
+from quorate.inspection.consul import ConsulInspector
 from quorate.inspection.kafka import KafkaClient, NewRecord, SearchResult
 from quorate.inspection.kafka.consumer import Consumer as TopicReader
 from quorate.inspection.zookeeper import ZooKeeperClient
 from quorate.kv.client.records import put
 from quorate.kv.client.sync import Client
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 
 pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")
 
@@ -440,6 +445,41 @@ def test_a_lost_response_is_reported_as_neither_a_failure_nor_a_conflict(user: S
     user.send(name="lost", value="new")
     user.sees("This value is stored already", "new")
     user.check_that_it_was_lost()
+
+
+def test_a_change_of_controller_does_not_hide_that_a_topic_existed(user: Session) -> None:
+    user.kafka(lambda kafka: kafka.create_topic("twice", 1))
+    rule = {"service": "kafka", "action": "error", "operation": "CreateTopics", "error": "NOT_CONTROLLER"}
+    assert get(user.console + url("faults/rules"), body=json.dumps(rule).encode()).status == 201
+    response = submit(user.console + url("kafka/create"), topic="twice", partitions=5)
+    user.check_that_it_was_lost()
+    assert "already exists" in response.text
+
+
+def test_a_repeated_write_that_was_overwritten_is_not_denied(user: Session, monkeypatch: pytest.MonkeyPatch) -> None:
+    send = ConsulInspector.put
+
+    async def repeated(consul: ConsulInspector, key: str, value: bytes, index: int, flags: int) -> bool:
+        """The first response is lost, and an application writes before the transport's retry."""
+        await send(consul, key, value, index, flags)
+        user.replace("kv", key, b"theirs")
+        return await send(consul, key, value, index, flags)
+
+    async def create() -> Any:
+        with closing(AsyncioEnvironment(asyncio.get_running_loop())) as env:
+            sources = Sources(env, {}, writers=Sources(env, {}, consul=ConsulInspector(user.at["consul"], timeout=60)))
+            fields = Query("", {"name": "contended", "value": "mine", "value_format": "text"}.items())
+            return await editor.FORMS["consul/create"].submit(sources, Query("", ()), fields)
+
+    monkeypatch.setattr(ConsulInspector, "put", repeated)
+    assert "may have been made" in asyncio.run(create())["notice"].text
+
+
+def test_saving_a_znode_without_data_keeps_it_null(user: Session) -> None:
+    shell = partial(Commands().output, "tool", "zookeeper-shell", user.at["zookeeper"])
+    assert Commands().run("tool", "zookeeper-shell", user.at["zookeeper"], "create", "/null")[0] == 0
+    assert submit(user.console + url("zookeeper/edit", name="/null"), value="").status == 303
+    assert shell("get", "/null").split()[-1] == b"null"
 
 
 def test_only_the_consoles_own_forms_may_write(user: Session) -> None:

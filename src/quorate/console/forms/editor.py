@@ -48,6 +48,8 @@ class _Editor(ABC, Generic[_Entry]):
 
     noun = "key"
     creation_hint = ""
+    repeats_writes = False
+    """Whether ``write`` may conflict with its own first attempt, whose response was lost."""
 
     @abstractmethod
     async def read(self, sources: Sources, name: str) -> _Entry | None:
@@ -108,21 +110,23 @@ class _Editor(ABC, Generic[_Entry]):
         value = None if action == "delete" else data_of(form, "value")
         target = self.listing if value is None else self.view
         entry = await self.read(sources, name)
-        exists = entry is not None
+        exists, in_doubt = entry is not None, False
         if (exists or value is not None) and revision == ("" if entry is None else self.stored(entry).identity):
             if await self.write(sources, name, value, entry):
                 return target(name, "deleted" if value is None else "saved" if exists else "created")
-            entry = await self.read(sources, name)
+            entry, in_doubt = await self.read(sources, name), self.repeats_writes
         current = None if entry is None else self.stored(entry)
         # An earlier attempt may have succeeded although its response was lost.
         if (None if current is None else current.value) == value:
             return target(name, "deleted" if value is None else "unchanged")
+        verb = "changed" if action == "create" else "deleted" if value is None else "saved"
+        outcome = "Your change may have been made before another one." if in_doubt else f"Nothing was {verb}."
         if action == "create":
-            notice = Notice(f"The {self.noun} exists already", "Nothing was changed. Choose another name.", "warn")
+            notice = Notice(f"The {self.noun} exists already", f"{outcome} Choose another name.", "warn")
             return {"notice": notice, "current": current}
         heading = f"The {self.noun} was {'changed' if current else 'deleted'} after you opened it"
         advice = "Check its current value first." if value is None else "Your text is still below."
-        notice = Notice(heading, f"Nothing was {'deleted' if value is None else 'saved'}. {advice}", "warn")
+        notice = Notice(heading, f"{outcome} {advice}", "warn")
         return {"notice": notice, "current": current, "fields": _fields(current) | {"conflict": "1"}}
 
 
@@ -165,6 +169,7 @@ class _StoreEditor(_Editor[Item]):
 
 class _ConsulEditor(_Editor[ConsulKey]):
     creation_hint = "A slash separates folders."
+    repeats_writes = True
 
     async def read(self, sources: Sources, name: str) -> ConsulKey | None:
         # Consul's HTTP server would redirect such a path to another key.
@@ -207,7 +212,7 @@ class _ZnodeEditor(_Editor[Znode]):
             elif value is None:
                 await client.delete(name, version=old.stat.version)
             else:
-                await client.set(name, value, version=old.stat.version)
+                await client.set(name, None if old.is_null and not value else value, version=old.stat.version)
         except (AlreadyExistsError, NotFoundError, VersionMismatchError):
             return False
         # The next page is read in another session, whose server may lag.

@@ -173,10 +173,13 @@ async def _settings(request: Callable[[Api, Message], Awaitable[Message]], name:
     return sorted(found, key=lambda setting: setting.name)
 
 
-async def _change(connections: Connections, api: Api, message: Message, action: str, repeated: ErrorCode) -> int:
+async def _change(
+    connections: Connections, api: Api, message: Message, action: str, repeated: ErrorCode, *, needless: bool = False
+) -> int:
     """Have the controller create, extend or delete a topic. Return ``repeated`` if there was nothing to do, or 0.
 
-    After an attempt with an unknown outcome, ``repeated`` counts as success.
+    After an attempt with an unknown outcome, ``repeated`` counts as success, unless the change is ``needless``: there
+    was nothing to do before the first attempt either.
     """
     attempted = False
 
@@ -196,7 +199,7 @@ async def _change(connections: Connections, api: Api, message: Message, action: 
         response = await connections.request(address, api, timed)
         for result in response[_RESULTS[api]]:
             if result["error_code"] == repeated:
-                return 0 if retried else repeated
+                return 0 if retried and not needless else repeated
             check(result, action)
         return 0
 
@@ -234,9 +237,9 @@ async def create(
         raise UsageError(f"cannot create topic {name}: the partition count or the replication factor is out of range")
     configs = [{"name": key, "value": value} for key, value in config.items()]
     row = {"name": name, "num_partitions": partitions, "replication_factor": replication_factor, "configs": configs}
-    existed = await _change(
-        connections, Api.CREATE_TOPICS, {"topics": [row]}, f"create topic {name}", ErrorCode.TOPIC_ALREADY_EXISTS
-    )
+    known = bool(await connections.retry(lambda: find_all(connections, [name])))
+    action, exists = f"create topic {name}", ErrorCode.TOPIC_ALREADY_EXISTS
+    existed = await _change(connections, Api.CREATE_TOPICS, {"topics": [row]}, action, exists, needless=known)
     await _await_partitions(connections, name, lambda count: count > 0)
     return not existed
 
