@@ -16,7 +16,7 @@ from quorate.cluster.child import DOWN
 from quorate.cluster.control_client import ControlClient
 from quorate.common.address import split_host_port
 from quorate.kv.client.sync import Client
-from quorate.testing import Cluster, KvService, RegistryService, ZooKeeper
+from quorate.testing import Cluster, Kv, KvService, RegistryService, ZooKeeper
 
 
 @contextmanager
@@ -53,6 +53,11 @@ def _assert_no_crash(cluster: Cluster) -> None:
     injected = Counter(event["member"] for event in events if event["what"] in ("kill", "stop"))
     for name in exits - injected:
         raise AssertionError(f"{name} exited by itself:\n{cluster.logs()[name].read_text(errors='replace')[-4000:]}")
+
+
+def steady_kv_spec(settings: Mapping[str, Any]) -> Kv:
+    """Return three members that keep their leader when the machine stalls. Consul's clients do not retry a write."""
+    return Kv(3, config={"election_timeout_ms": 10_000, **settings})
 
 
 def zookeeper_spec(nodes: int = 1, settings: Mapping[str, str] | None = None) -> ZooKeeper:

@@ -20,11 +20,9 @@ from typing import Any
 
 import pytest
 from tests.support import soaking
-from tests.support.clusters import http_addresses, running_cluster
+from tests.support.clusters import http_addresses, running_cluster, steady_kv_spec
 from tests.support.consul import SESSION_TTL_MIN, why_no_consul
 from tests.support.consul_agents import Consul
-
-from quorate.testing import Kv
 
 Request = tuple[str, str, str]
 """The method, path and body.
@@ -51,7 +49,7 @@ def addresses(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, s
     if reason := why_no_consul():
         pytest.skip(reason)
     with (
-        running_cluster(kv=Kv(3, config={"consul.session_ttl_min": SESSION_TTL_MIN})) as cluster,
+        running_cluster(kv=steady_kv_spec({"consul.session_ttl_min": SESSION_TTL_MIN})) as cluster,
         Consul(tmp_path_factory.mktemp("theirs") / "consul") as consul,
     ):
         yield http_addresses(cluster.kv)[0], consul.http

@@ -14,20 +14,20 @@ from pathlib import Path
 
 import consul
 import pytest
-from tests.support.clusters import http_addresses, running_cluster
+from tests.support.clusters import http_addresses, running_cluster, steady_kv_spec
 from tests.support.consul import program as consul_program
 from tests.support.consul import why_no_consul
 from tests.support.go import CONSUL_TEMPLATE, build_go_program
 from tests.support.processes import wait_until
 
-from quorate.testing import Kv, KvService
+from quorate.testing import KvService
 
 Consuls = list[consul.Consul]
 
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[KvService]:
-    with running_cluster(kv=Kv(3, config={"consul.http_max_conns_per_client": 0})) as running:
+    with running_cluster(kv=steady_kv_spec({"consul.http_max_conns_per_client": 0})) as running:
         yield running.kv
 
 
