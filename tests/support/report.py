@@ -1,18 +1,25 @@
-"""A pytest plugin that reports a run: the slowest files and tests, skipped tests, warnings, and what long tests did.
+"""A pytest plugin that reports a run: the times of files and tests, skipped tests, warnings, and what long tests did.
 
 With ``--report FILE``, which the Makefile passes, the report goes to that file. The terminal then shows only the
 progress, the failures, the reasons for skipped tests, and the result.
+
+A file's elapsed time depends on the files that run beside it. Its CPU time, which includes that of the servers and
+clients that it starts, shows what it adds to a tier that keeps all CPUs busy.
 """
 
+import contextlib
+import os
 import time
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Generator, Iterator
 from pathlib import Path
+from typing import cast
 
+import psutil
 import pytest
 
 SLOWEST = 30
-"""The number of files, and of tests, in the lists of the slowest."""
+"""The number of tests in the list of the slowest."""
 PROGRESS_SECONDS = 30
 """The interval between lines of progress, unless a terminal can update one line in place."""
 
@@ -23,8 +30,10 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 @pytest.hookimpl(trylast=True)
 def pytest_configure(config: pytest.Config) -> None:
-    if config.getoption("report") and not hasattr(config, "workerinput"):
-        config.pluginmanager.register(ShortOutput(config))
+    if config.getoption("report"):
+        config.pluginmanager.register(CpuMeter())
+        if not hasattr(config, "workerinput"):
+            config.pluginmanager.register(ShortOutput(config))
 
 
 @pytest.fixture
@@ -39,6 +48,34 @@ def report(request: pytest.FixtureRequest) -> Iterator[list[str]]:
 def skip_reason(result: pytest.TestReport) -> str:
     reason = result.longrepr[2] if isinstance(result.longrepr, tuple) else str(result.longrepr)
     return reason.removeprefix("Skipped: ")
+
+
+def _cpu_seconds() -> float:
+    """Return the CPU time of this process and of its descendants, both running and ended."""
+    seconds = sum(os.times()[:4])
+    for child in psutil.Process().children(recursive=True):
+        with contextlib.suppress(psutil.Error):
+            seconds += sum(child.cpu_times()[:4])
+    return seconds
+
+
+class CpuMeter:
+    """Adds the CPU time of each file to the report of its last test. It is too slow to measure for each test."""
+
+    def __init__(self) -> None:
+        self._seconds = 0.0
+
+    def pytest_collection_finish(self) -> None:
+        self._seconds = _cpu_seconds()
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_runtest_teardown(self, item: pytest.Item, nextitem: pytest.Item | None) -> Iterator[None]:
+        try:
+            yield
+        finally:
+            if nextitem is None or nextitem.path != item.path:
+                before, self._seconds = self._seconds, _cpu_seconds()
+                item.user_properties.append(("cpu_seconds", self._seconds - before))
 
 
 class ShortOutput:
@@ -85,8 +122,22 @@ class ShortOutput:
         self._terminal.write(f"\r\x1b[K{text}" if self._terminal.isatty() else text, flush=True)
 
 
-def _slowest(seconds: dict[str, float]) -> list[str]:
-    return [f"{seconds[name]:7.1f} s  {name}" for name in sorted(seconds, key=seconds.__getitem__)[::-1][:SLOWEST]]
+def _slowest_tests(results: list[pytest.TestReport]) -> list[str]:
+    elapsed: defaultdict[str, float] = defaultdict(float)
+    for each in results:
+        elapsed[each.nodeid] += each.duration
+    return [f"{elapsed[name]:7.1f} s  {name}" for name in sorted(elapsed, key=elapsed.__getitem__)[::-1][:SLOWEST]]
+
+
+def _files(results: list[pytest.TestReport]) -> list[str]:
+    """Return a line with the times of each file, the slowest first."""
+    elapsed: defaultdict[str, float] = defaultdict(float)
+    cpu: defaultdict[str, float] = defaultdict(float)
+    for each in results:
+        elapsed[each.fspath] += each.duration
+        cpu[each.fspath] += sum(cast(float, value) for name, value in each.user_properties if name == "cpu_seconds")
+    names = sorted(elapsed, key=elapsed.__getitem__, reverse=True)
+    return [f"{elapsed[name]:7.1f} s {cpu[name]:7.1f} s of CPU  {name}" for name in names]
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
@@ -99,19 +150,14 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: p
             terminalreporter.section("what was run")
             terminalreporter.write_line("\n".join(done))
         return
-    files: dict[str, float] = {}
-    tests: dict[str, float] = {}
-    for each in results:
-        for seconds, name in ((files, each.nodeid.partition("::")[0]), (tests, each.nodeid)):
-            seconds[name] = seconds.get(name, 0.0) + each.duration
     skipped = stats.get("skipped", [])
     sections = {
         "Failures": [f"{each.nodeid}\n{each.longreprtext}" for each in results if each.failed],
         "Skipped tests": [f"{each.nodeid}: {skip_reason(each)}" for each in skipped],
         "Warnings": [f"{each.nodeid}: {each.message.strip()}" for each in stats.get("warnings", [])],
-        "Slowest files": _slowest(files),
-        "Slowest tests": _slowest(tests),
+        "Slowest tests": _slowest_tests(results),
         "What was run": done,
+        "Files": _files(results),
     }
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_text("".join("\n".join([f"# {title}", *lines, "\n"]) for title, lines in sections.items() if lines))
