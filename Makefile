@@ -5,6 +5,8 @@
 # make test        run the unit, simulation and integration tests (ARGS="tests/unit/kafka -k isr" selects others)
 # make test-all    run every tier but soak: also test-slow, test-compiled, test-compat, test-faults and test-mutation
 # make test-databases  run the transaction tests on MySQL 8.4, MySQL 9 and PostgreSQL 18; `make soak` ends with it
+# make record      record the responses of the pinned originals again (ARGS=FILE); `make test-originals` checks them
+# make mutants     delete statements and conditions of the safety code, and list those that no test misses (ARGS=--help)
 # make soak        run random seeds, chaos and fuzzing for an hour (MINUTES=10)
 # make coverage    list the lines, deletions and options that no real process reaches (ARGS=FILE adds to the last run)
 # make lint        check style, types, layers and conventions
@@ -27,19 +29,20 @@ TESTS := tests/integration tests/simulation tests/unit
 COMPILED_TESTS := $(addprefix tests/integration/,kafka zookeeper kv consul registry sentinel consensus node) \
 	$(addprefix tests/integration/transactions/,test_kv_participant.py test_zookeeper_log.py) \
 	tests/simulation/test_every_protocol.py::test_fixed_seed_violates_no_invariant
+RECORDED_TESTS := tests/compat tests/integration
 # macOS has no nproc.
 CPUS := $(shell nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
 # The tests of one file share their servers, and they wait for them about half of the time.
 BY_FILE := -n $(shell echo $$((2 * $(CPUS)))) --dist loadfile --no-loadscope-reorder
 CPU_BOUND := -n $(CPUS) --dist worksteal
 SHORT = --quiet --tb=short --disable-warnings -o console_output_style=classic --report build/reports/$@.txt
-TIERS := test-unit test test-slow test-compiled test-compat test-faults test-mutation test-databases
+TIERS := test-unit test test-slow test-compiled test-compat test-faults test-mutation test-databases test-originals record
 TRANSACTIONS := $(foreach tier,integration compat faults faults/chaos,tests/$(tier)/transactions)
 
 # pytest caches its rewritten assertions, even if the environment tells Python not to write bytecode.
-$(TIERS) soak coverage: export PYTHONDONTWRITEBYTECODE =
+$(TIERS) soak coverage mutants: export PYTHONDONTWRITEBYTECODE =
 
-.PHONY: up compile demo $(TIERS) test-all soak coverage bytecode lint docs diagrams wheel bench bench-deps clean
+.PHONY: up compile demo $(TIERS) test-all soak coverage mutants bytecode lint docs diagrams wheel bench bench-deps clean
 .NOTPARALLEL:
 
 up: bytecode
@@ -57,10 +60,10 @@ compile: $(VENV)/runtime.stamp
 	@$(BIN)/python scripts/compile.py full
 
 # Each tier installs only what it uses.
-$(TIERS) soak coverage: $(VENV)/test.stamp bytecode
+$(TIERS) soak coverage mutants: $(VENV)/test.stamp bytecode
 test: deps-test $(VENV)/collected.stamp
-test-compat test-databases coverage: deps-compat
-test-slow: deps-test
+test-compat test-databases test-originals record coverage: deps-compat
+test-slow mutants: deps-test
 test-compiled: deps-test deps-compile compile
 test-faults: deps-faults
 test-mutation: deps-mutation
@@ -97,7 +100,16 @@ test-all: test test-slow test-compiled test-compat test-faults test-mutation
 
 soak:
 	QUORATE_SOAK_MINUTES=$(MINUTES) $(PYTEST) -ra -m "soak or chaos" $(ARGS)
-	$(if $(ARGS),,$(MAKE) test-databases)
+	$(if $(ARGS),,$(MAKE) test-originals test-databases)
+
+record:
+	@$(PYTEST) $(SHORT) $(BY_FILE) --originals=record -m "recorded and not soak" $(or $(ARGS),$(RECORDED_TESTS))
+
+test-originals:
+	@$(PYTEST) $(SHORT) $(BY_FILE) --originals=check -m "recorded and not soak" $(or $(ARGS),$(RECORDED_TESTS))
+
+mutants:
+	@$(BIN)/python -m tests.support.mutants $(ARGS)
 
 test-databases:
 	for servers in $(DATABASES); do \
