@@ -14,9 +14,9 @@ from typing import Any
 from unittest.mock import ANY, MagicMock
 
 import pytest
-from tests.support.consul import why_no_consul
 from tests.support.consul_agents import Consul
 from tests.support.processes import ServerProcess, free_ports, wait_until
+from tests.support.recordings import Original, Recording
 
 from quorate.consul.endpoints.query.prepared_queries import QueryEndpoints
 from quorate.consul.endpoints.registry_routes import endpoints as registry_endpoints
@@ -170,8 +170,6 @@ class Server:
         self._bound = ""
         """The ID of an unnamed query that is bound to the session."""
         self.node = json.loads(self.send("GET", "agent/self", "", ROOT)[1])["Config"]["NodeName"]
-        for name in ("web-2", "db2", "web-9"):
-            self.send("PUT", f"agent/service/deregister/{name}", "", ROOT)
 
     def close(self) -> None:
         self._connection.close()
@@ -195,7 +193,26 @@ class Server:
         bound = json.dumps({"Session": self._session, "Service": {"Service": "db"}})
         self._bound = json.loads(self.send("POST", "query", bound, ROOT)[1])["ID"]
 
-    def outcome(self, request: Request, token: str) -> tuple[int, Any]:
+    def outcomes(self, token: str) -> list[tuple[Request, tuple[int, Any]]]:
+        """Send all calls. The result does not depend on what other tokens have created before."""
+        for kind in ("service", "check"):
+            for name in json.loads(self.send("GET", f"agent/{kind}s", "", ROOT)[1]):
+                self.send("PUT", f"agent/{kind}/deregister/{name}", "", ROOT)
+        for node in ("ext", "ext2"):
+            self.send(*put("catalog/deregister", {"Node": node}), ROOT)
+        for session in json.loads(self.send("GET", "session/list", "", ROOT)[1]):
+            self.send("PUT", f"session/destroy/{session['ID']}", "", ROOT)
+        self.send("DELETE", "kv/?recurse", "", ROOT)
+        self.prepare()
+        found = []
+        for request in CALLS:
+            outcome = self._outcome(request, token)
+            found.append((request, outcome))
+            if request[0] != "GET" and outcome[0] == 200:
+                self.prepare()
+        return found
+
+    def _outcome(self, request: Request, token: str) -> tuple[int, Any]:
         status, text = self.send(*request, token)
         body: Any = re.sub("current modify index [0-9]+", "current modify index", text.replace(self.node, "NODE"))
         if text == ANONYMOUS_DENIED:
@@ -226,28 +243,34 @@ def visible_entries(found: Any) -> Any:
 
 
 @pytest.fixture(scope="module")
-def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Server, Server]]:
-    if why_no_consul():
-        pytest.skip(why_no_consul())
-    folder = tmp_path_factory.mktemp("acl")
+def ours(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+    node, address = start_node(tmp_path_factory.mktemp("acl"))
+    try:
+        with contextlib.closing(Server(address)) as server:
+            server.prepare()
+            yield server
+    finally:
+        node.stop()
+
+
+@pytest.fixture(scope="module")
+def consul(recording: Recording, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Original[Server]]:
+    with Original(recording, lambda: running_consul(tmp_path_factory.mktemp("theirs") / "consul")) as original:
+        yield original
+
+
+@contextlib.contextmanager
+def running_consul(folder: Path) -> Iterator[Server]:
     settings = {"acl": {"enabled": True, "default_policy": "deny", "tokens": {"master": ROOT, "agent": ROOT}}}
-    with contextlib.ExitStack() as stack:
-        ours = start_node(folder)
-        stack.callback(ours[0].stop)
-        real = stack.enter_context(Consul(folder / "consul", settings=settings, token=ROOT))
-        theirs = Server(real.http)
+    with Consul(folder, settings=settings, token=ROOT) as real, contextlib.closing(Server(real.http)) as server:
         for name, rules in RULES.items():
             for path, body in (
                 ("acl/policy", {"Name": name, "Rules": rules}),
                 ("acl/token", {"SecretID": SECRETS[name], "Policies": [{"Name": name}]}),
             ):
-                status, text = theirs.send("PUT", path, json.dumps(body), ROOT)
+                status, text = server.send("PUT", path, json.dumps(body), ROOT)
                 assert status == 200, text
-        pair = Server(ours[1]), theirs
-        for server in pair:
-            stack.callback(server.close)
-            server.prepare()
-        yield pair
+        yield server
 
 
 def start_node(folder: Path) -> tuple[ServerProcess, str]:
@@ -278,21 +301,14 @@ def start_node(folder: Path) -> tuple[ServerProcess, str]:
 
 
 @pytest.mark.parametrize("name", TOKENS)
-def test_token_permissions_match_consul(name: str, servers: tuple[Server, Server]) -> None:
-    different = {}
-    for request in CALLS:
-        ours, theirs = (server.outcome(request, TOKENS[name]) for server in servers)
-        if request[0] != "GET" and 200 in (ours[0], theirs[0]):
-            for server in servers:
-                server.prepare()
-        if ours != theirs:
-            different[request] = (ours, theirs)
-    assert not different, "\n".join(
-        f"{request}\n  ours {ours}\n  real {theirs}" for request, (ours, theirs) in different.items()
-    )
+def test_token_permissions_match_consul(name: str, ours: Server, consul: Original[Server]) -> None:
+    theirs = consul.responses(lambda server: server.outcomes(TOKENS[name]))
+    pairs = zip(ours.outcomes(TOKENS[name]), theirs, strict=True)
+    different = [f"ours {mine}\nreal {real}" for mine, real in pairs if mine != real]
+    assert not different, "\n".join(different)
 
 
-def test_no_endpoint_leaks_data_to_an_anonymous_client(servers: tuple[Server, Server]) -> None:
+def test_no_endpoint_leaks_data_to_an_anonymous_client(ours: Server) -> None:
     """This also covers an endpoint that is added later without an ACL check."""
     stub = MagicMock()
     paths = {**registry_endpoints(stub, QueryEndpoints(stub)), **store_endpoints(stub, ConsulSettings())}
@@ -301,14 +317,13 @@ def test_no_endpoint_leaks_data_to_an_anonymous_client(servers: tuple[Server, Se
     for path, endpoint in paths.items():
         if "GET" in endpoint.methods.split(",") and not endpoint.public:
             for name in names if path.endswith("/") else ("",):
-                _, text = servers[0].send("GET", path.removeprefix("/v1/") + name, "", "")
+                _, text = ours.send("GET", path.removeprefix("/v1/") + name, "", "")
                 if any(secret in text for secret in ("1.2.3.4", '"dbx"', '"MQ=="', '"serfHealth"', '"db"')):
                     leaks[path + name] = text
     assert leaks == {"/v1/query/db-query/execute": ANY}, "only the query's service name is revealed, as in Consul"
 
 
-def test_anonymous_queries_leave_room_for_named_queries(servers: tuple[Server, Server]) -> None:
-    ours = servers[0]
+def test_anonymous_queries_leave_room_for_named_queries(ours: Server) -> None:
     service = {"Service": "db", "Tags": ["t" * 50_000]}
     unnamed = json.dumps({"Session": "{session}", "Service": service})
     responses = [ours.send("POST", "query", unnamed, "") for _ in range(11)]
@@ -319,13 +334,16 @@ def test_anonymous_queries_leave_room_for_named_queries(servers: tuple[Server, S
     assert "expected at most 262144" in responses[-1][1]
 
 
-def test_token_for_one_node_learns_that_its_session_has_ended(servers: tuple[Server, Server]) -> None:
+def test_token_for_one_node_learns_that_its_session_has_ended(ours: Server, consul: Original[Server]) -> None:
     """Patroni creates a new session only after the status 404."""
-    for server in servers:
+
+    def renew_and_destroy_twice(server: Server) -> list[int]:
         policy = {"Name": "own-sessions", "Rules": 'session "node-1" { policy = "write" }'}
         policy_id = json.loads(server.send(*put("acl/policy", policy), ROOT)[1])["ID"]
         token = json.loads(server.send(*put("acl/token", {"Policies": [{"ID": policy_id}]}), ROOT)[1])["SecretID"]
         session = json.loads(server.send(*put("session/create", {"Node": "node-1"}), token)[1])["ID"]
         statuses = [server.send(*put(f"session/{verb}/{session}"), token)[0] for verb in ("renew", "destroy") * 2]
         server.send("DELETE", f"acl/policy/{policy_id}", "", ROOT)
-        assert statuses == [200, 200, 404, 200], server.node
+        return statuses
+
+    assert renew_and_destroy_twice(ours) == consul.responses(renew_and_destroy_twice) == [200, 200, 404, 200]

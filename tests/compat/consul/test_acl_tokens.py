@@ -17,6 +17,7 @@ from tests.support import consul
 from tests.support.clusters import running_cluster
 from tests.support.consul_agents import Consul
 from tests.support.processes import wait_until
+from tests.support.recordings import Recording
 from tests.support.registry_nodes import RegistryNodes
 
 from quorate.testing import Registry
@@ -201,11 +202,12 @@ def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RegistryNodes]:
         yield running
 
 
-@pytest.mark.skipif(bool(consul.why_no_consul()), reason=consul.why_no_consul())
-def test_responses_match_consul(nodes: RegistryNodes, tmp_path: Path) -> None:
-    ours = list(Server(nodes.http[0]).responses())
-    with Consul(tmp_path / "consul", settings=SETTINGS, token=ROOT) as real:
-        theirs = list(Server(real.http).responses())
+def test_responses_match_consul(nodes: RegistryNodes, recording: Recording, tmp_path: Path) -> None:
+    def from_consul() -> list[object]:
+        with Consul(tmp_path / "consul", settings=SETTINGS, token=ROOT) as real:
+            return list(Server(real.http).responses())
+
+    ours, theirs = list(Server(nodes.http[0]).responses()), recording.responses(from_consul)
     different = [f"ours {mine}\nreal {other}" for mine, other in zip(ours, theirs, strict=True) if mine != other]
     assert not different, "\n".join(different)
 

@@ -19,7 +19,7 @@ import pytest
 import trustme
 from tests.support import consul
 from tests.support.certificates import issue
-from tests.support.consul_agents import CONSUL, KINDS, QUORATE, TIMEOUT_S, Agent, Agents
+from tests.support.consul_agents import CONSUL, CONSUL_IN_SOAK, QUORATE, TIMEOUT_S, Agent, Agents
 from tests.support.processes import free_ports, wait_until
 
 pytestmark = pytest.mark.skipif(bool(consul.why_no_consul()), reason=consul.why_no_consul() or "-")
@@ -27,7 +27,7 @@ pytestmark = pytest.mark.skipif(bool(consul.why_no_consul()), reason=consul.why_
 REGISTER = "/v1/agent/service/register"
 
 
-@pytest.fixture(params=KINDS)
+@pytest.fixture(params=CONSUL_IN_SOAK)
 def agents(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Agents]:
     with Agents(tmp_path, request.param) as running:
         yield running

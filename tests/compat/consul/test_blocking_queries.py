@@ -19,6 +19,7 @@ from tests.support import consul
 from tests.support.clusters import running_cluster
 from tests.support.consul_agents import Consul
 from tests.support.processes import wait_until
+from tests.support.recordings import Recording
 from tests.support.registry_nodes import RegistryNodes
 
 from quorate.testing import Registry
@@ -224,33 +225,37 @@ class Observer:
         return outcome
 
 
-@pytest.fixture
+@pytest.fixture(scope="module")
 def ours() -> Iterator[str]:
     with running_cluster(registry=Registry(token=ROOT)) as cluster:
         yield cluster.registry.consul
 
 
-def test_the_same_queries_wake_as_in_consul(ours: str, tmp_path: Path) -> None:
-    if reason := consul.why_no_consul():
-        pytest.skip(reason)
+def observe_consul(folder: Path) -> list[tuple[str, list[str], list[str]]]:
+    """Return each change with the queries whose result it changes, and those in ``BROAD`` whose index it changes."""
     # Coordinates would change at random times.
     settings = {**SETTINGS, "disable_coordinates": True, "limits": {"http_max_conns_per_client": 10_000}}
-    with Consul(tmp_path / "consul", settings=settings, token=ROOT) as original:
+    with Consul(folder, settings=settings, token=ROOT) as original:
         with closing(Connection(original.http, timeout=TIMEOUT)) as first:
             # The agent's first sync changes its node.
             wait_until(lambda: first.call("GET", "catalog/nodes").content[0]["Meta"], TIMEOUT, "the agent has synced")
-        differences = []
         # Consul itself misses a change now and then, so the test does not wait for it.
-        with closing(Observer(ours, TIMEOUT)) as our_queries, closing(Observer(original.http, 0)) as their_queries:
-            for row in CHANGES:
-                found, expected = our_queries.observe(*row), their_queries.observe(*row)
-                missed = (found.changed | expected.changed) - found.woken
-                needless = (
-                    found.woken - found.changed - expected.changed - (BROAD & (expected.woken | expected.advanced))
-                )
-                if missed or needless:
-                    differences.append(f"{row[1:]}: missed {sorted(missed)}, needless {sorted(needless)}")
-        assert not differences, "\n".join(differences)
+        with closing(Observer(original.http, 0)) as queries:
+            outcomes = [(f"{row[1]} {row[2]}", queries.observe(*row)) for row in CHANGES]
+    return [(change, sorted(one.changed), sorted(BROAD & one.advanced)) for change, one in outcomes]
+
+
+def test_the_same_queries_wake_as_in_consul(ours: str, recording: Recording, tmp_path: Path) -> None:
+    theirs = recording.responses(lambda: observe_consul(tmp_path / "consul"))
+    differences = []
+    with closing(Observer(ours, TIMEOUT)) as queries:
+        for row, (_, changed, broad) in zip(CHANGES, theirs, strict=True):
+            found = queries.observe(*row)
+            missed = found.changed.union(changed) - found.woken
+            needless = found.woken.difference(found.changed, changed, broad)
+            if missed or needless:
+                differences.append(f"{row[1:]}: missed {sorted(missed)}, needless {sorted(needless)}")
+    assert not differences, "\n".join(differences)
 
 
 def test_consul_watch_hands_over_each_event_once(ours: str, tmp_path: Path) -> None:

@@ -13,8 +13,8 @@ from typing import Any
 from urllib.parse import quote
 
 import pytest
-from tests.support.consul import why_no_consul
 from tests.support.consul_agents import Consul
+from tests.support.recordings import Original, Recording
 from tests.support.registry_nodes import RegistryNodes
 
 Request = tuple[str, str, str]
@@ -644,25 +644,26 @@ SCRIPTS: dict[str, list[Request]] = {
 
 
 @pytest.fixture(scope="module")
-def addresses(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, str]]:
-    if reason := why_no_consul():
-        pytest.skip(reason)
-    with (
-        RegistryNodes(tmp_path_factory.mktemp("ours")) as nodes,
-        Consul(tmp_path_factory.mktemp("theirs") / "consul") as consul,
-    ):
-        yield nodes.http[0], consul.http
+def ours(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    with RegistryNodes(tmp_path_factory.mktemp("ours")) as nodes:
+        yield nodes.http[0]
+
+
+@pytest.fixture(scope="module")
+def consul(recording: Recording, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Original[Consul]]:
+    with Original(recording, lambda: Consul(tmp_path_factory.mktemp("theirs") / "consul")) as original:
+        yield original
 
 
 @pytest.mark.parametrize("name", SCRIPTS)
-def test_responses_match_consul(addresses: tuple[str, str], name: str) -> None:
+def test_responses_match_consul(ours: str, consul: Original[Consul], name: str) -> None:
     script = SCRIPTS[name]
-    ours, theirs = (ScriptRun(address, script).responses for address in addresses)
-    for request, mine, real in zip(script, ours, theirs, strict=True):
+    theirs = consul.responses(lambda server: ScriptRun(server.http, script).responses)
+    for request, mine, real in zip(script, ScriptRun(ours, script).responses, theirs, strict=True):
         assert mine == real, request
 
 
-def test_index_of_an_absent_service_ignores_other_services(addresses: tuple[str, str]) -> None:
+def test_index_of_an_absent_service_ignores_other_services(ours: str, consul: Original[Consul]) -> None:
     """A client would otherwise wake at every change, because it compares its index with the current one."""
 
     def send(address: str, method: str, path: str, **fields: object) -> str:
@@ -673,7 +674,7 @@ def test_index_of_an_absent_service_ignores_other_services(addresses: tuple[str,
             assert (response.status, response.read()) in ((200, b"true"), (200, b"[]"))
             return response.headers["X-Consul-Index"]
 
-    for address in addresses:
+    def count_indexes(address: str) -> int:
         # Consul's index follows every change until some service has lost its last instance.
         send(address, "PUT", "catalog/register", Service={"Service": "brief"})
         send(address, "PUT", "catalog/deregister", ServiceID="brief")
@@ -682,4 +683,6 @@ def test_index_of_an_absent_service_ignores_other_services(addresses: tuple[str,
             send(address, "PUT", "catalog/register", Service={"Service": "busy", "Port": port})
             indexes.add(tuple(send(address, "GET", f"{kind}/service/absent") for kind in ("health", "catalog")))
         send(address, "PUT", "catalog/deregister")
-        assert len(indexes) == 1, address
+        return len(indexes)
+
+    assert count_indexes(ours) == consul.responses(lambda server: count_indexes(server.http)) == 1

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -9,13 +10,18 @@ from typing import Any
 
 import pytest
 from tests.support import consul, consul_configs
-from tests.support.consul_agents import CONSUL, KINDS, QUORATE, TIMEOUT_S, Agent, Agents
+from tests.support.consul_agents import CONSUL, CONSUL_IN_SOAK, QUORATE, TIMEOUT_S, Agent, Agents
 from tests.support.processes import wait_until
+from tests.support.recordings import Recording
 
 from quorate.common.go_duration import parse_duration
 from quorate.consul.config import AgentConfig, load
 
-pytestmark = pytest.mark.skipif(bool(consul.why_no_consul()), reason=consul.why_no_consul() or "-")
+OTHER_KEYS = (
+    *("DNSDomain", "Bootstrap", "BootstrapExpect", "SessionTTLMin", "RetryJoinLAN", "DNSRecursors", "DNSServiceTTL"),
+    *("Services", "Checks"),
+)
+"""The keys of Consul's ``DebugConfig`` that have another form in Quorate."""
 
 
 def is_valid_in_consul(directory: Path) -> bool:
@@ -25,15 +31,16 @@ def is_valid_in_consul(directory: Path) -> bool:
 
 
 @pytest.mark.parametrize("text", consul_configs.VALID)
-def test_both_accept(tmp_path: Path, text: str) -> None:
+def test_both_accept(tmp_path: Path, recording: Recording, text: str) -> None:
     directory = consul_configs.write(tmp_path, {"a.hcl": text})
-    assert is_valid_in_consul(directory)
+    assert recording.responses(lambda: is_valid_in_consul(directory))
     load([f"-config-dir={directory}"])
 
 
 @pytest.mark.parametrize("text", [*consul_configs.INVALID, *consul_configs.REFUSED])
-def test_consul_agrees_about_what_is_invalid(tmp_path: Path, text: str) -> None:
-    assert is_valid_in_consul(consul_configs.write(tmp_path, {"a.hcl": text})) == (text in consul_configs.REFUSED)
+def test_consul_agrees_about_what_is_invalid(tmp_path: Path, recording: Recording, text: str) -> None:
+    directory = consul_configs.write(tmp_path, {"a.hcl": text})
+    assert recording.responses(lambda: is_valid_in_consul(directory)) == (text in consul_configs.REFUSED)
 
 
 def as_debug_config(config: AgentConfig) -> dict[str, Any]:
@@ -102,25 +109,41 @@ def assert_same_definition(ours: Any, theirs: dict[str, Any]) -> None:
             assert value == (found or theirs["ID"] if name == "Name" else found), name
 
 
-def start(agents: Agents, folder: Path, name: str) -> tuple[Agent, list[str]]:
-    """Start Consul with the deployment ``name``, and return it and its flags."""
+def create(agents: Agents, folder: Path, name: str) -> tuple[Agent, list[str]]:
+    """Return an agent with the deployment ``name``, which is not started yet, and its flags."""
     flags = (
         ["-dev"] if name == "dev" else [f"-config-dir={consul_configs.write(folder, consul_configs.DEPLOYMENTS[name])}"]
     )
     flags += [] if name == "dev" else [f"-data-dir={folder / 'data'}"]
-    agent = agents.start("a", *flags, token=consul_configs.RECOVERY_TOKEN)
+    agent = agents.create("a", *flags, token=consul_configs.RECOVERY_TOKEN)
     return agent, [f"-config-dir={agent.config_dir}", *flags]
 
 
 @pytest.mark.parametrize("name", ["dev", *consul_configs.DEPLOYMENTS])
-def test_resolved_values_equal_consuls(tmp_path: Path, name: str) -> None:
+def test_resolved_values_equal_consuls(tmp_path: Path, recording: Recording, name: str) -> None:
     with Agents(tmp_path, CONSUL) as agents:
-        agent, flags = start(agents, tmp_path, name)
-        theirs = agent.get("/v1/agent/self")["DebugConfig"]
-    config = load(flags)
-    ours = as_debug_config(config)
+        agent, flags = create(agents, tmp_path, name)
+        config = load(flags)
+        ours = as_debug_config(config)
+        varying = {"folder": str(tmp_path)} | {use: str(port) for use, port in agent.ports.items() if port > 0}
+
+        def from_consul() -> dict[str, str]:
+            """Return the JSON of each setting, with placeholders for what differs between runs."""
+            agent.start()
+            found = agent.wait_for_http().get("/v1/agent/self")["DebugConfig"]
+            texts = {key: json.dumps(found[key]) for key in (*ours, *OTHER_KEYS)}
+            for placeholder, value in varying.items():
+                pattern = re.compile(rf"(?<!\d){re.escape(value)}(?!\d)")
+                texts = {key: pattern.sub(f"<{placeholder}>", text) for key, text in texts.items()}
+            # Without the setting, the ID is random.
+            return texts | {"NodeID": json.dumps(config.node_id and found["NodeID"])}
+
+        theirs = {
+            key: json.loads(re.sub(r"<(\w+)>", lambda match: varying[match[1]], text))
+            for key, text in recording.responses(from_consul).items()
+        }
     assert ours == {key: seconds(theirs[key]) if type(ours[key]) is float else theirs[key] for key in ours}
-    assert config.node_id in ("", theirs["NodeID"])
+    assert config.node_id == theirs["NodeID"]
     assert config.dns.domain == theirs["DNSDomain"].lower().strip(".")
     assert config.bootstrap_expect == (1 if theirs["Bootstrap"] or theirs["DevMode"] else theirs["BootstrapExpect"])
     assert config.session_ttl_min == (seconds(theirs["SessionTTLMin"]) or 10)
@@ -134,14 +157,16 @@ def test_resolved_values_equal_consuls(tmp_path: Path, name: str) -> None:
 @pytest.mark.parametrize("name", consul_configs.DEPLOYMENTS)
 def test_our_agent_starts_with_the_deployment(tmp_path: Path, name: str) -> None:
     with Agents(tmp_path, QUORATE) as agents:
-        agent, flags = start(agents, tmp_path, name)
+        agent, flags = create(agents, tmp_path, name)
+        agent.start()
+        agent.wait_for_http()
         config = load(flags)
         ids = {service.body.get("ID") or service.body["Name"] for service in config.services}
         assert agent.get("/v1/agent/self")["Config"]["Datacenter"] == config.datacenter
         assert set(agent.get("/v1/agent/services")) == ids
 
 
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("kind", CONSUL_IN_SOAK)
 def test_pid_file_and_json_log_file(tmp_path: Path, kind: str) -> None:
     pid_file = tmp_path / "consul.pid"
     with Agents(tmp_path, kind) as agents:

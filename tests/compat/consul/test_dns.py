@@ -7,15 +7,17 @@ their addresses where Consul names the agent's node.
 import http.client
 import json
 from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
 
 import dns.flags
 import dns.message
 import dns.query
 import dns.rcode
 import pytest
-from tests.support.consul import why_no_consul
-from tests.support.consul_agents import Consul
+from tests.support.consul_agents import CONSUL, CONSUL_IN_SOAK, Consul
 from tests.support.processes import free_ports
+from tests.support.recordings import Original, Recording
 from tests.support.registry_nodes import RegistryNodes
 
 TTL = {"TTL": "900s"}
@@ -96,29 +98,48 @@ QUESTIONS = [
 Summary = tuple[str, str, list[str], list[str], list[str]]
 
 
-@pytest.fixture(scope="module")
-def ports(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[int, int]]:
-    if reason := why_no_consul():
-        pytest.skip(reason)
-    (port,) = free_ports(1)
-    folder = tmp_path_factory.mktemp("ours")
-    with (
-        RegistryNodes(folder, extra=f'dns = "127.0.0.1:{port}"\n') as nodes,
-        Consul(tmp_path_factory.mktemp("theirs") / "consul") as consul,
-    ):
-        for address in (nodes.http[0], consul.http):
-            connection = http.client.HTTPConnection(address, timeout=30)
-            for path, bodies in (("agent/service/register", SERVICES), ("catalog/register", NODES)):
-                for body in bodies:
-                    connection.request("PUT", f"/v1/{path}", json.dumps(body))
-                    response = connection.getresponse()
-                    assert (response.status, response.read()) in ((200, b""), (200, b"true"))
-            for body in QUERIES:
-                connection.request("POST", "/v1/query", json.dumps(body))
+def fill(address: str) -> None:
+    with closing(http.client.HTTPConnection(address, timeout=30)) as connection:
+        for path, bodies in (("agent/service/register", SERVICES), ("catalog/register", NODES)):
+            for body in bodies:
+                connection.request("PUT", f"/v1/{path}", json.dumps(body))
                 response = connection.getresponse()
-                assert (response.status, response.read()[:5]) == (200, b'{"ID"')
-            connection.close()
-        yield port, consul.ports["dns"]
+                assert (response.status, response.read()) in ((200, b""), (200, b"true"))
+        for body in QUERIES:
+            connection.request("POST", "/v1/query", json.dumps(body))
+            response = connection.getresponse()
+            assert (response.status, response.read()[:5]) == (200, b'{"ID"')
+
+
+@contextmanager
+def running_consul(folder: Path) -> Iterator[int]:
+    """Yield Consul's DNS port."""
+    with Consul(folder / "consul") as server:
+        fill(server.http)
+        yield server.ports["dns"]
+
+
+@pytest.fixture(scope="module")
+def ours(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
+    (port,) = free_ports(1)
+    with RegistryNodes(tmp_path_factory.mktemp("ours"), extra=f'dns = "127.0.0.1:{port}"\n') as nodes:
+        fill(nodes.http[0])
+        yield port
+
+
+@pytest.fixture(scope="module")
+def consul(recording: Recording, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Original[int]]:
+    with Original(recording, lambda: running_consul(tmp_path_factory.mktemp("theirs"))) as original:
+        yield original
+
+
+@pytest.fixture(params=CONSUL_IN_SOAK)
+def port(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[int]:
+    if request.param == CONSUL:
+        with running_consul(tmp_path) as theirs:
+            yield theirs
+    else:
+        yield request.getfixturevalue("ours")
 
 
 def resolve(port: int, name: str, kind: str, payload: int = 0, tcp: bool = False) -> dns.message.Message:
@@ -145,26 +166,23 @@ def comparable(response: dns.message.Message) -> Summary:
 @pytest.mark.parametrize(
     ("name", "kind"), [(line.split()[0], kind) for line in QUESTIONS if line for kind in line.split()[1:]]
 )
-def test_responses_match_consul(ports: tuple[int, int], name: str, kind: str) -> None:
-    ours, theirs = (comparable(resolve(port, name, kind)) for port in ports)
-    assert ours == theirs
+def test_responses_match_consul(ours: int, consul: Original[int], name: str, kind: str) -> None:
+    assert comparable(resolve(ours, name, kind)) == consul.responses(lambda port: comparable(resolve(port, name, kind)))
 
 
 @pytest.mark.parametrize("kind", ["A", "SRV"])
-def test_response_fills_the_size_that_the_client_accepts(ports: tuple[int, int], kind: str) -> None:
+def test_response_fills_the_size_that_the_client_accepts(port: int, kind: str) -> None:
     """A client that accepts at most 512 bytes gets three instances. A TCP client gets all of them."""
-    for port in ports:
-        counts = [
-            len(resolve(port, "many.service.consul", kind, payload, tcp).answer[0])
-            for payload, tcp in ((0, False), (512, False), (4096, False), (0, True))
-        ]
-        assert counts[:2] == [3, 3]
-        # Consul compresses names even where RFC 2782 forbids it, so all instances fit.
-        assert 50 < counts[2] <= counts[3] == 60
+    counts = [
+        len(resolve(port, "many.service.consul", kind, payload, tcp).answer[0])
+        for payload, tcp in ((0, False), (512, False), (4096, False), (0, True))
+    ]
+    assert counts[:2] == [3, 3]
+    # Consul compresses names even where RFC 2782 forbids it, so all instances fit.
+    assert 50 < counts[2] <= counts[3] == 60
 
 
 @pytest.mark.parametrize("kind", ["A", "SRV"])
-def test_small_responses_are_shuffled(ports: tuple[int, int], kind: str) -> None:
-    for port in ports:
-        seen = {str(record) for _ in range(10) for record in resolve(port, "many.service.consul", kind).answer[0]}
-        assert len(seen) > 3
+def test_small_responses_are_shuffled(port: int, kind: str) -> None:
+    seen = {str(record) for _ in range(10) for record in resolve(port, "many.service.consul", kind).answer[0]}
+    assert len(seen) > 3

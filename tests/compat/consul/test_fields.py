@@ -17,16 +17,14 @@ from urllib.parse import unquote
 
 import pytest
 from tests.support.clusters import running_cluster
-from tests.support.consul import why_no_consul
 from tests.support.consul_agents import Consul
 from tests.support.processes import ROOT, wait_until
+from tests.support.recordings import Original, Recording
 
 from quorate.consul.catalog import definitions, register_request
 from quorate.consul.endpoints.query import prepared_queries
 from quorate.consul.kv.json import SESSION_FIELDS
 from quorate.testing import Member, Registry
-
-pytestmark = pytest.mark.skipif(bool(why_no_consul()), reason=why_no_consul())
 
 TIMEOUT = 120
 PASSWORD = "pass%40word"
@@ -174,17 +172,30 @@ def member() -> Iterator[Member]:
 
 
 @pytest.fixture(scope="module")
-def servers(
-    member: Member, service: Service, tmp_path_factory: pytest.TempPathFactory
-) -> Iterator[tuple[Server, Server]]:
-    """Yield Quorate and Consul, which run the checks in RUNS."""
-    with Consul(tmp_path_factory.mktemp("fields") / "consul", settings={"enable_script_checks": True}) as consul:
-        both = Server("ours", f"127.0.0.1:{member.ports['http']}"), Server("theirs", consul.http)
-        for name, run in RUNS.items():
-            for server in both[:1] if run.newer else both:
-                check = {**EVERY_RUN, **filled(run, server, service)}
-                server.call("PUT", "agent/service/register", {"Name": name, "Check": check})
-        yield both
+def ours(member: Member, service: Service) -> Server:
+    return running_checks(Server("ours", f"127.0.0.1:{member.ports['http']}"), service)
+
+
+@pytest.fixture(scope="module")
+def consul(
+    recording: Recording, service: Service, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Original[Server]]:
+    @contextlib.contextmanager
+    def start() -> Iterator[Server]:
+        with Consul(tmp_path_factory.mktemp("fields") / "consul", settings={"enable_script_checks": True}) as agent:
+            yield running_checks(Server("theirs", agent.http), service)
+
+    with Original(recording, start) as original:
+        yield original
+
+
+def running_checks(server: Server, service: Service) -> Server:
+    """Register the checks in RUNS that the server supports, and return it."""
+    for name, run in RUNS.items():
+        if server.name == "ours" or not run.newer:
+            check = {**EVERY_RUN, **filled(run, server, service)}
+            server.call("PUT", "agent/service/register", {"Name": name, "Check": check})
+    return server
 
 
 def filled(run: Run, server: Server, service: Service) -> dict[str, Any]:
@@ -193,7 +204,9 @@ def filled(run: Run, server: Server, service: Service) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("name", RUNS)
-def test_check_runs_as_in_consul(name: str, servers: tuple[Server, Server], service: Service, member: Member) -> None:
+def test_check_runs_as_in_consul(
+    name: str, ours: Server, consul: Original[Server], service: Service, member: Member
+) -> None:
     run = RUNS[name]
 
     def output_of(server: Server) -> str:
@@ -206,13 +219,15 @@ def test_check_runs_as_in_consul(name: str, servers: tuple[Server, Server], serv
             count = path.count(",") + 1
             wait_until(lambda: service.requests[in_series + path] > count, TIMEOUT, "the series has ended")
         wait_until(lambda: (now := result())[0] == run.status and run.output in now[1], TIMEOUT, f"{server}: {run}")
-        return result()[1]
+        return result()[1].replace(f":{service.server_port}", ":port")
 
-    outputs = {output_of(server) for server in (servers[:1] if run.newer else servers)}
+    output = output_of(ours)
     if "password" in name:
-        assert PASSWORD not in output_of(servers[0]) + Path(member.log).read_text()
-    elif name not in OTHER_TEXT:
-        assert len(outputs) == 1, outputs
+        assert PASSWORD not in output + Path(member.log).read_text()
+    if "password" in name or name in OTHER_TEXT:
+        assert consul.responses(lambda server: run.output in output_of(server))
+    elif not run.newer:
+        assert output == consul.responses(output_of)
 
 
 # ---- fields that change what a read returns
@@ -260,8 +275,7 @@ def contains(found: Any, given: Any) -> bool:
     return bool(found == given)
 
 
-def test_reads_return_the_fields(servers: tuple[Server, Server]) -> None:
-    ours = servers[0]
+def test_reads_return_the_fields(ours: Server) -> None:
     ttl = {**CHECK, "TTL": "1h"}
     checks = {"Check": {**ttl, "CheckID": "c1"}, "Checks": [{**ttl, "CheckID": "c2"}]}
     ours.call("PUT", "agent/service/register", {"Name": "named", **RETURNED["service"], **checks})
@@ -289,8 +303,7 @@ def test_reads_return_the_fields(servers: tuple[Server, Server]) -> None:
     assert ours.send("GET", "health/ingress/meshed")[0] == 501
 
 
-def test_near_and_filter_parameters(servers: tuple[Server, Server]) -> None:
-    ours = servers[0]
+def test_near_and_filter_parameters(ours: Server) -> None:
     for node in ("near-a", "near-b", "near-c"):
         service = {"Service": "nearby", "Tags": [node]}
         ours.call("PUT", "catalog/register", {"Node": node, "Address": "10.0.1.1", "Service": service})
@@ -349,17 +362,16 @@ def define(server: Server, kind: str, fields: dict[str, Any]) -> int:
 
 
 @pytest.mark.parametrize("kind", REFUSED)
-def test_unsafe_and_unknown_fields_are_refused(kind: str, servers: tuple[Server, Server]) -> None:
-    assert define(servers[0], kind, {}) == 200
-    assert not [name for name, value in REFUSED[kind].items() if define(servers[0], kind, {name: value}) == 200]
-    ours, theirs = (define(server, kind, {"Unknown": 1}) for server in servers)
-    assert ours == theirs
+def test_unsafe_and_unknown_fields_are_refused(kind: str, ours: Server, consul: Original[Server]) -> None:
+    assert define(ours, kind, {}) == 200
+    assert not [name for name, value in REFUSED[kind].items() if define(ours, kind, {name: value}) == 200]
+    assert define(ours, kind, {"Unknown": 1}) == consul.responses(lambda server: define(server, kind, {"Unknown": 1}))
 
 
 @pytest.mark.parametrize("kind", LOGGED)
-def test_fields_without_effect_are_logged(kind: str, servers: tuple[Server, Server], member: Member) -> None:
+def test_fields_without_effect_are_logged(kind: str, ours: Server, member: Member) -> None:
     for name, value in LOGGED[kind].items():
-        assert define(servers[0], kind, {name: value}) == 200
+        assert define(ours, kind, {name: value}) == 200
 
         def is_logged(name: str = name) -> bool:
             return any(name in line and "has no effect" in line for line in Path(member.log).read_text().splitlines())

@@ -15,14 +15,14 @@ import sys
 import time
 import urllib.parse
 from collections.abc import Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
 from tests.support import soaking
 from tests.support.clusters import http_addresses, running_cluster, steady_kv_spec
-from tests.support.consul import SESSION_TTL_MIN, why_no_consul
+from tests.support.consul import SESSION_TTL_MIN
 from tests.support.consul_agents import Consul
+from tests.support.recordings import Original, Recording
 
 Request = tuple[str, str, str]
 """The method, path and body.
@@ -42,17 +42,20 @@ HEADERS = (
 UNKNOWN_ID = "00000000-0000-4000-8000-000000000000"
 """The ID of a session that was never created."""
 ID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}")
+REPETITION = re.compile(r"(.{4})\1{999,}")
+"""A part of a large value, plain or in Base64, which would bloat the recording."""
 
 
 @pytest.fixture(scope="module")
-def addresses(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, str]]:
-    if reason := why_no_consul():
-        pytest.skip(reason)
-    with (
-        running_cluster(kv=steady_kv_spec({"consul.session_ttl_min": SESSION_TTL_MIN})) as cluster,
-        Consul(tmp_path_factory.mktemp("theirs") / "consul") as consul,
-    ):
-        yield http_addresses(cluster.kv)[0], consul.http
+def ours() -> Iterator[str]:
+    with running_cluster(kv=steady_kv_spec({"consul.session_ttl_min": SESSION_TTL_MIN})) as cluster:
+        yield http_addresses(cluster.kv)[0]
+
+
+@pytest.fixture(scope="module")
+def consul(recording: Recording, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Original[Consul]]:
+    with Original(recording, lambda: Consul(tmp_path_factory.mktemp("theirs") / "consul")) as original:
+        yield original
 
 
 class ScriptRun:
@@ -127,6 +130,7 @@ class ScriptRun:
             # transaction.
             found = re.sub(r"^(Request decode failed|Failed to parse body): .*", r"\1", found)
             found = re.sub(r"(?<=current modify index )\d+ != \d+", "another", found)
+            found = REPETITION.sub(lambda run: f"<{len(run[0]) // 4} times {run[1]}>", found)
             return ID.sub(
                 lambda id_: f"session {self.sessions.index(id_[0])}" if id_[0] in self.sessions else id_[0], found
             )
@@ -383,17 +387,17 @@ SCRIPTS: dict[str, list[Request]] = {
 
 
 @pytest.mark.parametrize("name", SCRIPTS)
-def test_responses_match_consul(name: str, addresses: tuple[str, str]) -> None:
-    compare(SCRIPTS[name], addresses)
+def test_responses_match_consul(name: str, ours: str, consul: Original[Consul]) -> None:
+    compare(SCRIPTS[name], ours, consul)
 
 
-def test_random_requests_match_consul(addresses: tuple[str, str], capsys: pytest.CaptureFixture[str]) -> None:
+def test_random_requests_match_consul(ours: str, consul: Original[Consul], capsys: pytest.CaptureFixture[str]) -> None:
     seed = soaking.seed("QUORATE_SEED")
     with capsys.disabled():
         sys.stdout.write(f"\nrandom requests to Consul and Quorate, seed {seed}")
     rng = random.Random(seed)
     for _ in range(20):
-        compare(random_script(rng), addresses)
+        compare(random_script(rng), ours, consul)
 
 
 WATCHED = [
@@ -423,7 +427,7 @@ CHANGES: list[Request] = [
 ]
 
 
-def test_index_grows_exactly_when_the_response_changes(addresses: tuple[str, str]) -> None:
+def test_index_grows_exactly_when_the_response_changes(ours: str, consul: Original[Consul]) -> None:
     """Clients block on the index. Otherwise consul-template would render again, and Terraform's CAS would fail."""
     script: list[Request] = [
         ("PUT", "/v1/session/create", '{"LockDelay": "0s"}'),
@@ -442,11 +446,10 @@ def test_index_grows_exactly_when_the_response_changes(addresses: tuple[str, str
             for change, before, after in zip(CHANGES, rounds, rounds[1:], strict=False)
         ]
 
-    ours, theirs = map(grown, addresses)
-    assert ours == theirs
+    assert grown(ours) == consul.responses(lambda server: grown(server.http))
 
 
-def test_unrenewed_session_lives_for_two_ttls(addresses: tuple[str, str]) -> None:
+def test_unrenewed_session_lives_for_two_ttls(ours: str, consul: Original[Consul]) -> None:
     def lifetime(address: str) -> float:
         """Return the seconds from just before the session's creation until its lock is seen to be free."""
         connection = http.client.HTTPConnection(address, timeout=60)
@@ -465,9 +468,8 @@ def test_unrenewed_session_lives_for_two_ttls(addresses: tuple[str, str]) -> Non
         connection.close()
         return time.monotonic() - began
 
-    with ThreadPoolExecutor() as both:
-        lifetimes = dict(zip(("ours", "theirs"), both.map(lifetime, addresses), strict=True))
-    assert min(lifetimes.values()) >= 2.0, lifetimes
+    assert lifetime(ours) >= 2.0
+    assert consul.responses(lambda server: lifetime(server.http) >= 2.0)
 
 
 def random_script(rng: random.Random) -> list[Request]:
@@ -523,12 +525,14 @@ def random_script(rng: random.Random) -> list[Request]:
     return script
 
 
-def compare(script: Sequence[Request], addresses: tuple[str, str]) -> None:
-    clean = [("DELETE", "/v1/kv/?recurse", "")]
-    ours, theirs = (ScriptRun(address, [*clean, *script]).comparable()[1:] for address in addresses)
+def compare(script: Sequence[Request], ours: str, consul: Original[Consul]) -> None:
+    def run(address: str) -> list[tuple[int, Any, dict[str, str]]]:
+        return ScriptRun(address, [("DELETE", "/v1/kv/?recurse", ""), *script]).comparable()[1:]
+
+    theirs = consul.responses(lambda server: run(server.http))
     different = [
         f"{number}: {request}\n   ours: {mine}\n theirs: {other}"
-        for number, (request, mine, other) in enumerate(zip(script, ours, theirs, strict=True))
+        for number, (request, mine, other) in enumerate(zip(script, run(ours), theirs, strict=True))
         if mine != other
     ]
     assert not different, "\n".join(different)

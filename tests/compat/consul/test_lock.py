@@ -31,7 +31,7 @@ def cluster() -> Iterator[KvService]:
         yield running.kv
 
 
-@pytest.fixture(scope="module", params=["ours", pytest.param("consul", marks=NEEDS_CONSUL)])
+@pytest.fixture(scope="module", params=["ours", pytest.param("consul", marks=[NEEDS_CONSUL, pytest.mark.soak])])
 def addresses(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     if request.param == "ours":
         cluster: KvService = request.getfixturevalue("cluster")
@@ -68,6 +68,7 @@ def test_commands_run_one_at_a_time(addresses: str, tmp_path: Path) -> None:
     assert not keys(addresses)
 
 
+@pytest.mark.parametrize("addresses", ["ours", pytest.param("consul", marks=NEEDS_CONSUL)], indirect=True)
 def test_fencing_token_increases_with_each_holder(addresses: str) -> None:
     """The token also grows if the key was deleted in between, as it is by every release."""
     tokens = []

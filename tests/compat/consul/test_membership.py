@@ -12,7 +12,7 @@ import pytest
 import trustme
 from tests.support import consul
 from tests.support.certificates import issue
-from tests.support.consul_agents import KINDS, QUORATE, TIMEOUT_S, Agent, Agents
+from tests.support.consul_agents import CONSUL_IN_SOAK, QUORATE, TIMEOUT_S, Agent, Agents
 from tests.support.processes import wait_until
 
 
@@ -31,9 +31,7 @@ def key() -> str:
     return base64.b64encode(os.urandom(32)).decode()
 
 
-@pytest.mark.parametrize(
-    "kind", [pytest.param(kind, marks=[] if kind == QUORATE else pytest.mark.soak) for kind in KINDS]
-)
+@pytest.mark.parametrize("kind", CONSUL_IN_SOAK)
 def test_join_members_leave_and_force_leave(tmp_path: Path, kind: str) -> None:
     with Agents(tmp_path, kind) as agents:
         server, client = agents.server("s1"), agents.start("a", host="127.0.0.2")
@@ -57,9 +55,7 @@ def test_join_members_leave_and_force_leave(tmp_path: Path, kind: str) -> None:
         wait_until(lambda: "a" not in members(server), TIMEOUT_S, "the member is pruned")
 
 
-@pytest.mark.parametrize(
-    "kind", [pytest.param(kind, marks=[] if kind == QUORATE else pytest.mark.soak) for kind in KINDS]
-)
+@pytest.mark.parametrize("kind", CONSUL_IN_SOAK)
 def test_a_client_joins_through_another_client(tmp_path: Path, kind: str) -> None:
     settings = {"encrypt": key()}
     with Agents(tmp_path, kind) as agents:
@@ -71,9 +67,7 @@ def test_a_client_joins_through_another_client(tmp_path: Path, kind: str) -> Non
             assert stranger.request("GET", "/v1/kv/a")[:2] == (500, b"No known Consul servers")
 
 
-@pytest.mark.parametrize(
-    "kind", [pytest.param(kind, marks=[] if kind == QUORATE else pytest.mark.soak) for kind in KINDS]
-)
+@pytest.mark.parametrize("kind", CONSUL_IN_SOAK)
 def test_the_stored_key_outlasts_the_setting(tmp_path: Path, kind: str) -> None:
     current, retired = key(), key()
     with Agents(tmp_path, kind) as agents:

@@ -2,8 +2,8 @@
 
 import json
 import re
-from collections.abc import Iterator
-from contextlib import ExitStack
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 from uuid import uuid4
@@ -15,8 +15,9 @@ import dns.rcode
 import pytest
 from tests.compat.consul.test_dns import comparable
 from tests.support.consul import why_no_consul
-from tests.support.consul_agents import CONSUL, KINDS, QUORATE, TIMEOUT_S, Agent, Agents
+from tests.support.consul_agents import CONSUL, CONSUL_IN_SOAK, QUORATE, TIMEOUT_S, Agent, Agents
 from tests.support.processes import free_ports, wait_until
+from tests.support.recordings import Original, Recording
 
 SITE = {"datacenter": "east", "domain": "corp.example"}
 DNS = {
@@ -64,33 +65,59 @@ QUESTIONS = [
     "none.node.outside A",
     "web.service.consul A",
 ]
-Clients = dict[str, Agent]
 
 
 @pytest.fixture(scope="module")
-def clusters(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Agents]]:
-    """For each kind, a server and a client. The client's recursors are a closed port and a Consul agent."""
+def recursor(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:
+    """A Consul agent as the DNS server of another domain."""
     if reason := why_no_consul():
         pytest.skip(reason)
-    with ExitStack() as stack:
-        outside = stack.enter_context(Agents(tmp_path_factory.mktemp("outside"), CONSUL))
-        recursor = outside.start("r", "-dev", settings={"domain": "outside"}).wait_for_catalog()
-        recursor.put("/v1/catalog/register", {"Node": "db", "Address": "10.9.9.9"})
-        recursors = [f"127.0.0.1:{port}" for port in (*free_ports(1), recursor.ports["dns"])]
-        found = {kind: stack.enter_context(Agents(tmp_path_factory.mktemp(kind), kind)) for kind in KINDS}
-        for agents in found.values():
-            server = agents.server("s", settings=SITE)
-            settings = {**SITE, **DNS, "recursors": recursors}
-            settings["dns_config"] = {**DNS["dns_config"], "recursor_timeout": "60s"}  # type: ignore[dict-item]
-            client = agents.client("a", server, host="127.0.0.2", settings=settings)
-            for node in NODES:
-                client.put("/v1/catalog/register", node)
-        yield found
+    with Agents(tmp_path_factory.mktemp("outside"), CONSUL) as outside:
+        agent = outside.start("r", "-dev", settings={"domain": "outside"}).wait_for_catalog()
+        agent.put("/v1/catalog/register", {"Node": "db", "Address": "10.9.9.9"})
+        yield agent
+
+
+@contextmanager
+def running(kind: str, folder: Path, recursor: Agent) -> Iterator[Agents]:
+    """Run a server and a client. The client's first recursor is a closed port."""
+    recursors = [f"127.0.0.1:{port}" for port in (*free_ports(1), recursor.ports["dns"])]
+    with Agents(folder, kind) as agents:
+        server = agents.server("s", settings=SITE)
+        settings = {**SITE, **DNS, "recursors": recursors}
+        settings["dns_config"] = {**DNS["dns_config"], "recursor_timeout": "60s"}  # type: ignore[dict-item]
+        client = agents.client("a", server, host="127.0.0.2", settings=settings)
+        for node in NODES:
+            client.put("/v1/catalog/register", node)
+        yield agents
+
+
+@pytest.fixture(scope="module")
+def ours(recursor: Agent, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agents]:
+    with running(QUORATE, tmp_path_factory.mktemp(QUORATE), recursor) as agents:
+        yield agents
+
+
+@pytest.fixture(scope="module")
+def consul(
+    recording: Recording, recursor: Agent, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Original[Agents]]:
+    with Original(recording, lambda: running(CONSUL, tmp_path_factory.mktemp(CONSUL), recursor)) as original:
+        yield original
+
+
+@pytest.fixture(params=CONSUL_IN_SOAK)
+def agents(request: pytest.FixtureRequest, recursor: Agent, tmp_path: Path) -> Iterator[Agents]:
+    if request.param == CONSUL:
+        with running(CONSUL, tmp_path, recursor) as theirs:
+            yield theirs
+    else:
+        yield request.getfixturevalue("ours")
 
 
 @pytest.fixture
-def clients(clusters: dict[str, Agents]) -> list[Agent]:
-    return [clusters[kind].all[1] for kind in (QUORATE, CONSUL)]
+def client(agents: Agents) -> Agent:
+    return agents.all[1]
 
 
 def resolve(agent: Agent, name: str, kind: str, tcp: bool = False) -> dns.message.Message:
@@ -106,48 +133,46 @@ def resolve_patiently(agent: Agent, name: str) -> dns.message.Message:
 
 @pytest.mark.parametrize("tcp", [False, True])
 @pytest.mark.parametrize("line", QUESTIONS)
-def test_dns_responses_match_consul(clients: list[Agent], line: str, tcp: bool) -> None:
+def test_dns_responses_match_consul(ours: Agents, consul: Original[Agents], line: str, tcp: bool) -> None:
     name, *kinds = line.split()
+    theirs = consul.responses(lambda real: {kind: comparable(resolve(real.all[1], name, kind, tcp)) for kind in kinds})
     for kind in kinds:
         # A stalled server causes SERVFAIL, which clients retry.
         for _ in range(3):
-            ours, theirs = (comparable(resolve(client, name, kind, tcp)) for client in clients)
-            if ours[0] != "SERVFAIL" or ours == theirs:
+            found = comparable(resolve(ours.all[1], name, kind, tcp))
+            if found[0] != "SERVFAIL" or found == theirs[kind]:
                 break
-        assert ours == theirs, kind
+        assert found == theirs[kind], kind
 
 
-def test_dns_limits_match_consul(clients: list[Agent]) -> None:
-    for client in clients:
-        responses = [resolve(client, "many.service.alt", kind, tcp) for kind in ("A", "SRV") for tcp in (False, True)]
-        sizes = [(len(response.answer[0]), bool(response.flags & dns.flags.TC)) for response in responses]
-        assert sizes == [(2, True), (4, False), (2, True), (6, False)], client.kind
+def test_dns_limits_match_consul(client: Agent) -> None:
+    responses = [resolve(client, "many.service.alt", kind, tcp) for kind in ("A", "SRV") for tcp in (False, True)]
+    sizes = [(len(response.answer[0]), bool(response.flags & dns.flags.TC)) for response in responses]
+    assert sizes == [(2, True), (4, False), (2, True), (6, False)]
 
 
-def test_query_names_ignore_case_and_near_applies_to_dns(clients: list[Agent]) -> None:
-    for client in clients:
-        query = {"Name": "Closest", "Service": {"Service": "many", "Near": "m4"}}
-        assert client.request("POST", "/v1/query", query).status == 200
-        assert client.request("POST", "/v1/query", {**query, "Name": "closest"}).status == 500
-        assert client.get("/v1/query/CLOSEST/execute")["Nodes"][0]["Node"]["Node"] == "m4"
-        client.put("/v1/agent/service/register", {"Name": "local"})
-        client.put("/v1/catalog/register", {"Node": "far", "Address": "10.5.0.1", "Service": {"Service": "local"}})
-        template = {"Name": "my-", "Template": {"Type": "name_prefix_match"}}
-        client.request("POST", "/v1/query", {**template, "Service": {"Service": "${name.suffix}", "Near": "_agent"}})
-        wait_until(lambda c=client: len(c.get("/v1/catalog/service/local")) == 2, TIMEOUT_S, "the service is synced")  # type: ignore[misc]
-        for name, nearest in (("closest", "10.3.0.4"), ("my-local", client.host)):
-            responses = [resolve_patiently(client, f"{name}.query.alt") for _ in range(10)]
-            assert {str(one.answer[0][0]) for one in responses} == {nearest}, client.kind
+def test_query_names_ignore_case_and_near_applies_to_dns(client: Agent) -> None:
+    query = {"Name": "Closest", "Service": {"Service": "many", "Near": "m4"}}
+    assert client.request("POST", "/v1/query", query).status == 200
+    assert client.request("POST", "/v1/query", {**query, "Name": "closest"}).status == 500
+    assert client.get("/v1/query/CLOSEST/execute")["Nodes"][0]["Node"]["Node"] == "m4"
+    client.put("/v1/agent/service/register", {"Name": "local"})
+    client.put("/v1/catalog/register", {"Node": "far", "Address": "10.5.0.1", "Service": {"Service": "local"}})
+    template = {"Name": "my-", "Template": {"Type": "name_prefix_match"}}
+    client.request("POST", "/v1/query", {**template, "Service": {"Service": "${name.suffix}", "Near": "_agent"}})
+    wait_until(lambda: len(client.get("/v1/catalog/service/local")) == 2, TIMEOUT_S, "the service is synced")
+    for name, nearest in (("closest", "10.3.0.4"), ("my-local", client.host)):
+        responses = [resolve_patiently(client, f"{name}.query.alt") for _ in range(10)]
+        assert {str(one.answer[0][0]) for one in responses} == {nearest}
 
 
-def test_reload_applies_dns_settings_except_the_domain(clusters: dict[str, Agents]) -> None:
-    for agents in clusters.values():
-        server = agents.all[0]
-        changed = {"node_ttl": "9s", "soa": {"min_ttl": 4}, "enable_additional_node_meta_txt": False}
-        server.configure("later", {"domain": "other", "dns_config": changed})
-        server.put("/v1/agent/reload")
-        found, missing = (resolve_patiently(server, f"{name}.node.corp.example") for name in ("n1", "none"))
-        assert (found.answer[0].ttl, found.additional, missing.authority[0].ttl) == (9, [], 4), server.kind
+def test_reload_applies_dns_settings_except_the_domain(agents: Agents) -> None:
+    server = agents.all[0]
+    changed = {"node_ttl": "9s", "soa": {"min_ttl": 4}, "enable_additional_node_meta_txt": False}
+    server.configure("later", {"domain": "other", "dns_config": changed})
+    server.put("/v1/agent/reload")
+    found, missing = (resolve_patiently(server, f"{name}.node.corp.example") for name in ("n1", "none"))
+    assert (found.answer[0].ttl, found.additional, missing.authority[0].ttl) == (9, [], 4)
 
 
 def outcome(agent: Agent, method: str, target: str, body: object = None) -> tuple[int, Any]:
@@ -176,25 +201,23 @@ def outcome(agent: Agent, method: str, target: str, body: object = None) -> tupl
     ],
     ids=str,
 )
-def test_new_sessions_match_consul(clients: list[Agent], fields: dict[str, object]) -> None:
+def test_new_sessions_match_consul(ours: Agents, consul: Original[Agents], fields: dict[str, object]) -> None:
     def create(client: Agent) -> object:
         reply = client.request("PUT", "/v1/session/create", fields)
         if reply.status != 200:
             return outcome(client, "PUT", "session/create", fields)
         return outcome(client, "GET", f"session/info/{reply.json['ID']}")
 
-    ours, theirs = map(create, clients)
-    assert ours == theirs
+    assert create(ours.all[1]) == consul.responses(lambda theirs: create(theirs.all[1]))
 
 
-def test_failed_check_of_the_agent_releases_its_lock(clients: list[Agent]) -> None:
-    for client in clients:
-        client.put("/v1/agent/check/register", {"Name": "job", "TTL": "1h", "Status": "passing"})
-        wait_until(lambda c=client: len(c.get("/v1/health/node/a")) == 2, TIMEOUT_S, "the check is synced")  # type: ignore[misc]
-        session = client.put("/v1/session/create", {"Checks": ["job"], "Behavior": "delete"})["ID"]
-        assert client.put(f"/v1/kv/job?acquire={session}")
-        client.put("/v1/agent/check/fail/job")
-        wait_until(lambda c=client: c.request("GET", "/v1/kv/job").status == 404, TIMEOUT_S, "the lock is deleted")  # type: ignore[misc]
+def test_failed_check_of_the_agent_releases_its_lock(client: Agent) -> None:
+    client.put("/v1/agent/check/register", {"Name": "job", "TTL": "1h", "Status": "passing"})
+    wait_until(lambda: len(client.get("/v1/health/node/a")) == 2, TIMEOUT_S, "the check is synced")
+    session = client.put("/v1/session/create", {"Checks": ["job"], "Behavior": "delete"})["ID"]
+    assert client.put(f"/v1/kv/job?acquire={session}")
+    client.put("/v1/agent/check/fail/job")
+    wait_until(lambda: client.request("GET", "/v1/kv/job").status == 404, TIMEOUT_S, "the lock is deleted")
 
 
 def node(verb: str, **fields: object) -> dict[str, object]:
@@ -228,10 +251,14 @@ TRANSACTIONS = [
 ]
 
 
-def test_transactions_match_consul(clients: list[Agent]) -> None:
-    for operations in TRANSACTIONS:
-        ours, theirs = (outcome(client, "PUT", "txn", operations) for client in clients)
-        assert ours == theirs, operations
+def compare_transactions(script: Sequence[object], ours: Agents, consul: Original[Agents]) -> None:
+    theirs = consul.responses(lambda real: [outcome(real.all[1], "PUT", "txn", operations) for operations in script])
+    for operations, expected in zip(script, theirs, strict=True):
+        assert outcome(ours.all[1], "PUT", "txn", operations) == expected, operations
+
+
+def test_transactions_match_consul(ours: Agents, consul: Original[Agents]) -> None:
+    compare_transactions(TRANSACTIONS, ours, consul)
 
 
 def key(verb: str, name: str, **fields: object) -> dict[str, object]:
@@ -251,40 +278,36 @@ MIXED = [
 ]
 
 
-def test_transactions_on_keys_and_the_catalog_match_consul(clients: list[Agent]) -> None:
-    for operations in MIXED:
-        ours, theirs = (outcome(client, "PUT", "txn", operations) for client in clients)
-        assert ours == theirs, operations
+def test_transactions_on_keys_and_the_catalog_match_consul(ours: Agents, consul: Original[Agents]) -> None:
+    compare_transactions(MIXED, ours, consul)
 
 
-def test_keys_and_the_catalog_share_one_index_sequence(clients: list[Agent]) -> None:
-    for client in clients:
-        results = client.put("/v1/txn", [key("set", "index"), node("set"), service("set")])["Results"]
-        (index,) = {next(iter(result.values()))["ModifyIndex"] for result in results}
-        for path in ("kv/mixed/index", "health/service/tx"):
-            assert int(client.request("GET", f"/v1/{path}").headers["X-Consul-Index"]) == index, (client.kind, path)
-        client.put("/v1/txn", [key("delete", "index"), node("delete")])
+def test_keys_and_the_catalog_share_one_index_sequence(client: Agent) -> None:
+    results = client.put("/v1/txn", [key("set", "index"), node("set"), service("set")])["Results"]
+    (index,) = {next(iter(result.values()))["ModifyIndex"] for result in results}
+    for path in ("kv/mixed/index", "health/service/tx"):
+        assert int(client.request("GET", f"/v1/{path}").headers["X-Consul-Index"]) == index, path
+    client.put("/v1/txn", [key("delete", "index"), node("delete")])
 
 
-def test_indexes_in_results_work_for_cas(clients: list[Agent]) -> None:
-    for client in clients:
-        created = client.put("/v1/txn", [node("set"), service("set"), check("set", ServiceID="t1")])["Results"]
-        first, second, third = (next(iter(result.values()))["ModifyIndex"] for result in created)
-        client.put(
-            "/v1/txn",
-            [
-                check("cas", ServiceID="t1", Status="warning", ModifyIndex=third),
-                service("delete-cas", ModifyIndex=second),
-                node("delete-cas", ModifyIndex=first),
-            ],
-        )
-        assert client.get("/v1/catalog/node/t") is None
+def test_indexes_in_results_work_for_cas(client: Agent) -> None:
+    created = client.put("/v1/txn", [node("set"), service("set"), check("set", ServiceID="t1")])["Results"]
+    first, second, third = (next(iter(result.values()))["ModifyIndex"] for result in created)
+    client.put(
+        "/v1/txn",
+        [
+            check("cas", ServiceID="t1", Status="warning", ModifyIndex=third),
+            service("delete-cas", ModifyIndex=second),
+            node("delete-cas", ModifyIndex=first),
+        ],
+    )
+    assert client.get("/v1/catalog/node/t") is None
 
 
-def test_agent_without_a_server_fails_its_domain_and_still_recurses(clusters: dict[str, Agents]) -> None:
-    recursor = clusters[QUORATE].all[1]
+def test_agent_without_a_server_fails_its_domain_and_still_recurses(ours: Agents) -> None:
+    recursor = ours.all[1]
     settings = {"recursors": [f"{recursor.host}:{recursor.ports['dns']}"], "dns_config": {"recursor_timeout": "60s"}}
-    alone = clusters[QUORATE].start("alone", host="127.0.0.3", settings=settings)
+    alone = ours.start("alone", host="127.0.0.3", settings=settings)
     for tcp in (False, True):
         assert resolve(alone, "web.service.consul", "A", tcp).rcode() == dns.rcode.SERVFAIL
         assert str(resolve(alone, "db.node.outside", "A", tcp).answer[0][0]) == "10.9.9.9"

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 import pytest
 from tests.support.consul import why_no_consul
-from tests.support.consul_agents import CONSUL, KINDS, TIMEOUT_S, Agents
+from tests.support.consul_agents import CONSUL, CONSUL_IN_SOAK, TIMEOUT_S, Agents
 from tests.support.processes import wait_until
 from tests.support.registry_nodes import RegistryNodes
 
@@ -60,7 +60,7 @@ def ours(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[str]]:
         yield running.http
 
 
-@pytest.fixture(scope="module", params=KINDS)
+@pytest.fixture(scope="module", params=CONSUL_IN_SOAK)
 def hosts(
     request: pytest.FixtureRequest, ours: list[str], tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[list[Host]]:

@@ -4,13 +4,13 @@ import http.client
 import json
 import re
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
-import pytest
 from tests.support.clusters import running_cluster
-from tests.support.consul import why_no_consul
 from tests.support.consul_agents import Consul
 from tests.support.processes import wait_until
+from tests.support.recordings import Recording
 
 UNKNOWN_ID = "11111111-1111-1111-1111-111111111111"
 WEB = {"Service": {"Service": "web"}}
@@ -76,12 +76,10 @@ class Server:
         return found
 
 
-@pytest.mark.skipif(bool(why_no_consul()), reason=why_no_consul())
-def test_queries_are_deleted_with_their_session_as_in_consul(tmp_path: Path) -> None:
-    responses = []
-    with running_cluster(registry=1) as ours, Consul(tmp_path / "consul") as theirs:
-        for address in (ours.registry.consul, theirs.http):
-            server = Server(address)
-            responses.append(server.responses())
-            server.close()
-    assert responses[0] == responses[1]
+def test_queries_are_deleted_with_their_session_as_in_consul(recording: Recording, tmp_path: Path) -> None:
+    def from_consul() -> list[tuple[int, str]]:
+        with Consul(tmp_path / "consul") as consul, closing(Server(consul.http)) as theirs:
+            return theirs.responses()
+
+    with running_cluster(registry=1) as cluster, closing(Server(cluster.registry.consul)) as ours:
+        assert ours.responses() == recording.responses(from_consul)

@@ -1,6 +1,6 @@
 """Three hosts in network namespaces, with an agent on each: one server, and the clients A and B.
 
-Every test runs on Consul and on Quorate, and leaves all three agents running and connected.
+Every test leaves all three agents running and connected. ``make soak`` runs the tests on Consul too.
 """
 
 import http.client
@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 from tests.support.consul import why_no_consul
-from tests.support.consul_agents import CONSUL, KINDS, TIMEOUT_S, Agent, Agents
+from tests.support.consul_agents import CONSUL, CONSUL_IN_SOAK, TIMEOUT_S, Agent, Agents
 from tests.support.namespaces import Network, network_or_skip
 from tests.support.processes import ROOT, ServerProcess
 
@@ -88,7 +88,7 @@ class Site:
             yield process
 
 
-@pytest.fixture(scope="module", params=KINDS)
+@pytest.fixture(scope="module", params=CONSUL_IN_SOAK)
 def shared_site(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     if request.param == CONSUL and (reason := why_no_consul()):
         pytest.skip(reason)

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 from tests.support import consul
-from tests.support.consul_agents import KINDS, QUORATE, TIMEOUT_S, Agents
+from tests.support.consul_agents import CONSUL_IN_SOAK, QUORATE, TIMEOUT_S, Agents
 from tests.support.processes import wait_until
 
 pytestmark = pytest.mark.skipif(bool(consul.why_no_consul()), reason=consul.why_no_consul() or "-")
@@ -42,7 +42,7 @@ def webhook() -> Iterator[tuple[str, list[tuple[Any, Any]]]]:
         server.shutdown()
 
 
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("kind", CONSUL_IN_SOAK)
 def test_handlers_get_each_result(kind: str, tmp_path: Path, webhook: tuple[str, list[tuple[Any, Any]]]) -> None:
     def recording(name: str) -> list[str]:
         return ["sh", "-c", 'printf "%s %s\\n" "$CONSUL_INDEX" "$(cat)" >> "$0"', str(tmp_path / name)]

@@ -7,12 +7,12 @@ define.
 import gzip
 import http.client
 import json
-import secrets
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 import pytest
-from tests.support.eureka import Eureka, why_no_eureka
+from tests.support.eureka import Eureka
+from tests.support.recordings import Original, Recording
 from tests.support.registry_nodes import RegistryNodes
 
 from quorate.eureka.xml_codec import parse
@@ -49,14 +49,15 @@ class Response(NamedTuple):
 
 
 @pytest.fixture(scope="module")
-def addresses(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, str]]:
-    if reason := why_no_eureka():
-        pytest.skip(reason)
-    with (
-        Eureka(tmp_path_factory.mktemp("theirs")) as eureka,
-        RegistryNodes(tmp_path_factory.mktemp("ours")) as nodes,
-    ):
-        yield nodes.http[0], eureka.address
+def ours(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    with RegistryNodes(tmp_path_factory.mktemp("ours")) as nodes:
+        yield nodes.http[0]
+
+
+@pytest.fixture(scope="module")
+def eureka(recording: Recording, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Original[Eureka]]:
+    with Original(recording, lambda: Eureka(tmp_path_factory.mktemp("theirs"))) as original:
+        yield original
 
 
 def instance(app: str, id: str | None, /, **fields: object) -> dict[str, Any]:
@@ -126,17 +127,26 @@ def differences(path: str, ours: Any, theirs: Any) -> Iterator[str]:
         yield f"    {path[1:]}\n        ours   {ours}\n        theirs {theirs}"
 
 
-def compare(addresses: tuple[str, str], script: Sequence[Call]) -> list[Response]:
-    """Send the whole script to both servers, fail if any responses differ, and return Quorate's responses."""
-    responses, different = [], []
-    for number, call in enumerate(script):
-        ours, theirs = (send(address, call) for address in addresses)
-        if ours != theirs:
-            different += [f"{number}: {call}", *differences("", ours._asdict(), theirs._asdict())]
-        responses.append(ours)
+def run(address: str, script: Sequence[Call]) -> list[Response]:
+    """Delete all instances, and return the responses to the script."""
+    for app in send(address, Call("GET", "apps", JSON)).body["applications"]["application"]:
+        for one in app["instance"]:
+            id = one["dataCenterInfo"].get("metadata", {}).get("instance-id", one["hostName"])
+            send(address, Call("DELETE", f"apps/{app['name']}/{one.get('instanceId', id)}"))
+    return [send(address, call) for call in script]
+
+
+def compare(
+    ours: str, eureka: Original[Eureka], script: Sequence[Call], reduce: Callable[[Response], Response] = Response._make
+) -> None:
+    """Fail if any responses to the script differ. ``reduce`` removes the parts that may differ."""
+    theirs = eureka.responses(lambda server: [reduce(response) for response in run(server.address, script)])
+    different = []
+    for number, (call, mine, real) in enumerate(zip(script, map(reduce, run(ours, script)), theirs, strict=True)):
+        if mine != real:
+            different += [f"{number}: {call}", *differences("", mine._asdict(), Response(*real)._asdict())]
     if different:
         pytest.fail("\n".join(different), pytrace=False)
-    return responses
 
 
 def all_reads(app: str, id: str) -> list[Call]:
@@ -145,18 +155,7 @@ def all_reads(app: str, id: str) -> list[Call]:
     return [Call("GET", path, accept) for path in (*paths, "apps", "apps/") for accept in (JSON, XML)]
 
 
-@pytest.fixture(autouse=True)
-def _empty(addresses: tuple[str, str]) -> Iterator[None]:
-    yield
-    for address in addresses:
-        found = send(address, Call("GET", "apps", JSON)).body["applications"]["application"]
-        for app in found:
-            for one in app["instance"]:
-                id = one["dataCenterInfo"].get("metadata", {}).get("instance-id", one["hostName"])
-                send(address, Call("DELETE", f"apps/{app['name']}/{one.get('instanceId', id)}"))
-
-
-def test_instance_lifecycle(addresses: tuple[str, str]) -> None:
+def test_instance_lifecycle(ours: str, eureka: Original[Eureka]) -> None:
     heartbeat = "apps/WEB/w1?status=UP&lastDirtyTimestamp="
     script = [
         *all_reads("NONE", "none"),
@@ -181,10 +180,10 @@ def test_instance_lifecycle(addresses: tuple[str, str]) -> None:
         Call("PUT", f"{heartbeat}{EARLY}"),
         *all_reads("WEB", "w1"),
     ]
-    compare(addresses, script)
+    compare(ours, eureka, script)
 
 
-def test_registrations(addresses: tuple[str, str]) -> None:
+def test_registrations(ours: str, eureka: Original[Eureka]) -> None:
     center = {"@class": "com.netflix.appinfo.InstanceInfo$DefaultDataCenterInfo"}
     amazon = {"@class": "com.netflix.appinfo.AmazonInfo", "name": "Amazon"}
     known = {"instance-id": "i-1", "local-ipv4": "10.0.0.7"}
@@ -233,11 +232,11 @@ def test_registrations(addresses: tuple[str, str]) -> None:
         register("WEB", "w2", lastDirtyTimestamp=EARLY - 1, ipAddr="10.0.0.9"),
         Call("GET", "apps/WEB/w2", JSON),
     ]
-    compare(addresses, script)
+    compare(ours, eureka, script)
 
 
 @pytest.mark.parametrize("reported", ["UP", "DOWN", "STARTING", "OUT_OF_SERVICE", "UNKNOWN"])
-def test_status_override_precedence(addresses: tuple[str, str], reported: str) -> None:
+def test_status_override_precedence(ours: str, eureka: Original[Eureka], reported: str) -> None:
     app = f"S{reported}"
     read, heartbeat = Call("GET", f"apps/{app}/i", JSON), Call("PUT", f"apps/{app}/i?lastDirtyTimestamp={EARLY}")
     script = [register(app, "i", status=reported), read, heartbeat, read]
@@ -263,10 +262,10 @@ def test_status_override_precedence(addresses: tuple[str, str], reported: str) -
             register(app, "i", status=reported),
             read,
         ]
-    compare(addresses, script)
+    compare(ours, eureka, script)
 
 
-def test_overrides_and_metadata(addresses: tuple[str, str]) -> None:
+def test_overrides_and_metadata(ours: str, eureka: Original[Eureka]) -> None:
     read = Call("GET", "apps/META/i", JSON)
     script = [
         register("META", "i"),
@@ -294,10 +293,10 @@ def test_overrides_and_metadata(addresses: tuple[str, str]) -> None:
         Call("GET", "apps/META/i/odd"),
         Call("GET", "odd"),
     ]
-    compare(addresses, script)
+    compare(ours, eureka, script)
 
 
-def test_content_negotiation(addresses: tuple[str, str]) -> None:
+def test_content_negotiation(ours: str, eureka: Original[Eureka]) -> None:
     script = [register("SHAPE", "i", metadata={"a": "b"}), register("SHAPE", "j", asgName="g", secureVipAddress="s")]
     accepts = [
         "application/json",
@@ -316,17 +315,18 @@ def test_content_negotiation(addresses: tuple[str, str]) -> None:
     for path in ("apps/", "apps/SHAPE", "apps/SHAPE/i", "vips/shape"):
         script += [Call("GET", path, packed), Call("GET", path, packed | JSON)]
     script += [Call("PUT", "apps/SHAPE/i/status?value=OUT_OF_SERVICE"), *all_reads("SHAPE", "i")]
-    compare(addresses, script)
+    compare(ours, eureka, script)
 
 
-def test_delta_contains_recent_changes(addresses: tuple[str, str]) -> None:
-    new, newer = (f"{name}-{secrets.token_hex(4).upper()}" for name in ("NEW", "NEWER"))
+def test_delta_contains_recent_changes(ours: str, eureka: Original[Eureka]) -> None:
+    new, newer = "NEW", "NEWER"
 
-    def recent(address: str, headers: Mapping[str, str]) -> Any:
-        """Return the delta without the applications of other tests."""
-        found = send(address, Call("GET", "apps/delta", headers)).body["applications"]
-        found["application"] = [app for app in found["application"] if app["name"] in (new, newer)]
-        return found | {"versions__delta": "some number"}
+    def without_other_tests(response: Response) -> Response:
+        if not isinstance(response.body, dict):
+            return response
+        found = response.body["applications"]
+        own = [app for app in found["application"] if app["name"] in (new, newer)]
+        return response._replace(body=found | {"application": own, "versions__delta": "some number"})
 
     script = [
         register(new, "i"),
@@ -340,14 +340,11 @@ def test_delta_contains_recent_changes(addresses: tuple[str, str]) -> None:
         Call("DELETE", f"apps/{new}/j"),
         register(new, "j"),
     ]
-    for call in script:
-        compare(addresses, [call])
-        for headers in (JSON, JSON | COMPACT):
-            ours, theirs = (recent(address, headers) for address in addresses)
-            assert ours == theirs, f"{call}\n" + "\n".join(differences("", ours, theirs))
+    deltas = [Call("GET", "apps/delta", headers) for headers in (JSON, JSON | COMPACT)]
+    compare(ours, eureka, [call for change in script for call in (change, *deltas)], without_other_tests)
 
 
-def test_peer_replication_requests(addresses: tuple[str, str]) -> None:
+def test_peer_replication_requests(ours: str, eureka: Original[Eureka]) -> None:
     def batch(*items: dict[str, object]) -> Call:
         known = {"appName": "PEER", "id": "i", "lastDirtyTimestamp": EARLY, "status": "UP"}
         return Call("POST", "peerreplication/batch/", JSON, {"replicationList": [known | item for item in items]})
@@ -383,4 +380,4 @@ def test_peer_replication_requests(addresses: tuple[str, str]) -> None:
         batch({"action": "Cancel"}, {"action": "Cancel"}),
         read,
     ]
-    compare(addresses, script)
+    compare(ours, eureka, script)

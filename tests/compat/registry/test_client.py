@@ -26,6 +26,7 @@ from quorate.registry.client.records import ServiceInstance
 from quorate.registry.client.sync import Client
 
 TIMEOUT = 30.0
+NEEDS_CONSUL = pytest.mark.skipif(bool(why_no_consul()), reason="no Consul")
 
 
 @pytest.fixture(scope="module")
@@ -34,10 +35,7 @@ def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RegistryNodes]:
         yield running
 
 
-@pytest.fixture(
-    scope="module",
-    params=["ours", pytest.param("consul", marks=pytest.mark.skipif(bool(why_no_consul()), reason="no Consul"))],
-)
+@pytest.fixture(scope="module", params=["ours", pytest.param("consul", marks=[NEEDS_CONSUL, pytest.mark.soak])])
 def addresses(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[str]]:
     """Yield the addresses of two members, or Consul's address twice."""
     if request.param == "ours":
@@ -48,6 +46,7 @@ def addresses(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathF
             yield [agent.http, agent.http]
 
 
+@pytest.mark.parametrize("addresses", ["ours", pytest.param("consul", marks=NEEDS_CONSUL)], indirect=True)
 def test_instance_is_registered_until_the_client_closes(addresses: list[str]) -> None:
     with Client(addresses[0]) as one, Client(addresses[1]) as two:
         with one.register("web", port=80, address="10.0.0.5", tags=["a", "b"], meta={"zone": "x"}) as registered:
