@@ -45,7 +45,7 @@ def copy_zab(folder: Path, *replacements: tuple[str, str]) -> None:
     (folder / "Zab.tla").write_text(text)
 
 
-def explore(folder: Path, *replacements: tuple[str, str], invariant: str = "") -> tlc.TlcResult:
+def explore(folder: Path, *replacements: tuple[str, str], invariant: str = "", short: bool = False) -> tlc.TlcResult:
     """Run TLC on the edited specification with two epochs and one transaction. ``invariant`` replaces all others."""
     copy_zab(folder, *replacements)
     shutil.copy(SPEC / "MCZab.tla", folder)
@@ -53,7 +53,7 @@ def explore(folder: Path, *replacements: tuple[str, str], invariant: str = "") -
     if invariant:
         config = config[: config.index("INVARIANTS")] + f"INVARIANT {invariant}\n"
     (folder / "MCZab.cfg").write_text(config)
-    return tlc.run(folder / "MCZab.tla", folder / "MCZab.cfg")
+    return tlc.run(folder / "MCZab.tla", folder / "MCZab.cfg", short=short)
 
 
 @pytest.mark.soak
@@ -77,6 +77,7 @@ def test_all_states_within_bounds_are_safe(tmp_path: Path) -> None:
             "AcceptEpoch(s, leader, e) ==\n    /\\ e >= acceptedEpoch[s]",
             {"Leadership"},
             id="an epoch is accepted twice",
+            marks=pytest.mark.soak,
         ),
         pytest.param(
             ": AsRecent(s, n)",
@@ -101,7 +102,7 @@ def test_all_states_within_bounds_are_safe(tmp_path: Path) -> None:
     ],
 )
 def test_planted_specification_bug_is_detected(tmp_path: Path, old: str, new: str, invariants: set[str]) -> None:
-    outcome = explore(tmp_path, (old, new))
+    outcome = explore(tmp_path, (old, new), short=True)
     assert outcome.violated in invariants
     assert len(outcome.counterexample) == outcome.depth > 3
 
@@ -116,7 +117,7 @@ def test_bounds_reach_commit_after_leader_change(tmp_path: Path) -> None:
 
 def test_syntax_error_in_specification_raises(tmp_path: Path) -> None:
     with pytest.raises(tlc.TlcError, match=r"line \d+"):
-        explore(tmp_path, ("Safety ==", "Safety == /\\"))
+        explore(tmp_path, ("Safety ==", "Safety == /\\"), short=True)
 
 
 # ---- Reconfiguration
@@ -176,9 +177,9 @@ NEW_ACKS = "IsQuorum(Acknowledged(e, k), Joint(e, k).new)"
 PENDING_EPOCH_ACKS = "IsQuorum({m.from : m \\in acks}, Pending(s))"
 
 RECONFIG_BUGS = {
-    "ACKEPOCH needs only the old quorum": ("1 > 123; 2; 1:23:2 1: 1:2", PENDING_EPOCH_ACKS, "TRUE"),
     "a reconfig needs only the new quorum": ("123 > 1; 1; 1:2:1 2:3", OLD_ACKS, f"IsReconfig(<<e, k>>) \\/ {OLD_ACKS}"),
     "a reconfig needs only the old quorum": (GROW, NEW_ACKS, f"IsReconfig(<<e, k>>) \\/ {NEW_ACKS}"),
+    "ACKEPOCH needs only the old quorum": ("1 > 123; 2; 1:23:2 1: 1:2", PENDING_EPOCH_ACKS, "TRUE"),
     "an entry behind a reconfig needs only the old quorum": (GROW, NEW_ACKS, f"IsReconfig(<<e, k>>) => {NEW_ACKS}"),
     "a leader synchronises a learner with an older configuration": (
         "1 > 123; 2; 1:2 2:3 1:3",
@@ -212,11 +213,11 @@ RECONFIG_BUGS = {
         f"IsReconfig(<<e, k>>) => {OLD_ACKS}",
     ),
 }
-"""The model and the replacement of each bug. The first four also run outside ``make soak``."""
+"""The model and the replacement of each bug. The first also runs outside ``make soak``."""
 
 
 @pytest.mark.parametrize(
-    "bug", [pytest.param(bug, marks=pytest.mark.soak if n >= 4 else ()) for n, bug in enumerate(RECONFIG_BUGS)]
+    "bug", [pytest.param(bug, marks=pytest.mark.soak if n else ()) for n, bug in enumerate(RECONFIG_BUGS)]
 )
 def test_planted_reconfig_bug_loses_a_commit(tmp_path: Path, bug: str) -> None:
     model, old, new = RECONFIG_BUGS[bug]
@@ -246,10 +247,27 @@ def test_logging_last_resource_is_safe() -> None:
     ("old", "new"),
     [
         pytest.param('row\' = "abort"', "row' = row", id="recovery aborts without a row"),
-        pytest.param(' /\\ home # "inserted"', "", id="an abort does not wait for an uncommitted row"),
-        pytest.param('phase # "working" /\\ ~passed', 'phase # "working"', id="the branch ignores the horizon"),
-        pytest.param('home \\notin {"checked", "inserted"}', "TRUE", id="the horizon does not wait for a branch"),
-        pytest.param('phase = "sent" /\\ home \\in {"committed", "aborted"}', 'phase = "sent"', id="silence is no"),
+        pytest.param(
+            ' /\\ home # "inserted"', "", id="an abort does not wait for an uncommitted row", marks=pytest.mark.soak
+        ),
+        pytest.param(
+            'phase # "working" /\\ ~passed',
+            'phase # "working"',
+            id="the branch ignores the horizon",
+            marks=pytest.mark.soak,
+        ),
+        pytest.param(
+            'home \\notin {"checked", "inserted"}',
+            "TRUE",
+            id="the horizon does not wait for a branch",
+            marks=pytest.mark.soak,
+        ),
+        pytest.param(
+            'phase = "sent" /\\ home \\in {"committed", "aborted"}',
+            'phase = "sent"',
+            id="silence is no",
+            marks=pytest.mark.soak,
+        ),
     ],
 )
 def test_planted_last_resource_bug_splits_a_transaction(tmp_path: Path, old: str, new: str) -> None:
@@ -263,7 +281,9 @@ def test_planted_last_resource_bug_splits_a_transaction(tmp_path: Path, old: str
 # ---- Sentinel's strict mode
 
 
-def explore_in_sync_set(folder: Path, tasks: str, bounds: str, old: str = "", new: str = "") -> tlc.TlcResult:
+def explore_in_sync_set(
+    folder: Path, tasks: str, bounds: str, old: str = "", new: str = "", short: bool = False
+) -> tlc.TlcResult:
     """Run TLC on InSyncSet.tla with ``old`` replaced. With a replacement, only a lost write counts as a violation.
 
     ``bounds`` has the number of servers (2 or 3), and the limits on epochs, writes, restarts and tasks.
@@ -280,24 +300,15 @@ def explore_in_sync_set(folder: Path, tasks: str, bounds: str, old: str = "", ne
     names = ", ".join(f'"{task}"' for task in tasks.split())
     (folder / "InSyncSet.tla").write_text(text)
     (folder / "InSyncSet.cfg").write_text(re.sub(r" Tasks = \{.*\}", f" Tasks = {{{names}}}", config))
-    return tlc.run(folder / "InSyncSet.tla", folder / "InSyncSet.cfg", timeout=3600)
+    return tlc.run(folder / "InSyncSet.tla", folder / "InSyncSet.cfg", timeout=3600, short=short)
 
 
 ALL_TASKS = "join leave failover handover"
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize(
-    "bounds",
-    [
-        "3 1 1 0 2",
-        pytest.param("3 1 1 1 2", marks=pytest.mark.soak),
-        pytest.param("3 2 1 0 2", marks=pytest.mark.soak),
-        pytest.param("3 2 1 1 1", marks=pytest.mark.soak),
-        pytest.param("2 2 1 1 2", marks=pytest.mark.soak),
-        pytest.param("2 1 2 1 3", marks=pytest.mark.soak),
-        pytest.param("2 3 1 0 1", marks=pytest.mark.soak),
-        pytest.param("3 1 2 0 3", marks=pytest.mark.soak),
-    ],
+    "bounds", ["3 1 1 0 2", "3 1 1 1 2", "3 2 1 0 2", "3 2 1 1 1", "2 2 1 1 2", "2 1 2 1 3", "2 3 1 0 1", "3 1 2 0 3"]
 )
 def test_in_sync_set_keeps_acknowledged_writes(tmp_path: Path, bounds: str) -> None:
     outcome = explore_in_sync_set(tmp_path, ALL_TASKS, bounds)
@@ -306,7 +317,7 @@ def test_in_sync_set_keeps_acknowledged_writes(tmp_path: Path, bounds: str) -> N
 
 
 def test_ceilings_and_restored_servers_keep_acknowledged_writes(tmp_path: Path) -> None:
-    outcome = explore_in_sync_set(tmp_path, f"{ALL_TASKS} ceiling restore", "2 1 1 1 2")
+    outcome = explore_in_sync_set(tmp_path, f"{ALL_TASKS} ceiling restore", "2 1 1 1 2", short=True)
     assert outcome.violated == ""
     assert outcome.distinct > 1000
 
@@ -366,14 +377,14 @@ IN_SYNC_SET_BUGS = {
     "an old snapshot is restored": ("leave restore", "2 1 1 1 2", " /\\ own.offset >= bound.offset", ""),
     "another history is restored": ("leave restore", "2 1 2 1 2", " /\\ own.id = bound.id", ""),
 }
-"""The tasks, the bounds and the replacement of each bug. The first four also run outside ``make soak``."""
+"""The tasks, the bounds and the replacement of each bug. The first also runs outside ``make soak``."""
 
 
 @pytest.mark.parametrize(
-    "bug", [pytest.param(bug, marks=pytest.mark.soak if n >= 4 else ()) for n, bug in enumerate(IN_SYNC_SET_BUGS)]
+    "bug", [pytest.param(bug, marks=pytest.mark.soak if n else ()) for n, bug in enumerate(IN_SYNC_SET_BUGS)]
 )
 def test_planted_in_sync_set_bug_loses_a_write(tmp_path: Path, bug: str) -> None:
-    assert explore_in_sync_set(tmp_path, *IN_SYNC_SET_BUGS[bug]).violated in ("OnMember", "OnMaster")
+    assert explore_in_sync_set(tmp_path, *IN_SYNC_SET_BUGS[bug], short=True).violated in ("OnMember", "OnMaster")
 
 
 # ---- Traces
@@ -403,7 +414,7 @@ def validate(voters: int, steps: Sequence[Step]) -> Verdict:
     return zab_trace.validate(SPEC, voters, steps)
 
 
-@pytest.mark.parametrize("seed", [1, 2, 6])
+@pytest.mark.parametrize("seed", [SEED, *[pytest.param(seed, marks=pytest.mark.soak) for seed in (2, 6)]])
 def test_simulated_trace_is_accepted(seed: int) -> None:
     voters, steps = trace(seed)
     verdict = validate(voters, steps)
@@ -415,9 +426,9 @@ def test_simulated_trace_is_accepted(seed: int) -> None:
     ("bug", "event", "seed"),
     [
         ("acknowledge-before-durable", "begun", 1),
-        ("epoch-before-history", "entered", 3),
-        ("leader-counts-itself", "applied", 1),
-        ("minority-commits", "applied", 1),
+        pytest.param("epoch-before-history", "entered", 3, marks=pytest.mark.soak),
+        pytest.param("leader-counts-itself", "applied", 1, marks=pytest.mark.soak),
+        pytest.param("minority-commits", "applied", 1, marks=pytest.mark.soak),
     ],
 )
 def test_trace_with_planted_bug_is_rejected(bug: str, event: str, seed: int) -> None:
@@ -441,6 +452,7 @@ def test_commit_without_quorum_is_rejected() -> None:
     assert (verdict.line, verdict.step, verdict.violated) == (line, steps[commit], "")
 
 
+@pytest.mark.soak
 def test_omitted_step_is_detected() -> None:
     voters, steps = trace(SEED)
     begun = next(n for n, step in enumerate(steps) if step[0] == "begun")
@@ -460,6 +472,7 @@ def test_loss_of_durable_entry_is_rejected() -> None:
     assert (verdict.line, verdict.step) == (logged + 2, lost)
 
 
+@pytest.mark.soak
 def test_epoch_accepted_twice_is_rejected() -> None:
     voters, steps = trace(SEED)
     accepted = next(n for n, step in enumerate(steps) if step[0] == "accepted")

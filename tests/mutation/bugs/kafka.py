@@ -174,6 +174,16 @@ _SHORT_TIMEOUTS: Final = {
     "old_transactors": 0,
     "members": 0,
 }
+_IDLE: Final = {
+    **_SHORT_TIMEOUTS,
+    "partitions": 1,
+    "producers": 1,
+    "consumers": 0,
+    "assigned": 0,
+    "think": 200 * MILLISECOND,
+    "delivery_timeout": 2 * SECOND,
+}
+"""Little load, for a bug that shows only after the whole timeout of a liveness check."""
 _SYNCED: Final = {**_SHORT_TIMEOUTS, "fsync": True}
 _FAULTY_PEER: Final = {"busy": False, "small_sweeps": False, "enabled": [], "faults": 60, "duration": 3 * SECOND}
 _HANDOVERS: Final = {
@@ -288,7 +298,7 @@ BUGS: Final = Catalog(
         "A broker does not report a replaced disk.",
         Patch(LogDirManager, "placed", _nothing),
         faults=("wipe",),
-        options=_SHORT_TIMEOUTS,
+        options=_IDLE,
     ),
     _bug(
         "torn-batches-stay",
@@ -330,7 +340,7 @@ BUGS: Final = Catalog(
         "ids-twice",
         "Two producers get the same ID.",
         Patch(ProducerIdManager, "generate", _the_same_ids),
-        options=_SHORT_TIMEOUTS,
+        options={**_SHORT_TIMEOUTS, "duration": SECOND, "faults": 2},
     ),
     _bug(
         "retention-by-own-clock",
@@ -339,7 +349,7 @@ BUGS: Final = Catalog(
         issue="as Kafka 4.4",
         faults=("rolling",),
         without=("liar", "clock"),
-        options={**_SHORT_TIMEOUTS, "wrong_clock": True, "faults": 4, "duration": 3 * SECOND},
+        options={**_IDLE, "wrong_clock": True, "faults": 4, "duration": 3 * SECOND},
     ),
     _bug(
         "offsets-believed",

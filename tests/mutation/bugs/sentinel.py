@@ -242,6 +242,8 @@ def _ending(default_ending: int) -> dict[str, Any]:
 
 _CRASHES: Final = ("crash", "power", "blackout", "isolated")
 _SHORT_TIMEOUTS: Final = {"down_after": 200 * MILLISECOND, "duration": 20 * SECOND, "faults": 15}
+_IDLE: Final = {"sentinels": 3, "quorum": 2, "writers": 1, "residents": False, "think": 400 * MILLISECOND}
+"""Little load, for a bug that shows only after the whole timeout of a liveness check."""
 
 BUGS: Final = Catalog(
     _bug(
@@ -340,13 +342,14 @@ BUGS: Final = Catalog(
         "empty-never-promoted",
         "Without protect-data, there is no failover because all replicas have restarted empty.",
         Patch(Failover, "eligible", _only_synced),
-        options=_ending(REPLICAS_EMPTY),
+        options=_ending(REPLICAS_EMPTY) | _IDLE,
     ),
     _bug(
         "replicas-stay",
         "A replica that follows another server is not reconfigured.",
         Patch(InfoHandler, "_follows", _never),
         faults=("misled",),
+        options=_IDLE,
     ),
     _bug(
         "strict-same-password",
@@ -456,7 +459,7 @@ BUGS: Final = Catalog(
         "The new master is announced before its promotion is complete.",
         Patch(Failover, "promote", _promote_without_waiting),
         faults=("crash", "isolated"),
-        options=_SHORT_TIMEOUTS,
+        options=_SHORT_TIMEOUTS | _IDLE,
     ),
     _bug(
         "tilt-for-ever",

@@ -27,25 +27,36 @@ def explore(space: ZabSpace, max_states: int = 0) -> Exploration[World, Action]:
 @pytest.mark.parametrize(
     "bounds",
     [
+        Bounds(**QUIET),
         Bounds(3, transactions=2, epochs=1),
-        Bounds(3, transactions=1, crashes=1, epochs=1),
-        Bounds(2, transactions=1, crashes=1, disconnects=1, epochs=3),
-        Bounds(3, transactions=1, disconnects=1, epochs=1, window=0),
+        pytest.param(Bounds(3, transactions=1, crashes=1, epochs=1), marks=pytest.mark.soak),
+        pytest.param(Bounds(2, transactions=1, crashes=1, disconnects=1, epochs=3), marks=pytest.mark.soak),
+        pytest.param(Bounds(3, transactions=1, disconnects=1, epochs=1, window=0), marks=pytest.mark.soak),
         Bounds(2, transactions=1, crashes=1, epochs=2, elections=True),
         Bounds(**REPLACE),
         Bounds(2, transactions=0, epochs=2, voters=(1,), reconfigs=((1, 2), (2,))),
     ],
-    ids=["quiet", "crash", "two members", "snapshots", "elections", "replace a follower", "two reconfigs from boot"],
+    ids=[
+        "quiet",
+        "two writes",
+        "crash",
+        "two members",
+        "snapshots",
+        "elections",
+        "replace a follower",
+        "two reconfigs from boot",
+    ],
 )
 def test_invariants_hold_within_bounds(bounds: Bounds) -> None:
     found = explore(ZabSpace(bounds))
     assert (found.end, found.violation) == ("complete", "")
 
 
-def test_state_space_covers_recovery() -> None:
+def test_crash_is_safe_and_covers_recovery() -> None:
     """A state space without recoveries would pass vacuously."""
-    space = ZabSpace(Bounds(3, transactions=1, crashes=1, epochs=2))
-    assert explore(space).end == "complete"
+    space = ZabSpace(Bounds(**CRASH))
+    found = explore(space)
+    assert (found.end, found.violation) == ("complete", "")
     assert {Diff, Trunc} <= {type(message) for message in space.messages}
     assert any(view.established and view.epoch == 2 and view.applied for view in space.views)
     assert any(view.serving and view.epoch == 2 and view.applied for view in space.views)
@@ -81,11 +92,12 @@ def test_leader_without_commit_log_sends_snapshots() -> None:
     assert any(view.serving and len(view.applied) == 2 for view in space.views)
 
 
-def test_counts_do_not_depend_on_hash_seeds() -> None:
+@pytest.mark.parametrize("members", [2, pytest.param(3, marks=pytest.mark.soak)])
+def test_counts_do_not_depend_on_hash_seeds(members: int) -> None:
     program = (
         "from quorate.verification.explorer.explorer import Explorer\n"
         "from quorate.verification.explorer.zab import Bounds, ZabSpace\n"
-        "space = ZabSpace(Bounds(3, transactions=1, crashes=1, epochs=1))\n"
+        f"space = ZabSpace(Bounds({members}, transactions=1, crashes=1, epochs=1))\n"
         "found = Explorer(space).run()\n"
         "print(found.generated, found.levels, space.local_steps, len(space.nets))\n"
     )
@@ -140,7 +152,7 @@ class ComparingSpace(ZabSpace):
         return number
 
 
-@pytest.mark.parametrize("elections", [False, True])
+@pytest.mark.parametrize("elections", [pytest.param(False, marks=pytest.mark.soak), True])
 def test_members_in_equal_states_behave_equally(elections: bool) -> None:
     """The forms differ in tokens, clocks and dead fields, which ``state`` omits. Their behaviour must not differ."""
     space = ComparingSpace(Bounds(2, transactions=1, crashes=1, disconnects=1, epochs=3, elections=elections))
@@ -173,7 +185,28 @@ def test_invalid_bounds_are_rejected(limits: dict[str, Any], words: str) -> None
 # ---- Mutants
 
 
-@pytest.mark.parametrize("name", MUTANTS)
+LONG_SEARCHES = {
+    "acknowledges NEWLEADER before its history is durable",
+    "leads on against a more recent history",
+    "counts an ACKEPOCH of -1",
+    "accepts an older epoch",
+    "forgets the current epoch over a restart",
+    "skips TRUNC",
+    "commits its own tail",
+    "delivers before UPTODATE",
+}
+"""The mutants that only ``make soak`` runs."""
+
+
+def test_each_invariant_has_a_mutant_in_ci() -> None:
+    assert MUTANTS.keys() >= LONG_SEARCHES
+    invariants = {name: invariant for name, (_, _, invariant) in MUTANTS.items()}
+    assert {invariants[name] for name in MUTANTS.keys() - LONG_SEARCHES} == set(invariants.values())
+
+
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=pytest.mark.soak if name in LONG_SEARCHES else ()) for name in MUTANTS]
+)
 def test_mutant_yields_shortest_counterexample(name: str) -> None:
     patches, limits, invariant = MUTANTS[name]
     with mutated(*patches):
@@ -193,8 +226,3 @@ def test_mutant_yields_shortest_counterexample(name: str) -> None:
     assert causes["<-"] == sum(len(row.arrows) for row in counterexample.rows)
     assert "reconfigs" in limits or causes["<-"] > 5  # the others start at boot
     assert len(counterexample.rows) == len(found.trace.steps)
-
-
-def test_unmodified_core_passes_with_mutant_bounds() -> None:
-    for limits in (QUIET, CRASH):
-        assert explore(ZabSpace(Bounds(**limits))).violation == ""
