@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 from tests.support.commands import Commands
-from tests.support.ensembles import OURS, THEIRS, Ensemble, Member
+from tests.support.ensembles import OURS, THEIRS_IN_SOAK, Ensemble, Member
 from tests.support.processes import wait_until
 
 from quorate.testing import Cluster, ZooKeeper
@@ -30,7 +30,7 @@ def types(rows: list[dict[str, object]]) -> dict[object, object]:
     return {row["id"]: row["type"] for row in rows}
 
 
-@pytest.mark.parametrize("kind", [OURS, THEIRS])
+@pytest.mark.parametrize("kind", THEIRS_IN_SOAK)
 def test_members_are_added_replaced_and_removed(tmp_path: Path, kind: str) -> None:
     settings = {"reconfigEnabled": "true", "DigestAuthenticationProvider.superDigest": DIGEST}
     with closing(Ensemble([kind, kind, OURS, OURS], tmp_path, settings)) as ensemble:

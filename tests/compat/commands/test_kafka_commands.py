@@ -35,7 +35,7 @@ class Broker(NamedTuple):
     client: Holder
 
 
-@pytest.fixture(scope="module", params=[OURS, APACHE])
+@pytest.fixture(scope="module", params=[OURS, pytest.param(APACHE, marks=pytest.mark.soak)])
 def broker(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Broker]:
     if request.param == APACHE and (reason := why_no_apache()):
         pytest.skip(reason)
@@ -68,6 +68,10 @@ def broker(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
     node.config.write_text("".join(f"{name}={value}\n" for name, value in settings.items()))
     with cluster:
         yield Broker(node.address, secure, folder / "ca.pem", Holder(authority, folder, "client"))
+
+
+on_apache_in_ci = pytest.mark.parametrize("broker", [OURS, APACHE], indirect=True)
+"""Marks the tests that CI also runs on Apache Kafka. ``make soak`` runs the others there."""
 
 
 @pytest.fixture
@@ -109,6 +113,7 @@ def succeeds(action: Callable[[], object]) -> bool:
     return True
 
 
+@on_apache_in_ci
 def test_topic_is_created_described_listed_and_deleted(broker: Broker, quorate: Commands) -> None:
     assert quorate.output("topic", "create", "life", "-p", "2", "-c", "retention.ms=60000") == b"created topic life\n"
     admin = AdminClient({"bootstrap.servers": broker.address})
@@ -293,6 +298,7 @@ def test_topic_is_altered(broker: Broker, quorate: Commands) -> None:
     assert quorate.error("topic", "alter", "absent", "-p", "2") == "topic absent does not exist"
 
 
+@on_apache_in_ci
 def test_offsets_are_reset(broker: Broker, quorate: Commands) -> None:
     quorate.output("topic", "create", "replay", "-p", "2")
     producer = producer_of(broker)

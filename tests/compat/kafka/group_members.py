@@ -14,6 +14,8 @@ from aiokafka.coordinator.assignors.roundrobin import RoundRobinPartitionAssigno
 from kafka.coordinator.assignors.roundrobin import RoundRobinPartitionAssignor
 from tests.support.kafka import LIBRARY, TOOL_JAVA
 
+HEARTBEAT_MS = 300
+"""A member learns of a rebalance from its next heartbeat."""
 JAVA_ROUND_ROBIN = "org.apache.kafka.clients.consumer.RoundRobinAssignor"
 
 
@@ -64,7 +66,7 @@ class Member:
 
 class Confluent(Member):
     name = "confluent-kafka"
-    protocol: ClassVar = {"partition.assignment.strategy": "roundrobin"}
+    protocol: ClassVar = {"partition.assignment.strategy": "roundrobin", "heartbeat.interval.ms": HEARTBEAT_MS}
 
     def run(self) -> None:
         consumer = confluent_kafka.Consumer(
@@ -99,6 +101,7 @@ class KafkaPython(Member):
             group_id=self.group,
             auto_offset_reset="earliest",
             auto_commit_interval_ms=200,
+            heartbeat_interval_ms=HEARTBEAT_MS,
             partition_assignment_strategy=[RoundRobinPartitionAssignor],
         )
         try:
@@ -125,6 +128,7 @@ class Aiokafka(Member):
             group_id=self.group,
             auto_offset_reset="earliest",
             auto_commit_interval_ms=200,
+            heartbeat_interval_ms=HEARTBEAT_MS,
             partition_assignment_strategy=[AiokafkaRoundRobin],
         )
         await consumer.start()

@@ -7,6 +7,7 @@ A case in ``corpus/*.yml`` has these fields:
   replaces ``@N@``.
 - ``files``: other files, by path.
 - ``client``: librdkafka's settings. The default is localhost:9092, and the user alice.
+- ``ci``: present if CI starts the case. ``make soak`` starts the others.
 - ``refused``: present if Apache Kafka refuses the configuration.
 
 The test replaces ports by free ones, and moves absolute paths into a temporary directory. ``/etc/tls`` has generated
@@ -161,7 +162,9 @@ def create_topic(settings: dict[str, Any], processes: list[ServerProcess]) -> No
 
 
 @pytest.mark.parametrize("kind", [OURS, pytest.param(APACHE, marks=pytest.mark.soak)])
-@pytest.mark.parametrize("name", ACCEPTED)
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=() if "ci" in CASES[name] else pytest.mark.soak) for name in ACCEPTED]
+)
 def test_a_configuration_that_apache_accepts_serves_clients(
     tmp_path: Path, keys: Path, tools: Tools, name: str, kind: str
 ) -> None:

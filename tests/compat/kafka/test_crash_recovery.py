@@ -67,7 +67,10 @@ def check(cluster: Cluster, committed: list[bytes | None]) -> None:
 
 @pytest.mark.setting("quorate.log.recovery.max.bytes")
 @pytest.mark.timeout(600)
-def test_killed_broker_resumes_from_its_recovery_point(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    "successors", [(), pytest.param((APACHE, OURS), marks=pytest.mark.soak)], ids=["alone", "apache"]
+)
+def test_killed_broker_resumes_from_its_recovery_point(tmp_path: Path, successors: tuple[str, ...]) -> None:
     committed: list[bytes | None] = []
     with Cluster(OURS, tmp_path, 1, SETTINGS) as cluster:
         (node,) = cluster.nodes
@@ -95,12 +98,11 @@ def test_killed_broker_resumes_from_its_recovery_point(tmp_path: Path) -> None:
         assert re.findall(r"\bt-0: recovery resumes at offset (\d+)", node.log()) == [str(expected)]
         assert len([*folder.glob("*.log")]) == 1
 
-        write(cluster, 3, committed)
-        node.kill()
-        command = [sys.executable, "-m", "quorate", "kafka", "--export", str(node.config)]
-        subprocess.run(command, check=True, timeout=TIMEOUT)
-        restart(APACHE)
-        write(cluster, 3, committed)
-        node.kill()
-        restart(OURS)
+        for kind in successors:
+            write(cluster, 3, committed)
+            node.kill()
+            if kind == APACHE:
+                command = [sys.executable, "-m", "quorate", "kafka", "--export", str(node.config)]
+                subprocess.run(command, check=True, timeout=TIMEOUT)
+            restart(kind)
         assert "is damaged" not in node.log()

@@ -75,15 +75,15 @@ def opened(path: Path, **values: Any) -> Iterator[Folder]:
     folder.loop.close()
 
 
-def dump(folder: Path, *options: str) -> dict[str, str]:
-    """Return the output of Kafka's dump-log tool for each file."""
-    files = sorted([file for file in folder.iterdir() if re.fullmatch(r"\d{20}\.\w+", file.name)])
+def dump(folders: list[Path], *options: str) -> dict[str, str]:
+    """Return the output of Kafka's dump-log tool for each file, by its partition and name."""
+    files = sorted([file for folder in folders for file in folder.iterdir() if re.fullmatch(r"\d{20}\.\w+", file.name)])
     names = ",".join(map(str, files))
     command = java("org.apache.kafka.tools.DumpLogSegments", "--files", names, *options)
     done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     parts = re.split(r"^Dumping (\S+)\n", done.stdout, flags=re.MULTILINE)
-    return {Path(name).name: text for name, text in zip(parts[1::2], parts[2::2], strict=True)}
+    return {"/".join(Path(name).parts[-2:]): text for name, text in zip(parts[1::2], parts[2::2], strict=True)}
 
 
 def test_dump_tool_reads_quorate_logs(tmp_path: Path) -> None:
@@ -108,7 +108,7 @@ def test_dump_tool_reads_quorate_logs(tmp_path: Path) -> None:
         log.append_as_leader(abort, 6, now, client=False)
         folder.written(log)
         end, wanted = log.end_offset, [(record.offset, record.timestamp) for record in folder.records(log)]
-    dumped = dump(tmp_path / "t-0", "--print-data-log", "--deep-iteration")
+    dumped = dump([tmp_path / "t-0"], "--print-data-log", "--deep-iteration")
     assert len([name for name in dumped if name.endswith(".log")]) > 3
     found = []
     for name, text in sorted(dumped.items()):
@@ -118,7 +118,7 @@ def test_dump_tool_reads_quorate_logs(tmp_path: Path) -> None:
         if name.endswith(".log"):
             found += re.findall(r"^\| offset: (\d+) CreateTime: (\d+)", text, flags=re.MULTILINE)
     assert [(int(offset), int(time)) for offset, time in found] == wanted
-    last = f"{end:020d}.snapshot"
+    last = f"t-0/{end:020d}.snapshot"
     assert re.search(rf"producerId: 5 producerEpoch: 1 .*lastSequence: {count - 1}", dumped[last]), dumped[last]
     aborted = [text for name, text in dumped.items() if name.endswith(".txnindex")]
     assert re.search(rf"producerId: 6.*firstOffset: {end - 2}.*lastOffset: {end - 1}", "".join(aborted)), aborted
@@ -210,9 +210,8 @@ def test_dump_tool_reads_kafka_logs_extended_by_quorate(written_by_kafka: Writte
             now = folder.env.wall_ms()
             log.append_as_leader(build([Record(b"k", b"ours", now)]), log.epochs.latest + 1, now)
             folder.written(log)
-    for codec in CODECS:
-        for name, text in dump(path / f"{codec}-0").items():
-            assert "mismatch" not in text.lower(), (name, text)
+    for name, text in dump([path / f"{codec}-0" for codec in CODECS]).items():
+        assert "mismatch" not in text.lower(), (name, text)
 
 
 def consume(bootstrap: str, topic: str, count: int) -> Pairs:
@@ -223,14 +222,14 @@ def consume(bootstrap: str, topic: str, count: int) -> Pairs:
     found: Pairs = []
     deadline = time.monotonic() + 60
     while len(found) < count and time.monotonic() < deadline:
-        for message in consumer.consume(1000, 1.0):
+        for message in consumer.consume(1000, 0.05):
             assert message.error() is None
             found.append((message.key() or b"", message.value() or b""))
     consumer.close()
     return found
 
 
-@pytest.mark.parametrize("end", ["clean", "killed"])
+@pytest.mark.parametrize("end", [pytest.param("clean", marks=pytest.mark.soak), "killed"])
 def test_quorate_node_replaces_kafka_node(written_by_kafka: Written, end: str) -> None:
     """Quorate starts on Kafka's configuration and directories, serves the existing records, and accepts new ones."""
     cluster, sent = (

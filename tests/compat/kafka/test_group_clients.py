@@ -18,6 +18,7 @@ import pytest
 from confluent_kafka.admin import AdminClient
 from confluent_kafka.cimpl import NewTopic
 from tests.compat.kafka.group_members import (
+    HEARTBEAT_MS,
     MEMBERS,
     Aiokafka,
     Confluent,
@@ -33,12 +34,19 @@ from tests.support.kafka import LIBRARY, OURS, TOOL_JAVA, Cluster, why_no_apache
 from tests.support.processes import wait_until
 
 TIMEOUT_S = 60.0
+SETTINGS = {
+    "min.insync.replicas": "2",
+    "offsets.topic.num.partitions": "3",
+    "transaction.state.log.num.partitions": "3",
+    "group.consumer.min.heartbeat.interval.ms": str(HEARTBEAT_MS),
+    "group.consumer.heartbeat.interval.ms": str(HEARTBEAT_MS),
+}
 
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     kind = os.environ.get("QUORATE_TEST_KIND", OURS)
-    with Cluster(kind, tmp_path_factory.mktemp("groups"), 3, {"min.insync.replicas": "2"}) as running:
+    with Cluster(kind, tmp_path_factory.mktemp("groups"), 3, SETTINGS) as running:
         yield running
 
 
@@ -102,7 +110,10 @@ def seen(members: list[Member]) -> Counter[tuple[int, int]]:
 
 @pytest.mark.parametrize(
     ("protocol", "kinds"),
-    [("classic", MEMBERS), ("consumer", (Kip848Confluent, Kip848Java, Kip848Confluent))],
+    [
+        ("classic", MEMBERS),
+        pytest.param("consumer", (Kip848Confluent, Kip848Java, Kip848Confluent), marks=pytest.mark.soak),
+    ],
     ids=["classic", "consumer"],
 )
 def test_mixed_client_libraries_share_a_group(
@@ -165,7 +176,7 @@ def test_online_migration_between_group_protocols(cluster: Cluster, admin: Admin
 
 @pytest.mark.parametrize(
     ("protocol", "kinds"),
-    [("classic", MEMBERS), ("consumer", (Kip848Confluent, Kip848Java))],
+    [pytest.param("classic", MEMBERS, marks=pytest.mark.soak), ("consumer", (Kip848Confluent, Kip848Java))],
     ids=["classic", "consumer"],
 )
 def test_group_survives_a_rolling_restart(
@@ -228,7 +239,9 @@ def test_static_member_restart_causes_no_rebalance(cluster: Cluster, admin: Admi
     changes: list[str] = []
 
     def join(name: str) -> confluent_kafka.Consumer:
-        made = consumer(cluster, "static", group_instance_id=name, session_timeout_ms=30_000)
+        made = consumer(
+            cluster, "static", group_instance_id=name, session_timeout_ms=30_000, heartbeat_interval_ms=HEARTBEAT_MS
+        )
         made.subscribe(
             [topic],
             on_assign=lambda _, tps: changes.append(f"{name} got {len(tps)}"),

@@ -21,7 +21,7 @@ SETTINGS = {
 KINDS = ("idempotent", "transactional")
 
 
-@pytest.fixture(scope="module", params=[OURS, APACHE])
+@pytest.fixture(scope="module", params=[OURS, pytest.param(APACHE, marks=pytest.mark.soak)])
 def cluster(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     with Cluster(request.param, tmp_path_factory.mktemp(request.param), 1, SETTINGS) as running:
         yield running

@@ -3,6 +3,7 @@
 import re
 import subprocess
 from importlib import import_module
+from itertools import product
 from random import Random
 
 import pytest
@@ -49,15 +50,15 @@ def kind(area: str, name: str) -> str:
     return f"{package}{name} 0"
 
 
-@pytest.mark.parametrize("area", AREAS)
-def test_messages_round_trip_through_kafka_classes(area: str) -> None:
-    random = Random(area)
+def test_messages_round_trip_through_kafka_classes() -> None:
     given: list[tuple[str, int, str]] = []
     lines = []
-    for name in re.findall(r"^(\w+) \d", import_module(f"quorate.kafka.protocol.schemas.{area}").TABLE, re.MULTILINE):
-        table = schema(name)
-        for version in range(table.first, table.last + 1):
-            for _ in range(TIMES):
+    for area in AREAS:
+        random = Random(area)
+        source = import_module(f"quorate.kafka.protocol.schemas.{area}").TABLE
+        for name in re.findall(r"^(\w+) \d", source, re.MULTILINE):
+            table = schema(name)
+            for version, _ in product(range(table.first, table.last + 1), range(TIMES)):
                 written = pack(name, version, message(random, name, version))[2:].hex()
                 given.append((name, version, written))
                 # A key's version identifies its record type, and Kafka's class has only one version.

@@ -22,7 +22,7 @@ WRONG = (
 ACCEPTED = ((0, ""),)
 
 
-@pytest.fixture(scope="module", params=[OURS, APACHE])
+@pytest.fixture(scope="module", params=[OURS, pytest.param(APACHE, marks=pytest.mark.soak)])
 def node(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[TokenNode]:
     if request.param == APACHE and (reason := why_no_apache()):
         pytest.skip(reason)

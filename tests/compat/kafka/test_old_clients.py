@@ -15,8 +15,10 @@ import os
 import subprocess
 import sys
 import uuid
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -149,19 +151,13 @@ class Client:
         return response[1:]
 
 
-@pytest.fixture(scope="module")
-def brokers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Broker]]:
+@pytest.fixture(scope="module", params=[OURS, pytest.param(APACHE, marks=pytest.mark.soak)])
+def broker(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Broker]:
     require_apps()
-    ours, apache = (Broker(kind, tmp_path_factory.mktemp(kind)) for kind in (OURS, APACHE))
-    with ours.cluster, apache.cluster:
-        ours.prepare()
-        apache.prepare()
-        yield {OURS: ours, APACHE: apache}
-
-
-@pytest.fixture(params=[OURS, APACHE])
-def broker(request: pytest.FixtureRequest, brokers: dict[str, Broker]) -> Broker:
-    return brokers[request.param]
+    found = Broker(request.param, tmp_path_factory.mktemp(request.param))
+    with found.cluster:
+        found.prepare()
+        yield found
 
 
 @pytest.fixture(scope="module")
@@ -174,13 +170,8 @@ def go_clients() -> str:
     return build_go_program("goclients", ["go", "install", "."], PROGRAMS / "goclients")
 
 
-@pytest.fixture(scope="module", params=CLIENTS)
-def name(request: pytest.FixtureRequest) -> str:
-    return str(request.param)
-
-
-@pytest.fixture(scope="module")
-def program(name: str, request: pytest.FixtureRequest) -> Iterator[Client]:
+@contextmanager
+def running(name: str, request: pytest.FixtureRequest) -> Iterator[Client]:
     require_apps()
     environment = {**os.environ, "PYTHONPATH": str(APPS / "python"), "NODE_PATH": str(APPS / "node_modules")}
     library = name.rpartition("-")[0]
@@ -200,12 +191,29 @@ def program(name: str, request: pytest.FixtureRequest) -> Iterator[Client]:
         process.kill()
 
 
+@pytest.fixture(scope="module")
+def programs(request: pytest.FixtureRequest) -> Iterator[Callable[[str], Client]]:
+    """Yield a function that returns a client's program. Its first call starts that program."""
+    with ExitStack() as stack:
+        yield cache(lambda name: stack.enter_context(running(name, request)))
+
+
 @pytest.fixture
-def client(program: Client, broker: Broker) -> Client:
-    program.run("connect", broker.node.address)
-    return program
+def client(name: str, programs: Callable[[str], Client], broker: Broker) -> Client:
+    programs(name).run("connect", broker.node.address)
+    return programs(name)
 
 
+def clients(*in_ci: str, able: Callable[[Features], bool] = lambda has: True) -> pytest.MarkDecorator:
+    """Run a test with each client that is able to. ``make soak`` runs it with those that are not named."""
+    names = [name for name, has in CLIENTS.items() if able(has)]
+    assert set(in_ci) <= set(names)
+    return pytest.mark.parametrize(
+        "name", [pytest.param(name, marks=() if name in in_ci else pytest.mark.soak) for name in names]
+    )
+
+
+@clients(*CLIENTS)
 def test_compression(name: str, client: Client, broker: Broker) -> None:
     topic = broker.new_topic()
     codecs = CLIENTS[name].codecs
@@ -216,6 +224,7 @@ def test_compression(name: str, client: Client, broker: Broker) -> None:
     assert client.run("consume", topic, topic, len(stored)) == VALUES * len(codecs)
 
 
+@clients("kafka-python-2.0.2", "java-3.3")
 def test_group_resumes_at_its_committed_offset(client: Client, broker: Broker) -> None:
     topic = group = broker.new_topic()
     for committed, values in ((3, VALUES[:3]), (6, VALUES[3:])):
@@ -224,7 +233,7 @@ def test_group_resumes_at_its_committed_offset(client: Client, broker: Broker) -
         assert broker.committed(group, topic) == committed
 
 
-@pytest.mark.parametrize("name", [name for name, has in CLIENTS.items() if has.transactions], indirect=True)
+@clients("librdkafka-1.9.2", "java-2.8", able=lambda has: has.transactions)
 def test_idempotence_and_transactions(client: Client, broker: Broker) -> None:
     topic, group = broker.new_topic(), uuid.uuid4().hex
     client.run("transact", topic, group)
@@ -237,6 +246,7 @@ def test_idempotence_and_transactions(client: Client, broker: Broker) -> None:
     assert client.run("consume", topic, topic, 1 + len(VALUES)) == ["committed", *VALUES]
 
 
+@clients("kafka-python-2.0.2", "sarama-1.38.1")
 def test_topic_administration(client: Client, broker: Broker) -> None:
     topic = uuid.uuid4().hex
     client.run("create-topic", topic)
@@ -250,7 +260,7 @@ def test_topic_administration(client: Client, broker: Broker) -> None:
     wait_until(lambda: broker.fetch(topic)["error_code"] == 3, TIMEOUT_S, "the topic is unknown")
 
 
-@pytest.mark.parametrize("name", [name for name, has in CLIENTS.items() if has.group_admin], indirect=True)
+@clients("kafkajs-2.2.4", "java-3.9", able=lambda has: has.group_admin)
 def test_group_administration(client: Client, broker: Broker) -> None:
     topic = group = broker.new_topic()
     client.run("produce", topic, "none", "one")
@@ -262,7 +272,17 @@ def test_group_administration(client: Client, broker: Broker) -> None:
     assert group not in client.run("list-groups")
 
 
-@pytest.mark.parametrize("mechanism", MECHANISMS)
+LOGINS_IN_CI = {"kafka-python-2.0.2": "PLAIN", "librdkafka-1.9.2": "SCRAM-SHA-256", "sarama-1.38.1": "SCRAM-SHA-512"}
+
+
+@pytest.mark.parametrize(
+    ("name", "mechanism"),
+    [
+        pytest.param(name, mechanism, marks=() if LOGINS_IN_CI.get(name) == mechanism else pytest.mark.soak)
+        for name in CLIENTS
+        for mechanism in MECHANISMS
+    ],
+)
 def test_login(name: str, client: Client, broker: Broker, mechanism: str) -> None:
     topic = broker.new_topic()
     client.run("connect", broker.sasl_address, mechanism, "app", "wrong")

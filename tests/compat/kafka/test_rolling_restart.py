@@ -133,7 +133,7 @@ def warnings(cluster: Cluster) -> list[str]:
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("controllers", [0, 3], ids=["combined", "separate"])
+@pytest.mark.parametrize("controllers", [0, pytest.param(3, marks=pytest.mark.soak)], ids=["combined", "separate"])
 def test_rolling_restart_is_invisible(tmp_path: Path, controllers: int) -> None:
     with Cluster(OURS, tmp_path, 3, SETTINGS, controllers=controllers) as cluster, ThreadPoolExecutor(4) as pool:
         load = Load(cluster)

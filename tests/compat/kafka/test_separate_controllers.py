@@ -21,8 +21,17 @@ pytestmark = pytest.mark.skipif(bool(why_no_apache()), reason=why_no_apache())
 KIND = os.environ.get("QUORATE_TEST_KIND", OURS)
 
 admin = test_clients.admin
-for _module in (test_clients, test_tool_commands):
-    globals().update({name: test for name, test in vars(_module).items() if name.startswith("test_")})
+globals().update({name: test for name, test in vars(test_tool_commands).items() if name.startswith("test_")})
+
+
+@pytest.mark.soak
+class TestClients:
+    """The tests of ``test_clients``, which CI runs on combined nodes."""
+
+
+for _name, _test in vars(test_clients).items():
+    if _name.startswith("test_"):
+        setattr(TestClients, _name, staticmethod(_test))
 
 
 @pytest.fixture(scope="module")

@@ -7,13 +7,12 @@ from pathlib import Path
 
 import pytest
 from tests.support import kafka
+from tests.support.recordings import Recording
 
 from quorate.common.settings import IgnoredSettings, from_properties
 from quorate.errors import ConfigError
 from quorate.kafka.config import definitions, parser, security
 from quorate.kafka.config.server import ServerConfig
-
-pytestmark = pytest.mark.skipif(bool(kafka.why_no_apache()), reason=kafka.why_no_apache())
 
 HOST = "this-host"
 COMMON = "node.id=1\ncontroller.listener.names=CONTROLLER\n"
@@ -292,17 +291,27 @@ def differences(config: ServerConfig, text: str, apache: str) -> Iterator[str]:
     yield from (f"Apache has {theirs!r}, Quorate has {ours!r}" for theirs, ours in pairs if theirs != ours)
 
 
-def test_quorate_accepts_refuses_and_reads_configurations_as_apache_does(tmp_path: Path) -> None:
+def read_by_apache(texts: dict[str, str], folder: Path, environ: dict[str, str]) -> dict[str, str]:
+    """Return the line that Configs.java prints for each configuration, with FOLDER in place of ``folder``."""
+    if reason := kafka.why_no_apache():
+        pytest.skip(reason)
+    for number, text in enumerate(texts.values()):
+        (folder / f"{number}.properties").write_text(text)
+    command = kafka.java("Configs", str(folder), str(len(texts)))
+    output = subprocess.run(command, env=environ, capture_output=True, text=True, check=True, timeout=kafka.TIMEOUT_S)
+    return dict(zip(texts, output.stdout.replace(str(folder), "FOLDER").splitlines(), strict=True))
+
+
+def test_quorate_accepts_refuses_and_reads_configurations_as_apache_does(tmp_path: Path, recording: Recording) -> None:
     (tmp_path / "values").write_text("rack = north\ncount: 3\n")
     (tmp_path / "zone").write_text("south\n")
     environ = {**os.environ, "ZONE": "west"}
-    named = [(name, text.replace("FOLDER", str(tmp_path))) for name, text in cases()]
-    for number, (_, text) in enumerate(named):
-        (tmp_path / f"{number}.properties").write_text(text)
-    command = kafka.java("Configs", str(tmp_path), str(len(named)))
-    output = subprocess.run(command, env=environ, capture_output=True, text=True, check=True, timeout=kafka.TIMEOUT_S)
+    named = {name: text.replace("FOLDER", str(tmp_path)) for name, text in cases()}
+    theirs = recording.responses(lambda: read_by_apache(named, tmp_path, environ))
+    assert theirs.keys() == named.keys(), "the cases have changed: run `make record`"
     found, refused = [], 0
-    for (name, text), apache in zip(named, output.stdout.splitlines(), strict=True):
+    for name, text in named.items():
+        apache = theirs[name].replace("FOLDER", str(tmp_path))
         accepted = not apache.startswith("refused") and name not in REFUSED_LATER
         refused += not accepted
         try:

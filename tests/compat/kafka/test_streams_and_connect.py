@@ -1,7 +1,7 @@
 """Kafka Streams and Kafka Connect on three nodes, while processes are killed and logs are compacted.
 
 Streams and the source connector must write each result exactly once, and the sink connector at least once. The variants
-on Apache Kafka validate the tests themselves.
+on Apache Kafka validate the tests themselves. CI kills only the Streams application, and one node under Connect.
 """
 
 import contextlib
@@ -44,7 +44,17 @@ ACCOUNTS = 7
 POLL_S = 0.2
 
 
-@pytest.fixture(params=[OURS, pytest.param(APACHE, marks=pytest.mark.soak)])
+variants = pytest.mark.parametrize(
+    ("cluster", "all_kills"),
+    [
+        pytest.param(OURS, False, id="one-kill"),
+        *(pytest.param(kind, True, id=f"all-kills-{kind}", marks=pytest.mark.soak) for kind in (OURS, APACHE)),
+    ],
+    indirect=["cluster"],
+)
+
+
+@pytest.fixture
 def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Cluster]:
     require_apps()
     with Cluster(request.param, tmp_path, 3, SETTINGS) as running:
@@ -172,7 +182,8 @@ class Workload:
         self.until(lambda: len(self.results) >= self.written, "all inputs are processed", inputs_per_poll=0)
 
 
-def test_streams(cluster: Cluster, tmp_path: Path) -> None:
+@variants
+def test_streams(cluster: Cluster, all_kills: bool, tmp_path: Path) -> None:
     classpath = f"{APPS}/streams/*:{LIBRARY}/*"
     classes = compile_java(Path(__file__).with_name("Balances.java"), classpath, tmp_path / "classes")
     changelog = "bank-accounts-changelog"
@@ -192,8 +203,9 @@ def test_streams(cluster: Cluster, tmp_path: Path) -> None:
         with running(application("first")):
             work.until_progress()
             work.until_compacted(changelog)
-            work.survive_kill(leader(cluster, "__transaction_state"), changelog)
-            work.survive_kill(leader(cluster, changelog), changelog, "__transaction_state", "__consumer_offsets")
+            if all_kills:
+                work.survive_kill(leader(cluster, "__transaction_state"), changelog)
+                work.survive_kill(leader(cluster, changelog), changelog, "__transaction_state", "__consumer_offsets")
             work.until_progress()
             processed = work.written
         with running(application("second")) as second:
@@ -266,7 +278,8 @@ class Worker:
         return [task["state"] for task in self.request("GET", f"{connector}/status")["tasks"]]
 
 
-def test_connect(cluster: Cluster, tmp_path: Path) -> None:
+@variants
+def test_connect(cluster: Cluster, all_kills: bool, tmp_path: Path) -> None:
     source_file, sink_file = tmp_path / "source.txt", tmp_path / "sink.txt"
     source_file.touch()
     sink_file.touch()
@@ -294,6 +307,12 @@ def test_connect(cluster: Cluster, tmp_path: Path) -> None:
         topics = ("connect-configs", "connect-status")
         return all(compacted_records(node, topic) > 0 for node in cluster.nodes for topic in topics)
 
+    def finish() -> None:
+        work.until_progress()
+        work.finish()
+        work.until(lambda: delivered() == set(range(work.written)), "the sink has all lines", inputs_per_poll=0)
+        assert worker.request("GET", "source/config") == {**source, "name": "source"}
+
     with contextlib.closing(Workload(cluster, "lines", 1, append)) as work:
         with running(worker.process):
             worker.request("PUT", "source/config", source)
@@ -305,14 +324,15 @@ def test_connect(cluster: Cluster, tmp_path: Path) -> None:
             work.until(compacted_after_pause, "the config topic and the status topic are compacted")
             work.until_compacted("connect-offsets")
             work.survive_kill(leader(cluster, "__transaction_state"), "connect-offsets")
-            work.survive_kill(leader(cluster, "lines"), "connect-offsets")
-            work.until_progress()
-        # The new worker has only the compacted topics to tell it the connectors and their positions.
-        # If the old one left a transaction open, the new one starts when that has timed out, after 60 s.
-        with running(worker.process):
-            work.until_progress()
-            work.finish()
-            work.until(lambda: delivered() == set(range(work.written)), "the sink has all lines", inputs_per_poll=0)
-            assert worker.request("GET", "source/config") == {**source, "name": "source"}
+            if all_kills:
+                work.survive_kill(leader(cluster, "lines"), "connect-offsets")
+                work.until_progress()
+            else:
+                finish()
+        if all_kills:
+            # The new worker has only the compacted topics to tell it the connectors and their positions.
+            # If the old one left a transaction open, the new one starts when that has timed out, after 60 s.
+            with running(worker.process):
+                finish()
 
     assert [value for _, value in work.results] == [f"<{number}>".encode() for number in range(work.written)]

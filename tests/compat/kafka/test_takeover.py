@@ -68,6 +68,7 @@ def export(node: Node, status: int) -> str:
     return done.stderr if status else done.stdout.rstrip()
 
 
+@pytest.mark.soak
 def test_migration_from_apache_kafka(tmp_path: Path) -> None:
     with Cluster(APACHE, tmp_path, 3) as before:
         admin = AdminClient({"bootstrap.servers": before.bootstrap})

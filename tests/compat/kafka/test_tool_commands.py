@@ -1,4 +1,4 @@
-"""Kafka's command-line tools against a three-node cluster.
+"""Kafka's command-line tools against a three-node cluster. CI runs the tests in ``test_separate_controllers``.
 
 QUORATE_TEST_KIND=apache runs the tests against Apache Kafka, to validate the tests themselves.
 """
@@ -13,7 +13,7 @@ import pytest
 from tests.support.kafka import OURS, Cluster, Tools, why_no_apache
 from tests.support.processes import wait_until
 
-pytestmark = pytest.mark.skipif(bool(why_no_apache()), reason=why_no_apache())
+pytestmark = [pytest.mark.soak, pytest.mark.skipif(bool(why_no_apache()), reason=why_no_apache())]
 TIMEOUT_S = 60
 
 

@@ -2,10 +2,12 @@
 
 import re
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 from tests.support.kafka import APACHE, OURS, Cluster, Tools, why_no_apache
+from tests.support.recordings import Original, Recording
 
 pytestmark = pytest.mark.skipif(bool(why_no_apache()), reason=why_no_apache())
 
@@ -82,23 +84,29 @@ COMMANDS = f"""
 """.strip().split("\n")
 
 
+@contextmanager
+def running(kind: str, folder: Path) -> Iterator[Tools]:
+    with Cluster(kind, folder) as cluster, Tools(cluster) as tools:
+        yield tools
+
+
 @pytest.fixture(scope="module")
-def clusters(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, tuple[Cluster, Tools]]]:
-    folders = {kind: tmp_path_factory.mktemp(kind) for kind in (APACHE, OURS)}
-    with (
-        Cluster(APACHE, folders[APACHE]) as theirs,
-        Cluster(OURS, folders[OURS]) as ours,
-        Tools(theirs) as their_tools,
-        Tools(ours) as our_tools,
-    ):
-        yield {APACHE: (theirs, their_tools), OURS: (ours, our_tools)}
+def ours(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Tools]:
+    with running(OURS, tmp_path_factory.mktemp(OURS)) as tools:
+        yield tools
 
 
-def printed(cluster: Cluster, tools: Tools, command: str) -> list[str]:
+@pytest.fixture(scope="module")
+def apache(recording: Recording, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Original[Tools]]:
+    with Original(recording, lambda: running(APACHE, tmp_path_factory.mktemp(APACHE))) as original:
+        yield original
+
+
+def printed(tools: Tools, command: str) -> list[str]:
     """Return the tool's output without cluster-specific values and stack traces."""
     status, tool, *arguments = command.split()
     text = tools.admin(tool, *arguments, status=int(status))
-    node = cluster.nodes[0]
+    node = tools.cluster.nodes[0]
     for own, name in ((str(node.folder), "FOLDER"), (f":{node.port}", ":PORT"), (f":{node.controller_port}", ":PORT")):
         text = text.replace(own, name)
     text = re.sub(r"TopicId: \S+", "TopicId: ID", text)
@@ -107,15 +115,14 @@ def printed(cluster: Cluster, tools: Tools, command: str) -> list[str]:
 
 
 @pytest.mark.parametrize("command", COMMANDS)
-def test_tool_output_matches(clusters: dict[str, tuple[Cluster, Tools]], command: str) -> None:
-    assert printed(*clusters[OURS], command) == printed(*clusters[APACHE], command)
+def test_tool_output_matches(ours: Tools, apache: Original[Tools], command: str) -> None:
+    assert printed(ours, command) == apache.responses(lambda tools: printed(tools, command))
 
 
-def test_delete_records_output_matches(clusters: dict[str, tuple[Cluster, Tools]], tmp_path: Path) -> None:
+def test_delete_records_output_matches(ours: Tools, apache: Original[Tools], tmp_path: Path) -> None:
     file = tmp_path / "offsets.json"
     file.write_text(
         '{"partitions":[{"topic":"orders","partition":0,"offset":-1},{"topic":"orders","partition":1,"offset":5}]}'
     )
     command = f"0 DeleteRecordsCommand --offset-json-file {file}"
-    ours, theirs = (sorted(printed(*clusters[kind], command)) for kind in (OURS, APACHE))
-    assert ours == theirs
+    assert sorted(printed(ours, command)) == apache.responses(lambda tools: sorted(printed(tools, command)))

@@ -37,6 +37,7 @@ KAFKAS = {
     "scram-512-tls": Kafka(1, sasl="SCRAM-SHA-512", users=USERS, tls=True),
     "scram-256-mutual": Kafka(3, sasl="SCRAM-SHA-256", users=USERS, tls="mutual"),
 }
+IN_CI = ("plain", "scram-256-mutual")
 
 
 def assert_healthy_and_resettable(cluster: Cluster) -> None:
@@ -44,7 +45,9 @@ def assert_healthy_and_resettable(cluster: Cluster) -> None:
     assert main(["fault", "--data-dir", cluster.data_dir, "reset"]) == 0
 
 
-@pytest.fixture(scope="module", params=KAFKAS)
+@pytest.fixture(
+    scope="module", params=[pytest.param(name, marks=() if name in IN_CI else pytest.mark.soak) for name in KAFKAS]
+)
 def secured(request: pytest.FixtureRequest) -> Iterator[tuple[Cluster, KafkaService, str]]:
     spec = KAFKAS[request.param]
     with Cluster(kafka=spec) as cluster:
@@ -91,7 +94,7 @@ def test_kafka_refuses_clients_without_its_settings(secured: tuple[Cluster, Kafk
         kafka.confluent_config("bob")
 
 
-@pytest.mark.parametrize("secured", ["plain", "scram-256-mutual"], indirect=True)
+@pytest.mark.parametrize("secured", [pytest.param("plain", marks=pytest.mark.soak), "scram-256-mutual"], indirect=True)
 def test_java_properties(secured: tuple[Cluster, KafkaService, str], tmp_path: Path) -> None:
     _, kafka, user = secured
     kafka.create_topic("for-java")
@@ -103,7 +106,9 @@ def test_java_properties(secured: tuple[Cluster, KafkaService, str], tmp_path: P
 
 
 @pytest.mark.parametrize(
-    "spec", [ZooKeeper(1, tls=True), ZooKeeper(3, sasl=True, users=USERS, tls="mutual")], ids=["tls", "sasl-mutual"]
+    "spec",
+    [pytest.param(ZooKeeper(1, tls=True), marks=pytest.mark.soak), ZooKeeper(3, sasl=True, users=USERS, tls="mutual")],
+    ids=["tls", "sasl-mutual"],
 )
 def test_kazoo(spec: ZooKeeper) -> None:
     with Cluster(zookeeper=spec) as cluster:
@@ -132,7 +137,9 @@ def test_kazoo(spec: ZooKeeper) -> None:
 
 
 @pytest.mark.parametrize(
-    "spec", [Sentinel(1, password=AWKWARD), Sentinel(1, password=AWKWARD, tls="mutual")], ids=["password", "mutual"]
+    "spec",
+    [pytest.param(Sentinel(1, password=AWKWARD), marks=pytest.mark.soak), Sentinel(1, password=AWKWARD, tls="mutual")],
+    ids=["password", "mutual"],
 )
 def test_redis_py(spec: Sentinel) -> None:
     with Cluster(sentinel=spec) as cluster:
@@ -162,7 +169,9 @@ def test_failover_with_a_password_and_tls() -> None:
 
 
 @pytest.mark.parametrize(
-    "spec", [Registry(1, token="t0ken"), Registry(1, token="t0ken", tls="mutual")], ids=["acl", "tls"]
+    "spec",
+    [pytest.param(Registry(1, token="t0ken"), marks=pytest.mark.soak), Registry(1, token="t0ken", tls="mutual")],
+    ids=["acl", "tls"],
 )
 def test_consul_and_eureka_clients(spec: Registry, monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE"):

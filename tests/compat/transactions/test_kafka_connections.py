@@ -186,7 +186,7 @@ def run(flow: Flow[Any], asynchronous: bool = False, steps: list[str] | None = N
         return BlockingExecutor(watch, threads).run(flow)
 
 
-@pytest.fixture(scope="module", params=[OURS, APACHE])
+@pytest.fixture(scope="module", params=[OURS, pytest.param(APACHE, marks=pytest.mark.soak)])
 def broker(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Broker]:
     if request.param == APACHE and (reason := why_no_apache()):
         pytest.skip(reason)

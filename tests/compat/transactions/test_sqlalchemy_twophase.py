@@ -99,7 +99,7 @@ def suite(url: str, folder: Path, decisions: Path | None, only: str = TWO_PHASE)
     return counts, int(bound), printed
 
 
-@pytest.mark.parametrize("driver", ["psycopg", "asyncpg"])
+@pytest.mark.parametrize("driver", ["psycopg", pytest.param("asyncpg", marks=pytest.mark.soak)])
 def test_on_postgres(servers: tuple[Postgres, XaServer], tmp_path: Path, driver: str) -> None:
     """Eight of the tests are specific to psycopg and do not run with asyncpg."""
     postgres, _ = servers
@@ -111,7 +111,7 @@ def test_on_postgres(servers: tuple[Postgres, XaServer], tmp_path: Path, driver:
         assert connection.execute("select gid from pg_prepared_xacts").fetchall() == []
 
 
-@pytest.mark.parametrize("driver", ["pymysql", "aiomysql"])
+@pytest.mark.parametrize("driver", [pytest.param("pymysql", marks=pytest.mark.soak), "aiomysql"])
 def test_on_mariadb_with_recovery(servers: tuple[Postgres, XaServer], tmp_path: Path, driver: str) -> None:
     _, mariadb = servers
     url = mariadb.url.replace("pymysql", driver)
@@ -122,6 +122,7 @@ def test_on_mariadb_with_recovery(servers: tuple[Postgres, XaServer], tmp_path: 
     assert run(mariadb, "xa recover") == []
 
 
+@pytest.mark.soak
 @only_mariadb
 def test_recovery_on_mariadb_fails_without_quorate(servers: tuple[Postgres, XaServer], tmp_path: Path) -> None:
     """The pitfall: XA RECOVER lists an XID that XA COMMIT rejects, because its owner has not disconnected yet."""

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
 from kafka.record.memory_records import MemoryRecords
-from tests.compat.kafka.cases.harness import NOW, batch, codes, topic
+from tests.compat.kafka.cases.harness import NOW, batch, codes, rebased, relative, topic
 from tests.support.kafka import Cluster
 from tests.support.kafka_wire import Wire
 from tests.support.processes import SMALL_JAVA, free_ports, wait_until
@@ -306,7 +306,7 @@ class Session:
             return next(f"the port of {node}" for node, port in self.ports.brokers.items() if port == value)
         if key in _VARYING and value not in (-1, "", None, *_VARYING[key]):
             return "a value"
-        return _VARYING_TEXT.sub("a value", value) if isinstance(value, str) else value
+        return _VARYING_TEXT.sub("a value", value) if isinstance(value, str) else relative(value)
 
 
 _VARYING: dict[str, tuple[int, ...]] = {
@@ -320,14 +320,16 @@ _VARYING_TEXT = re.compile(r"(?<=controller )\d+|\d{12,}")
 
 def _batches(data: bytes) -> list[Any]:
     """Return the content of record batches, without producer IDs and the timestamps of markers."""
-    found, batches = [], MemoryRecords(data)
+    found: list[Any] = []
+    batches = MemoryRecords(data)
     while (each := batches.next_batch()) is not None:
         assert each.validate_crc()
+        stored, data = data[: each.size_in_bytes], data[each.size_in_bytes :]
         header = (each.base_offset, each.leader_epoch, each.attributes, each.producer_epoch, each.base_sequence)
         if each.is_control_batch:
             found.append((header, [row.type for row in each]))
         elif each.has_producer_id():
-            found.append((header, [(row.offset, row.timestamp, row.value) for row in each]))
+            found.append((header, [(row.offset, relative(row.timestamp), row.value) for row in each]))
         else:
-            found.append((header, each.crc))
+            found.append((header, rebased(bytes(stored))))
     return found

@@ -19,11 +19,13 @@ from tests.support.processes import wait_until
 
 TIMEOUT_S = 60
 NOW = int(time.time() * 1000)
-"""The timestamp of all records. It is the same for both clusters, and recent enough to survive retention."""
+"""The timestamp of all records. It is recent enough to survive retention, so recordings hold times relative to it."""
+DAY = 86_400_000
 NO_ID = UUID(int=0)
 UNKNOWN_ID = UUID(int=1 << 100)
 LENGTH_AT, LENGTH_FROM, CRC_AT, CRC_FROM, ATTRIBUTES_AT, RECORDS_AT = 8, 12, 17, 21, 21, 61
 """Byte positions in a batch. The length and the checksum cover the bytes from their ``_FROM`` position on."""
+TIMESTAMPS_AT = (27, 35)
 CODECS: dict[int, Callable[[bytes], Any]] = {
     1: cramjam.gzip.compress,
     2: cramjam.snappy.compress_raw,
@@ -259,6 +261,24 @@ VOLATILE_FIELDS = {
 """Fields whose values differ between clusters or over time. Only their presence is compared."""
 
 
+def relative(value: Any) -> Any:
+    """Return a timestamp near ``NOW`` as a text that is the same in each run, and any other value as it is."""
+    return f"NOW{value - NOW:+}" if isinstance(value, int) and abs(value - NOW) < DAY else value
+
+
+def rebased(records: bytes) -> bytes:
+    """Verify the batches' checksums, and return the batches as they would be if ``NOW`` were 0."""
+    found = b""
+    while records:
+        size = LENGTH_FROM + int.from_bytes(records[LENGTH_AT:LENGTH_FROM])
+        data, records = bytearray(records[:size]), records[size:]
+        assert int.from_bytes(data[CRC_AT:CRC_FROM]) == calc_crc32c(bytes(data[CRC_FROM:]))
+        for position in TIMESTAMPS_AT:
+            patched(data, position, ">q", struct.unpack_from(">q", data, position)[0] - NOW)
+        found += data
+    return found
+
+
 def normalize(value: Any, key: str = "") -> Any:
     """Return the part of a response that must be equal on both clusters. A tuple holds responses in order."""
     if isinstance(value, dict):
@@ -277,7 +297,9 @@ def normalize(value: Any, key: str = "") -> Any:
         return "a time"
     if isinstance(value, str):
         return TIME.sub("a time", value)
-    return bytes(value) if isinstance(value, memoryview | bytearray) else value
+    if isinstance(value, bytes | memoryview | bytearray):
+        return rebased(bytes(value)) if key == "records" else bytes(value)
+    return "no ID" if isinstance(value, UUID) else relative(value)
 
 
 def differences(ours: Any, theirs: Any, path: str = "") -> list[str]:

@@ -31,6 +31,7 @@ shipped-4:
         log.retention.check.interval.ms=300000
 
 shipped-3-with-overrides:
+  ci: true
   nodes:
     - overrides: [node.id=7, "controller.quorum.voters=7@localhost:9093", log.dirs=/data/kafka]
       file: |
@@ -69,6 +70,7 @@ shipped-controller-and-broker:
         offsets.topic.replication.factor=1
 
 dynamic-quorum-of-three:
+  ci: true
   nodes:
     - &initial
       number: 1
@@ -107,6 +109,7 @@ image-single-node:
         KAFKA_LOG_DIRS: /tmp/kraft-combined-logs
 
 image-tls-with-a-hyphen:
+  ci: true
   nodes:
     - variables:
         <<: *image

@@ -1,6 +1,7 @@
 # In the shapes of the files that charts and operators generate.
 
 bitnami-chart:
+  ci: true
   nodes:
     - format: --add-scram SCRAM-SHA-256=[name=alice,password=alice-secret]
       file: |
@@ -56,6 +57,7 @@ bitnami-chart-inline-pem:
     ssl.key.location: /etc/tls/alice.key
 
 strimzi-environment-provider:
+  ci: true
   nodes:
     - variables: {CERTS_STORE_PASSWORD: change it, STRIMZI_RACK_ID: zone-a}
       file: |

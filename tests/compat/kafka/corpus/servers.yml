@@ -2,6 +2,7 @@
 # `base` is put before a node's `file`, whose lines override it.
 
 ansible-role-with-every-default:
+  ci: true
   nodes:
     - base: &single |
         process.roles=broker,controller
@@ -228,6 +229,7 @@ client-and-topic-settings-by-mistake:
         replication.factor=3
 
 edited-on-windows:
+  ci: true
   nodes:
     - file: "! Saved by Notepad\r\nprocess.roles = broker, controller\r\nnode.id : 1  \r\n
         controller.quorum.voters 1@localhost:9093\r\ncontroller.listener.names=CONTROLLER\r\n
@@ -245,6 +247,7 @@ lower-case-listener-names:
         max.connection.creation.rate=500
 
 mutual-tls-with-acls:
+  ci: true
   nodes:
     - base: *single
       file: |

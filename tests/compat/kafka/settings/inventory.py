@@ -10,6 +10,8 @@ The fixture ``controllers`` runs it on combined nodes and with a separate contro
 cluster can depend on it. A test without that fixture counts for combined nodes, unless its marker has
 ``controllers=1``. Markers may be stacked, and also work in ``pytest.param``.
 
+Each setting needs a test on both topologies. One of them may be left to ``make soak``: see ``topologies``.
+
 ``python -m tests.compat.kafka.settings.inventory`` prints the supported settings that lack a test.
 """
 
@@ -19,9 +21,10 @@ from collections import defaultdict
 
 import pytest
 from scripts.kafka_settings import supported
+from tests.compat.kafka.settings.topologies import TOPOLOGIES
 from tests.support.processes import ROOT
 
-TOPOLOGIES = ("combined", "separate")
+_IN_CI = "CI"
 _PREFIX = "tested setting:"
 
 
@@ -32,13 +35,15 @@ def pytest_collection_finish(session: pytest.Session) -> None:
             separate = bool(marker.kwargs.get("controllers", parameters.get("controllers")))
             for name in marker.args:
                 sys.stdout.write(f"{_PREFIX} {name} {TOPOLOGIES[separate]}\n")
+                if not item.get_closest_marker("soak"):
+                    sys.stdout.write(f"{_PREFIX} {name} {_IN_CI}\n")
 
 
 def tested() -> dict[str, set[str]]:
-    """Return the topologies on which each setting is tested. Tests that only ``make soak`` runs do not count."""
+    """Return the topologies on which each setting is tested, and "CI" if CI runs one of its tests."""
     files = [path for path in sorted((ROOT / "tests").rglob("test_*.py")) if "mark.setting" in path.read_text()]
     plugin = "tests.compat.kafka.settings.inventory"
-    command = [sys.executable, "-m", "pytest", "--collect-only", "-qq", "-p", plugin, *map(str, files)]
+    command = [sys.executable, "-m", "pytest", "--collect-only", "-qq", "-m", "", "-p", plugin, *map(str, files)]
     result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert result.returncode == 0, result.stdout + result.stderr
     found = defaultdict[str, set[str]](set)
@@ -50,9 +55,9 @@ def tested() -> dict[str, set[str]]:
 
 
 def untested() -> list[str]:
-    """Return a line for each supported setting and topology that lacks a test."""
+    """Return a line for each supported setting and topology that lacks a test, and each setting that CI omits."""
     found = tested()
-    pairs = [(name, topology) for name in sorted(supported()) for topology in TOPOLOGIES]
+    pairs = [(name, topology) for name in sorted(supported()) for topology in (*TOPOLOGIES, _IN_CI)]
     return [f"{name} ({topology})" for name, topology in pairs if topology not in found.get(name, ())]
 
 

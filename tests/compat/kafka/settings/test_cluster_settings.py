@@ -7,6 +7,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
+from tests.compat.kafka.settings.topologies import separate_in_ci
 from tests.integration.kafka.raw_requests import (
     TIMEOUT_S,
     Topic,
@@ -28,6 +29,8 @@ from quorate.kafka.metadata.image import BROKER, GROUP
 from quorate.kafka.protocol import Api, ErrorCode, read_header
 from quorate.kafka.protocol.batches import Record, build
 from quorate.kafka.protocol.replica_fetch import read_request
+
+pytestmark = separate_in_ci
 
 UNREACHABLE = "localhost:1"
 """The advertised address of the client listeners. Replication works only if it uses another listener."""

@@ -10,6 +10,8 @@ from typing import Any
 
 import pytest
 from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
+from tests.compat.kafka.cases.harness import NOW, relative
+from tests.compat.kafka.settings.topologies import combined_in_ci
 from tests.integration.kafka.raw_requests import (
     TIMEOUT_S,
     Topic,
@@ -25,6 +27,7 @@ from tests.support.kafka import APACHE, OURS, Cluster, Node, java, why_no_apache
 from tests.support.kafka_logs import all_records, whole_batches
 from tests.support.processes import wait_until
 from tests.support.raw_batches import framed, record
+from tests.support.recordings import Recording
 
 from quorate.kafka.protocol import ErrorCode
 from quorate.kafka.protocol.batches import CONTROL, TRANSACTIONAL, Record, build
@@ -38,21 +41,35 @@ SETTINGS = {
     "transaction.state.log.num.partitions": "1",
     "transaction.state.log.min.isr": "1",
 }
-NOW = now_ms()
 SMALL = [Record(b"k", b"text " * 100, NOW - 5000 + number, [("h", b"v")]) for number in range(3)]
 LARGE = [Record(None, b"%d " % number * 1000, NOW + number) for number in range(100)]
 """These records take many steps and blocks to compress."""
+LABELS = {
+    each.value: f"{name} {number}"
+    for name, records in (("small", SMALL), ("large", LARGE))
+    for number, each in enumerate(records)
+}
+"""Short names for the values, which keep the recording small."""
 
 
 def contents(topic: Topic) -> list[Any]:
     """Return all that the stored batches hold, apart from their compressed sizes and the broker's timestamps."""
     data = topic.fetch()["records"] or b""
     headers = [
-        (each.base_offset, each.count, each.attributes, each.base_sequence, each.log_append_time or each.max_timestamp)
+        (
+            each.base_offset,
+            each.count,
+            each.attributes,
+            each.base_sequence,
+            each.log_append_time or relative(each.max_timestamp),
+        )
         for each in whole_batches(data)
         if not each.control
     ]
-    return [headers, [(each.offset, each.key, each.value, each.headers) for each in all_records(data)]]
+    records = [
+        (each.offset, each.key, LABELS.get(each.value, each.value), list(each.headers)) for each in all_records(data)
+    ]
+    return [headers, records]
 
 
 def wait_for_records(topic: Topic) -> None:
@@ -82,12 +99,12 @@ def transaction(topic: Topic) -> list[int]:
     return [each.attributes for each in whole_batches(topic.fetch()["records"])]
 
 
-def exercise(node: Node, prefix: str) -> dict[str, Any]:
+def exercise(node: Node) -> dict[str, Any]:
     """Write to new topics, and return what can be observed, by the name of the case."""
     seen: dict[str, Any] = {}
 
     def case(name: str, settings: dict[str, object], *sent: bytes | bytearray) -> Topic:
-        topic = Topic(node, prefix + name).create(settings)
+        topic = Topic(node, name).create(settings)
         responses = [topic.send(bytes(batch)) for batch in sent]
         seen[name] = [[(each["error_code"], each["base_offset"]) for each in responses], *contents(topic)]
         return topic
@@ -105,7 +122,7 @@ def exercise(node: Node, prefix: str) -> dict[str, Any]:
     case("noise", {"max.message.bytes": len(noise)}, noise)
     case("record-limit", {"max.decompressed.message.bytes": 100}, build(SMALL), build(SMALL, attributes=GZIP))
     case("misnumbered", {}, *[framed(record(0) * 3, 3, NOW, codec) for codec in (NONE, GZIP)])
-    seen["transaction"] = transaction(Topic(node, f"{prefix}transaction").create())
+    seen["transaction"] = transaction(Topic(node, "transaction").create())
 
     old = case("old-client", {"compression.type": "zstd"})
     data = [{"name": old.name, "partition_data": [{"index": 0, "records": build(SMALL)}]}]
@@ -115,44 +132,56 @@ def exercise(node: Node, prefix: str) -> dict[str, Any]:
     response = send_request(node, "Fetch", 9, replica_id=-1, max_bytes=1 << 20, topics=topics)
     seen["old consumer"] = response["responses"][0]["partitions"][0]["error_code"]
 
-    find_coordinator(node, prefix, 0)
-    assert when_loaded(lambda: commit(node, prefix, old.name, 2)) == 0
+    find_coordinator(node, "readers", 0)
+    assert when_loaded(lambda: commit(node, "readers", old.name, 2)) == 0
     for name in ("__consumer_offsets", "__transaction_state"):
         seen[name] = whole_batches(Topic(node, name).fetch()["records"])[-1].codec
     return seen
 
 
 @pytest.mark.skipif(bool(why_no_apache()), reason=why_no_apache())
-def test_recompression_matches_apache_kafka(tmp_path: Path) -> None:
-    with Cluster(OURS, tmp_path, settings=SETTINGS) as cluster:
+def test_recompression_matches_apache_kafka(tmp_path: Path, recording: Recording) -> None:
+    def on_apache() -> dict[str, Any]:
+        with Cluster(APACHE, tmp_path / APACHE, settings=SETTINGS) as cluster:
+            return exercise(cluster.nodes[0])
+
+    with Cluster(OURS, tmp_path / OURS, settings=SETTINGS) as cluster:
         [node] = cluster.nodes
-        ours = exercise(node, "ours-")
+        ours = exercise(node)
         assert node.stop() == 0
+    assert [ours[name][0] for name in ("grows", "shrinks", "noise")] == [[(ErrorCode.MESSAGE_TOO_LARGE, -1)]] * 3
+    assert [ours[name] for name in ("old producer", "old consumer", "__consumer_offsets")] == [0, 0, LZ4]
+    assert ours["transaction"] == [TRANSACTIONAL | SNAPPY, TRANSACTIONAL | CONTROL]
+    assert ours == recording.responses(on_apache)
     segments = sorted(node.folder.glob("data/*/*.log"))
     dump = java("org.apache.kafka.tools.DumpLogSegments", "--deep-iteration", "--files", ",".join(map(str, segments)))
     printed = subprocess.run(dump, capture_output=True, text=True, check=True).stdout
     stored = sum(len(all_records(path.read_bytes())) for path in segments)
     assert (printed.count("\n| offset: "), printed.count("isvalid: false")) == (stored, 0)
 
+
+@pytest.mark.soak
+@pytest.mark.skipif(bool(why_no_apache()), reason=why_no_apache())
+def test_apache_kafka_serves_what_was_recompressed(tmp_path: Path) -> None:
+    with Cluster(OURS, tmp_path, settings=SETTINGS) as cluster:
+        [node] = cluster.nodes
+        exercise(node)
+        assert node.stop() == 0
     subprocess.run([sys.executable, "-m", "quorate", "kafka", "--export", node.config], capture_output=True, check=True)
     with Cluster(APACHE, tmp_path, settings=SETTINGS) as cluster:
         [node] = cluster.nodes
-        assert committed_offset(node, "ours-") == 2
+        assert committed_offset(node, "readers") == 2
         for name in TYPES:
-            topic = Topic(node, f"ours-{name}")
+            topic = Topic(node, name)
             wait_for_records(topic)
             # The broker must decompress the large batch to find its last record.
             topics = [{"name": topic.name, "partitions": [{"partition_index": 0, "timestamp": LARGE[-1].timestamp}]}]
             [found] = send_request(node, "ListOffsets", 2, replica_id=-1, topics=topics)["topics"][0]["partitions"]
             assert found["offset"] == 5 * len(SMALL) + len(LARGE) - 1
-        theirs = exercise(node, "theirs-")
-    assert ours == theirs
-    assert [ours[name][0] for name in ("grows", "shrinks", "noise")] == [[(ErrorCode.MESSAGE_TOO_LARGE, -1)]] * 3
-    assert [ours[name] for name in ("old producer", "old consumer", "__consumer_offsets")] == [0, 0, LZ4]
-    assert ours["transaction"] == [TRANSACTIONAL | SNAPPY, TRANSACTIONAL | CONTROL]
 
 
 @pytest.mark.setting("offsets.topic.compression.codec")
+@combined_in_ci
 def test_coordinator_compresses_and_reloads_offsets(tmp_path: Path, controllers: int) -> None:
     cluster = Cluster(OURS, tmp_path, controllers=controllers)
     [node] = cluster.nodes

@@ -7,11 +7,15 @@ import ctypes
 import random
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack
+from functools import cache
+from itertools import groupby, product
+from operator import itemgetter
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import pytest
 from tests.compat.kafka.settings.dynamic_changes import alter
+from tests.compat.kafka.settings.topologies import TOPOLOGIES, combined_in_ci, separate_in_ci
 from tests.integration.kafka.raw_requests import HOUR, TIMEOUT_S, Topic, configure, now_ms
 from tests.support.kafka import OURS, Cluster, Node
 from tests.support.kafka_wire import Wire
@@ -249,48 +253,63 @@ def cluster_with(folder: Path, controllers: int, settings: Mapping[str, object])
     return cluster
 
 
+Nodes = Callable[[str, int], Node]
+
+
 @pytest.fixture(scope="module")
-def nodes(tmp_path_factory: pytest.TempPathFactory, controllers: int) -> Iterator[dict[str, Node]]:
-    """Yield a broker for each source."""
+def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Nodes]:
+    """Yield a function that returns the broker for a source and a topology. Its first call starts that broker."""
+
+    @cache
+    def node(source: str, controllers: int) -> Node:
+        if source == ALTERED:
+            return node(CREATED, controllers)
+        settings = {**FREQUENT_JOBS, **(settings_of(source) if source in FILES else {})}
+        [found] = stack.enter_context(cluster_with(tmp_path_factory.mktemp("logs"), controllers, settings)).nodes
+        if source in (ALL_BROKERS, ONE_BROKER):
+            alter(found, BROKER, "1" if source == ONE_BROKER else "", settings_of(source))
+        return found
+
     with ExitStack() as stack:
-        found = {}
-        for source in (CREATED, ALL_BROKERS, ONE_BROKER, *FILES):
-            settings = {**FREQUENT_JOBS, **(settings_of(source) if source in FILES else {})}
-            cluster = stack.enter_context(cluster_with(tmp_path_factory.mktemp("logs"), controllers, settings))
-            found[source] = cluster.nodes[0]
-        alter(found[ALL_BROKERS], BROKER, "", settings_of(ALL_BROKERS))
-        alter(found[ONE_BROKER], BROKER, "1", settings_of(ONE_BROKER))
-        yield {**found, ALTERED: found[CREATED]}
+        yield node
 
 
-@pytest.mark.parametrize(
-    ("setting", "source"),
-    [
-        pytest.param(setting, source, id=f"{source}-{name}", marks=pytest.mark.setting(name))
-        for setting, source, name, _ in sources()
-    ],
-)
-def test_setting_takes_effect(nodes: dict[str, Node], setting: str, source: str) -> None:
+def matrix() -> Iterator[Any]:
+    """Yield all cases. CI sets each name from one of its sources, in turn, and has one topology for each source."""
+    for row, (name, group) in enumerate(groupby(sorted(sources(), key=itemgetter(2)), itemgetter(2))):
+        ways = list(group)
+        for (column, (setting, source, _, _)), controllers in product(enumerate(ways), range(len(TOPOLOGIES))):
+            in_ci = column == row % len(ways) and controllers == (source == ALL_BROKERS)
+            marks = [pytest.mark.setting(name), *([] if in_ci else [pytest.mark.soak])]
+            yield pytest.param(
+                setting, source, controllers, id=f"{TOPOLOGIES[controllers]}-{source}-{name}", marks=marks
+            )
+
+
+@pytest.mark.parametrize(("setting", "source", "controllers"), list(matrix()))
+def test_setting_takes_effect(nodes: Nodes, setting: str, source: str, controllers: int) -> None:
     case = CASES[setting]
     defaults = {name: definitions.topic()[name].default_text for name in CASES if name != setting}
     own = {setting: case.value} if source == CREATED else {}
-    topic = Topic(nodes[source], f"{source}-{setting}").create({**defaults, **case.others, **own})
+    topic = Topic(nodes(source, controllers), f"{source}-{setting}").create({**defaults, **case.others, **own})
     if source == ALTERED:
         alter(topic.node, TOPIC, topic.name, {setting: case.value})
     case.check(topic)
 
 
 @pytest.mark.setting("internal.segment.bytes")
-def test_internal_segment_size_may_be_small(nodes: dict[str, Node]) -> None:
-    topic = Topic(nodes[CREATED], "small-segments").create({"internal.segment.bytes": 1000})
+@combined_in_ci
+def test_internal_segment_size_may_be_small(nodes: Nodes, controllers: int) -> None:
+    topic = Topic(nodes(CREATED, controllers), "small-segments").create({"internal.segment.bytes": 1000})
     write(topic, b"ab", size=600)
     eventually(lambda: len(topic.files("*.log")) == 2, "a second segment")
 
 
 @pytest.mark.setting("log.cleaner.backoff.ms")
-def test_cleaner_runs_often(nodes: dict[str, Node]) -> None:
+@combined_in_ci
+def test_cleaner_runs_often(nodes: Nodes, controllers: int) -> None:
     """With the default backoff, these rounds would take over three minutes."""
-    topic = Topic(nodes[CREATED], "rounds").create({**COMPACTED, "min.cleanable.dirty.ratio": 0})
+    topic = Topic(nodes(CREATED, controllers), "rounds").create({**COMPACTED, "min.cleanable.dirty.ratio": 0})
     rounds: list[bytes] = []
 
     def compacted_again() -> bool:
@@ -303,6 +322,7 @@ def test_cleaner_runs_often(nodes: dict[str, Node]) -> None:
 
 
 @pytest.mark.setting("log.cleaner.dedupe.buffer.size", "log.cleaner.io.buffer.load.factor")
+@combined_in_ci
 def test_offset_map_limits_a_cleaner_pass(tmp_path: Path, controllers: int) -> None:
     """The map has 50,000 slots, of which it may use 5."""
     settings = {**FREQUENT_JOBS, "log.cleaner.dedupe.buffer.size": 1_200_000}
@@ -317,6 +337,7 @@ def test_offset_map_limits_a_cleaner_pass(tmp_path: Path, controllers: int) -> N
 
 
 @pytest.mark.setting("log.cleaner.backoff.ms")
+@separate_in_ci
 def test_dynamic_backoff_wakes_the_cleaner(tmp_path: Path, controllers: int) -> None:
     with cluster_with(tmp_path, controllers, {**FREQUENT_JOBS, "log.cleaner.backoff.ms": HOUR}) as cluster:
         [node] = cluster.nodes
@@ -334,6 +355,7 @@ def test_dynamic_backoff_wakes_the_cleaner(tmp_path: Path, controllers: int) -> 
     "log.initial.task.delay.ms",
     "log.retention.check.interval.ms",
 )
+@combined_in_ci
 def test_background_jobs_follow_their_settings(tmp_path: Path, controllers: int) -> None:
     """By default, retention begins after 30 s and repeats after 300 s, and the checkpoints are written every 60 s."""
     settings = {
@@ -359,6 +381,7 @@ def test_background_jobs_follow_their_settings(tmp_path: Path, controllers: int)
 
 
 @pytest.mark.setting("log.dirs")
+@combined_in_ci
 def test_partitions_are_spread_over_the_log_directories(tmp_path: Path, controllers: int) -> None:
     folders = [tmp_path / "first", tmp_path / "second"]
     with cluster_with(tmp_path, controllers, {"log.dirs": ",".join(map(str, folders))}) as cluster:

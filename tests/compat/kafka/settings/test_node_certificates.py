@@ -6,6 +6,7 @@ from pathlib import Path
 import jwt
 import pytest
 import trustme
+from tests.compat.kafka.settings.topologies import combined_in_ci, separate_in_ci
 from tests.support.kafka import OURS, TIMEOUT_S, Cluster
 from tests.support.kafka_tokens import PACKAGE, publish_key
 from tests.support.kafka_wire import Wire
@@ -32,6 +33,7 @@ def inline(holder: Holder, authority: trustme.CA | None) -> dict[str, str]:
 
 
 @pytest.mark.setting("ssl.endpoint.identification.algorithm", "ssl.truststore.certificates")
+@separate_in_ci
 def test_nodes_say_why_they_reject_a_certificate(controllers: int, tmp_path: Path) -> None:
     """The certificate is for another host. Once that check is off, the cluster starts."""
     authority = trustme.CA()
@@ -93,6 +95,7 @@ def test_wrong_key_password_names_the_line_and_changes_nothing(tmp_path: Path) -
 
 
 @pytest.mark.setting("sasl.oauthbearer.jwks.endpoint.refresh.ms")
+@combined_in_ci
 def test_replaced_signing_key_is_loaded(controllers: int, tmp_path: Path) -> None:
     """The new key has the old key's ID, so only the periodic refresh finds it."""
     keys = tmp_path / "keys.json"

@@ -32,9 +32,11 @@ from quorate.kafka.protocol.batches import TRANSACTIONAL, Record, build
 pytestmark = pytest.mark.parametrize(
     ("kind", "controllers"),
     [
-        (OURS, 0),
+        pytest.param(OURS, 0, marks=pytest.mark.soak),
         (OURS, 1),
-        pytest.param(APACHE, 1, marks=pytest.mark.skipif(bool(why_no_apache()), reason=why_no_apache())),
+        pytest.param(
+            APACHE, 1, marks=[pytest.mark.soak, pytest.mark.skipif(bool(why_no_apache()), reason=why_no_apache())]
+        ),
     ],
     scope="module",
 )

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 from tests.compat.kafka.settings.dynamic_changes import alter
+from tests.compat.kafka.settings.topologies import combined_in_ci
 from tests.integration.kafka.raw_requests import TIMEOUT_S, Topic, configure
 from tests.support.kafka import OURS, Cluster
 from tests.support.processes import wait_until
@@ -28,6 +29,7 @@ def three_brokers(folder: Path, controllers: int, settings: dict[str, str]) -> C
 
 
 @pytest.mark.setting(MIN_ISR, UNCLEAN, INTERVAL)
+@combined_in_ci
 def test_minimum_isr_and_unclean_election(tmp_path: Path, controllers: int) -> None:
     with closing(three_brokers(tmp_path, controllers, {MIN_ISR: "2", UNCLEAN: "true", INTERVAL: "100"})) as cluster:
         cluster.start()

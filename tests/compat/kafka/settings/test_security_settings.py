@@ -257,7 +257,10 @@ def broker(kind: str, controllers: int, files: Files, tmp_path_factory: pytest.T
 
 
 pytestmark = pytest.mark.parametrize(
-    ("kind", "controllers"), [(OURS, 0), (OURS, 1), (APACHE, 0)], ids=["combined", "separate", "apache"], scope="module"
+    ("kind", "controllers"),
+    [(OURS, 0), pytest.param(OURS, 1, marks=pytest.mark.soak), pytest.param(APACHE, 0, marks=pytest.mark.soak)],
+    ids=["combined", "separate", "apache"],
+    scope="module",
 )
 
 
