@@ -9,7 +9,7 @@ import contextlib
 import re
 import socket
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from random import Random
 
@@ -17,6 +17,7 @@ import pytest
 from tests.faults.fuzz.sentinel_requests import request
 from tests.support import soaking
 from tests.support.processes import ROOT, ServerProcess, free_ports, wait_until
+from tests.support.recordings import Recording
 
 from quorate.sentinel.protocol import split_args
 from quorate.sentinel.protocol.resp import command
@@ -63,6 +64,9 @@ MASKS = [
     (rb"[$=]\d+\r\n# Sentinel", b"# Sentinel"),
 ]
 
+Transcript = list[tuple[str, bytes]]
+"""Each request, with its masked reply."""
+
 
 class Connection:
     """A connection that finds the end of each reply by following every request with an unknown command."""
@@ -107,7 +111,7 @@ def masked(reply: bytes) -> bytes:
     return reply
 
 
-def replies(port: int, lines: list[str]) -> list[bytes]:
+def replies(port: int, lines: list[str]) -> Transcript:
     connection = Connection(port)
     found = []
     for line in lines:
@@ -115,53 +119,57 @@ def replies(port: int, lines: list[str]) -> list[bytes]:
             connection.close()
             connection = Connection(port)
             continue
-        found.append(masked(connection.execute(encoded(line))))
+        found.append((line, masked(connection.execute(encoded(line)))))
     connection.close()
     return found
 
 
-@pytest.fixture
-def sentinels(tmp_path: Path) -> Iterator[tuple[int, int]]:
-    """Yield the ports of a new Quorate sentinel and a new redis-sentinel."""
-    if not REDIS.exists():
-        pytest.skip("needs Redis: run scripts/redis")
-    ports = free_ports(2)
-    processes = []
-    for port, name, program in zip(
-        ports, ("ours", "original"), ([sys.executable, "-m", "quorate", "sentinel"], [str(REDIS)]), strict=True
-    ):
-        folder = tmp_path / name
-        folder.mkdir()
-        (folder / "sentinel.conf").write_text(
-            f"port {port}\nbind 127.0.0.1\ndir {folder}\nsentinel monitor mymaster 127.0.0.1 1 2\nsentinel "
-            "down-after-milliseconds mymaster 1000000\n"
-        )
-        processes.append(ServerProcess([*program, str(folder / "sentinel.conf")], folder / "log"))
+@contextlib.contextmanager
+def running(program: list[str], folder: Path) -> Iterator[int]:
+    """Run a new sentinel, and yield its port."""
+    (port,) = free_ports(1)
+    folder.mkdir()
+    (folder / "sentinel.conf").write_text(
+        f"port {port}\nbind 127.0.0.1\ndir {folder}\nsentinel monitor mymaster 127.0.0.1 1 2\nsentinel "
+        "down-after-milliseconds mymaster 1000000\n"
+    )
+    process = ServerProcess([*program, str(folder / "sentinel.conf")], folder / "log")
 
-    def listening() -> bool:
-        for port in ports:
-            with contextlib.suppress(OSError):
-                socket.create_connection(("127.0.0.1", port), 1).close()
-                continue
-            return False
-        return True
+    def settled() -> bool:
+        # redis-sentinel omits the flag while its first attempt to connect to the master is pending.
+        with contextlib.suppress(OSError), contextlib.closing(Connection(port)) as connection:
+            return b"master,disconnected" in connection.execute(command("sentinel", "masters"))
+        return False
 
-    with contextlib.ExitStack() as stack:
-        for process in processes:
-            process.start()
-            stack.callback(process.stop)
-        wait_until(listening, 30, "both sentinels accept connections")
-        yield ports[0], ports[1]
+    process.start()
+    try:
+        wait_until(settled, 30, "the sentinel has failed to reach the master")
+        yield port
+    finally:
+        process.stop()
+
+
+def of_both(requests: Callable[[int], Transcript], recording: Recording, folder: Path) -> tuple[Transcript, Transcript]:
+    """Return the transcripts of a new Quorate sentinel and a new redis-sentinel. ``requests`` gets the port."""
+
+    def original() -> Transcript:
+        if not REDIS.exists():
+            pytest.skip("needs Redis: run scripts/redis")
+        with running([str(REDIS)], folder / "original") as port:
+            return requests(port)
+
+    with running([sys.executable, "-m", "quorate", "sentinel"], folder / "ours") as port:
+        ours = requests(port)
+    return ours, recording.responses(original)
 
 
 @pytest.mark.parametrize("name", sorted(path.stem for path in SCRIPTS.glob("*.txt")))
-def test_scripted_requests_get_identical_replies(sentinels: tuple[int, int], name: str) -> None:
+def test_scripted_requests_get_identical_replies(name: str, recording: Recording, tmp_path: Path) -> None:
     lines = [line for line in (SCRIPTS / f"{name}.txt").read_text().splitlines() if line and not line.startswith("#")]
-    requests = [line for line in lines if line != "---"]
-    ours, theirs = (replies(port, lines) for port in sentinels)
+    ours, theirs = of_both(lambda port: replies(port, lines), recording, tmp_path)
     different = [
         f"{line}\n    ours     {our!r}\n    original {their!r}"
-        for line, our, their in zip(requests, ours, theirs, strict=True)
+        for (line, our), (_, their) in zip(ours, theirs, strict=True)
         if our != their and line not in DIFFERENT
     ]
     assert not different, "\n".join(different)
@@ -177,19 +185,29 @@ def comparable(words: list[bytes]) -> bool:
     return name not in INCOMPARABLE and (found is None or found.listed) and not without & set(words)
 
 
-@pytest.mark.parametrize("protocol", ["2", "3"])
-def test_random_requests_get_identical_replies(sentinels: tuple[int, int], protocol: str) -> None:
-    random = Random(seed := soaking.seed())
-    ours, theirs = map(Connection, sentinels)
-    for connection in (ours, theirs):
-        connection.execute(command("hello", protocol))
+def random_replies(port: int, protocol: str, seed: int) -> Transcript:
+    random = Random(seed)
+    connection = Connection(port)
+    connection.execute(command("hello", protocol))
+    found = []
     for _ in range(RANDOM_REQUESTS):
         words = request(random)
         if not comparable(words) or (protocol == "2" and b"subscribe" in words[0]):
             continue
         if words[0] == b"sentinel" and len(words) > 2 and random.random() < 0.6:
             words[2] = b"mymaster"
-        reply = ours.execute(command(*words))
-        assert masked(reply) == masked(theirs.execute(command(*words))), f"seed {seed}: {words}"
+        reply = connection.execute(command(*words))
+        found.append((" ".join(repr(word[:70])[1:] for word in words), masked(reply)))
         if reply.endswith(CLOSED):
-            ours, theirs = map(Connection, sentinels)
+            connection.close()
+            connection = Connection(port)
+    connection.close()
+    return found
+
+
+@pytest.mark.parametrize("protocol", ["2", "3"])
+def test_random_requests_get_identical_replies(protocol: str, recording: Recording, tmp_path: Path) -> None:
+    seed = soaking.seed()
+    ours, theirs = of_both(lambda port: random_replies(port, protocol, seed), recording, tmp_path)
+    for our, their in zip(ours, theirs, strict=True):
+        assert our == their, f"seed {seed}"

@@ -7,6 +7,7 @@ import time
 from pathlib import Path
 
 import pytest
+from tests.support.recordings import Recording
 from tests.support.redis import REDIS, REDIS_8, VALKEY, DataServer, SentinelNode, sentinel_command, why_no
 
 from quorate.errors import ConfigError
@@ -129,24 +130,28 @@ def test_both_accept_the_file_and_each_others_rewrite(tmp_path: Path, kind: str,
 
 
 @pytest.mark.parametrize("text", REJECTED)
-def test_both_reject_an_invalid_file(tmp_path: Path, kind: str, text: str) -> None:
+def test_both_reject_an_invalid_file(recording: Recording, tmp_path: Path, kind: str, text: str) -> None:
     path = tmp_path / "sentinel.conf"
     path.write_text(text + "\n")
     assert loaded(path) is None
     # Redis 8 takes an unknown directive for the setting of a module, and a sentinel loads no modules.
-    assert started(path, kind) == ((kind, text) == (REDIS_8, "nonsense 1"))
+    assert recording.responses(lambda: started(path, kind)) == ((kind, text) == (REDIS_8, "nonsense 1"))
 
 
-def test_every_directive_of_the_original_is_known(tmp_path: Path, kind: str) -> None:
-    server = DataServer(tmp_path / "server", kind)
+def directives_of(kind: str, folder: Path) -> list[str]:
+    server = DataServer(folder / "server", kind)
     # CONFIG GET shows a hidden directive only by its exact name, so ask for every name-like string of the program.
     found = re.findall(rb"(?<=\0)[a-z0-9_]++(?>(?:-[a-z0-9_]++)+)(?=\0)", Path(server.command()[0]).read_bytes())
     try:
         server.start()
         with server.client() as client:
-            names = client.config_get("*", *{name.decode() for name in found})
+            return sorted(client.config_get("*", *{name.decode() for name in found}))
     finally:
         server.kill()
+
+
+def test_every_directive_of_the_original_is_known(recording: Recording, tmp_path: Path, kind: str) -> None:
+    names = recording.responses(lambda: directives_of(kind, tmp_path))
     assert len(names) > 150
     assert set(names) - directives.KNOWN == set()
 

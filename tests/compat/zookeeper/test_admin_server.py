@@ -8,6 +8,7 @@ import struct
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -15,9 +16,10 @@ import pytest
 import trustme
 from tests.compat.zookeeper import differential_scripts as d
 from tests.compat.zookeeper.script_runner import Step
-from tests.support.ensembles import OURS, THEIRS, Ensemble, Member
+from tests.support.ensembles import OURS, THEIRS, THEIRS_IN_SOAK, Ensemble, Member
 from tests.support.key_stores import PASSWORD, Holder, java_name
 from tests.support.processes import ROOT, free_ports, wait_until
+from tests.support.recordings import Original, Recording
 from tests.support.zookeeper_trees import metrics
 from tests.support.zookeeper_wire import Frame, RawClient, ServerClosedError
 
@@ -103,38 +105,62 @@ def configured(kinds: list[str], folder: Path, changes: dict[str, str | None]) -
     return ensemble, Server(member, port)
 
 
+@contextmanager
+def running(kind: str, folder: Path) -> Iterator[Server]:
+    """Run a standalone server. Only ``OWNER`` has all permissions on the root."""
+    ensemble, server = configured([kind], folder, {})
+    with ensemble:
+        assert server.run(d.set_acl("", "/", ROOT_ACL))[0].err == 0
+        yield server
+
+
 @pytest.fixture(scope="module")
-def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Server]]:
-    """A standalone server of each kind. Only ``OWNER`` has all permissions on the root."""
-    theirs, their_server = configured([THEIRS], tmp_path_factory.mktemp("theirs"), {})
-    ours, our_server = configured([OURS], tmp_path_factory.mktemp("ours"), {})
-    with theirs, ours:
-        for server in (their_server, our_server):
-            assert server.run(d.set_acl("", "/", ROOT_ACL))[0].err == 0
-        yield {THEIRS: their_server, OURS: our_server}
+def ours(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+    with running(OURS, tmp_path_factory.mktemp("ours")) as server:
+        yield server
 
 
-@pytest.fixture(params=[THEIRS, OURS])
-def server(request: pytest.FixtureRequest, servers: dict[str, Server]) -> Server:
-    return servers[request.param]
+@pytest.fixture(scope="module")
+def theirs(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+    with running(THEIRS, tmp_path_factory.mktemp("theirs")) as server:
+        yield server
 
 
-def test_both_list_the_same_commands(servers: dict[str, Server]) -> None:
-    assert servers[OURS].command("").body == servers[THEIRS].command("").body
+@pytest.fixture(scope="module")
+def apache(recording: Recording, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Original[Server]]:
+    with Original(recording, lambda: running(THEIRS, tmp_path_factory.mktemp("recorded"))) as original:
+        yield original
+
+
+@pytest.fixture(params=THEIRS_IN_SOAK)
+def server(request: pytest.FixtureRequest) -> Server:
+    found: Server = request.getfixturevalue("ours" if request.param == OURS else "theirs")
+    return found
+
+
+def test_both_list_the_same_commands(ours: Server, apache: Original[Server]) -> None:
+    def page(server: Server) -> list[bytes]:
+        return server.command("").body.splitlines(keepends=True)
+
+    assert page(ours) == apache.responses(page)
 
 
 @pytest.mark.parametrize("name", sorted(COMMANDS.keys() - {"environment", "monitor", "system_properties"}))
-def test_commands_have_the_same_fields(servers: dict[str, Server], name: str) -> None:
-    theirs, ours = (servers[kind].command(name).fields for kind in (THEIRS, OURS))
-    assert (ours.keys(), ours["error"]) == (theirs.keys(), theirs["error"])
-    assert ours.get("server_stats", {}).keys() == theirs.get("server_stats", {}).keys()
+def test_commands_have_the_same_fields(ours: Server, apache: Original[Server], name: str) -> None:
+    def shape(server: Server) -> object:
+        fields = server.command(name).fields
+        return {"fields": sorted(fields), "error": fields["error"], "stats": sorted(fields.get("server_stats", {}))}
+
+    assert shape(ours) == apache.responses(shape)
 
 
-def test_metrics_have_the_same_names(servers: dict[str, Server]) -> None:
+def test_metrics_have_the_same_names(ours: Server, apache: Original[Server]) -> None:
     omitted = (ROOT / "tests/unit/zookeeper/admin/testdata/mntr-omitted.txt").read_text().splitlines()
-    theirs, ours = (metrics(servers[kind].member) for kind in (THEIRS, OURS))
-    missing = {re.sub(r"^(avg|min|max|cnt|sum|p\d+)_", "", name) for name in theirs.keys() - ours.keys()}
-    assert {name for name in missing.difference(omitted) if not name.endswith("_per_namespace")} == set()
+    names = apache.responses(
+        lambda server: sorted(name for name in metrics(server.member) if not name.endswith("_per_namespace"))
+    )
+    missing = {re.sub(r"^(avg|min|max|cnt|sum|p\d+)_", "", name) for name in names - metrics(ours.member).keys()}
+    assert missing.difference(omitted) == set()
 
 
 def test_requests_and_ttl_nodes_are_counted(server: Server) -> None:
@@ -223,7 +249,8 @@ def test_a_truncated_snapshot_changes_nothing(server: Server) -> None:
     assert metrics(server.member)["restore_error_count"] == "1"
 
 
-def test_each_restores_the_snapshot_of_the_other(servers: dict[str, Server]) -> None:
+def test_each_restores_the_snapshot_of_the_other(ours: Server, theirs: Server) -> None:
+    servers = {THEIRS: theirs, OURS: ours}
     for kind, server in servers.items():
         server.run(d.create("", "/origin", kind.encode()))
     snapshots = {kind: server.snapshot().body for kind, server in servers.items()}

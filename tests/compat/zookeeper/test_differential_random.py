@@ -1,10 +1,11 @@
 """Sends the same random requests to Apache ZooKeeper 3.10 and to Quorate, and compares responses, events and stats.
 
-The seeds are fixed. Set QUORATE_DIFFERENTIAL_SEEDS=first..last to run others.
+The seeds are fixed. Those without a recording need ``-m soak``. QUORATE_DIFFERENTIAL_SEEDS=first..last selects others.
 """
 
 import os
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from random import Random
 
@@ -12,6 +13,7 @@ import pytest
 from tests.compat.zookeeper import differential_scripts as d
 from tests.compat.zookeeper.script_runner import Run, Script, Step
 from tests.support.ensembles import OURS, THEIRS, Ensemble
+from tests.support.recordings import Original, Recording
 from tests.support.zookeeper_wire import OPEN, RawClient, create_body
 
 from quorate.common.jute import pack_string
@@ -21,6 +23,7 @@ Server = tuple[str, int]
 
 FIRST, _, LAST = os.environ.get("QUORATE_DIFFERENTIAL_SEEDS", "1..12").partition("..")
 SEEDS = range(int(FIRST), int(LAST or FIRST) + 1)
+RECORDED_SEEDS = range(1, 7)
 STEPS = 150
 
 ACLS = [
@@ -170,32 +173,41 @@ class Generator:
 
 
 @pytest.fixture(scope="module", params=[1, 3], ids=["standalone", "follower"])
-def servers(
-    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
-) -> Iterator[tuple[Server, Server]]:
-    """An Apache server and a Quorate server, with TTL nodes enabled."""
-    folder: Path = tmp_path_factory.mktemp("random")
-    settings = {"extendedTypesEnabled": "true"}
-    with (
-        Ensemble([THEIRS] * request.param, folder / "theirs", settings=settings) as theirs,
-        Ensemble([OURS] * request.param, folder / "ours", settings=settings) as ours,
-    ):
-        yield _pick(theirs), _pick(ours)
+def members(request: pytest.FixtureRequest) -> int:
+    return int(request.param)
 
 
-def _pick(ensemble: Ensemble) -> Server:
-    first = ensemble.members[0]
-    with RawClient(first.host, first.client_port) as client:
-        client.call(Op.CLOSE_SESSION)
-    ensemble.wait_converged()
-    member = next(member for member in ensemble.members if member.mode in ("follower", "standalone"))
-    return member.host, member.client_port
+@pytest.fixture(scope="module")
+def quorate(members: int, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+    with running([OURS] * members, tmp_path_factory.mktemp("ours")) as server:
+        yield server
 
 
-@pytest.mark.parametrize("seed", SEEDS)
-def test_responses_to_random_requests_match_apache(servers: tuple[Server, Server], seed: int) -> None:
+@pytest.fixture(scope="module")
+def apache(members: int, recording: Recording, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Original[Server]]:
+    with Original(recording, lambda: running([THEIRS] * members, tmp_path_factory.mktemp("theirs"))) as original:
+        yield original
+
+
+@contextmanager
+def running(kinds: list[str], folder: Path) -> Iterator[Server]:
+    """Run an ensemble with TTL nodes enabled, and yield a follower or the standalone server."""
+    with Ensemble(kinds, folder, settings={"extendedTypesEnabled": "true"}) as ensemble:
+        first = ensemble.members[0]
+        with RawClient(first.host, first.client_port) as client:
+            client.call(Op.CLOSE_SESSION)
+        ensemble.wait_converged()
+        member = next(member for member in ensemble.members if member.mode in ("follower", "standalone"))
+        yield member.host, member.client_port
+
+
+@pytest.mark.parametrize(
+    "seed", [seed if seed in RECORDED_SEEDS else pytest.param(seed, marks=pytest.mark.soak) for seed in SEEDS]
+)
+def test_responses_to_random_requests_match_apache(quorate: Server, apache: Original[Server], seed: int) -> None:
     script = Generator(seed).script()
-    theirs, ours = (Run(*server, script).run() for server in servers)
+    theirs = apache.responses(lambda server: Run(*server, script).run())
+    ours = Run(*quorate, script).run()
     for number, (expected, got) in enumerate(zip(theirs, ours, strict=False)):
         before = "\n".join(theirs[max(0, number - 8) : number])
         assert got == expected, f"seed {seed}, line {number}; before it:\n{before}"

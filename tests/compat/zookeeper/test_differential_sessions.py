@@ -5,11 +5,13 @@ from the future. Each scenario returns a transcript, and the transcripts of both
 """
 
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 from tests.support.ensembles import OURS, THEIRS, Ensemble, Member
 from tests.support.processes import wait_until
+from tests.support.recordings import Original, Recording
 from tests.support.zookeeper_wire import (
     RawClient,
     ServerClosedError,
@@ -36,13 +38,26 @@ class Pair:
 
 
 @pytest.fixture(scope="module", params=[1, 3], ids=["standalone", "ensemble"])
-def pairs(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Pair, Pair]]:
-    folder: Path = tmp_path_factory.mktemp("sessions")
-    with (
-        Ensemble([THEIRS] * request.param, folder / "theirs", settings=SETTINGS) as theirs,
-        Ensemble([OURS] * request.param, folder / "ours", settings=SETTINGS) as ours,
-    ):
-        yield Pair(theirs), Pair(ours)
+def members(request: pytest.FixtureRequest) -> int:
+    return int(request.param)
+
+
+@pytest.fixture(scope="module")
+def ours(members: int, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
+    with running([OURS] * members, tmp_path_factory.mktemp("ours")) as pair:
+        yield pair
+
+
+@pytest.fixture(scope="module")
+def apache(members: int, recording: Recording, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Original[Pair]]:
+    with Original(recording, lambda: running([THEIRS] * members, tmp_path_factory.mktemp("theirs"))) as original:
+        yield original
+
+
+@contextmanager
+def running(kinds: list[str], folder: Path) -> Iterator[Pair]:
+    with Ensemble(kinds, folder, settings=SETTINGS) as ensemble:
+        yield Pair(ensemble)
 
 
 def attach(member: Member, client: RawClient, **options: bytes | int) -> RawClient:
@@ -241,17 +256,16 @@ SCENARIOS: list[Callable[[Pair], Transcript]] = [
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda scenario: scenario.__name__)
-def test_sessions_match_apache(pairs: tuple[Pair, Pair], scenario: Callable[[Pair], Transcript]) -> None:
-    theirs, ours = pairs
-    expected = scenario(theirs)
+def test_sessions_match_apache(ours: Pair, apache: Original[Pair], scenario: Callable[[Pair], Transcript]) -> None:
+    expected = apache.responses(scenario)
     assert scenario(ours) == expected
     assert len(expected) >= 3
 
 
-def test_ephemeral_expires_while_its_member_is_down(tmp_path: Path) -> None:
+def test_ephemeral_expires_while_its_member_is_down(recording: Recording, tmp_path: Path) -> None:
     """The member with the connection dies, and the leader expires the session."""
-    transcript = []
-    for kind in (THEIRS, OURS):
+
+    def run(kind: str) -> Transcript:
         with Ensemble([kind] * 3, tmp_path / kind, settings=SETTINGS) as ensemble:
             leader = ensemble.leader()
             home = next(member for member in ensemble.members if member is not leader)
@@ -261,8 +275,8 @@ def test_ephemeral_expires_while_its_member_is_down(tmp_path: Path) -> None:
             seen.append(next_event(client))
             with fresh(leader) as other:
                 seen.append(exists(other, "/orphan"))
-                # lambda default
-                wait_until(lambda o=other: exists(o, "/orphan") == str(int(Code.NO_NODE)), 30, "expired")  # type: ignore[misc]
+                wait_until(lambda: exists(other, "/orphan") == str(int(Code.NO_NODE)), 30, "expired")
                 error_of(other, Op.CLOSE_SESSION)
-            transcript.append(seen)
-    assert transcript[0] == transcript[1]
+            return seen
+
+    assert run(OURS) == recording.responses(lambda: run(THEIRS))

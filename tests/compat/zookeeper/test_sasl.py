@@ -15,7 +15,8 @@ from kazoo.security import ACL, Id, make_acl
 from puresasl.client import SASLClient
 from tests.integration.zookeeper.java_cli import command_line
 from tests.integration.zookeeper.sasl_ensemble import MODULE, USERS, java_login, logins, quoted
-from tests.support.ensembles import OURS, THEIRS, Ensemble
+from tests.support.ensembles import OURS, THEIRS, THEIRS_IN_SOAK, Ensemble
+from tests.support.recordings import Recording
 from tests.support.zookeeper_wire import RawClient, ServerClosedError, create_body, path_watch_body
 
 from quorate.cli.main import main
@@ -31,7 +32,7 @@ TIMEOUT = 60.0
 NULL = b"\xff" * 4
 
 
-@pytest.fixture(scope="module", params=[OURS, THEIRS])
+@pytest.fixture(scope="module", params=THEIRS_IN_SOAK)
 def ensemble(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ensemble]:
     with logins(request.param, tmp_path_factory.mktemp("sasl"), {}, 3 if request.param == OURS else 1) as found:
         yield found
@@ -243,14 +244,14 @@ def first_responses(port: int) -> dict[str, tuple[int, int, bool]]:
 
 
 @pytest.mark.parametrize("mode", MODES)
-def test_required_authentication_matches_apache(mode: str, tmp_path: Path) -> None:
-    responses = []
-    for kind in (OURS, THEIRS):
+def test_required_authentication_matches_apache(mode: str, recording: Recording, tmp_path: Path) -> None:
+    def run(kind: str) -> dict[str, tuple[int, int, bool]]:
         (tmp_path / kind).mkdir()
         with logins(kind, tmp_path / kind, MODES[mode]) as server:
-            responses.append(first_responses(server.members[0].client_port))
-    ours, theirs = responses
-    assert ours == theirs
+            return first_responses(server.members[0].client_port)
+
+    ours = run(OURS)
+    assert ours == recording.responses(lambda: run(THEIRS))
     assert ours["login"] == (0, 0, True)
     assert ours["read"] == ((7, 0, True) if mode == "nothing" else (7, Code.SESSION_CLOSED_REQUIRE_SASL_AUTH, False))
 

@@ -7,6 +7,7 @@ import pytest
 from kazoo.client import KazooClient
 from tests.compat.zookeeper.make_old_data_dirs import TESTDATA
 from tests.support.ensembles import OURS, THEIRS, Ensemble
+from tests.support.recordings import Recording
 from tests.support.zookeeper_trees import Tree, assert_equal_trees
 
 OLD = "3.4.14"
@@ -43,18 +44,17 @@ def upgraded(kind: str, old: list[Path], folder: Path, settings: dict[str, str])
     [(SNAPSHOTS, {}), (LOG_ONLY, {"snapshot.trust.empty": "true"})],
     ids=["snapshots", "a log alone"],
 )
-def test_ensemble_upgrade(old: list[Path], settings: dict[str, str], tmp_path: Path) -> None:
+def test_ensemble_upgrade(old: list[Path], settings: dict[str, str], recording: Recording, tmp_path: Path) -> None:
     tree, system = upgraded(OURS, old, tmp_path / "ours", settings)
     assert system == [["config", "quota"]] * 3
-    theirs, _ = upgraded(THEIRS, old, tmp_path / "theirs", settings)
-    assert tree == theirs
+    assert tree == recording.responses(lambda: upgraded(THEIRS, old, tmp_path / "theirs", settings)[0])
     assert tree["/app/n1"].data == b"changed"
 
 
-def test_standalone_upgrade(tmp_path: Path) -> None:
+def test_standalone_upgrade(recording: Recording, tmp_path: Path) -> None:
     """A standalone server has no membership, so Apache adds no /zookeeper/config node."""
     ours = upgraded(OURS, SNAPSHOTS[:1], tmp_path / "ours", {})
-    assert ours == upgraded(THEIRS, SNAPSHOTS[:1], tmp_path / "theirs", {})
+    assert ours == recording.responses(lambda: upgraded(THEIRS, SNAPSHOTS[:1], tmp_path / "theirs", {}))
     assert ours[1] == [["quota"]]
 
 

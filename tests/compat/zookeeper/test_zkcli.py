@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 from tests.support.ensembles import OURS, THEIRS, Ensemble, Member
 from tests.support.processes import QUICK_JAVA, classpath, why_no_apache
+from tests.support.recordings import Recording
 
 pytestmark = pytest.mark.skipif(bool(why_no_apache()), reason=why_no_apache())
 
@@ -199,19 +200,17 @@ def normalized(lines: list[str]) -> list[str]:
     return re.sub(r"Zxid = (0x\w+)", lambda found: f"Zxid = #{shown.index(int(found[1], 16))}", text).splitlines()
 
 
-@pytest.mark.parametrize("count", [1, 3], ids=["standalone", "follower"])
-def test_the_java_client_sees_no_difference(count: int, tmp_path: Path) -> None:
-    settings = {"extendedTypesEnabled": "true", "enforceQuota": "true"}
-    with (
-        Ensemble([THEIRS] * count, tmp_path / "theirs", settings=settings) as theirs,
-        Ensemble([OURS] * count, tmp_path / "ours", settings=settings) as ours,
-    ):
-        servers = [
-            next(member for member in ensemble.members if member.mode in ("standalone", "follower"))
-            for ensemble in (theirs, ours)
-        ]
-        for subject, commands in COMMANDS.items():
-            expected, got = (run(member, commands) for member in servers)
-            assert len(expected[0]) >= len(commands) / 2, f"{subject}: the output is too short:\n{expected[0]}"
-            assert "\n".join(got[0]) == "\n".join(expected[0]), subject
-            assert got[1] == expected[1], f"{subject}: watch events"
+@pytest.mark.parametrize("count", [1, pytest.param(3, marks=pytest.mark.soak)], ids=["standalone", "follower"])
+def test_the_java_client_sees_no_difference(count: int, recording: Recording, tmp_path: Path) -> None:
+    def outputs(kind: str) -> dict[str, tuple[list[str], list[str]]]:
+        settings = {"extendedTypesEnabled": "true", "enforceQuota": "true"}
+        with Ensemble([kind] * count, tmp_path / kind, settings=settings) as ensemble:
+            member = next(member for member in ensemble.members if member.mode in ("standalone", "follower"))
+            return {subject: run(member, commands) for subject, commands in COMMANDS.items()}
+
+    theirs, ours = recording.responses(lambda: outputs(THEIRS)), outputs(OURS)
+    for subject, commands in COMMANDS.items():
+        expected, got = theirs[subject], ours[subject]
+        assert len(expected[0]) >= len(commands) / 2, f"{subject}: the output is too short:\n{expected[0]}"
+        assert "\n".join(got[0]) == "\n".join(expected[0]), subject
+        assert got[1] == expected[1], f"{subject}: watch events"

@@ -10,12 +10,13 @@ import re
 import shutil
 import subprocess
 from collections.abc import Mapping
+from contextlib import nullcontext
 from ipaddress import ip_address
 from pathlib import Path
-from typing import NamedTuple
 
 import pytest
 from tests.support.processes import APACHE_LIBRARY, APACHE_VERSION, QUICK_JAVA, classpath, why_no_apache
+from tests.support.recordings import Original, Recording
 
 from quorate.errors import ConfigError
 from quorate.zookeeper.config import environment
@@ -184,18 +185,12 @@ ACCEPTED = {
 MY_ID = {"a member's number above 255": "1012", "a number with TTL nodes": "1012"}
 
 
-class ParseResults(NamedTuple):
-    """Each parser's result for one file: its values, or ``{"error": reason}``."""
-
-    apache: Mapping[str, str]
-    ours: Mapping[str, str]
+Results = dict[str, dict[str, str]]
+"""A parser's result for each file: its values, or ``{"error": reason}``."""
 
 
 @pytest.fixture(scope="module")
-def results(tmp_path_factory: pytest.TempPathFactory) -> dict[str, ParseResults]:
-    """Parse all files with Quorate and with one Java process."""
-    if reason := why_no_apache() or ("" if shutil.which("javac") else "no Java compiler is installed"):
-        pytest.skip(reason)
+def paths(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
     paths: dict[str, Path] = {}
     for index, (name, text) in enumerate(FILES.items()):
         folder = tmp_path_factory.mktemp(f"file{index}")
@@ -207,6 +202,18 @@ def results(tmp_path_factory: pytest.TempPathFactory) -> dict[str, ParseResults]
         (folder / "myid").write_text(MY_ID.get(name, "1") + "\n")
         paths[name] = folder / "zoo.cfg"
         paths[name].write_bytes(f"dataDir={folder}\n{text.replace('{folder}', str(folder))}".encode())
+    return paths
+
+
+@pytest.fixture(scope="module")
+def original(paths: dict[str, Path], recording: Recording) -> Original[Results]:
+    return Original(recording, lambda: nullcontext(read_with_apache(paths)))
+
+
+def read_with_apache(paths: dict[str, Path]) -> Results:
+    """Parse all files with one Java process."""
+    if reason := why_no_apache() or ("" if shutil.which("javac") else "no Java compiler is installed"):
+        pytest.skip(reason)
     jars = [str(APACHE_LIBRARY / f"{name}-{APACHE_VERSION}.jar") for name in ("zookeeper", "zookeeper-jute")]
     libraries = ":".join([jar for jar in classpath().split(":") if jar not in jars])
     # Quorate's admin server is on by default, as Apache's was before 3.10.
@@ -222,9 +229,13 @@ def results(tmp_path_factory: pytest.TempPathFactory) -> dict[str, ParseResults]
     blocks = [block.splitlines() for block in process.stdout.split("\n\n") if block]
     assert len(blocks) == len(paths), process.stdout[-2000:]
     return {
-        name: ParseResults({key: value for key, _, value in [line.partition("=") for line in block]}, read(path))
+        name: {key: portable(value, path) for key, _, value in [line.partition("=") for line in block]}
         for (name, path), block in zip(paths.items(), blocks, strict=True)
     }
+
+
+def portable(value: str, path: Path) -> str:
+    return value.replace(str(path.parent), "{folder}")
 
 
 def read(path: Path) -> dict[str, str]:
@@ -232,7 +243,7 @@ def read(path: Path) -> dict[str, str]:
         config = environment.load(os.fspath(path))
     except ConfigError as error:
         return {"error": str(error)}
-    return {key: shown(value) for key, value in values(config).items()}
+    return {key: portable(shown(value), path) for key, value in values(config).items()}
 
 
 def shown(value: object) -> str:
@@ -299,8 +310,8 @@ def short(match: re.Match[str]) -> str:
 
 
 @pytest.mark.parametrize("name", FILES)
-def test_file_is_parsed_like_apache(name: str, results: dict[str, ParseResults]) -> None:
-    apache, ours = results[name]
+def test_file_is_parsed_like_apache(name: str, paths: dict[str, Path], original: Original[Results]) -> None:
+    apache, ours = original.responses(lambda results: results[name]), read(paths[name])
     if name in REFUSED:
         assert "error" not in apache
         assert REFUSED[name] in ours["error"]
@@ -315,5 +326,8 @@ def test_file_is_parsed_like_apache(name: str, results: dict[str, ParseResults])
         assert comparable(ours) == comparable(apache)
 
 
-def test_built_in_provider_is_not_added_twice(results: dict[str, ParseResults]) -> None:
-    assert results["built-in providers"].apache["AuthProviders"] == results["sample"].apache["AuthProviders"]
+def test_built_in_provider_is_not_added_twice(original: Original[Results]) -> None:
+    listed, default = original.responses(
+        lambda results: [results[name]["AuthProviders"] for name in ("built-in providers", "sample")]
+    )
+    assert listed == default

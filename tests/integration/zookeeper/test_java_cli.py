@@ -12,6 +12,7 @@ import pytest
 from tests.integration.zookeeper.java_cli import CommandLine, command_line
 from tests.support.ensembles import OURS, THEIRS, Ensemble, Member
 from tests.support.processes import four_letter_word, why_no_apache
+from tests.support.recordings import Recording
 from tests.support.zookeeper_wire import RawClient, create_body, path_version_body, set_body
 
 from quorate.zookeeper.protocol.constants import Op
@@ -97,8 +98,8 @@ def split_output(lines: list[str]) -> tuple[list[str], list[str]]:
     return [line for line in lines if not line.startswith("WatchedEvent")], events
 
 
-def test_the_session_outlives_its_member_as_with_apache(tmp_path: Path) -> None:
+def test_the_session_outlives_its_member_as_with_apache(recording: Recording, tmp_path: Path) -> None:
     responses, events = split_output(session(OURS, tmp_path / "ours"))
-    apache_responses, apache_events = split_output(session(THEIRS, tmp_path / "theirs"))
+    apache_responses, apache_events = recording.responses(lambda: split_output(session(THEIRS, tmp_path / "theirs")))
     assert responses == apache_responses
     assert events == apache_events
