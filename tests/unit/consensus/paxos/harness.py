@@ -292,6 +292,7 @@ class Node:
         self.service = Letters()
         self.sent: dict[int, list[Message]] = {}
         self.failures: list[str] = []
+        self._items: dict[tuple[int, int], list[bytes]] = {}
         self._limits = limits | {"segment": segment}
         settings = HostSettings(
             1, members(1, 2, 3), ("", 7000), lease=lease, limits=Limits(**limits), segment=segment, preallocate=0
@@ -318,8 +319,10 @@ class Node:
                 sent += [beat for _, beat in wire.unpack_heartbeats(body)]
             elif kind == wire.HEARTBEAT_REPLIES:
                 sent += [reply for _, reply in wire.unpack_heartbeat_replies(body)]
-            elif kind not in (wire.SNAPSHOT_REQUEST, wire.HISTORY):
+            elif kind < wire.SNAPSHOT_REQUEST:
                 sent.append(wire.unpack(kind, body))
+            else:
+                self._items.setdefault((sid, kind), []).append(body)
 
     def run(self, milliseconds: int = 0) -> None:
         """Advance the clock, and then run until the host and its disks are idle."""
@@ -337,6 +340,14 @@ class Node:
 
     def take(self, sid: int) -> list[Message]:
         return self.sent.pop(sid, [])
+
+    def take_items(self, sid: int, kind: int) -> list[bytes]:
+        """Return the bodies of the items for member ``sid`` that are not messages of the core."""
+        return self._items.pop((sid, kind), [])
+
+    def receive_item(self, sender: int, kind: int, body: bytes, group: int = GROUP) -> None:
+        self.deliver(sender, wire.pack_item(group, kind, [body]))
+        self.run()
 
     def restarted(self, hold_snapshots: bool = False) -> "Node":
         """Return the node that starts after a power loss."""
