@@ -54,3 +54,14 @@ def test_long_history_keeps_its_origin_and_matches_a_member_that_was_away() -> N
 def test_malformed_history_is_rejected(data: bytes) -> None:
     with pytest.raises(RemoteProtocolError):
         TermHistory.unpack(data)
+
+
+def test_history_with_too_many_terms_is_rejected() -> None:
+    data = TermHistory(tuple(Term(first, 1, 1, 0, ()) for first in range(TERMS_MAX + 1))).pack()
+    with pytest.raises(RemoteProtocolError, match="invalid term 1025"):
+        TermHistory.unpack(data)
+
+
+def test_history_without_terms_or_entries_has_no_position_and_contradicts_none() -> None:
+    assert TermHistory((), 5).position(5) == INTACT.position(0) == Position()
+    assert not any(history.contradicts(Position(1, 1, 1)) for history in (TermHistory((), 5), TermHistory((FIRST,))))

@@ -1,5 +1,7 @@
 """The file that records how far a log was durable."""
 
+from zlib import crc32
+
 import pytest
 from tests.support.clock import Clock
 from tests.unit.consensus.paxos.harness import ManualDisk, after_power_loss
@@ -32,3 +34,15 @@ def test_damaged_watermark_is_not_believed(byte: bytes) -> None:
         disk = stored(2, b"position")
         disk.files.file(FILE).write(offset, byte)
         assert read(disk, 2, "") == b""
+
+
+@pytest.mark.parametrize(("owner", "member"), [(0, 1), (2, 0)])
+def test_member_0_skips_the_check_of_the_owner(owner: int, member: int) -> None:
+    assert read(stored(owner, b"position"), member, "") == b"position"
+
+
+def test_watermark_of_another_format_is_not_believed() -> None:
+    disk = stored(2, b"position")
+    disk.files.file(FILE).write(11, b"\2")
+    disk.files.file(FILE).write(508, crc32(disk.read(FILE, 0, 508)).to_bytes(4))
+    assert read(disk, 2, "") == b""

@@ -6,6 +6,7 @@ from pathlib import Path
 from struct import pack, unpack_from
 
 import pytest
+from tests.unit.consensus.paxos.harness import ManualDisk
 
 from quorate.consensus.paxos import snapshot_transfer, snapshots
 from quorate.errors import RemoteProtocolError, StorageError
@@ -153,3 +154,99 @@ def test_receiver_keeps_requesting_to_renew_hold(tmp_path: Path) -> None:
         disk.close()
 
     asyncio.run(main())
+
+
+class Download:
+    """A download from member 3 to a virtual disk."""
+
+    def __init__(self) -> None:
+        self.disk = ManualDisk()
+        self.disk.make_folder(snapshots.folder_of(1))
+        self.requests: list[tuple[int, ...]] = []
+        self.results: list[bytes | StorageError] = []
+        self.download = snapshot_transfer.SnapshotDownload(
+            self.disk,
+            1,
+            3,
+            lambda source, body: self.requests.append(snapshot_transfer.REQUEST.unpack(body)),
+            lambda path: self.results.append(self.disk.read(path)),
+            self.results.append,
+        )
+
+    def receive(self, index: int, size: int, offset: int, data: bytes, sender: int = 3) -> None:
+        self.download.chunk(sender, snapshot_transfer.CHUNK.pack(index, size, offset) + data)
+        self.disk.work()
+
+
+def test_download_takes_only_the_next_chunk_of_its_source() -> None:
+    member = Download()
+    member.receive(9, 4, 0, b"ab")
+    member.receive(9, 4, 0, b"ab")
+    member.receive(9, 4, 3, b"x")
+    member.receive(9, 4, 2, b"xx", sender=2)
+    member.receive(8, 4, 2, b"xx")
+    member.receive(0, 0, 0, b"")
+    member.receive(9, 4, 2, b"cd")
+    member.receive(10, 1, 0, b"x")
+    assert (member.requests, member.results) == ([(9, 2)], [b"abcd"])
+
+
+def test_download_starts_again_with_a_newer_snapshot() -> None:
+    member = Download()
+    member.receive(9, 4, 0, b"abc")
+    member.receive(10, 2, 0, b"xy")
+    assert member.results == [b"xy"]
+
+
+def test_download_neither_requests_nor_takes_a_chunk_during_a_write() -> None:
+    member = Download()
+    member.disk.held = True
+    for _ in range(2):
+        member.receive(9, 4, 0, b"ab")
+        member.download.request()
+    member.disk.work()
+    member.disk.held = False
+    member.disk.work()
+    assert (member.requests, member.results) == ([(9, 2)], [])
+
+
+def test_cancelled_download_does_not_complete() -> None:
+    member = Download()
+    member.disk.held = True
+    member.receive(9, 2, 0, b"ab")
+    member.download.end()
+    member.disk.held = False
+    member.disk.work()
+    member.download.request()
+    assert (member.requests, member.results) == ([], [])
+
+
+def test_download_that_cannot_be_written_fails() -> None:
+    member = Download()
+    member.receive(9, 4, 0, b"ab")
+    member.disk.files.full = True
+    member.receive(9, 4, 2, b"cd")
+    assert [isinstance(result, StorageError) for result in member.results] == [True]
+
+
+@pytest.mark.parametrize(
+    ("index", "size", "offset", "data", "problem"),
+    [
+        (9, 5, 2, b"c", "announced as 4"),
+        (9, 4, 2, b"cde", "3 bytes at 2"),
+        (9, 4, 2, b"", "0 bytes at 2"),
+        (10, 1 << 62, 0, b"a", "the disk has room for"),
+    ],
+)
+def test_chunk_that_does_not_fit_is_a_protocol_error(
+    index: int, size: int, offset: int, data: bytes, problem: str
+) -> None:
+    member = Download()
+    member.receive(9, 4, 0, b"ab")
+    with pytest.raises(RemoteProtocolError, match=problem):
+        member.receive(index, size, offset, data)
+
+
+def test_chunk_without_a_header_is_a_protocol_error() -> None:
+    with pytest.raises(RemoteProtocolError, match="in 23 bytes"):
+        Download().download.chunk(3, bytes(23))

@@ -110,3 +110,19 @@ def test_accept_encoding() -> None:
         "0000000000010001" "0000000000000007" "0000000000000006"
         "00" "00000002" "6162" "01" "00000000"
     )  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("decode", "problem"),
+    [
+        (lambda: wire.unpack(wire.ACCEPT, bytes(24 + 4)), "an entry of 4 bytes is shorter than its header"),
+        (lambda: wire.unpack(wire.ACCEPT, bytes(24) + struct.pack(">BI", 3, 0)), "an entry of kind 3"),
+        (lambda: wire.unpack(wire.LEAD, bytes(7)), "a message of kind 9 in 7 bytes"),
+        (lambda: wire.unpack_heartbeats(bytes(29)), "heartbeats in 29 bytes"),
+        (lambda: wire.unpack_heartbeat_replies(bytes(21)), "heartbeat replies in 21 bytes"),
+        (lambda: wire.items(bytes(8)), "an item of 8 bytes is shorter than its header"),
+    ],
+)
+def test_malformed_item_is_a_protocol_error(decode: Callable[[], object], problem: str) -> None:
+    with pytest.raises(RemoteProtocolError, match=problem):
+        decode()

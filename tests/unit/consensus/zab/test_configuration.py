@@ -4,7 +4,15 @@ from itertools import product
 
 import pytest
 
-from quorate.consensus.zab.configuration import TEXT_MAX, Address, Configuration, parse, version_of
+from quorate.consensus.zab.configuration import (
+    TEXT_MAX,
+    Address,
+    Configuration,
+    parse,
+    parse_address,
+    parse_server,
+    version_of,
+)
 
 
 def listed(*sids: int, more: str = "") -> Configuration:
@@ -80,3 +88,51 @@ def test_half_of_the_voters_are_no_quorum() -> None:
 
 def test_an_unlisted_member_does_not_take_the_role_of_another() -> None:
     assert listed(1, 3).server(2) is None
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        "a:1:2;3;4;5",
+        "",
+        ":1:2",
+        "a:1",
+        "a:1:2:observer:x",
+        "a:1:2;:3",
+        "a:1:2;b:3:4",
+        "a:1:1",
+        "[::1]x:1:2",
+        "[::1:1:2",
+        "a:1:2:voter",
+        "a:0:2",
+    ],
+)
+def test_a_malformed_server_line_is_refused(value: str) -> None:
+    with pytest.raises(ValueError, match=r"^server\.1"):
+        parse_server("server.1", 1, value)
+
+
+@pytest.mark.parametrize(
+    ("value", "printed"),
+    [
+        ("a:1:2::", "a:1:2:participant"),
+        ("[a:b]:1:2", "[a:b]:1:2:participant"),
+        ("a:1:2;;b:4", "a:1:2:participant;;b:4"),
+        ("a:1:2;b:3;4", "a:1:2:participant;b:3;0.0.0.0:4"),
+    ],
+)
+def test_a_server_line_is_printed_as_in_apache(value: str, printed: str) -> None:
+    assert str(parse_server("server.1", 1, value)) == printed
+
+
+def test_an_address_in_brackets_needs_no_port() -> None:
+    assert parse_address("[::1]") == ["::1"]
+
+
+def test_a_java_hash_map_grows_with_its_thirteenth_server() -> None:
+    firsts = [listed(*range(2, 2 + count), 17).lines()[0].partition("=")[0] for count in (11, 12)]
+    assert firsts == ["server.17", "server.2"]
+
+
+def test_a_wildcard_host_binds_all_interfaces() -> None:
+    assert [Address(host, 1).bind_host for host in ("0.0.0.0", "::", "::1")] == ["", "", "::1"]

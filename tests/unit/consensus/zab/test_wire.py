@@ -5,12 +5,14 @@ import struct
 import pytest
 
 from quorate.consensus.zab import wire
+from quorate.consensus.zab.configuration import Address
 from quorate.consensus.zab.messages import (
     REQUEST,
     REVALIDATE,
     SYNC,
     AckEpoch,
     Acks,
+    Activate,
     Commits,
     Diff,
     FollowerInfo,
@@ -208,3 +210,49 @@ def test_a_run_ends_at_the_first_other_packet() -> None:
         decoder = wire.PacketDecoder(None, 100)
         assert decoder.feed(b"".join(map(wire.encode, messages))) == messages
         assert decoder.packets == sum(map(wire.packet_count, messages))
+
+
+def packet(type_: int, data: bytes | None, zxid: int = 0) -> bytes:
+    return struct.pack(">iqi", type_, zxid, -1 if data is None else len(data)) + (data or b"") + b"\xff" * 4
+
+
+@pytest.mark.parametrize(
+    ("data", "message"),
+    [
+        (packet(wire.COMMITANDACTIVATE, None), "without the next leader's sid"),
+        (packet(wire.INFORMANDACTIVATE, bytes(7)), "without the next leader's sid"),
+        (packet(wire.PROPOSAL, bytes(31)), "no transaction of that zxid"),
+        (packet(wire.FOLLOWERINFO, bytes(7)), "without the learner's sid"),
+        (packet(wire.FOLLOWERINFO, bytes(8)), "quorum protocol 0x0"),
+        (packet(wire.ACKEPOCH, None), "without the current epoch"),
+        (packet(wire.ACKEPOCH, bytes(3)), "without the current epoch"),
+        (struct.pack(">iqiii", REQUEST, 0, 0, 1, 1) + b"\xff" + bytes(4), "identity is not UTF-8"),
+        (wire.encode(Snap(1)), "only a leader may send it"),
+    ],
+    ids=lambda value: value if isinstance(value, str) else "",
+)
+def test_packet_of_a_learner_that_lacks_a_field_is_refused(data: bytes, message: str) -> None:
+    with pytest.raises(RemoteProtocolError, match=message):
+        wire.PacketDecoder(None, 100).feed(data)
+
+
+def test_identities_of_one_packet_are_bounded_together() -> None:
+    data = wire.encode(Service(REQUEST, b"", (("digest", "x" * 600_000),) * 2))
+    with pytest.raises(RemoteProtocolError, match="with its identities"):
+        wire.PacketDecoder(None, 100).feed(data[:-1])
+
+
+def test_activations_and_the_followerinfo_of_an_older_server_are_decoded() -> None:
+    activations = [Activate(7, 3), Activate(8, 2, entry(8))]
+    older = packet(wire.FOLLOWERINFO, struct.pack(">qi", 4, wire.PROTOCOL_VERSION))
+    assert decoder().feed(b"".join(map(wire.encode, activations)) + older) == [*activations, FollowerInfo(4, 0, False)]
+
+
+def test_only_usable_addresses_of_an_initial_message_are_dialled() -> None:
+    data = wire.encode_initial_message(2, "a:1|0.0.0.0:2|[::]:3|no-port|b:0|é:4|c\t:5|[::1]:6")
+    assert wire.announced_addresses(data) == [Address("a", 1), Address("::1", 6)]
+
+
+@pytest.mark.parametrize(("addresses", "protocol"), [("a:1", -65536), ("a:1|b:2", -65535)])
+def test_only_several_addresses_need_the_second_protocol(addresses: str, protocol: int) -> None:
+    assert struct.unpack_from(">q", wire.encode_initial_message(2, addresses)) == (protocol,)
