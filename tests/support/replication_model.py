@@ -59,6 +59,8 @@ class Log:
         self.durable_offset = 0
         self.damaged = self.incomplete = self.rejoined = self.truncating = False
         self.repair_offset = 0
+        self.head_end = -1
+        """The offset before which all segments are gone, or -1."""
 
     @property
     def last_epoch(self) -> int:
@@ -68,10 +70,14 @@ class Log:
         self.damaged = self.incomplete = False
 
     def missing_head_end(self) -> int:
-        return -1
+        return self.head_end
 
     def skip_missing_head(self, offset: int) -> None:
-        raise AssertionError("no segment is missing")
+        assert self.start_offset < offset <= self.head_end
+        self.delete_before(offset)
+        self.high_watermark, self.repair_offset = max(self.high_watermark, offset), offset
+        if offset == self.head_end:
+            self.damaged, self.head_end = False, -1
 
     @property
     def end_offset(self) -> int:

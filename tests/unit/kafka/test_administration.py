@@ -9,6 +9,7 @@ from tests.unit.kafka.cluster_operations import (
     RECORDS,
     alter_config,
     create_filled_topic,
+    delete_topic,
     fail_log_dir,
     folders,
     isolate,
@@ -428,3 +429,53 @@ def test_transactional_write_that_waits_for_its_coordinator_outlasts_a_move() ->
     nodes.until(lambda: responses[-1]() is not None)
     results = [produce_result(response() or {}) for response in responses]
     assert [(row["error_code"], row["base_offset"]) for row in results] == [(0, len(RECORDS) + n) for n in range(2)]
+
+
+def test_copy_of_a_move_is_truncated_with_its_source(monkeypatch: pytest.MonkeyPatch) -> None:
+    nodes = start_cluster(1, brokers=2, log_dirs=("one", "two"), broker_session_timeout_ms=3000)
+    create_filled_topic(nodes, [2, 3])
+    isolate(nodes, 2)
+    assert produce(Client(nodes, 2), "t", batch("lost"), acks=1)["error_code"] == 0
+    waiting: list[ReplicaMove] = []
+    monkeypatch.setattr(ReplicaMove, "_sync_copy", lambda self: self._continue() if waiting else waiting.append(self))
+    move(nodes, 2, "t", "two")
+    nodes.until(lambda: partition_state(nodes).leader == 3)
+    nodes.advance(0.1)
+    assert produce(Client(nodes, 3), "t", batch("kept"))["error_code"] == 0
+    nodes.network.heal()
+    nodes.until(lambda: len(partition_state(nodes).isr) == 2)
+    waiting[0]._continue()
+    nodes.advance(1)
+    nodes.stop(3)
+    assert (read_records(nodes), "t-0" in nodes.files(2, "one").list("")) == ([*RECORDS, "kept"], False)
+
+
+@pytest.mark.parametrize("created_again", [False, True])
+def test_writes_that_wait_for_a_move_fail_if_the_topic_is_deleted(
+    switches: list[ReplicaMove], created_again: bool
+) -> None:
+    nodes = start_cluster(1, log_dirs=("one", "two"))
+    create_filled_topic(nodes, [1])
+    move(nodes, 1, "t", "two")
+    nodes.until(lambda: bool(switches))
+    response = begin_produce(Client(nodes, 1), "t", batch("during"))
+    nodes.advance(0.1)
+    delete_topic(nodes)
+    if created_again:
+        create(Client(nodes, 1), "t")
+    switches[0].end()
+    nodes.advance(1)
+    assert produce_result(response())["error_code"] == ErrorCode.NOT_LEADER_OR_FOLLOWER
+    assert not created_again or read_records(nodes) == []
+
+
+def test_directory_of_a_moved_log_is_reported_again_after_a_failure() -> None:
+    nodes = start_cluster(1, brokers=1, log_dirs=("one", "two"))
+    create_filled_topic(nodes, [2])
+    before = partition_state(nodes).directories
+    nodes.kill(1)
+    move(nodes, 2, "t", "two")
+    nodes.advance(40)
+    nodes.start(1)
+    nodes.serve()
+    nodes.until(lambda: partition_state(nodes).directories != before, 10)

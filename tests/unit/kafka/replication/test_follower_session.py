@@ -167,3 +167,17 @@ def test_invalid_requests_are_refused() -> None:
     assert follower.error_code == ErrorCode.INVALID_RECORD
     older = Client(follower.nodes, 1).request(Api.FETCH, 11, replica_id=2)
     assert older["error_code"] == ErrorCode.UNSUPPORTED_VERSION
+
+
+def test_request_without_a_session_is_told_so() -> None:
+    follower = Follower(1)
+    follower.client = Client(follower.nodes, 1)
+    assert (follower.fetch({}), follower.error_code) == ({}, ErrorCode.FETCH_SESSION_ID_NOT_FOUND)
+
+
+def test_error_of_a_partition_is_not_replaced_by_its_high_watermark() -> None:
+    follower = Follower(1)
+    follower.write(0, "a")
+    follower.fetch({})
+    follower.fetch({0: 1}, max_wait_ms=0)
+    assert follower.rows(follower.begin({0: 9}))[0]["error_code"] == ErrorCode.OFFSET_OUT_OF_RANGE

@@ -16,7 +16,9 @@ from quorate.kafka.replication.contract import (
     FetchPosition,
     FollowerAction,
     HighWatermark,
+    ProposeIsr,
 )
+from quorate.kafka.replication.partition import Partition
 
 # ---- the high watermark
 
@@ -413,3 +415,160 @@ def test_low_watermark_is_the_lowest_start_of_live_replicas() -> None:
     assert bench.partition.low_watermark() == 2
     del bench.alive[2]
     assert bench.partition.low_watermark() == 3
+
+
+def test_consumers_are_sent_only_to_in_sync_followers_that_have_the_offset() -> None:
+    bench = Bench(records=9)
+    bench.lead(isr=(1, 2))
+    bench.partition.on_fetch(0, 2, -1, 6, 0, 5, 2)
+    bench.partition.on_fetch(0, 3, -1, 6, 0, 5, 2)
+    assert [bench.partition.followers_with(offset) for offset in (1, 2, 6, 7)] == [[], [(2, 6)], [(2, 6)], []]
+
+
+def test_only_replica_commits_its_log_when_it_begins_to_lead() -> None:
+    bench = Bench(records=5)
+    bench.apply_state(PartitionState(1, 5, 7, (1,), (1,)))
+    assert bench.committed == 5
+
+
+@pytest.mark.parametrize(("checkpoint", "expected"), [(1, 2), (4, 4), (9, 5)])
+def test_high_watermark_of_the_checkpoint_is_limited_to_the_log(checkpoint: int, expected: int) -> None:
+    log = Bench(records=5).log
+    log.delete_before(2)
+    log.high_watermark = checkpoint
+    assert Partition(1, ReplicationSettings(2, LAG), log).high_watermark == expected
+
+
+def test_follower_below_the_high_watermark_does_not_join() -> None:
+    bench = Bench()
+    bench.lead(isr=(1, 2))
+    bench.write(5)
+    bench.fetch(2, 5)
+    bench.fetch(3, 4)
+    assert bench.proposals() == []
+
+
+def test_follower_that_has_stopped_fetching_does_not_join_when_it_is_unfenced() -> None:
+    bench = Bench(min_isr=2)
+    bench.lead(isr=(1,))
+    epoch = bench.alive.pop(3)
+    bench.fetch(3, 0, -1, epoch)
+    bench.write(5)
+    bench.alive[3], bench.now = epoch, LAG + 1
+    bench.lead(isr=(1,))
+    assert bench.proposals() == []
+
+
+def test_follower_that_has_restarted_since_its_fetch_does_not_join() -> None:
+    bench = Bench()
+    bench.lead(isr=(1, 2))
+    epoch = bench.alive.pop(3)
+    bench.fetch(3, 0, -1, epoch)
+    bench.alive[3] = epoch + 1
+    bench.lead(isr=(1, 2))
+    assert bench.proposals() == []
+
+
+def test_fenced_follower_without_a_broker_epoch_does_not_join() -> None:
+    bench = Bench()
+    bench.lead(isr=(1, 2))
+    del bench.alive[3]
+    bench.fetch(3, 0, -1)
+    assert bench.proposals() == []
+
+
+def test_high_watermark_does_not_wait_for_a_follower_outside_the_isr_that_has_not_fetched() -> None:
+    bench = Bench()
+    bench.lead(isr=(1, 2))
+    bench.write(5)
+    bench.fetch(2, 5)
+    assert bench.committed == 5
+
+
+def test_reassignment_adds_and_removes_followers() -> None:
+    bench = Bench()
+    bench.lead(isr=(1, 2))
+    bench.alive[4] = 40
+    bench.apply_state(PartitionState(1, 5, 8, (1, 2), (1, 2, 4)))
+    assert error_code(bench.fetch, 3, 0, -1) == ErrorCode.UNKNOWN_LEADER_EPOCH
+    bench.fetch(4, 0, -1)
+    assert [broker for broker, _ in bench.proposal().isr] == [1, 2, 4]
+
+
+def shrinking() -> tuple[Bench, ProposeIsr]:
+    """Return a leader that has proposed to remove broker 3, which alone lacks its five records."""
+    bench = Bench()
+    bench.lead()
+    bench.write(5)
+    bench.now = LAG + 1
+    bench.fetch(2, 5)
+    bench.partition.tick(bench.now)
+    return bench, bench.proposal()
+
+
+@pytest.mark.parametrize(("leader_epoch", "partition_epoch", "committed"), [(5, 8, 5), (6, 8, 0), (5, 6, 0)])
+def test_isr_in_a_response_counts_only_for_this_leader_epoch_and_a_current_partition_epoch(
+    leader_epoch: int, partition_epoch: int, committed: int
+) -> None:
+    bench, proposal = shrinking()
+    bench.partition.on_alter_partition(
+        bench.now, proposal, PartitionState(1, leader_epoch, partition_epoch, (1, 2), ())
+    )
+    assert bench.committed == committed
+
+
+def test_proposal_that_the_controller_finds_outdated_is_not_sent_again() -> None:
+    bench, proposal = shrinking()
+    bench.partition.on_alter_partition(bench.now, proposal, ErrorCode.INVALID_UPDATE_VERSION)
+    bench.partition.tick(bench.now)
+    assert bench.proposals() == []
+
+
+def test_response_to_a_proposal_does_not_affect_a_former_leader() -> None:
+    bench, proposal = shrinking()
+    bench.follow(leader_epoch=6)
+    bench.partition.on_alter_partition(bench.now, proposal, PartitionState(1, 5, 8, (1, 2), ()))
+    assert (bench.committed, bench.partition.outcome(5)) == (0, ErrorCode.NOT_LEADER_OR_FOLLOWER)
+
+
+def test_fetch_with_an_epoch_that_the_leader_does_not_know_is_out_of_range() -> None:
+    bench = Bench(records=5)
+    bench.lead()
+    diverging = bench.fetch(2, 3, epoch=6)
+    assert diverging is not None
+    assert diverging.out_of_range
+
+
+def test_fetch_response_is_ignored_during_a_truncation_and_by_a_leader() -> None:
+    bench = Bench(records=5)
+    bench.follow()
+    bench.log.truncating = True
+    assert bench.partition.fetch_position() is None
+    assert bench.partition.on_fetch_response(FetchPosition(5, 0, 5), ErrorCode.NONE, 5, 0)[0] == FollowerAction.WAIT
+    bench.log.truncating = False
+    bench.lead(leader_epoch=6)
+    assert bench.partition.on_fetch_response(FetchPosition(5, 0, 6), ErrorCode.NONE, 5, 0)[0] == FollowerAction.WAIT
+
+
+def test_follower_truncates_to_the_leaders_offset_if_it_lacks_such_a_late_epoch() -> None:
+    bench = Bench(records=5)
+    bench.follow()
+    assert respond(bench, diverging=DivergingEpoch(4, 3)) == (FollowerAction.TRUNCATE, 3)
+
+
+@pytest.mark.parametrize("diverging", [None, DivergingEpoch(-1, 5, out_of_range=True)])
+def test_out_of_range_follower_keeps_a_log_within_the_leaders(diverging: DivergingEpoch | None) -> None:
+    bench = Bench(records=5)
+    bench.follow()
+    position = FetchPosition(5, 0, 5)
+    action, _ = bench.partition.on_fetch_response(position, ErrorCode.OFFSET_OUT_OF_RANGE, 0, 0, diverging)
+    assert action == FollowerAction.WAIT
+
+
+def test_high_watermark_of_an_earlier_leader_does_not_commit_the_records_of_the_next() -> None:
+    bench = Bench(records=5)
+    bench.follow()
+    respond(bench, high_watermark=9)
+    bench.follow(leader_epoch=6)
+    bench.write(4)
+    assert bench.committed == 5

@@ -6,7 +6,9 @@ from unittest.mock import patch
 import pytest
 from tests.support.kafka_nodes import Client, Nodes
 from tests.unit.kafka.client_requests import batch, create, leader_of, produce
+from tests.unit.kafka.cluster_operations import log_of, start_cluster
 
+from quorate.kafka.log.partition import PartitionLog
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError
 from quorate.kafka.protocol.replica_fetch import write_request
 from quorate.kafka.replication import replica_fetcher
@@ -145,3 +147,41 @@ def test_divergence_at_a_negative_offset_is_rejected(caplog: pytest.LogCaptureFi
     fetcher._on_row(((replica.log.topic_id, 0), 0, 1, 0, (0, -5), b""))
     assert (replica.log.truncating, replica.log.end_offset) == (False, 1)
     assert "invalid end of the diverging epoch -5" in caplog.text
+
+
+def follower_of_one_record() -> tuple[Nodes, replica_fetcher.ReplicaFetcher, PartitionLog]:
+    nodes = start_cluster(1, brokers=1)
+    create(Client(nodes, 1), "t", num_partitions=-1, assignments=[{"partition_index": 0, "broker_ids": [1, 2]}])
+    assert produce(Client(nodes, 1), "t", batch("x"))["error_code"] == 0
+    nodes.advance(1)
+    broker = nodes.nodes[2].broker
+    assert broker is not None
+    return nodes, broker.fetchers._by_leader[1], log_of(nodes, 2)
+
+
+@pytest.mark.parametrize(("high_watermark", "log_start"), [(-2, 0), (1, -2), (1, (1 << 63) - 1)])
+def test_response_with_an_impossible_offset_is_not_applied(
+    high_watermark: int, log_start: int, caplog: pytest.LogCaptureFixture
+) -> None:
+    _, fetcher, log = follower_of_one_record()
+    fetcher._on_row(((log.topic_id, 0), 0, high_watermark, log_start, None, b""))
+    assert (log.start_offset, "cannot apply the fetch response" in caplog.text) == (0, True)
+
+
+def test_follower_backs_off_if_a_divergence_repeats(caplog: pytest.LogCaptureFixture) -> None:
+    _, fetcher, log = follower_of_one_record()
+    for repeated in (False, True):
+        fetcher._on_row(((log.topic_id, 0), 0, 1, 0, (0, 1), b""))
+        assert ("reports the same divergence again" in caplog.text) == repeated
+    fetcher._on_row(((log.topic_id, 0), 0, 1, 1, None, b""))
+    assert log.start_offset == 0, "a partition ignores responses while it backs off"
+
+
+def test_follower_with_a_full_disk_appends_nothing_until_there_is_space() -> None:
+    nodes, _, log = follower_of_one_record()
+    log.volume.full = True
+    produce(Client(nodes, 1), "t", batch("y"), acks=1)
+    nodes.advance(1)
+    assert log.end_offset == 1
+    log.volume.full = False
+    nodes.until(lambda: log.durable_offset == 2)

@@ -248,3 +248,44 @@ def test_move_ends_although_producers_never_pause(monkeypatch: pytest.MonkeyPatc
     nodes.advance(5)
     assert not describe_log_dirs(client)[target][0]["is_future_key"]
     assert read_numbers(client) == written
+
+
+def test_move_is_cancelled_if_its_source_cannot_be_read(caplog: pytest.LogCaptureFixture) -> None:
+    nodes, client = start_node()
+    assert produce(client, "t", batch("a"))["error_code"] == 0
+    nodes.stop(1)
+    nodes.start(1)
+    nodes.serve()
+    client = Client(nodes, 1)
+    target = other_directory(client)
+    nodes.files(1, next(path for path in DIRECTORIES if path != target)).reads_to_fail = 1
+    assert move(client, target) == 0
+    nodes.advance(1)
+    assert caplog.text.count("t-0 cannot move to another log directory") == 1
+    assert 0 not in describe_log_dirs(client)[target]
+
+
+@pytest.mark.parametrize("fault", ["sync", "full"])
+def test_source_stays_if_the_copy_cannot_be_stored(fault: str, caplog: pytest.LogCaptureFixture) -> None:
+    nodes, client = start_node()
+    assert produce(client, "t", batch("a"))["error_code"] == 0
+    target = other_directory(client)
+    assert move(client, target) == 0
+    files = nodes.files(1, target)
+    files.syncs_to_fail, files.full = (1 << 30) * (fault == "sync"), fault == "full"
+    nodes.advance(3)
+    assert values(fetch(client, "t", 0)["records"]) == ["a"]
+    assert produce(client, "t", batch("b"))["base_offset"] == 1
+    assert caplog.text.count("t-0 cannot move to another log directory") == 1
+
+
+def test_clean_shutdown_during_a_move_leaves_no_copy(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(log_dirs.ReplicaMove, "_detach", lambda self: None)
+    nodes, client = start_node()
+    assert produce(client, "t", batch("a"))["error_code"] == 0
+    target = other_directory(client)
+    assert move(client, target) == 0
+    nodes.advance(1)
+    assert "t-0" in nodes.files(1, target).list("")
+    nodes.stop(1)
+    assert "t-0" not in nodes.files(1, target).list("")
