@@ -51,3 +51,30 @@ def test_round_that_never_ends_delays_the_next_one_for_a_bounded_time() -> None:
     assert 6 not in bench.ran
     bench.nodes.advance(HELD_MAX / 1e9)
     assert 6 in bench.ran
+
+
+def test_end_of_a_round_shortens_the_wait_of_the_next_one() -> None:
+    bench = Bench()
+    bench.submit(range(6))
+    bench.submit([6])
+    bench.env.call_at(bench.env.now(), bench.batcher.replicated)
+    bench.nodes.advance(HELD_MAX / 2e9)
+    assert 6 in bench.ran
+
+
+def test_each_round_has_its_own_deadline() -> None:
+    bench = Bench()
+    for first in (0, 10, 20):
+        bench.submit(range(first, first + 6))
+        bench.nodes.advance(HELD_MAX / 1e9)
+        assert bench.ran[-6:] == [*range(first, first + 6)]
+
+
+def test_stopped_batcher_drops_its_writes() -> None:
+    bench = Bench()
+    bench.submit(range(6))
+    bench.submit([6])
+    bench.batcher.stop()
+    bench.submit(range(7, 20))
+    bench.nodes.advance(0.1)
+    assert bench.ran == [*range(6)]

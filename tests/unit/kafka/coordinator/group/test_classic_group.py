@@ -3,7 +3,8 @@
 import pytest
 from tests.unit.kafka.coordinator.group.group_bench import Bench, subscription
 
-from quorate.kafka.protocol import ErrorCode
+from quorate.common.environment import MILLISECOND
+from quorate.kafka.protocol import ErrorCode, KafkaError
 
 
 def test_first_rebalance_waits_for_the_initial_delay() -> None:
@@ -333,3 +334,77 @@ def test_pending_requests_fail_when_the_coordinator_moves() -> None:
     response = bench.join("b")
     assert response is not None
     assert response["error_code"] == ErrorCode.COORDINATOR_NOT_AVAILABLE
+
+
+@pytest.mark.parametrize(("protocol_type", "protocols"), [("", None), ("consumer", {})])
+def test_first_member_needs_a_protocol(protocol_type: str, protocols: dict[str, bytes] | None) -> None:
+    response = Bench().join("a", protocol_type=protocol_type, protocols=protocols)
+    assert response == {"error_code": ErrorCode.INCONSISTENT_GROUP_PROTOCOL, "member_id": ""}
+
+
+@pytest.mark.parametrize("rejoined", [False, True])
+def test_assignment_that_is_stored_after_its_generation_has_ended_is_ignored(rejoined: bool) -> None:
+    bench = Bench(hold=True, initial_rebalance_delay=0)
+    first = bench.join_new("first")
+    bench.wait(1)
+    bench.sync("sync", first, 1, {first: b"all"})
+    bench.join_new("second")
+    if rejoined:
+        bench.join("again", first)
+    bench.commit()
+    described = bench.group.describe_group()
+    assert described["group_state"] == ("CompletingRebalance" if rejoined else "PreparingRebalance")
+    assert {(row["member_assignment"], row["member_metadata"]) for row in described["members"]} == {(b"", b"")}
+
+
+def test_transactional_commit_is_checked_only_if_it_names_a_member_and_does_not_renew_the_session() -> None:
+    bench = Bench(initial_rebalance_delay=0)
+    member = bench.join_new("a")
+    bench.wait(9_000)
+    bench.group.check_commit(bench.now * MILLISECOND, "", None, -1, transactional=True)
+    bench.group.check_commit(bench.now * MILLISECOND, member, None, 1, transactional=True)
+    for member_id, instance_id, generation in ((member, None, -1), ("", "i", -1), ("", None, 1)):
+        with pytest.raises(KafkaError):
+            bench.group.check_commit(bench.now * MILLISECOND, member_id, instance_id, generation, transactional=True)
+    bench.wait(1_100)
+    assert bench.group.state == "Empty"
+
+
+def test_member_that_waits_for_its_assignment_stays_until_it_leaves() -> None:
+    bench = Bench()
+    leader, follower = bench.join_new("leader"), bench.join_new("follower")
+    bench.wait(6_000)
+    bench.sync("sync", follower, 1)
+    for _ in range(3):
+        bench.wait(5_000)
+        assert bench.heartbeat(leader, 1) == ErrorCode.NONE
+    assert bench.leave((follower, None)) == [ErrorCode.NONE]
+    assert bench.responses["sync"] == {"error_code": ErrorCode.UNKNOWN_MEMBER_ID}
+
+
+def test_new_member_is_removed_if_its_first_rebalance_takes_too_long() -> None:
+    bench = Bench()
+    bench.stable("old", session=900_000, rebalance=900_000)
+    bench.join_new("new")
+    bench.wait(299_000)
+    assert not bench.responses
+    bench.wait(1_000)
+    assert bench.responses["new"]["error_code"] == ErrorCode.UNKNOWN_MEMBER_ID
+
+
+def test_each_pending_member_has_its_own_timeout() -> None:
+    bench = Bench()
+    bench.join("short", session=6_000)
+    long = (bench.join("long", session=20_000) or {})["member_id"]
+    bench.wait(7_000)
+    assert list(bench.group.pending) == [long]
+
+
+def test_member_of_an_old_record_has_its_session_timeout_to_rejoin() -> None:
+    bench = Bench()
+    bench.stable("a")
+    record = bench.records[-1]
+    record["members"][0]["rebalance_timeout"] = -1
+    loaded = Bench()
+    loaded.group.restore(0, record, 0)
+    assert loaded.group.record()["members"][0]["rebalance_timeout"] == 10_000

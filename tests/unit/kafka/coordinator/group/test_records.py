@@ -151,3 +151,23 @@ def test_record_that_is_later_in_the_log_wins() -> None:
     offsets.remove(key)
     assert offsets.get(key) is None
     assert list(offsets.groups()) == []
+
+
+@pytest.mark.parametrize("metadata", [b"\xff\xff\0\0\0\0", b"\0\0\xff\xff\xff\xff", b"\0\0\0\0\0\1\0\1\xff"])
+def test_subscription_with_a_negative_number_or_invalid_text_is_rejected(metadata: bytes) -> None:
+    with pytest.raises(RemoteProtocolError):
+        subscribed_topics(metadata)
+
+
+def test_key_that_is_not_utf_8_is_rejected() -> None:
+    with pytest.raises(RemoteProtocolError, match="UTF-8"):
+        records.read_group_key(b"\0\2\0\1\xff")
+
+
+def test_tombstone_removes_only_its_own_offset() -> None:
+    store = OffsetStore()
+    for topic in "tu":
+        store.put(("g", topic, 0), CommittedOffset(5, -1, "", 0))
+    for topic in ("missing", "t"):
+        store.remove(("g", topic, 0))
+    assert list(store.of_group("g")) == ["u"]

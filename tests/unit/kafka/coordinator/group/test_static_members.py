@@ -161,3 +161,36 @@ def test_pending_member_cannot_take_an_existing_instance_id() -> None:
     bench.join("first")
     bench.join("second", bench.responses["first"]["member_id"], instance_id="a")
     assert bench.responses["second"]["error_code"] == ErrorCode.FENCED_INSTANCE_ID
+
+
+def test_restart_during_a_rebalance_counts_as_rejoining() -> None:
+    bench = Bench()
+    ids = group(bench)
+    bench.join("a", ids["a"], instance_id="a")
+    response = bench.join("b", instance_id="b")
+    assert response is not None
+    assert (response["generation_id"], bench.responses["a"]["generation_id"]) == (2, 2)
+    assert bench.group.state == "CompletingRebalance"
+
+
+def test_absent_static_leader_stays_a_member_but_loses_the_lead() -> None:
+    bench = Bench()
+    ids = group(bench, session=100_000)
+    bench.join("b", ids["b"], instance_id="b", session=100_000, protocols={"range": subscription("u")})
+    bench.wait(60_000)
+    response = bench.responses["b"]
+    assert (response["leader"], len(response["members"])) == (ids["b"], 2)
+
+
+def test_second_restart_during_a_store_is_answered_after_its_own_store() -> None:
+    bench = Bench()
+    group(bench)
+    bench.hold = True
+    bench.join("first", instance_id="b")
+    bench.join("second", instance_id="b")
+    bench.commit()
+    assert {name: response["error_code"] for name, response in bench.responses.items()} == {
+        "first": ErrorCode.FENCED_INSTANCE_ID
+    }
+    bench.commit()
+    assert bench.responses["second"]["generation_id"] == 1

@@ -194,3 +194,44 @@ def test_largest_timeout_means_never() -> None:
     largest, ongoing, much_later = (1 << 31) - 1, state(ONGOING), 1 << 40
     assert timeouts.has_timed_out(ongoing._replace(timeout=largest - 1), much_later)
     assert not timeouts.has_timed_out(ongoing._replace(timeout=largest), much_later)
+
+
+@pytest.mark.parametrize("status", [PREPARE_COMMIT, PREPARE_ABORT])
+def test_decided_transaction_is_neither_replaced_nor_expired_before_its_markers_are_written(status: int) -> None:
+    assert error_code(transitions.initialize, state(status), 50, 1000, -1, -1, 99) == ErrorCode.CONCURRENT_TRANSACTIONS
+    assert not timeouts.has_expired(state(status), 1 << 40, 1000)
+    assert not timeouts.has_timed_out(state(status), 1 << 40)
+
+
+def test_only_the_current_producer_gets_a_new_id_for_its_exhausted_epochs() -> None:
+    last = state(epoch=EPOCH_MAX - 1)
+    assert transitions.initialize(last, 50, 1000, 7, EPOCH_MAX - 1, 99)[:2] == (99, 0)
+    assert error_code(transitions.initialize, last, 50, 1000, 7, EPOCH_MAX - 2, 99) == ErrorCode.PRODUCER_FENCED
+    retried = transitions.initialize(last._replace(last_epoch=EPOCH_MAX - 2), 50, 1000, 7, EPOCH_MAX - 2, 99)
+    assert retried[:2] == (7, EPOCH_MAX - 1)
+
+
+def test_producer_whose_transactional_id_has_expired_gets_a_new_producer_id() -> None:
+    assert transitions.initialize(TransactionMetadata(99, -1, 1000), 50, 1000, 7, 3, -1)[:2] == (99, 0)
+
+
+def test_previous_producer_id_counts_only_for_a_retry_of_its_last_request() -> None:
+    done = state(COMPLETE_COMMIT, 0, version=2, previous_producer_id=5)
+    assert transitions.end(done, 50, 5, EPOCH_MAX - 1, True, 2) is None
+    assert error_code(transitions.initialize, done, 50, 1000, 5, 0, 99) == ErrorCode.PRODUCER_FENCED
+    for now, producer, epoch, version in (
+        (done, 5, 0, 2),
+        (done, 6, EPOCH_MAX - 1, 2),
+        (done, 5, EPOCH_MAX - 1, 0),
+        (done._replace(epoch=1), 5, EPOCH_MAX - 1, 2),
+    ):
+        code = error_code(transitions.end, now, 50, producer, epoch, True, version)
+        assert code == ErrorCode.INVALID_PRODUCER_ID_MAPPING
+    ongoing = done._replace(status=ONGOING)
+    assert error_code(transitions.end, ongoing, 50, 5, EPOCH_MAX - 1, True, 2) == ErrorCode.PRODUCER_FENCED
+
+
+def test_repeated_commit_at_the_last_epoch_stays_a_commit() -> None:
+    ended = transitions.end(state(COMPLETE_COMMIT, EPOCH_MAX, version=2), 50, 7, EPOCH_MAX - 1, True, 2, 99)
+    assert ended is not None
+    assert (ended.status, ended.next_producer_id) == (PREPARE_COMMIT, 99)

@@ -1,0 +1,245 @@
+"""Tests for the members of a consumer group without I/O: fencing, static membership, commits, and their records."""
+
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+from tests.unit.kafka.coordinator.coordinator_bench import set_leaders
+from tests.unit.kafka.coordinator.group.test_consumer_group import SESSION, Bench
+
+from quorate.common.environment import MILLISECOND
+from quorate.kafka.coordinator.group.consumer import records
+from quorate.kafka.coordinator.group.consumer.assignors import PartitionSet
+from quorate.kafka.coordinator.group.consumer.group import ConsumerGroup, MemberHeartbeat
+from quorate.kafka.coordinator.group.consumer.members import ClassicMemberMetadata, ConsumerGroupMember
+from quorate.kafka.metadata.image import MetadataDelta
+from quorate.kafka.protocol import ErrorCode, KafkaError
+
+CLASSIC = ClassicMemberMetadata(10_000, (("range", b"\0\0"),))
+
+
+def partitions(*numbers: int) -> PartitionSet:
+    return frozenset((b"t" * 16, number) for number in numbers)
+
+
+ALL = partitions(0, 1, 2)
+
+
+def code_of(call: Callable[..., object], *arguments: Any, **more: Any) -> ErrorCode:
+    try:
+        call(*arguments, **more)
+    except KafkaError as error:
+        return error.code
+    return ErrorCode.NONE
+
+
+class Members(Bench):
+    """A group of at most three members, whose topic has three partitions."""
+
+    def __init__(self, interval: int = 0) -> None:
+        super().__init__(1, interval)
+
+    def request(self, name: str, epoch: int, **more: Any) -> MemberHeartbeat:
+        fields: dict[str, Any] = dict.fromkeys(
+            ("instance_id", "rack", "rebalance_timeout", "topics", "regex", "assignor", "owned")
+        )
+        if epoch == 0:
+            fields |= {"rebalance_timeout": 5_000, "topics": ("t",), "owned": frozenset()}
+        return MemberHeartbeat(name, epoch, client_id="", host="", **fields | more)
+
+    def beat(self, name: str, epoch: int = 0, **more: Any) -> ConsumerGroupMember:
+        request = self.request(name, epoch, **more)
+        changes, member = self.group.heartbeat(self.now, request, self.topics, SESSION, 3, self.interval)
+        if changes:
+            self.apply(changes)
+        return member
+
+    def leave(self, name: str, epoch: int = -1, **more: Any) -> None:
+        self.apply(self.group.leave(self.request(name, epoch, **more)))
+
+    def wait(self, milliseconds: int) -> None:
+        self.now += milliseconds * MILLISECOND
+        if self.group.deadline <= self.now:
+            self.expire()
+
+    def classic_heartbeat(self, name: str) -> ErrorCode:
+        return code_of(self.group.classic_heartbeat, self.now, self.group.members[name], self.interval)
+
+    def check_log(self) -> None:
+        """Check that the next coordinator would load the same group."""
+        read = ConsumerGroup("g", self.random, 0)
+        for key, value in self.log:
+            kind = int.from_bytes(key[:2])
+            records.replay(read, 0, kind, records.group_of(kind, key)[1], value)
+        for field in ("epoch", "assignment_epoch", "metadata_hash", "targets", "static", "state"):
+            assert getattr(read, field) == getattr(self.group, field), field
+        assert read.members.keys() == self.group.members.keys()
+        assert all(each.same(self.group.members[name], each.__slots__) for name, each in read.members.items())
+
+
+def test_partition_moves_only_after_its_owner_has_revoked_it() -> None:
+    bench = Members()
+    assert (bench.beat("a").assigned, bench.group.state) == (ALL, "Stable")
+    assert (bench.beat("b").assigned, bench.group.state) == (frozenset(), "Reconciling")
+    for owned in (None, None, ALL):
+        first = bench.beat("a", 2, owned=owned)
+        assert (first.epoch, len(first.assigned), bench.beat("b", 3).assigned) == (2, 2, frozenset())
+        bench.check_log()
+    assert (bench.beat("a", 2, owned=first.assigned).epoch, bench.group.state) == (3, "Reconciling")
+    assert (bench.beat("b", 3).assigned, bench.group.state) == (ALL - first.assigned, "Stable")
+    bench.wait(6_000)
+    assert len(bench.group.members) == 2, "the revocation has ended"
+    bench.beat("c", topics=())
+    assert bench.group.state == "Reconciling", "the others have an old epoch"
+    bench.leave("a")
+    bench.check_log()
+    assert bench.beat("b", 3).assigned == ALL
+
+
+def test_previous_epoch_is_accepted_only_from_a_member_that_owns_no_more_than_it_may() -> None:
+    bench = Members()
+    bench.beat("a")
+    bench.beat("b")
+    kept = bench.beat("a", 2).assigned
+    bench.beat("a", 2, owned=kept)
+    for epoch, owned, size in ((2, ALL, "smaller"), (2, None, "smaller"), (1, kept, "smaller"), (4, kept, "greater")):
+        with pytest.raises(KafkaError, match=size) as raised:
+            bench.beat("a", epoch, owned=owned)
+        assert raised.value.code == ErrorCode.FENCED_MEMBER_EPOCH
+    assert bench.beat("a", 2, owned=kept).epoch == 3
+
+
+def test_unknown_member_can_only_join_and_only_while_there_is_room() -> None:
+    bench = Members()
+    assert code_of(bench.beat, "a", 1) == code_of(bench.leave, "a") == ErrorCode.UNKNOWN_MEMBER_ID
+    codes = [code_of(bench.beat, name) for name in "abcda"]
+    assert codes == [0, 0, 0, ErrorCode.GROUP_MAX_SIZE_REACHED, 0]
+    bench.leave("a", -2)
+    assert "a" not in bench.group.members, "only a static member can keep its place"
+
+
+def test_instance_id_has_one_owner() -> None:
+    bench = Members()
+    bench.beat("a", instance_id="i")
+    assert code_of(bench.beat, "b", instance_id="i") == ErrorCode.UNRELEASED_INSTANCE_ID
+    for call, epoch in ((bench.beat, 2), (bench.leave, -1), (bench.leave, -2)):
+        assert code_of(call, "b", epoch, instance_id="i") == ErrorCode.FENCED_INSTANCE_ID
+        assert code_of(call, "a", epoch, instance_id="j") == ErrorCode.UNKNOWN_MEMBER_ID
+    assert bench.beat("a", 2, instance_id="i").assigned == bench.beat("a", instance_id="i").assigned == ALL
+    bench.leave("a", instance_id="i")
+    assert (bench.group.members, bench.group.static) == ({}, {})
+    assert bench.beat("b", instance_id="i").assigned == ALL
+
+
+@pytest.mark.parametrize("rebalanced", [False, True])
+def test_static_member_gets_its_partitions_back_under_a_new_member_id(rebalanced: bool) -> None:
+    bench = Members()
+    bench.beat("a", instance_id="i")
+    bench.leave("a", -2, instance_id="i")
+    bench.check_log()
+    assert bench.beat("other", topics=("t",) if rebalanced else ()).assigned == frozenset()
+    target = bench.group.targets["a"]
+    if rebalanced:
+        bench.leave("other")
+    member = bench.beat("b", instance_id="i")
+    assert (member.epoch, member.assigned) == ((4, ALL) if rebalanced else (3, target))
+    assert "a" not in {*bench.group.members, *bench.group.targets}
+    assert bench.group.targets["b"] == member.assigned
+    assert code_of(bench.beat, "a", 2, instance_id="i") == ErrorCode.FENCED_INSTANCE_ID
+    bench.check_log()
+
+
+def test_assignor_is_the_one_that_most_members_prefer() -> None:
+    bench = Members()
+    for name, assignor, chosen in (("a", None, "uniform"), ("b", "range", "range"), ("c", "removed", "range")):
+        bench.beat(name, assignor=assignor)
+        assert bench.group.assignor() == chosen
+
+
+@pytest.mark.parametrize(
+    ("member", "instance", "epoch", "plain", "transactional"),
+    [
+        ("a", None, 2, ErrorCode.NONE, ErrorCode.NONE),
+        ("a", None, 1, ErrorCode.STALE_MEMBER_EPOCH, ErrorCode.ILLEGAL_GENERATION),
+        ("a", None, -1, ErrorCode.STALE_MEMBER_EPOCH, ErrorCode.ILLEGAL_GENERATION),
+        ("", None, -1, ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.NONE),
+        ("", "i", -1, ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.UNKNOWN_MEMBER_ID),
+        ("", None, 2, ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.UNKNOWN_MEMBER_ID),
+    ],
+)
+def test_commit_needs_the_current_epoch_of_a_member(
+    member: str, instance: str | None, epoch: int, plain: ErrorCode, transactional: ErrorCode
+) -> None:
+    bench = Members()
+    check = bench.group.check_commit
+    assert code_of(check, 0, member, instance, epoch) == (0 if epoch < 0 else ErrorCode.UNKNOWN_MEMBER_ID)
+    bench.beat("a")
+    assert code_of(check, 0, member, instance, epoch) == plain
+    assert code_of(check, 0, member, instance, epoch, transactional=True) == transactional
+
+
+def test_fetch_is_checked_if_it_names_a_member_or_an_epoch() -> None:
+    bench = Members()
+    bench.beat("a")
+    codes = [code_of(bench.group.check_fetch, *each) for each in ((None, -1), ("a", 2), ("a", -1), (None, 2))]
+    assert codes == [0, 0, ErrorCode.STALE_MEMBER_EPOCH, ErrorCode.UNKNOWN_MEMBER_ID]
+
+
+def test_classic_member_is_asked_to_rejoin_when_its_partitions_are_released() -> None:
+    bench = Members()
+    bench.beat("a")
+    bench.beat("b", classic=CLASSIC)
+    for _ in range(2):
+        bench.wait(6_000)
+        assert bench.classic_heartbeat("b") == 0
+    bench.beat("a", 2, owned=frozenset())
+    assert bench.classic_heartbeat("b") == ErrorCode.REBALANCE_IN_PROGRESS
+    assert len(bench.beat("b", 1, classic=CLASSIC).assigned) == 1
+    bench.check_log()
+    bench.wait(9_999)
+    assert "b" in bench.group.members
+    bench.wait(1)
+    assert "b" not in bench.group.members
+
+
+def test_classic_member_is_asked_to_rejoin_only_when_a_new_assignment_is_due() -> None:
+    bench = Members(interval=1_000)
+    bench.beat("a", classic=CLASSIC)
+    bench.beat("b")
+    assert bench.classic_heartbeat("a") == 0
+    bench.wait(1_000)
+    assert bench.classic_heartbeat("a") == ErrorCode.REBALANCE_IN_PROGRESS
+    bench.wait(5_000)
+    assert "a" not in bench.group.members
+
+
+def test_regex_keeps_only_matching_and_existing_topics_within_the_interval() -> None:
+    bench = Members(interval=1_000)
+    bench.beat("a")
+    assert bench.beat("a", 2, topics=(), regex="t").assigned == ALL
+    assert bench.request("a", 2, rebalance_timeout=1, regex="t", owned=ALL).is_full
+    assert bench.beat("a", 2, regex="u").assigned == frozenset()
+    assert bench.topics.subscribed(frozenset({(b"deleted", 0)}), bench.group.members["a"], None) == frozenset()
+
+
+def test_deleted_topic_is_revoked_and_left_out_of_classic_assignments() -> None:
+    bench = Members()
+    bench.beat("a")
+    delta = MetadataDelta()
+    delta.deleted[b"t" * 16] = bench.image.topic_ids.pop(b"t" * 16)
+    del bench.image.topics["t"]
+    bench.topics.metadata_changed(delta)
+    assert bench.beat("a", 2).revoking == ALL
+    assert bench.topics.names(ALL) == {}
+    assert bench.topics.resolve_partitions([{"topic": "t", "partitions": [0]}]) == frozenset()
+
+
+def test_topic_that_arrives_with_a_snapshot_is_assigned() -> None:
+    bench = Members()
+    bench.beat("a", topics=(), regex="u")
+    bench.beat("a", 2)
+    set_leaders(bench.image, "u", 1)
+    delta = MetadataDelta()
+    delta.is_snapshot = True
+    bench.topics.metadata_changed(delta)
+    assert bench.topics.names(bench.beat("a", 2).assigned) == {"u": [0]}
