@@ -213,6 +213,19 @@ def test_classic_member_is_asked_to_rejoin_only_when_a_new_assignment_is_due() -
     assert "a" not in bench.group.members
 
 
+@pytest.mark.parametrize("revoking", [False, True])
+def test_heartbeats_do_not_extend_the_rebalance_timeout_of_a_classic_member(revoking: bool) -> None:
+    bench = Members()
+    bench.beat("a", classic=CLASSIC)
+    bench.beat("b")
+    if revoking:
+        bench.beat("a", 1, classic=CLASSIC, owned=ALL)
+    for _ in range(5):
+        assert bench.classic_heartbeat("a") == ErrorCode.REBALANCE_IN_PROGRESS
+        bench.wait(1_000)
+    assert "a" not in bench.group.members
+
+
 def test_regex_keeps_only_matching_and_existing_topics_within_the_interval() -> None:
     bench = Members(interval=1_000)
     bench.beat("a")
@@ -243,3 +256,12 @@ def test_topic_that_arrives_with_a_snapshot_is_assigned() -> None:
     delta.is_snapshot = True
     bench.topics.metadata_changed(delta)
     assert bench.topics.names(bench.beat("a", 2).assigned) == {"u": [0]}
+
+
+def test_classic_member_has_no_rebalance_timeout_if_its_revocation_was_not_stored() -> None:
+    bench = Members(interval=60_000)
+    bench.beat("a", classic=CLASSIC)
+    bench.group.heartbeat(0, bench.request("a", 1, classic=CLASSIC, topics=()), bench.topics, SESSION, 3, 60_000)
+    assert bench.classic_heartbeat("a") == 0
+    bench.wait(6_000)
+    assert "a" in bench.group.members

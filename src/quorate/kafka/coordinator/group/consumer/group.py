@@ -422,12 +422,13 @@ class ConsumerGroup:
         return member.epoch < (self.epoch if self._may_assign(now, interval) else self.assignment_epoch)
 
     def classic_heartbeat(self, now: int, member: ConsumerGroupMember, interval: int) -> None:
-        """Renew a classic member's session. ``interval`` is as for ``is_behind``.
+        """Renew a classic member's session, but not its time to rejoin. ``interval`` is as for ``is_behind``.
 
         Raises:
             KafkaError: REBALANCE_IN_PROGRESS if the member must rejoin to revoke or receive partitions.
         """
-        self._renew_timers(now, member, 0)
+        assert member.classic is not None
+        self._sessions[member.id] = self._deadline_in(now, member.classic.session_timeout)
         missing = self.targets.get(member.id, NO_PARTITIONS) - member.assigned
         released = member.state == UNRELEASED and not any(
             topic_partition in self._owners for topic_partition in missing
@@ -436,6 +437,7 @@ class ConsumerGroup:
             if member.id not in self._revocations:
                 self._revocations[member.id] = self._deadline_in(now, member.rebalance_timeout)
             raise KafkaError(ErrorCode.REBALANCE_IN_PROGRESS)
+        self._revocations.pop(member.id, None)
 
     # ---- timeouts
 
