@@ -71,22 +71,41 @@ def only(kind: type[Item], items: Sequence[object]) -> list[Item]:
 
 
 class Solo:
-    """One core that is connected to members 2 to 5. Its output collects in ``writes``, ``events`` and ``sent``."""
+    """One core, by default connected to members 2 to 5. Its output collects in ``writes``, ``events`` and ``sent``."""
 
     def __init__(
-        self, size: int = 3, *, lease: int = 0, accept_quorum: int = 0, accepted: int = 0, **recovered: Any
+        self,
+        size: int = 3,
+        *,
+        lease: int = 0,
+        accept_quorum: int = 0,
+        accepted: int = 0,
+        eager: bool = False,
+        eager_first: bool = False,
+        grace: int = 0,
+        connected: Sequence[int] = (2, 3, 4, 5),
+        **recovered: Any,
     ) -> None:
         """Start the core. ``recovered`` has further arguments of ``PaxosPeer``."""
         self.now = 1000 * MILLISECOND
         sids = tuple(range(1, size + 1))
-        settings = PaxosSettings(1, sids, lease=lease, accept_quorum=accept_quorum, clock_error=10_000)
+        settings = PaxosSettings(
+            1,
+            sids,
+            lease=lease,
+            accept_quorum=accept_quorum,
+            clock_error=10_000,
+            eager=eager,
+            eager_first=eager_first,
+            grace=grace,
+        )
         recovered.setdefault("promised", accepted)
         self.peer = PaxosPeer(settings, self.now, Random(1), accepted=accepted, members=members(*sids), **recovered)
         self.log = self.peer.acceptor.log
         self.writes: list[Write] = []
         self.events: list[Event] = []
         self.sent: dict[int, list[Message]] = {}
-        for sid in (2, 3, 4, 5):
+        for sid in connected:
             self.peer.connected(sid)
 
     def drain(self) -> None:
@@ -105,6 +124,14 @@ class Solo:
         self.now += nanoseconds
         self.peer.tick(self.now)
         self.drain()
+
+    def wait(self, milliseconds: int) -> None:
+        """Advance the clock from one deadline to the next."""
+        end = self.now + milliseconds * MILLISECOND
+        while self.peer.deadline() < end:
+            assert self.peer.deadline() > self.now, "the deadline must advance"
+            self.tick(self.peer.deadline() - self.now)
+        self.tick(end - self.now)
 
     def persist(self, count: int | None = None) -> list[Write]:
         """Complete and return the next ``count`` writes, by default all that are pending."""

@@ -5,13 +5,16 @@ After any crash, recovery yields a prefix of the writes that includes every ackn
 
 from collections.abc import Sequence
 from functools import partial
+from zlib import crc32
 
 import pytest
 from tests.unit.consensus.paxos.harness import ManualDisk, after_power_loss
 
+from quorate.common import disk as disks
 from quorate.common.disk import Remove
+from quorate.consensus.paxos import journal as journals
 from quorate.consensus.paxos.journal import FOLDER, HEADER, RECORD, GroupLog, Journal, path_of
-from quorate.consensus.paxos.messages import AdoptLog, AppendLog, Install, PaxosEntry, StorePromise, Write
+from quorate.consensus.paxos.messages import AdoptLog, AppendLog, Install, PaxosEntry, StoreDecided, StorePromise, Write
 from quorate.errors import CorruptionError, StorageError, UsageError
 from quorate.simulation.engine.disk.device import VirtualDisk
 from quorate.simulation.engine.disk.files import VirtualFiles
@@ -503,3 +506,135 @@ def test_missing_or_repeated_record_is_corruption(
             Journal(disk).recover()
     else:
         assert b"".join(entry.payload for entry in Journal(disk).recover()[0][1].entries) == recovered
+
+
+def forged(kind: int, body: bytes) -> bytes:
+    """Return a record of group 1 with valid checksums."""
+    head = RECORD.pack(len(body), 1, kind, 0, crc32(body), 0)[:-4]
+    return head + crc32(head).to_bytes(4) + body + b"\xff"
+
+
+@pytest.mark.parametrize(
+    ("kind", "body", "problem"),
+    [
+        (journals.DECIDED, (2).to_bytes(8), "entry 2 is chosen, but the log ends at 1"),
+        (9, bytes(40), "a record of unknown kind 9"),
+        (journals.PROMISE, bytes(7), "8 bytes"),
+        (journals.APPEND, (2).to_bytes(8) + b"\0", "shorter than its header"),
+    ],
+    ids=["decided", "kind", "promise", "append"],
+)
+def test_record_with_valid_checksums_and_invalid_content_is_corruption(kind: int, body: bytes, problem: str) -> None:
+    files = Files()
+    files.journal([[(1, append(b"first"))]])
+    files.change(files.disk.size(path_of(1)), forged(kind, body))
+    with pytest.raises(CorruptionError, match=problem):
+        files.recover()
+
+
+@pytest.mark.parametrize(
+    ("write", "state"),
+    [
+        (StorePromise(7, 1), (7, 0, 0, 1, 0)),
+        (AdoptLog(7, 1, (), 1), (7, 7, 0, 0, 0)),
+        (Install(5, 1), (0, 0, 5, 5, 0)),
+        (StoreDecided(1), (0, 0, 0, 1, 1)),
+    ],
+)
+def test_next_segment_starts_with_the_result_of_each_write(write: Write, state: tuple[int, ...]) -> None:
+    files = Files()
+    files.journal([[(1, append(b"first")), (1, write)], [(2, append(b"other"))]], segment=1)
+    logs, notes = files.recover()
+    assert (logs[1].promised, logs[1].accepted, logs[1].base, logs[1].last, logs[1].decided) == state
+    assert (files.disk.exists(path_of(2)), notes) == (True, [])
+
+
+def test_segment_stays_until_the_snapshots_of_all_its_groups_cover_it() -> None:
+    disk = ManualDisk()
+    journal = started(disk, segment=1)
+    needed = []
+    for writes in ([(1, append(b"a")), (2, append(b"b"))], [(1, Install(1, 1))], [(2, Install(1, 1))]):
+        journal.write(writes, lambda error: None)
+        disk.work()
+        journal.remove_old(lambda error: None)
+        disk.work()
+        needed.append((journal.oldest_needed_by(), disk.exists(path_of(1))))
+    assert needed == [([], True), ([2], True), ([], False)]
+
+
+def test_adoption_may_replace_entries_of_a_removed_segment() -> None:
+    files = Files()
+    adopted = (PaxosEntry(0, b"x"), PaxosEntry(0, b"y"))
+    writes: list[Write] = [append(b"a", b"b"), AdoptLog(7, 1, adopted, 1)]
+    files.journal([[(1, write)] for write in writes], segment=1)
+    files.files.remove(path_of(1))
+    log = files.recover()[0][1]
+    assert (log.start, tuple(log.entries)) == (0, adopted)
+
+
+def test_unsynced_bytes_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(journals, "UNSYNCED_LIMIT", 1000)
+    disk = ManualDisk()
+    journal = started(disk)
+    submitted: list[disks.Done] = []
+    monkeypatch.setattr(disk, "submit", lambda operations, done: submitted.append(done))
+    for _ in range(3):
+        journal.write([(1, append(bytes(400)))], lambda error: None)
+    assert len(submitted) == 2
+    submitted[0](None)
+    assert len(submitted) == 3
+
+
+def test_each_segment_grows_in_steps_and_is_on_disk_after_its_first_write() -> None:
+    disk = ManualDisk()
+    journal = Journal(disk, segment=10_000, preallocate=8192)
+    journal.recover()
+    settled: list[StorageError | None] = []
+    journal.settle(settled.append)
+    disk.work()
+    assert (settled, journal.is_on_disk, disk.list(FOLDER)) == ([None], False, [])
+    sizes = []
+    for size in (100, 5000, 5000, 100):
+        journal.write([(1, append(bytes(size)))], lambda error: None)
+        disk.work()
+        sizes.append((disk.size(path_of(journal.segments)), journal.is_on_disk))
+    assert sizes == [(8192, True), (16384, True), (16384, True), (8192, True)]
+
+
+def test_other_files_in_the_folder_are_ignored() -> None:
+    files = Files()
+    files.journal([[(1, append(b"first"))]])
+    for name in ("cafe", "lostfile"):
+        files.files.execute(disks.Write(f"{FOLDER}/{name}", 0, [b"x"]))
+    assert files.recover()[0][1].last == 1
+
+
+@pytest.mark.parametrize(
+    ("content", "notes"),
+    [
+        (bytes(16), []),
+        (bytes(16) + b"x", ["journal/00000002: no header, cut"]),
+        (HEADER.pack(journals.MAGIC, journals.VERSION, 2), []),
+    ],
+    ids=["zeros", "lost header", "only a header"],
+)
+def test_segment_that_never_became_durable_is_replaced_by_the_next_write(content: bytes, notes: list[str]) -> None:
+    files = Files()
+    files.journal([[(1, append(b"first"))]])
+    files.files.execute(disks.Write(path_of(2), 0, [content]))
+    disk = ManualDisk(files.files)
+    journal = Journal(disk, preallocate=0)
+    assert journal.recover()[1] == notes
+    disk.work()
+    assert not disk.exists(path_of(2))
+    journal.write([(1, append(b"second"))], lambda error: None)
+    disk.work()
+    assert (disk.exists(path_of(2)), files.recover()[0][1].last) == (True, 2)
+
+
+def test_short_file_of_another_format_is_refused() -> None:
+    files = Files()
+    files.journal()
+    files.files.execute(disks.Write(path_of(1), 0, [journals.MAGIC + b"\1"]))
+    with pytest.raises(UsageError, match="is not a journal"):
+        files.recover()

@@ -8,6 +8,8 @@ from tests.unit.consensus.paxos.harness import (
 )
 
 from quorate.consensus.paxos.log import Log
+from quorate.consensus.paxos.messages import Kind, PaxosEntry
+from quorate.consensus.terms import Term
 from quorate.errors import RemoteProtocolError
 
 
@@ -65,3 +67,12 @@ def test_installed_snapshot_replaces_the_configurations_that_it_covers(
     log = log_with_changes()
     log.install(base, members(7, 8))
     assert (log.sids, log.members_of(base), log.last, log.decided) == (sids, members(7, 8), last, base)
+
+
+def test_terms_follow_the_entries_through_a_replacement_and_a_snapshot() -> None:
+    first, lost, second, third = [Term(index, id_, 1, 0, ()) for index, id_ in ((1, 10), (2, 11), (2, 12), (3, 13))]
+    log = Log([PaxosEntry(Kind.NOOP, term.pack()) for term in (first, lost)])
+    log.replace(2, [PaxosEntry(Kind.NOOP, term.pack()) for term in (second, third)])
+    assert list(log.terms) == [first, second, third]
+    log.install(2, (), (first,))
+    assert list(log.terms) == [first, third]

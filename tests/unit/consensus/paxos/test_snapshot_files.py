@@ -2,8 +2,11 @@
 
 from collections.abc import Callable
 from unittest.mock import MagicMock, Mock
+from zlib import crc32
 
 import pytest
+from tests.support.clock import Clock
+from tests.unit.consensus.paxos.harness import Letters, ManualDisk
 
 from quorate.common.disk import Operation, Rename, Sync, Write
 from quorate.consensus.paxos import snapshots
@@ -11,6 +14,8 @@ from quorate.consensus.paxos.group import Group, Limits
 from quorate.consensus.paxos.members import PaxosMember
 from quorate.consensus.paxos.messages import Lagging
 from quorate.consensus.paxos.snapshot_transfer import CHUNK
+from quorate.consensus.terms import Term
+from quorate.errors import CorruptionError, QuorateError, StorageError, UsageError
 from quorate.simulation.engine.disk.device import VirtualDisk
 from quorate.simulation.engine.disk.files import VirtualFiles
 from quorate.simulation.engine.scheduler import MILLISECOND, RandomStream, Scheduler
@@ -113,3 +118,54 @@ def test_cleanup_makes_the_newest_snapshot_durable_before_it_removes_another(has
         member.settle()
         member.disk.crash(power_lost=True)
         assert member.disk.read(new) == b"new"
+
+
+def reader_of(data: bytes) -> snapshots.Reader:
+    disk = ManualDisk()
+    disk.files.execute(Write("snapshot", 0, [data]))
+    return snapshots.Reader(disk, "snapshot", GROUP)
+
+
+@pytest.mark.parametrize(
+    ("offset", "byte", "error", "problem"),
+    [
+        (0, b"X", UsageError, "is not a snapshot"),
+        (11, b"\7", UsageError, "a snapshot of format 7"),
+        (31, b"\0", CorruptionError, "invalid member list"),
+        (42, b"\x7f", CorruptionError, "expected at most 16777216"),
+    ],
+)
+def test_snapshot_of_another_format_is_refused_although_its_header_checksum_is_valid(
+    offset: int, byte: bytes, error: type[QuorateError], problem: str
+) -> None:
+    data = bytearray(snapshot_bytes(INDEX))
+    data[offset : offset + 1] = byte
+    data[38:42] = crc32(data[:38]).to_bytes(4)
+    with pytest.raises(error, match=problem):
+        list(reader_of(bytes(data)).feed(Letters()))
+
+
+def test_large_snapshot_is_written_and_read_in_steps() -> None:
+    clock, disk = Clock(), ManualDisk()
+    disk.make_folder(FOLDER)
+    terms = (Term(1, 2, 3, 4, (5,)),)
+    pieces = iter([b"x" * 200_000] * 3)
+    snapshots.Writer(clock, disk, GROUP, INDEX, (), pieces, set, lambda error: None, terms=terms)
+    steps = 0
+    while disk.work():
+        clock.go()
+        steps += 1
+    assert steps == 3, "the header, two pieces, and the rest"
+    reader = snapshots.Reader(disk, snapshots.path_of(GROUP, INDEX), GROUP)
+    restorer = Mock(assemble=lambda: [None, None])
+    assert (len(list(reader.feed(restorer))), reader.terms) == (5, terms)
+
+
+def test_snapshot_that_cannot_be_written_fails_at_once() -> None:
+    disk = ManualDisk()
+    disk.make_folder(FOLDER)
+    disk.files.full = True
+    errors: list[StorageError | None] = []
+    snapshots.Writer(Clock(), disk, GROUP, INDEX, (), iter([b"x"]), set, errors.append)
+    disk.work()
+    assert [isinstance(error, StorageError) for error in errors] == [True]
