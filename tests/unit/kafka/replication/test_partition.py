@@ -572,3 +572,116 @@ def test_high_watermark_of_an_earlier_leader_does_not_commit_the_records_of_the_
     bench.follow(leader_epoch=6)
     bench.write(4)
     assert bench.committed == 5
+
+
+def test_high_watermark_does_not_fall_to_the_durable_offset() -> None:
+    bench = Bench(records=5)
+    bench.log.high_watermark, bench.log.durable_offset = 5, 3
+    bench.apply_state(PartitionState(1, 5, 7, (1,), (1,)))
+    assert (bench.committed, bench.partition.drain()) == (5, [])
+
+
+def test_follower_that_fetches_but_falls_behind_leaves_the_isr() -> None:
+    bench = Bench()
+    bench.lead()
+    for step in range(1, 5):
+        bench.now += LAG // 2
+        bench.write(2)
+        bench.fetch(2, 2 * step)
+        bench.fetch(3, step - 1)
+    bench.partition.tick(bench.now)
+    assert [broker for broker, _ in bench.proposal().isr] == [1, 2]
+
+
+def test_idle_follower_at_the_log_end_stays_in_the_isr() -> None:
+    bench = Bench()
+    bench.lead(isr=(1, 2))
+    bench.fetch(2, 0, -1)
+    bench.partition.tick(10 * LAG)
+    assert bench.proposals() == []
+
+
+def test_follower_outside_the_isr_is_not_caught_up_when_the_epoch_begins() -> None:
+    bench = Bench(records=5)
+    bench.lead(isr=(1, 2))
+    bench.fetch(3, 1, 0)
+    bench.fetch(2, 5, 0)
+    assert bench.committed == 5
+
+
+@pytest.mark.parametrize("fenced_at_its_fetch", [False, True])
+def test_proposed_isr_member_holds_the_high_watermark_until_the_controller_rejects_it(
+    fenced_at_its_fetch: bool,
+) -> None:
+    bench = Bench()
+    bench.lead(isr=(1, 2))
+    if fenced_at_its_fetch:
+        del bench.alive[3]
+    bench.fetch(3, 0, -1, 30)
+    bench.alive[3] = 30
+    bench.lead(isr=(1, 2))
+    proposal = bench.proposal()
+    bench.write(5)
+    bench.now = LAG + 1
+    bench.fetch(2, 5)
+    assert bench.committed == 0
+    bench.partition.on_alter_partition(bench.now, proposal, ErrorCode.INELIGIBLE_REPLICA)
+    assert bench.committed == 5
+
+
+def test_high_watermark_does_not_wait_for_a_fenced_follower_outside_the_isr() -> None:
+    bench = Bench()
+    bench.lead(isr=(1, 2))
+    bench.fetch(3, 0, -1, bench.alive.pop(3))
+    bench.write(5)
+    bench.fetch(2, 5)
+    assert bench.committed == 5
+
+
+def test_followers_that_are_unfenced_together_join_one_after_the_other() -> None:
+    bench = Bench()
+    bench.lead(isr=(1,))
+    for follower in (2, 3):
+        bench.fetch(follower, 0, -1, bench.alive.pop(follower))
+    bench.alive |= {2: 20, 3: 30}
+    bench.lead(isr=(1,))
+    bench.partition.on_alter_partition(0, bench.proposal(), PartitionState(1, 5, 8, (1, 2), ()))
+    assert [broker for broker, _ in bench.proposal().isr] == [1, 2, 3]
+    assert bench.partition.state is not None
+    assert bench.partition.state.isr == (1, 2)
+
+
+def test_intact_follower_serves_reads_of_its_leader_epoch() -> None:
+    bench = Bench()
+    bench.follow()
+    bench.partition.check_readable(5)
+    assert error_code(bench.partition.check_readable, 4) == ErrorCode.FENCED_LEADER_EPOCH
+
+
+def test_error_in_a_fetch_response_never_truncates() -> None:
+    bench = Bench(records=5)
+    bench.follow()
+    action, _ = bench.partition.on_fetch_response(FetchPosition(5, 0, 5), ErrorCode.FENCED_LEADER_EPOCH, 9, 9)
+    assert action == FollowerAction.WAIT
+
+
+def test_follower_announces_its_high_watermark_and_a_truncation_does_not_raise_it() -> None:
+    bench = Bench(records=5)
+    bench.follow()
+    respond(bench, high_watermark=2)
+    respond(bench, diverging=DivergingEpoch(0, 4))
+    assert [event.offset for event in bench.partition.drain() if isinstance(event, HighWatermark)] == [2]
+
+
+def test_follower_keeps_the_end_of_an_earlier_epoch_until_the_leader_has_compared_that() -> None:
+    bench = Bench(records=5)
+    bench.log.append([(2, 0)])
+    bench.follow()
+    assert respond(bench, diverging=DivergingEpoch(1, 3)) == (FollowerAction.TRUNCATE, 5)
+
+
+def test_moved_log_of_a_leader_gets_the_start_of_its_epoch() -> None:
+    bench, copy = Bench(records=5), Bench(records=5).log
+    bench.lead()
+    bench.partition.moved(copy)
+    assert copy.epochs.entries == [(0, 0), (5, 5)]
