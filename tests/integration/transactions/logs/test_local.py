@@ -89,6 +89,7 @@ def test_processes_lose_no_register_write_across_rewrites(path: Path, monkeypatc
     os.waitpid(child, 0)
     (found,) = LocalLog(path).registers("events")
     assert (found.version, bytes(sorted(found.value))) == (61, b"c" * 30 + b"p" * 30)
+    assert log.read_register("events", "a") == found  # The child may have done its rewrites after our last write.
     assert log._file > 2
 
 
