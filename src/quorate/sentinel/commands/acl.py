@@ -75,11 +75,10 @@ def cat(client: Client, arguments: list[bytes]) -> CommandResult:
 
 
 def delete_user(client: Client, arguments: list[bytes]) -> CommandResult:
-    removed = 0
-    for name in map(_text, arguments):
-        if name == DEFAULT:
-            return ReplyError("ERR The 'default' user cannot be removed")
-        removed += client.server.users.remove(name)
+    names = list(map(_text, arguments))
+    if DEFAULT in names:
+        return ReplyError("ERR The 'default' user cannot be removed")
+    removed = sum(map(client.server.users.remove, names))
     client.server.users_changed()
     return removed
 
