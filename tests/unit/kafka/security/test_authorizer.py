@@ -29,7 +29,7 @@ from quorate.kafka.metadata.acls import (
     WRITE,
     Acl,
 )
-from quorate.kafka.metadata.image import MetadataImage
+from quorate.kafka.metadata.image import MetadataDelta, MetadataImage
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.kafka.security.authorizer import Authorizer, _AclIndex
 from quorate.kafka.security.principals import SslPrincipalMapper
@@ -96,10 +96,37 @@ def test_allow_everyone_applies_only_to_resources_without_acls() -> None:
         ([acl("tt", WRITE), acl("t", WRITE, DENY, PREFIXED)], False),
         ([acl("t", WRITE, pattern=PREFIXED), acl("t", WRITE, DENY)], True),
         ([acl("*", WRITE), acl("t", ALL, DENY)], True),
+        ([acl("t", WRITE), acl("u", WRITE, DENY)], True),
+        ([acl("t", WRITE, type=GROUP)], False),
+        ([acl("t", READ)], False),
+        ([acl("t", WRITE, host="other")], False),
+        ([acl("t", WRITE, permission=0), acl("*", WRITE, permission=0)], False),
     ],
 )
 def test_authorize_by_resource_type(entries: list[Acl], allowed: bool) -> None:
     assert authorizer(*entries).authorize_by_resource_type(ALICE, "h", WRITE, TOPIC) == allowed
+
+
+def test_super_users_and_open_resources_count_for_a_resource_type() -> None:
+    assert authorizer().authorize_by_resource_type("User:root", "h", WRITE, TOPIC)
+    assert authorizer(everyone=True).authorize_by_resource_type(ALICE, "h", WRITE, TOPIC)
+
+
+def test_a_snapshot_ends_the_cached_decisions() -> None:
+    image, delta = MetadataImage("c"), MetadataDelta()
+    image.acls = {b"1": acl("t", READ)}
+    found = Authorizer(image, frozenset(), False)
+    assert found.authorize(ALICE, "h", READ, TOPIC, "t")
+    image.acls, delta.is_snapshot = {}, True
+    found.metadata_changed(image, delta)
+    assert not found.authorize(ALICE, "h", READ, TOPIC, "t")
+
+
+def test_the_cache_of_decisions_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("quorate.kafka.security.authorizer._CACHE_MAX", 3)
+    found = authorizer(acl("*", READ))
+    assert all(found.authorize(ALICE, "h", READ, TOPIC, name) for name in "abcde")
+    assert 1 < len(found._cache) <= 3
 
 
 def test_index_finds_the_same_entries_as_a_scan() -> None:

@@ -122,6 +122,7 @@ def test_acl_file_is_loaded_atomically() -> None:
         "users.acl:2 should start",
         "Duplicate user 'v'",
         "users.acl:5: Unmatched",
+        "no change to the previously active ACL rules",
     ):
         assert part in str(raised.value)
     assert users.text() == before
@@ -185,3 +186,79 @@ def test_failed_acl_save_logs_the_file_and_the_reason(caplog: pytest.LogCaptureF
     assert "check the server logs" in reply
     logged = [(record.levelname, record.getMessage()) for record in caplog.records]
     assert ("WARNING", "the ACL file users.acl could not be saved: there is no ACL file") in logged
+
+
+@pytest.mark.parametrize(
+    ("rules", "shown"),
+    [
+        ("~a %R~b %w~c", "off ~a %R~b %W~c resetchannels -@all"),
+        ("%R~a %W~a %R~b %R~b", "off ~a %R~b resetchannels -@all"),
+        ("~a allkeys &a allchannels", "off ~* &* -@all"),
+        ("~* &* resetkeys resetchannels", "off resetchannels -@all"),
+        (">a nopass skip-sanitize-payload", "off nopass skip-sanitize-payload resetchannels -@all"),
+        (">a resetpass", "off resetchannels -@all"),
+        ("nopass resetpass", "off resetchannels -@all"),
+        (f"#{'a' * 64} #{'b' * 64} !{'a' * 64}", f"off #{'b' * 64} resetchannels -@all"),
+        ("+ping (+info) clearselectors", "off resetchannels -@all +ping"),
+        ("on >a +@all ~* &* (+info) reset", "off sanitize-payload resetchannels -@all"),
+        ("nopass reset", "off sanitize-payload resetchannels -@all"),
+        ("+@pubsub +ping +@admin -@pubsub", "off resetchannels -@all +ping +@admin -@pubsub"),
+        ("+ping|a +ping|b +ping|a", "off resetchannels -@all +ping|b +ping|a"),
+    ],
+)
+def test_later_rules_change_earlier_ones(rules: str, shown: str) -> None:
+    assert " ".join(user(rules).rules()) == shown
+
+
+@pytest.mark.parametrize("rules", ["+ping|x -ping", "+ping|x -@all", "+ping|x -@connection", "+@all nocommands"])
+def test_a_denial_also_removes_the_allowed_first_arguments(rules: str) -> None:
+    assert allowed(user(rules), arguments=[b"x"]) == set()
+
+
+@pytest.mark.parametrize(
+    ("rules", "message"),
+    [
+        (["%~a"], "Syntax error"),
+        (["%X~a"], "Syntax error"),
+        (["~a b"], "Syntax error"),
+        (["&a b"], "Syntax error"),
+        (["+ping|"], "Syntax error"),
+        (["allkeys", "~a"], "Try 'resetkeys'"),
+        (["allchannels", "&a"], "Try 'resetchannels'"),
+        (["+@other"], "Unknown command or category"),
+        (["-ping|x"], "Unknown command or category"),
+        (["+sentinel|other"], "Unknown command or category"),
+        (["+sentinel|masters|x"], "first-arg of a subcommand is not supported"),
+        (["#abc"], "must be exactly 64 characters"),
+        (["#" + "A" * 64], "must be exactly 64 characters"),
+        (["<other"], "does not exist"),
+    ],
+)
+def test_invalid_rules(rules: list[str], message: str) -> None:
+    with pytest.raises(RuleError, match=message):
+        Users(SentinelConfig()).change("u", rules)
+
+
+def test_a_change_starts_from_a_copy_that_shares_nothing_with_the_user() -> None:
+    users = Users(SentinelConfig())
+    before = str(users.change("u", ["on", ">a", "~a", "&a", "db=1", "+info", "+ping|x"]))
+    with pytest.raises(RuleError):
+        users.change("u", [">b", "~b", "&b", "+role", "+ping|y", "nonsense"])
+    changed = users.change("u", [""])
+    assert str(changed) == before
+    assert [allowed(changed, arguments=[word]) for word in (b"x", b"y")] == [{"info", "ping"}, {"info"}]
+
+
+@pytest.mark.parametrize(("default", "denial"), [("allchannels", None), ("resetchannels", ("channel", "a"))])
+def test_acl_pubsub_default_gives_the_initial_channels(default: str, denial: tuple[str, str] | None) -> None:
+    acl_user = Users(SentinelConfig(acl_pubsub_default=default)).change("u", ["(+psubscribe)"])
+    assert acl_user.denial(ALL["psubscribe"], [b"a"]) == denial
+
+
+def test_only_the_channel_of_a_publication_is_checked() -> None:
+    assert user("+publish &a*").denial(ALL["publish"], [b"ab", b"message"]) is None
+
+
+@pytest.mark.parametrize("rule", ["nopass", "resetpass", "reset"])
+def test_old_passwords_do_not_return(rule: str) -> None:
+    assert not user(f">a {rule} >b on").accepts(b"a")

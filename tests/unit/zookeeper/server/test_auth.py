@@ -1,12 +1,24 @@
 """ACL validation and permission checks, compared with the responses of Apache ZooKeeper 3.8.0."""
 
 import pytest
+from cryptography.x509.oid import NameOID
+from tests.unit.security.test_x509 import certificate
 
 from quorate.zookeeper.config.request_settings import RequestSettings
 from quorate.zookeeper.protocol.acl import OPEN_ACL, READ_ACL, Acl, AclEntry, Id
 from quorate.zookeeper.protocol.constants import ADMIN, ALL, CREATE, DELETE, READ, WRITE, Code
 from quorate.zookeeper.protocol.requests import RequestError
-from quorate.zookeeper.server.auth import SUPER, authenticate, digest_id, fix_acl, ip_identity, mask_acl, user_name
+from quorate.zookeeper.server.auth import (
+    SUPER,
+    authenticate,
+    certificate_identities,
+    digest_id,
+    expansion,
+    fix_acl,
+    ip_identity,
+    mask_acl,
+    user_name,
+)
 from quorate.zookeeper.tree.permissions import permitted
 
 LOCAL = Id("ip", "127.0.0.1")
@@ -125,6 +137,11 @@ def test_auth_scheme_expands_to_callers_identities() -> None:
         ("ip", "1::2::3", False),
         ("ip", "1:2:3:4:5:6:7:8:9", False),
         ("ip", "localhost", False),
+        ("ip", "1.2.3.4.x", False),
+        ("ip", "1.2.3.4/x", False),
+        ("ip", "1:2:3", False),
+        ("other", "a:b", False),
+        ("other", "1.2.3.4", False),
         ("ip", "", False),
         ("sasl", "x", False),
         ("x509", "CN=x", False),
@@ -176,3 +193,74 @@ def test_user_names() -> None:
     assert user_name(ALICE) == "alice"
     assert user_name(LOCAL) == "127.0.0.1"
     assert user_name(SUPER) == ""
+
+
+@pytest.mark.parametrize(
+    ("scheme", "id_", "valid"),
+    [
+        ("x509", "CN=x", True),
+        ("x509", "x", False),
+        ("sasl", "alice", True),
+        ("sasl", "alice/host@REALM", True),
+        ("sasl", "alice@a@b", False),
+        ("digest", "CN=x", False),
+    ],
+)
+def test_ids_of_the_schemes_that_must_be_enabled(scheme: str, id_: str, valid: bool) -> None:
+    entries, schemes = acl((ALL, scheme, id_)), frozenset(("digest", "sasl", "x509"))
+    if valid:
+        assert fix_acl(entries, (), schemes) == entries
+    else:
+        with pytest.raises(RequestError):
+            fix_acl(entries, (), schemes)
+
+
+def test_auth_without_an_identity_invalidates_the_whole_acl() -> None:
+    assert error_code(acl((ALL, "auth", ""), (READ, "world", "anyone"))) == Code.INVALID_ACL
+    assert error_code(acl((ALL, "other", ""), (READ, "world", "anyone"))) == Code.INVALID_ACL
+
+
+@pytest.mark.parametrize(
+    ("entry", "identity", "granted"),
+    [
+        (("x509", "CN=a"), ("x509", "CN=a"), True),
+        (("x509", "CN=a"), ("x509", "CN=b"), False),
+        (("sasl", "alice"), ("sasl", "alice"), True),
+        (("sasl", "alice"), ("sasl", "super"), True),
+        (("sasl", "alice"), ("sasl", "bob"), False),
+        (("digest", ALICE.id), ("sasl", "super"), False),
+        (("ip", "127.0.0.1"), ("sasl", "127.0.0.1"), False),
+        (("other", "127.0.0.1"), LOCAL, False),
+        (("other", "anyone"), ("other", "anyone"), False),
+    ],
+)
+def test_an_entry_matches_only_identities_of_its_scheme(
+    entry: tuple[str, str], identity: tuple[str, str], granted: bool
+) -> None:
+    assert permitted(acl((READ, *entry)), READ, (Id(*identity),)) is granted
+
+
+def test_only_the_configured_certificate_is_a_super_user() -> None:
+    der, owner = certificate([(NameOID.COMMON_NAME, "a")]), Id("x509", "CN=a")
+    assert certificate_identities(der, RequestSettings(x509_super_user="CN=a")) == (Id("super", "CN=a"), owner)
+    assert certificate_identities(der, RequestSettings(x509_super_user="CN=b")) == (owner,)
+    assert user_name(Id("super", "CN=a")) == ""
+
+
+def test_an_x509_packet_is_accepted_only_with_a_certificate() -> None:
+    owner = Id("x509", "CN=a")
+    assert authenticate("x509", b"", RequestSettings(), (LOCAL, owner)) == ()
+    assert authenticate("x509", b"", RequestSettings(), (LOCAL,)) is None
+    assert authenticate("digest", b"alice:secret", RequestSettings(), (owner,)) == (ALICE,)
+
+
+def test_only_auth_entries_expand() -> None:
+    entries, schemes = acl((READ, "auth", ""), (WRITE, "auth", ""), (ALL, "world", "anyone")), frozenset(("digest",))
+    assert expansion([entries], (LOCAL, ALICE), schemes) == 2 * (12 + len("digest") + len(ALICE.id))
+
+
+def test_addresses_of_other_schemes_are_neither_masked_nor_shortened() -> None:
+    entries = acl((READ, "ip", "::1"))
+    assert mask_acl(entries) == entries
+    assert user_name(Id("ip", "::1")) == "::1"
+    assert ip_identity("not:an:address") == Id("ip", "not:an:address")
