@@ -1,4 +1,4 @@
-"""Runs the cases of ``tests/compat/node/compose/sample.yml``. Several test files share them, to run in parallel."""
+"""Runs the cases of ``tests/compat/node/compose/sample.yml``."""
 
 import shutil
 import sys
@@ -14,18 +14,22 @@ from tests.support.processes import ROOT, wait_until
 _FILE = yaml.safe_load((ROOT / "tests/compat/node/compose/sample.yml").read_text())
 SAMPLE: dict[str, dict[str, Any]] = _FILE["sample"]
 _CASES: dict[str, dict[str, Any]] = SAMPLE | _FILE["others"]
-_PARTS = 3
+_IN_CI = (
+    "apache-with-two-client-listeners",
+    "bitnami-with-zookeeper",
+    "confluent-with-an-init-container-in-sh",
+    "debezium",
+    "wurstmeister-in-a-swarm",
+    "wurstmeister-with-a-topic",
+)
+"""One case for each vendor's image, and one that is refused. ``make soak`` runs the others."""
+CASES = [*_IN_CI, *(pytest.param(name, marks=pytest.mark.soak) for name in _CASES if name not in _IN_CI)]
 _DESCRIBE = """
 import sys
 from confluent_kafka.admin import AdminClient
 admin = AdminClient({"bootstrap.servers": sys.argv[1]})
 print(*(f"{name}:{len(topic.partitions)}" for name, topic in admin.list_topics(timeout=150).topics.items()))
 """
-
-
-def cases(part: int) -> pytest.MarkDecorator:
-    """Parametrize a test with the names in one part, from 1 to ``_PARTS``."""
-    return pytest.mark.parametrize("name", list(_CASES)[part - 1 :: _PARTS])
 
 
 def produce_and_consume(container: Container, bootstrap: str, value: str) -> list[str]:

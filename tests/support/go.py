@@ -1,5 +1,6 @@
 """Builds the Go programs that tests run."""
 
+import fcntl
 import os
 import shutil
 import subprocess
@@ -17,9 +18,12 @@ def build_go_program(name: str, command: list[str], folder: Path = ROOT) -> str:
         pytest.skip("Go is not installed")
     target = ROOT / "build"
     target.mkdir(exist_ok=True)
-    ended = subprocess.run(
-        command, cwd=folder, env={**os.environ, "GOBIN": str(target)}, capture_output=True, text=True, check=False
-    )
+    # Test processes that build the same program at the same time would each compile all of it.
+    with open(target / f"{name}.lock", "w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        ended = subprocess.run(
+            command, cwd=folder, env={**os.environ, "GOBIN": str(target)}, capture_output=True, text=True, check=False
+        )
     if ended.returncode:
         pytest.skip(f"{name} cannot be built here: {ended.stderr.strip().splitlines()[-1]}")
     return str(target / name)

@@ -88,13 +88,19 @@ def test_writes_replicate_in_both_directions(cluster: list[str]) -> None:
 def test_client_can_move_between_servers(cluster: list[str]) -> None:
     """Heartbeats to one server keep the instance alive on the others. Without heartbeats, it expires everywhere."""
     theirs, ours, other = cluster
-    register(theirs, "moving", leaseInfo=LEASE)
-    until(ours, "moving", "UP")
-    for address in (ours, theirs, other):
-        # This lasts longer than Eureka's expiry time, which is twice the lease.
-        for _ in range(8):
-            assert send(address, "PUT", "apps/WEB/moving") is not None
-            time.sleep(1)
-            assert all(send(any, "GET", "apps/WEB/moving") for any in cluster)
-    for address in cluster:
-        until(address, "moving", None)
+    moves = {"in": (theirs, ours), "out": (ours, theirs), "to-other": (theirs, other)}
+    for id, (old, _) in moves.items():
+        register(old, id, leaseInfo=LEASE)
+    for id, (_, new) in moves.items():
+        until(new, id, "UP")
+    # This lasts longer than Eureka's expiry time, which is twice the lease.
+    for _second in range(8):
+        for id, (_, new) in moves.items():
+            assert send(new, "PUT", f"apps/WEB/{id}") is not None
+        time.sleep(1)
+        for address in cluster:
+            found = send(address, "GET", "apps/WEB")["application"]["instance"]
+            assert moves.keys() <= {instance["instanceId"] for instance in found}
+    for id in moves:
+        for address in cluster:
+            until(address, id, None)

@@ -2,6 +2,8 @@
 
 buildah isolates with chroot and stores with vfs, which need nothing of the kernel but namespaces. Each server runs in a
 network namespace, so that it can use its standard ports.
+
+CI builds only the default image. ``tests/compat/node/test_compose.py`` runs the other images' instructions.
 """
 
 import json
@@ -61,19 +63,16 @@ def buildah(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Buildah]:
         buildah("add", "--quiet", base, str(BASE / "root.tar"), "/")
         buildah("config", "--env", "PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", base)
         buildah("commit", "--quiet", "--rm", base, "localhost/base")
-        # The layer cache would copy the whole tree for each instruction. So the shared stage is passed by name.
-        buildah.build("build", "--target=build")
-        for tag, target in (("kafka", ["--target=kafka"]), ("zookeeper", ["--target=zookeeper"]), ("default", [])):
-            buildah.build(tag, "--build-context=build=container-image://localhost/build", *target)
         yield buildah
     finally:
         shutil.rmtree(folder)
 
 
 class Container:
-    """A container of an image. ``config`` is the image's configuration."""
+    """Builds an image, and is a container of it. ``config`` is the image's configuration."""
 
     def __init__(self, buildah: Buildah, image: str, network: Network, options: Sequence[str]) -> None:
+        buildah.build(image, *([] if image == "default" else [f"--target={image}"]))
         self.name = buildah("from", "--pull-never", f"localhost/{image}")
         self.config: dict[str, Any] = json.loads(buildah("inspect", "--type=image", image))["Docker"]["config"]
         self.host = network.host(0)
@@ -135,6 +134,7 @@ def network() -> Iterator[Network]:
         yield network
 
 
+@pytest.mark.soak
 def test_the_kafka_image_serves_and_has_the_originals_commands(
     buildah: Buildah, network: Network, tmp_path: Path
 ) -> None:
@@ -165,6 +165,7 @@ def test_the_kafka_image_serves_and_has_the_originals_commands(
     kafka.shell(f"for name in {' '.join(TOOLS)}; do command -v $name || command -v $name.sh; done; ! command -v gcc")
 
 
+@pytest.mark.soak
 def test_the_zookeeper_image_serves_and_has_the_originals_commands(
     buildah: Buildah, network: Network, tmp_path: Path
 ) -> None:

@@ -104,7 +104,7 @@ def test_without_a_compiler_the_sources_run(installed: Installation) -> None:
     assert installed.run("quorate", "--version").endswith(" (interpreted build)\n")
 
 
-@pytest.mark.parametrize("name", ["zab", "kafka"])
+@pytest.mark.parametrize("name", ["zab", pytest.param("kafka", marks=pytest.mark.soak)])
 def test_a_demo_needs_no_other_package(installed: Installation, name: str) -> None:
     assert "✓" in installed.run("quorate", "demo", name, "--lang", "zh")
 
@@ -187,14 +187,25 @@ USES = {
 REPORT = "try:\n    {}\nexcept Exception as error:\n    print(type(error).__name__, error)"
 
 
-@pytest.mark.parametrize("extra", REQUIREMENTS)
-def test_a_missing_extra_names_the_command_that_installs_it(installed: Installation, extra: str) -> None:
-    use = ("python", "-c", REPORT.format(USES[extra]))
-    message = installed.run(*use)
+def suggested_command(installed: Installation, extra: str) -> list[str]:
+    message = installed.run("python", "-c", REPORT.format(USES[extra]))
     found = re.search(r"[^\s(]*python[\d.]* -m pip install .*'", message)
     assert found, message
+    return shlex.split(found[0])
+
+
+@pytest.mark.parametrize("extra", REQUIREMENTS)
+def test_a_missing_extra_names_the_command_that_installs_it(installed: Installation, extra: str) -> None:
+    assert set(REQUIREMENTS[extra]) <= set(suggested_command(installed, extra))
+
+
+@pytest.mark.parametrize(
+    "extra", [pytest.param(extra, marks=() if extra == "mysql" else pytest.mark.soak) for extra in REQUIREMENTS]
+)
+def test_the_suggested_command_installs_a_missing_extra(installed: Installation, extra: str) -> None:
+    use = ("python", "-c", REPORT.format(USES[extra]))
     folder = str(installed.home / extra.upper())
-    installed.run(*shlex.split(found[0]), PIP_TARGET=folder)
+    installed.run(*suggested_command(installed, extra), PIP_TARGET=folder)
     # Some of the uses then fail on their empty arguments.
     assert not re.search("pip install|ImportError|ModuleNotFoundError", installed.run(*use, PYTHONPATH=folder))
 

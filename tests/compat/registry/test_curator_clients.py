@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 from tests.support.ensembles import OURS, THEIRS, Ensemble
+from tests.support.matrices import sliced
 from tests.support.processes import QUICK_JAVA, ROOT, wait_until
 from tests.support.registry_nodes import RegistryNode, RegistryNodes
 
@@ -56,16 +57,13 @@ def bridged(kind: str, folder: Path, extra: str = "") -> Iterator[tuple[Ensemble
         yield ensemble, nodes.nodes[0]
 
 
-@pytest.fixture(scope="module", params=[OURS, THEIRS])
-def servers(
-    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
-) -> Iterator[tuple[Ensemble, RegistryNode]]:
-    folder = tmp_path_factory.mktemp(request.param)
-    with bridged(request.param, folder) as running:
+@pytest.fixture
+def servers(kind: str, tmp_path: Path) -> Iterator[tuple[Ensemble, RegistryNode]]:
+    with bridged(kind, tmp_path) as running:
         yield running
 
 
-@pytest.mark.parametrize("payload", ["plain", "spring"])
+@sliced(kind=[OURS, THEIRS], payload=["plain", "spring"])
 def test_curator_and_consul_clients_see_each_other(servers: tuple[Ensemble, RegistryNode], payload: str) -> None:
     ensemble, node = servers
     curator = Curator(ensemble, payload)

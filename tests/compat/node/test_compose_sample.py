@@ -1,11 +1,12 @@
-"""The first part of a sample of public compose files. See ``tests.support.compose_sample``."""
+"""A sample of public compose files. See ``tests.support.compose_sample``."""
 
 from pathlib import Path
 
+import pytest
 from tests.support import compose_sample
 
 
-@compose_sample.cases(1)
+@pytest.mark.parametrize("name", compose_sample.CASES)
 def test_file_works_or_is_refused_after_a_change_of_the_image(tmp_path: Path, name: str) -> None:
     compose_sample.check(name, tmp_path)
 
