@@ -160,6 +160,13 @@ def test_master_has_lost_the_data_if_a_new_process_started_empty(
     assert would_lose_data(bench.replica(server), bench.master) == loses
 
 
+def test_replica_that_shares_a_history_with_the_new_process_has_nothing_to_lose() -> None:
+    bench, server = guarded()
+    bench.reboot(bench.server, keys=False, replid=OTHER)
+    bench.report(server, replid=OTHER, **WAS_UP)
+    assert not would_lose_data(bench.replica(server), bench.master)
+
+
 def test_keys_of_a_replica_that_restarted_empty_are_not_protected() -> None:
     bench, server = guarded()
     bench.reboot(bench.server, keys=False)

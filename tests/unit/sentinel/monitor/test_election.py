@@ -113,6 +113,15 @@ def test_vote_binds_while_its_leader_reports_progress_but_at_most_for_two_failov
     assert bench.vote(3, B) == (B, 3)
 
 
+def test_progress_of_an_older_failover_does_not_prolong_a_vote() -> None:
+    bench = Bench(0, quorum=4, down_after_ms=400).start()
+    bench.voters[0].leading = 1
+    bench.fail_master()
+    assert bench.vote(2, A) == (A, 2)
+    bench.go(1000)
+    assert bench.vote(3, B) == (B, 3)
+
+
 def test_candidate_withdraws_for_one_with_a_newer_epoch() -> None:
     bench = candidate(votes=False)
     assert bench.vote(1, A) == (ME, 1)
@@ -217,7 +226,7 @@ def test_candidate_that_cannot_save_its_vote_requests_none() -> None:
     bench.disk_error = StorageError("full")
     bench.fail_master()
     bench.until(LOST)
-    assert bench.voters[0].vote_requests == []
+    assert (bench.voters[0].vote_requests, bench.master.requesting_votes) == ([], False)
     assert bench.ask() == (1, "*", 0)
 
 
@@ -330,11 +339,11 @@ def test_leader_of_the_current_configuration_does_not_delay_the_next_failover() 
 
 
 def test_sentinel_does_not_stand_while_its_vote_binds() -> None:
-    bench = Bench(1).start()
+    bench = last_in_turn()
     bench.server.kill()
     bench.go(900)
     assert bench.vote(1, A) == (A, 1)
-    assert 995 < bench.until("+try-failover") < 1100
+    assert 1079 <= bench.until("+try-failover") <= 1085
 
 
 def start_delay(bench: Bench) -> int:
@@ -383,6 +392,10 @@ def test_each_lost_election_doubles_the_slot() -> None:
     for slots in (160, 320, 640):
         bench.until(LOST)
         assert slots + 20 <= bench.until("+try-failover") <= slots + 306
+    bench.server.running = True
+    bench.until("-odown")
+    bench.events.clear()
+    assert start_delay(bench) // 10 == 8
 
 
 @pytest.mark.parametrize("reason", ["recovery", "tilt", "reset", "removal", "forced", "strict"])
@@ -505,3 +518,11 @@ def test_forced_election_waits_for_another_leader_and_expires() -> None:
     bench.force_failover()
     assert bench.until(LOST, 17_000) >= 15_000
     assert bench.config.current_epoch == 1
+
+
+@pytest.mark.parametrize("choice", ["", "*"])
+def test_supporter_in_a_minority_does_not_delay_a_forced_election(choice: str) -> None:
+    bench = candidate(4, forced=True, votes=False)
+    bench.voters[0].change(votes=True, choice=choice)
+    assert bench.until("+elected-leader") < 510
+    assert bench.master.failover_epoch > EPOCH_LEAP[0]

@@ -206,7 +206,7 @@ def demoted(bench: Bench, master: Address = FENCE, **state: object) -> Bench:
         ({"offset": 99}, {"priority": 0}, None),
         ({"master": Address("10.0.0.9", 1)}, EMPTY, True),
         ({"master": Address("10.0.0.9", 1), "keys": False}, EMPTY, False),
-        ({"keys": False}, EMPTY, True),
+        ({"keys": False, "offset": 1}, EMPTY, True),
         ({"master": Address("10.0.0.9", 1), "offset": 101}, {}, False),
     ],
 )
@@ -233,7 +233,7 @@ def test_demoted_master_that_is_silent_does_not_outrank_a_replica_without_data()
 
 
 def test_master_that_only_rejects_ping_is_replaced_by_a_replica_without_data() -> None:
-    bench = alone(1)
+    bench = alone(1, down_after_ms=20)
     bench.replicas[0].change(**EMPTY)
     bench.start(info_period=1).server.replies["PING"] = DENIED
     bench.until("+switch-master")
@@ -484,6 +484,7 @@ def test_handover_points_the_old_master_at_the_new_one_and_leaves_no_state() -> 
     bench.until("+switch-master", 10)
     master = bench.master
     assert (bench.server.orders[-1], bench.flags(bench.replicas[0])) == (FIRST, set())
+    assert (len(bench.events["+failover-state-wait-promotion"]), bench.flags(bench.server)) == (1, set())
     assert not any((master.coordinated, master.handover, master.promotion_ordered, master.requesting_votes))
 
 
@@ -555,3 +556,119 @@ def test_forced_failover_of_a_silent_master_skips_a_replica_that_has_stopped_rep
     bench.server.resume()
     bench.until(lambda: bench.server.orders, 150)
     assert bench.server.orders[0] == "10.0.0.3 6379"
+
+
+def test_forced_failover_prefers_a_connected_replica_and_an_automatic_one_the_priority() -> None:
+    for forced in (False, True):
+        bench = alone(down_after_ms=100)
+        bench.replicas[0].change(priority=1, link_up=False)
+        bench.start()
+        if forced:
+            bench.force_failover()
+        else:
+            bench.server.kill()
+        bench.until("+switch-master")
+        assert bench.announced == bench.replicas[forced].address
+
+
+def test_forced_failover_does_not_give_up_a_working_master_for_a_detached_replica() -> None:
+    bench = alone(1).start()
+    bench.replicas[0].master = Address("10.0.0.9", 1)
+    bench.force_failover()
+    assert bench.until(NO_REPLICA) < 5
+
+
+def test_forced_failover_after_a_short_outage_may_use_a_replica_that_has_just_restarted() -> None:
+    bench = alone(1, down_after_ms=100, failover_timeout_ms=60_000).start()
+    bench.settings.quorum = 2
+    bench.fail_master()
+    bench.server.running = True
+    bench.until("-sdown")
+    bench.reboot(bench.replicas[0], replid=bench.server.replid)
+    bench.force_failover()
+    assert bench.until("+selected-slave") < 5
+
+
+def test_forced_failover_of_a_dead_master_prefers_a_replica_that_replies() -> None:
+    bench = alone(down_after_ms=100).start()
+    bench.settings.quorum = 2
+    bench.fail_master()
+    bench.replicas[0].replies["INFO"] = DENIED
+    bench.force_failover()
+    assert bench.until("+switch-master") < 60
+    assert bench.announced == bench.replicas[1].address
+
+
+def test_replica_that_another_client_promotes_during_a_handover_is_not_announced() -> None:
+    """The old master may still accept writes that this replica lacks."""
+    bench = alone(1, failover_timeout_ms=100)
+    bench.replicas[0].offset = 99
+    bench.start().force_failover(coordinated=True)
+    bench.go(10)
+    bench.replicas[0].promote()
+    bench.until(TIMEOUT)
+    assert (bench.announced, bench.master.config_epoch) == (bench.server.address, 0)
+
+
+def test_old_master_stays_paused_while_the_promotion_is_outstanding() -> None:
+    bench = alone(1).start()
+    bench.replicas[0].obeys = False
+    bench.force_failover()
+    bench.go(80)
+    assert len(bench.server.commands("CLIENT PAUSE")) == 4
+
+
+def test_replica_that_reconnects_after_it_has_caught_up_is_not_promoted_in_a_coordinated_failover() -> None:
+    """It may have restarted without the writes that were compared."""
+    bench = alone(1).start()
+    bench.server.latency = 5 * MILLISECOND
+    bench.force_failover(coordinated=True)
+    bench.until(lambda: bench.server.orders)
+    bench.replicas[0].kill()
+    assert bench.until(TIMEOUT) < 10
+    bench.go(10)
+    assert (bench.replicas[0].orders, bench.server.master) == ([], None)
+
+
+def test_promotion_of_a_newer_version_is_logged(caplog: pytest.LogCaptureFixture) -> None:
+    bench = alone(1, down_after_ms=100)
+    bench.server.extra["redis_version"] = "6.0.0"
+    led(bench.start(), "+selected-slave")
+    assert "cannot load its snapshots" in caplog.text
+
+
+def test_old_master_is_done_while_the_other_replicas_synchronize_after_a_handover() -> None:
+    bench = alone().start()
+    bench.replicas[1].syncs = False
+    bench.force_failover()
+    bench.until("+switch-master")
+    assert bench.flags(bench.server) == {"reconf_done"}
+    assert bench.server.commands("PUBLISH")[-1].endswith(",m,10.0.0.2,6379,1")
+
+
+def test_failovers_can_follow_each_other() -> None:
+    bench = alone(down_after_ms=100).start()
+    for epoch, replica in enumerate(bench.replicas, 1):
+        bench.env.peers[bench.announced].hang()
+        bench.until("+switch-master", 150)
+        assert (bench.announced, bench.master.config_epoch) == (replica.address, epoch)
+
+
+def test_automatic_failover_gives_no_order_to_the_old_master_before_the_others_confirm_it() -> None:
+    bench = Bench(1, down_after_ms=100).start()
+    bench.server.hang()
+    bench.until("+switch-master")
+    bench.server.resume()
+    bench.go(200)
+    assert bench.server.orders == []
+
+
+@pytest.mark.parametrize("slow", [False, True])
+def test_protect_data_lets_replicas_follow_the_promoted_one_after_the_master_lost_its_data(slow: bool) -> None:
+    bench = alone(3, protect_data=True, down_after_ms=100).start()
+    change(bench.replicas, link_up=False)
+    bench.reboot(bench.server, keys=False)
+    bench.replicas[1].syncs = not slow
+    led(bench, "+switch-master").report(bench.replicas[1], link_up=True)
+    assert [replica.orders for replica in bench.replicas] == [["NO ONE"], [FIRST], [FIRST]]
+    assert len(bench.events["+slave-reconf-sent"]) == 2

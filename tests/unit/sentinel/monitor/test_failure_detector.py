@@ -61,7 +61,11 @@ def test_master_with_the_replica_role_is_down_after_two_more_info_periods() -> N
 
 @pytest.mark.parametrize(("period", "loading", "down"), [(50, True, True), (50, False, False), (0, True, False)])
 def test_rebooted_master_that_keeps_loading_is_down(period: int, loading: bool, down: bool) -> None:
-    bench = Bench(0, 0, reboot_down_after_ms=period, down_after_ms=100 if not down else 4000).start()
+    bench = Bench(
+        0,
+        0,
+        reboot_down_after_ms=period,
+    ).start(ping_period=20)
     bench.report(bench.server, runid="new", replies={"PING": ReplyError("LOADING")} if loading else {})
     bench.go(48)
     assert not bench.events["+sdown"]
@@ -91,7 +95,8 @@ def test_master_whose_name_cannot_be_looked_up_is_down_only_if_its_replicas_have
 
 def test_pause_of_the_process_starts_tilt_mode_in_which_nothing_enters_sdown() -> None:
     bench = Bench(0, 0, down_after_ms=100).start(tilt_period=500)
-    bench.server.kill()
+    bench.server.hang()
+    bench.go(30)
     bench.env.spend(2001)
     assert bench.until("-tilt") in (500, 501)
     assert (len(bench.events["+tilt"]), bench.monitor.tilt.total) == (1, 1)
@@ -158,3 +163,11 @@ def test_subscription_without_messages_is_replaced(silent: bool, reconnect_perio
     assert len(bench.server.commands("SUBSCRIBE")) == 1
     bench.go(60)
     assert len(bench.server.commands("SUBSCRIBE")) == 1 + silent
+
+
+def test_timer_that_fires_first_after_a_pause_detects_it() -> None:
+    bench = Bench(0, 0, down_after_ms=100).start()
+    bench.env.spend(2001)
+    bench.env.call_at(bench.master.link.timer_at, lambda: bench.names.append("next timer"))
+    bench.go(0)
+    assert bench.names[-2:] == ["+tilt", "next timer"]

@@ -19,12 +19,13 @@ PUBLISH = "PUBLISH __sentinel__:hello"
     ],
 )
 def test_every_instance_gets_a_hello_each_publish_period(settings: dict[str, object], address: str) -> None:
-    bench = Bench(1, 1, config_epoch=2)
+    bench = Bench(1, 1, config_epoch=2, down_after_ms=200)
     for name, value in {"current_epoch": 3, **settings}.items():
         setattr(bench.config, name, value)
     bench.start(publish_period=300).go(300)
     for peer in (bench.server, *bench.replicas, *bench.voters):
         assert peer.commands(PUBLISH) == [f"{PUBLISH} {address},{ME},3,m,10.0.0.1,6379,2"] * 2
+        assert peer.intervals(PUBLISH) == [300]
 
 
 def test_hello_carries_only_saved_epochs() -> None:

@@ -135,7 +135,8 @@ def test_sentinel_that_moves_keeps_its_one_vote_under_the_new_address(masters: i
     assert bench.events["+sentinel-address-switch"] == [
         f"master m 10.0.0.1 6379 ip 10.0.1.9 port 26379 for {old.runid}"
     ]
-    assert len(bench.events["+sentinel-address-update"]) == masters - 1
+    updates = [text.partition("6379 @ m 10.0.0.1 6379 ")[2] for text in bench.events["+sentinel-address-update"]]
+    assert updates == ["1 additional matching instances"] * (masters - 1)
     assert not bench.events["+sentinel"]
     bench.hello(old)
     assert bench.sentinel(old).address.ip == old.host

@@ -25,9 +25,18 @@ def test_record_shows_the_last_info() -> None:
     assert (replica.priority, replica.master_host, replica.branched_from) == (7, "10.0.0.1", HISTORY)
 
 
+@pytest.mark.parametrize("protect_data", [False, True])
+def test_info_without_news_causes_no_save(protect_data: bool) -> None:
+    bench = Bench(1, protect_data=protect_data).start(info_period=20)
+    file = bench.file
+    bench.go(100)
+    assert bench.file is file
+
+
 def test_role_changes_and_reboots_are_reported_once() -> None:
     bench = Bench(1).start()
     server = bench.replicas[0]
+    assert bench.names == ["+monitor"]
     bench.names.clear()
     for state in ({"master": None}, {"extra": {"role": "", "run_id": ""}}, {"extra": {}, "master": FOREIGN}):
         bench.report(server, **state)
@@ -280,17 +289,21 @@ def test_replica_that_a_leader_left_detached_is_repaired_after_three_seconds() -
     assert (fenced.orders, other.orders) == ([MASTER], [])
 
 
+@pytest.mark.parametrize("master", [None, FOREIGN])
 @pytest.mark.parametrize(("after", "repaired"), [(0, True), (1100, False)])
-def test_leader_of_a_forced_failover_repairs_the_old_master_at_once(after: int, repaired: bool) -> None:
+def test_leader_of_a_forced_failover_repairs_the_old_master_at_once(
+    after: int, repaired: bool, master: Address | None
+) -> None:
     bench = Bench(1, failover_timeout_ms=60_000, quorum=4).start()
     bench.fail_master()
     bench.force_failover()
     bench.until("+switch-master")
     bench.go(after)
-    bench.server.change(running=True, master=FOREIGN)
+    bench.server.change(running=True, master=master)
     bench.until(lambda: bench.replica(bench.server).info_at)
     bench.go(150)
     assert bench.server.orders == ["10.0.0.2 6379"] * repaired
+    assert bench.replica(bench.server).report.master_host == ("10.0.0.2" if repaired else master.host if master else "")
 
 
 def test_pause_of_an_unfinished_handover_ends_once_the_server_follows_the_new_master() -> None:
@@ -302,3 +315,40 @@ def test_pause_of_an_unfinished_handover_ends_once_the_server_follows_the_new_ma
     for master, count in ((FOREIGN, 0), (bench.replicas[1].address, 1), (bench.replicas[1].address, 1)):
         bench.report(bench.server, master=master)
         assert len(bench.server.commands("CLIENT UNPAUSE")) == count
+
+
+def test_leader_of_a_forced_failover_hurries_with_no_other_server() -> None:
+    bench = Bench(quorum=4, down_after_ms=100).start()
+    bench.fail_master()
+    bench.force_failover()
+    bench.until("+switch-master")
+    bench.report(bench.replicas[1], master=FOREIGN, log=[])
+    assert bench.replicas[1].orders == []
+
+
+def test_old_master_with_the_only_copy_is_left_alone_after_a_forced_failover() -> None:
+    bench = Bench(1, quorum=4, down_after_ms=100, protect_data=True).start()
+    bench.fail_master()
+    bench.force_failover()
+    bench.until("+switch-master")
+    bench.go()
+    bench.reboot(bench.replicas[0], keys=False, replid2="0" * 40)
+    bench.server.change(running=True, master=FOREIGN)
+    bench.until("+data-conflict")
+    bench.go()
+    assert bench.server.orders == []
+
+
+def test_old_master_is_not_demoted_early_while_the_next_promotion_is_outstanding() -> None:
+    bench = Bench().start()
+    new, other = bench.replicas
+    bench.server.kill()
+    bench.switch(new)
+    other.follow(new.address)
+    bench.report(other, obeys=False)
+    bench.force_failover()
+    bench.server.running = True
+    for _ in range(3):
+        bench.hello(bench.voters[0], new.address, 1)
+        bench.go(100)
+    assert (bench.master.failover_state, bench.server.orders) == ("wait_promotion", [])

@@ -6,6 +6,7 @@ from tests.unit.sentinel.monitor_bench import DENIED, OUTSIDER, Bench, Server, i
 from quorate.common.environment import MILLISECOND
 from quorate.errors import RemoteProtocolError
 from quorate.sentinel.config.model import Address, KnownSentinel
+from quorate.sentinel.monitor.heartbeat import BATCH_LINKS, BATCH_SPACING
 from quorate.sentinel.monitor.links import HELLOS_PENDING_MAX, LOST, PENDING_MAX, UNSENT_MAX
 from quorate.sentinel.protocol.resp import ReplyError, Value
 
@@ -22,7 +23,7 @@ def test_each_connection_has_its_name_and_purpose() -> None:
         *["INFO", "PING", "PUBLISH", "SUBSCRIBE"],
     ]
     assert [text.split()[0] for text in voter.commands()] == ["CLIENT", "PING", "PUBLISH", "INFO"]
-    assert bench.flags(bench.server) == bench.flags(voter) == set()
+    assert (bench.master.flag_names(), bench.sentinel(voter).flag_names()) == (["master"], ["sentinel"])
     assert (bench.master.link.pending, bench.master.link.references) == (0, 1)
 
 
@@ -392,3 +393,51 @@ def test_replica_whose_name_resolves_to_a_known_server_is_removed(ip: str, kept:
     bench.start().go(60)
     assert (len(bench.master.replicas), len(bench.saved.replicas)) == (1 + kept, 1 + kept)
     assert (len(bench.server.attempts), len(bench.replicas[0].attempts)) == (3, 3)
+
+
+def test_replica_whose_name_moves_to_a_known_server_later_is_kept() -> None:
+    bench = Bench(1, 0)
+    bench.config.resolve_hostnames, bench.dns["twin"] = True, ["10.0.0.9"]
+    bench.settings.replicas.append(Address("twin", 6379))
+    bench.start().dns["twin"] = ["10.0.0.2"]
+    bench.go(60)
+    assert [replica.address.ip for replica in bench.master.replicas.values()] == ["10.0.0.2"] * 2
+
+
+def test_name_is_never_dialed(monkeypatch: pytest.MonkeyPatch) -> None:
+    bench, hosts = named(["10.0.0.1"], 100), set[str]()
+    monkeypatch.setattr(bench.env, "connect", lambda host, *_: hosts.add(host))
+    bench.go(110)
+    assert hosts == {"10.0.0.1"}
+
+
+def test_slow_lookup_of_a_name_with_an_address_does_not_postpone_sdown() -> None:
+    bench = named(["10.0.0.1"])
+    bench.go(1000)
+    bench.lookup_ms = 500
+    bench.server.kill()
+    assert bench.until("+sdown") == 200
+
+
+def test_only_a_sentinel_with_a_command_connection_is_connected() -> None:
+    bench = Bench(0, 1).start()
+    bench.voters[0].kill()
+    bench.go()
+    assert bench.flags(bench.voters[0]) == {"disconnected"}
+
+
+def test_replica_without_a_link_to_its_master_is_polled_each_second_even_if_info_fails() -> None:
+    bench = Bench(2, 0).start()
+    unlinked, linked = bench.replicas
+    bench.report(unlinked, link_up=False, link_down_s=1)
+    unlinked.replies["INFO"] = DENIED
+    bench.go(2010)
+    assert (unlinked.intervals("INFO")[1:], linked.intervals("INFO")) == ([1000, 1000], [])
+
+
+def test_many_links_spread_their_periodic_commands() -> None:
+    bench = Bench(0, 0)
+    for port in range(BATCH_LINKS):
+        bench.add_master(f"m{port}", Address("10.0.0.9", port + 1))
+    phases = [master.link.phase for master in bench.start().monitor.masters.values()]
+    assert phases == [0] * BATCH_LINKS + [BATCH_SPACING]

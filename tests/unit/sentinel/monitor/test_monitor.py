@@ -68,6 +68,7 @@ def test_nothing_happens_after_the_end_of_the_monitoring(how: str, phase: str) -
     assert bench.monitor.master_address("m") is bench.monitor.topology.master_at("10.0.0.1", 6379) is None
     assert bench.monitor.topology.peer_links() == []
     assert bench.monitor.topology.sentinel_link(bench.voters[0].runid) is None
+    assert bench.monitor.topology.sentinel_link("unknown") is None
 
 
 def test_link_to_a_sentinel_lasts_while_any_master_uses_it() -> None:
@@ -253,3 +254,27 @@ def test_replica_is_added_by_hand_only_in_strict_mode(strict: bool, host: str, r
     bench.monitor.add_replica(bench.master, host, 1, replies.append)
     bench.until(lambda: replies)
     assert (replies, bench.saved.replicas) == ([reply], [] if reply else [(host, 1)])
+
+
+def test_master_that_is_removed_during_a_reset_of_many_is_skipped() -> None:
+    bench, counts = Bench(0, 0), list[int]()
+    for port in range(1, 20):
+        bench.add_master(f"m{port}", Address("10.0.0.9", port))
+    bench.start().monitor.reset("*", counts.append)
+    bench.monitor.remove("m19", lambda _error: None)
+    bench.go()
+    assert (counts, len(bench.events["+reset-master"])) == ([20], 19)
+
+
+def test_switch_reports_the_replicas_that_are_down_again() -> None:
+    bench = Bench(down_after_ms=100).start()
+    bench.replicas[1].kill()
+    bench.until("+sdown")
+    bench.switch(bench.replicas[0])
+    assert [text.partition(" @ ")[2] for text in bench.events["+sdown"]] == ["m 10.0.0.1 6379", "m 10.0.0.2 6379"]
+
+
+def test_instances_are_assumed_to_have_their_role_before_their_first_info() -> None:
+    bench = Bench(1, 0)
+    change([bench.server, *bench.replicas], running=False)
+    assert (bench.start().master.role_reported, bench.replica(bench.replicas[0]).role_reported) == ("master", "slave")

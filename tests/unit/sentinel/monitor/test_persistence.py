@@ -83,6 +83,7 @@ def test_write_that_hangs_fails_its_callers_until_it_ends(caplog: pytest.LogCapt
     assert [str(one) for one in disk.results] == ["the disk has not responded for 10000 ms"] * 2
     assert (disk.persistence.failed, len(caplog.messages)) == (True, 1)
     disk.writes.pop()(None)
+    assert not disk.writes
     disk.change_and_wait()
     disk.writes.pop()(None)
     assert disk.results[2:] == [None]
