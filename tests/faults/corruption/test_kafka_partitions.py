@@ -396,7 +396,9 @@ def matrix(tmp_path: Path) -> Iterator[Matrix]:
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("end", ["stopped", "killed", pytest.param("checkpointed", marks=pytest.mark.soak)])
+@pytest.mark.parametrize(
+    "end", ["killed", *[pytest.param(end, marks=pytest.mark.soak) for end in ("stopped", "checkpointed")]]
+)
 def test_damage_to_one_replica_loses_nothing(matrix: Matrix, end: str) -> None:
     """With ``checkpointed``, the broker is killed after all of its recovery points have passed the damaged places."""
     clean = end == "stopped"

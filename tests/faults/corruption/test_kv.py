@@ -20,7 +20,6 @@ VALUE = b"v" * 200
 IN_MAKE_TEST = (
     "newest segment: flip body of the last record",
     "newest segment: truncate at a record",
-    "newest segment: delete",
     "middle segment: truncate the last record",
     "snapshot: flip piece",
     "quorate.watermark: flip",
@@ -99,6 +98,7 @@ def test_damaged_member_can_rejoin(store: Store) -> None:
         store.kill_all()
 
 
+@pytest.mark.soak
 def test_damaged_member_can_be_replaced(store: Store) -> None:
     store.run("journal", remove, Outcome.REFUSES, SHORT)
     store.restore(LAGGING, ABSENT)

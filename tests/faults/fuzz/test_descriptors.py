@@ -45,7 +45,7 @@ def cpu(pid: int) -> float:
     return (int(user) + int(system)) / 100
 
 
-@pytest.mark.parametrize("files", [LIMITS[0], LIMITS[-1]])
+@pytest.mark.parametrize("files", [LIMITS[0], pytest.param(LIMITS[-1], marks=pytest.mark.soak)])
 def test_store_can_open_new_journal_segments(tmp_path: Path, files: int) -> None:
     with (
         KvCluster(tmp_path, prefix=limited(files), settings="snapshot_mib = 16") as cluster,
@@ -70,7 +70,7 @@ def test_store_can_open_new_journal_segments(tmp_path: Path, files: int) -> None
             assert another.get("last") is not None
 
 
-@pytest.mark.parametrize("files", LIMITS)
+@pytest.mark.parametrize("files", [LIMITS[0], *[pytest.param(files, marks=pytest.mark.soak) for files in LIMITS[1:]]])
 def test_ensemble_can_open_new_logs_and_snapshots(tmp_path: Path, files: int) -> None:
     settings = {"snapCount": "40", "maxClientCnxns": "0"}
     with Ensemble([OURS] * 3, tmp_path, settings, prefixes=[limited(files)] * 3) as ensemble:

@@ -11,12 +11,7 @@ from tests.faults.corruption.test_kv import Store
 from tests.faults.operations.matrix import CURRENT, OperatedService, rows
 from tests.support.processes import wait_until
 
-IN_CI = (
-    "empty on one while one is down",
-    "empty on two while one is down",
-    "old on two while one is down",
-    "from another cluster",
-)
+IN_CI = ("empty on one while one is down", "from another cluster")
 
 
 class OperatedStore(OperatedService, Store):

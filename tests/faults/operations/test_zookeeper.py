@@ -15,7 +15,7 @@ from tests.support import corruption
 from tests.support.ensembles import OURS, THEIRS
 from tests.support.processes import ServerProcess, wait_until
 
-IN_CI = ("empty on two while one is down", "old on two while one is down", "from another cluster")
+IN_CI = ("empty on two while one is down",)
 AS_APACHE = "empty on one while one is down"
 """The row in which the members form a quorum, so that a replaced host helps during another failure."""
 

@@ -201,9 +201,7 @@ async def interrupted_commits(ledgers: Ledgers, decisions: Path, monkeypatch: py
     return {tx.gtid for tx, _, _, expected in cases if expected is NotYetAppliedError}
 
 
-@pytest.mark.parametrize(
-    "ledgers", cells((SYNCHRONOUS,), ("postgres", SYNCHRONOUS), ("mariadb", SYNCHRONOUS)), indirect=True
-)
+@pytest.mark.parametrize("ledgers", cells((SYNCHRONOUS,), ("postgres", SYNCHRONOUS)), indirect=True)
 def test_commit_without_the_synchronous_replica_is_neither_confirmed_nor_forgotten(
     ledgers: Ledgers, decisions: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -243,7 +241,11 @@ def test_commit_without_the_synchronous_replica_is_neither_confirmed_nor_forgott
         assert not errors(caplog)
 
 
-@pytest.mark.parametrize("ledgers", [("postgres", SYNCHRONOUS), ("mariadb", SYNCHRONOUS)], indirect=True)
+@pytest.mark.parametrize(
+    "ledgers",
+    [pytest.param(("postgres", SYNCHRONOUS), marks=pytest.mark.soak), ("mariadb", SYNCHRONOUS)],
+    indirect=True,
+)
 def test_cancelled_waits_do_not_count_as_replicated(ledgers: Ledgers, decisions: Path) -> None:
     """MariaDB reports nothing after KILL QUERY, nor does PostgreSQL if its warnings are turned off."""
     database = ledgers.database
@@ -367,7 +369,7 @@ def test_new_primary_does_not_confirm_a_decision_that_it_lacks(ledgers: Ledgers,
 
 
 @pytest.mark.parametrize("ledgers", [("mariadb", RESTART)], indirect=True)
-@pytest.mark.parametrize("branches", [1, 2])
+@pytest.mark.parametrize("branches", [1, pytest.param(2, marks=pytest.mark.soak)])
 def test_crash_does_not_undo_a_commit_in_one_phase(
     ledgers: Ledgers, branches: int, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -159,6 +159,7 @@ class TestMySQL(Conformance):
         return XaHarness(self.server)
 
 
+@pytest.mark.soak
 class TestMySQLAsync(TestMySQL):
     asynchronous = True
     without = RESTARTS

@@ -36,7 +36,7 @@ from tests.support.processes import wait_until
 from quorate.kv.client.aio import Client
 from quorate.verification.checkers import table
 
-ROUNDS = int(os.environ.get("QUORATE_CHAOS_ROUNDS", "10"))
+ROUNDS = int(os.environ.get("QUORATE_CHAOS_ROUNDS", "6"))
 ROUND_SECONDS = 5.0
 """The approximate duration of one fault."""
 SEED = soaking.seed("QUORATE_CHAOS_SEED")
@@ -173,24 +173,27 @@ def cut_pair(chaos: Chaos, leader: int, follower: int) -> None:
     chaos.network.cut(leader - 1, [follower - 1])
 
 
+# A short run outside `make soak` takes the first faults of each list.
 PROCESS_FAILURES = [
-    kill_leader,
     kill_leader_and_successor,
-    kill_follower,
     pause_leader,
+    replace_follower,
+    kill_everyone,
+    kill_leader,
+    kill_follower,
     restart_leader,
     pause_follower,
     hand_over,
-    replace_follower,
-    kill_everyone,
 ]
 LEADER_PRESERVING = [kill_follower, pause_follower, cut_follower, cut_pair]
 """The faults that must not change the leader."""
-NETWORK_FAILURES = [cut_leader, isolate_leader, cut_follower, cut_pair]
+NETWORK_FAILURES = [cut_leader, cut_pair, isolate_leader, cut_follower]
 
 
 def run_faults(chaos: Chaos, failures: list[Callable[[Chaos, int, int], None]], rounds: int) -> list[tuple[str, float]]:
     """Inject ``rounds`` faults under load, check all invariants, and return the write downtime of each fault."""
+    if soaking.BUDGET is None:
+        failures = failures[:rounds]
     times = []
     planned: list[Callable[[Chaos, int, int], None]] = []
     while len(planned) < rounds:

@@ -14,6 +14,8 @@ from tests.support.processes import wait_until
 from tests.support.registry_nodes import RegistryNode, RegistryNodes
 
 INSTANCES = 12
+READ_INTERVAL = 0.01
+"""Seconds between two reads. A wrongly expired instance stays hidden until its next heartbeat, which takes longer."""
 
 
 @pytest.fixture
@@ -79,6 +81,7 @@ class Instances:
         responses = 0
         until = time.monotonic() + seconds
         while time.monotonic() < until:
+            time.sleep(READ_INTERVAL)
             before = self.healthy()
             try:
                 found = passing(node)
@@ -99,6 +102,7 @@ def wait_for_exactly(node: RegistryNode, ids: set[str], what: str) -> None:
     wait_until(matches, 60, what)
 
 
+@pytest.mark.soak
 def test_follower_crash_hides_no_healthy_instance(cluster: RegistryNodes) -> None:
     first, second, _ = nodes = leader_last(cluster)
     with Instances(nodes) as instances:
@@ -110,9 +114,12 @@ def test_follower_crash_hides_no_healthy_instance(cluster: RegistryNodes) -> Non
         instances.watch(first, 2 * TTL)
 
 
-def test_paused_leader_expires_no_healthy_instance(cluster: RegistryNodes) -> None:
+@pytest.mark.parametrize(
+    "pauses", [(TTL + 1,), pytest.param((TTL + 1, 3 * TTL), marks=pytest.mark.soak)], ids=["once", "twice"]
+)
+def test_paused_leader_expires_no_healthy_instance(cluster: RegistryNodes, pauses: tuple[int, ...]) -> None:
     with Instances(cluster.nodes) as instances:
-        for seconds in (TTL + 1, 3 * TTL):
+        for seconds in pauses:
             _, follower, leader = leader_last(cluster)
             leader.process.signal(signal.SIGSTOP)
             instances.watch(follower, seconds)
@@ -121,9 +128,10 @@ def test_paused_leader_expires_no_healthy_instance(cluster: RegistryNodes) -> No
         wait_for_exactly(follower, instances.ids, "the dead instance is gone")
 
 
-def test_leader_crash_hides_no_healthy_instance(cluster: RegistryNodes) -> None:
+@pytest.mark.parametrize("crashes", [1, pytest.param(2, marks=pytest.mark.soak)])
+def test_leader_crash_hides_no_healthy_instance(cluster: RegistryNodes, crashes: int) -> None:
     with Instances(cluster.nodes) as instances:
-        for _ in range(2):
+        for _ in range(crashes):
             follower, leader = leader_last(cluster)[1:]
             leader.process.kill()
             instances.watch(follower, TTL)

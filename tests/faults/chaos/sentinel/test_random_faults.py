@@ -29,7 +29,7 @@ from tests.support import soaking
 from tests.support.namespaces import network_or_skip
 from tests.support.redis import MASTER_NAME, REDIS, STRICT, Fleet, Node, why_no
 
-SECONDS = float(os.environ.get("QUORATE_CHAOS_SECONDS", "25"))
+SECONDS = float(os.environ.get("QUORATE_CHAOS_SECONDS", "10"))
 SEED = soaking.seed("QUORATE_CHAOS_SEED")
 KIND = os.environ.get("QUORATE_TEST_SENTINEL", STRICT)
 DURABLE = {"appendonly": "yes", "appendfsync": "no"}

@@ -1,7 +1,7 @@
 """Real Redis servers under Quorate's sentinels lose no guaranteed write in crashes and partitions.
 
-Each scenario runs once with ``consistency strict`` and WAIT 1, and a planned switchover runs with plain writes.
-``make soak`` runs all scenarios for all kinds of sentinel, including the original, and reports the losses.
+CI runs the scenarios of ``IN_CI`` with ``consistency strict`` and WAIT 1, and a planned switchover with plain writes.
+``make soak`` runs all scenarios for all servers and kinds of sentinel, including the original, and reports the losses.
 ``python -m benchmarks.sentinel losses`` builds the table in docs/benchmarks/sentinel.md from the same scenarios.
 """
 
@@ -15,8 +15,13 @@ from tests.support.redis import OURS, REDIS, REDIS_8, STRICT, VALKEY, why_no
 LOSES_NOTHING = ("one sentinel isolated", "planned switchover")
 """The scenarios in which Quorate loses no write, with or without WAIT."""
 NO_FAILOVER = "one sentinel isolated"
-ON_EVERY_SERVER = "master restarts empty at once"
-"""The scenario that also runs on the newest servers in CI. It uses every kind of order but the pause."""
+IN_CI = {
+    "master isolated": REDIS,
+    "preferred replica lags": REDIS,
+    "master stopped": REDIS_8,
+    "master restarts empty at once": VALKEY,
+}
+"""A partition, a crash, a pause and a restart, each with the servers that it runs on."""
 
 
 def run_scenario(case: str, kind: str, wait: int, folder: Path, report: list[str], servers: str = REDIS) -> Result:
@@ -31,7 +36,7 @@ def run_scenario(case: str, kind: str, wait: int, folder: Path, report: list[str
 @pytest.mark.parametrize(
     ("case", "servers"),
     [
-        pytest.param(case, servers, marks=() if servers == REDIS or case == ON_EVERY_SERVER else pytest.mark.soak)
+        pytest.param(case, servers, marks=() if IN_CI.get(case) == servers else pytest.mark.soak)
         for servers in (REDIS, REDIS_8, VALKEY)
         for case in CASES
     ],

@@ -25,7 +25,7 @@ from quorate.transactions.protocol.recovery import SweepReport
 TIMEOUT = 2.0
 AT_ONCE = 6
 """The number of transactions started in parallel. It is small because their timeout is short."""
-LATER = ("zope", "postgres", "mariadb")
+LATER = ("pause", "zope", "postgres", "mariadb")
 Point = tuple[str, str]
 
 
@@ -148,8 +148,8 @@ def stage(request: pytest.FixtureRequest, bank: Bank, tmp_path: Path) -> Setup:
 
 @pytest.mark.parametrize(
     "stage",
-    # test_znodes covers the same points with both ensembles.
-    ["local", "replicated", *[pytest.param(kind, marks=pytest.mark.soak) for kind in ("ours", "theirs")]],
+    # test_znodes covers the same points with an ensemble.
+    ["replicated", *[pytest.param(kind, marks=pytest.mark.soak) for kind in ("local", "ours", "theirs")]],
     indirect=True,
 )
 def test_coordinator_crash_at_every_point(stage: Setup) -> None:
@@ -177,7 +177,7 @@ def crash_at_every_point(stage: Setup) -> None:
 
 
 @pytest.mark.parametrize("home", ["orders", pytest.param("stock", marks=pytest.mark.soak)])
-@pytest.mark.parametrize("fault", ["crash", "pause", *[pytest.param(one, marks=pytest.mark.soak) for one in LATER]])
+@pytest.mark.parametrize("fault", ["crash", *[pytest.param(one, marks=pytest.mark.soak) for one in LATER]])
 def test_log_inside_a_database_at_every_point(bank: Bank, home: str, fault: str) -> None:
     drop_database_logs(bank)
     stage = Setup(bank, home)
@@ -233,11 +233,16 @@ class BlockedTransfers:
 
 
 # The coordinator crash tests cover every decision log, so these tests use only two.
-TWO_DECISION_LOGS = pytest.mark.parametrize("stage", ["local", "replicated"], indirect=True)
-
-
-@TWO_DECISION_LOGS
-@pytest.mark.parametrize("victim", ["postgres", "mariadb"])
+@pytest.mark.parametrize(
+    ("stage", "victim"),
+    [
+        ("local", "postgres"),
+        ("replicated", "mariadb"),
+        pytest.param("local", "mariadb", marks=pytest.mark.soak),
+        pytest.param("replicated", "postgres", marks=pytest.mark.soak),
+    ],
+    indirect=["stage"],
+)
 def test_database_crash_at_every_point(stage: Setup, victim: str) -> None:
     stage.task["timeout"] = 20.0
     points = stage.points()
@@ -267,7 +272,7 @@ def test_store_leader_crash_at_every_point(bank: Bank, store: KvService) -> None
     assert set(blocked.reported.values()) == {"committed"}
 
 
-@pytest.mark.parametrize("kind", ["ours", "theirs"])
+@pytest.mark.parametrize("kind", ["ours", pytest.param("theirs", marks=pytest.mark.soak)])
 def test_ensemble_leader_crash_at_every_point(request: pytest.FixtureRequest, bank: Bank, kind: str) -> None:
     ensemble: Ensemble = request.getfixturevalue(kind)
     stage = Setup(bank, f"zookeeper://{ensemble.addresses}")
@@ -283,7 +288,7 @@ def test_ensemble_leader_crash_at_every_point(request: pytest.FixtureRequest, ba
     assert set(blocked.reported.values()) == {"committed"}
 
 
-@TWO_DECISION_LOGS
+@pytest.mark.parametrize("stage", ["local", pytest.param("replicated", marks=pytest.mark.soak)], indirect=True)
 def test_coordinator_paused_at_every_point_until_after_recovery(stage: Setup) -> None:
     """The coordinator resumes to find a different decision in the log, or its branch already committed."""
     points = stage.points()

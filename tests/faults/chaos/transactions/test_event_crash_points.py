@@ -360,13 +360,11 @@ IN_CI = {
     OURS: [
         ("first-commit", coordinator_dies),
         ("commit", coordinator_pauses_until_after_recovery),
-        ("commit", postgres_dies),
         ("commit", mysql_dies),
         ("republish", kafka_coordinator_dies),
     ],
     APACHE: [
         ("commit", coordinator_pauses_and_kafka_times_out),
-        ("republish", coordinator_dies),
     ],
 }
 

@@ -34,7 +34,7 @@ def postgres(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Postgres]:
         yield server
 
 
-@pytest.fixture(params=[OURS, THEIRS], ids=["ours", "theirs"])
+@pytest.fixture(params=[pytest.param(OURS, marks=pytest.mark.soak), THEIRS], ids=["ours", "theirs"])
 def ensemble(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[str]:
     with running_ensemble(request.param, tmp_path / "ensemble") as address:
         yield address

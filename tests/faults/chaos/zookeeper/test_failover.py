@@ -119,12 +119,13 @@ def summary(what: str, times: list[float]) -> str:
 
 
 @pytest.mark.timeout(600)
-def test_writes_resume_after_leader_is_killed(tmp_path: Path, report: list[str]) -> None:
+@pytest.mark.parametrize("kills", [1, pytest.param(KILLS, marks=pytest.mark.soak)], ids=["once", "repeatedly"])
+def test_writes_resume_after_leader_is_killed(kills: int, tmp_path: Path, report: list[str]) -> None:
     """The client is connected to the killed leader, so it must also find another member."""
     times = []
     with Ensemble(KINDS, tmp_path) as ensemble:
         probe = Probe(steady(ensemble))
-        for _ in range(KILLS):
+        for _ in range(kills):
             leader = steady(ensemble)
             probe.move(leader)
             probe.write()
@@ -140,7 +141,8 @@ def test_writes_resume_after_leader_is_killed(tmp_path: Path, report: list[str])
 
 
 @pytest.mark.timeout(600)
-def test_writes_resume_after_leader_is_partitioned(tmp_path: Path, report: list[str]) -> None:
+@pytest.mark.parametrize("cuts", [1, pytest.param(CUTS, marks=pytest.mark.soak)], ids=["once", "repeatedly"])
+def test_writes_resume_after_leader_is_partitioned(cuts: int, tmp_path: Path, report: list[str]) -> None:
     """No connection is reset or closed, so the followers must time out. The client is connected to a follower."""
     times = []
     with (
@@ -154,7 +156,7 @@ def test_writes_resume_after_leader_is_partitioned(tmp_path: Path, report: list[
         ) as ensemble,
     ):
         probe = Probe(steady(ensemble))
-        for _ in range(CUTS):
+        for _ in range(cuts):
             leader = steady(ensemble)
             others = [member for member in ensemble.members if member is not leader]
             probe.move(others[0])
