@@ -124,3 +124,4 @@ def test_check_fails_with_a_retriable_error_if_the_coordinator_stays_away(leader
     bench.advance(0.2)
     assert bench.results == [code]
     assert bench.manager.produce_error(code, 11).code == ErrorCode.NOT_ENOUGH_REPLICAS
+    assert bench.manager.produce_error(ErrorCode.PRODUCER_FENCED, 9).code == ErrorCode.INVALID_PRODUCER_EPOCH

@@ -408,3 +408,79 @@ def test_member_of_an_old_record_has_its_session_timeout_to_rejoin() -> None:
     loaded = Bench()
     loaded.group.restore(0, record, 0)
     assert loaded.group.record()["members"][0]["rebalance_timeout"] == 10_000
+
+
+def test_new_rebalance_fails_the_waiting_syncs_and_ends_the_sync_timeout() -> None:
+    bench = Bench()
+    leader, follower = bench.join_new("leader", session=200_000), bench.join_new("follower")
+    bench.wait(6_000)
+    bench.sync("sync", follower, 1)
+    bench.wait(30_000)
+    bench.join_new("new")
+    assert bench.responses["sync"] == {"error_code": ErrorCode.REBALANCE_IN_PROGRESS}
+    bench.wait(10_000)
+    assert bench.heartbeat(follower, 1) == ErrorCode.UNKNOWN_MEMBER_ID, "its session has restarted with the response"
+    bench.wait(49_000)
+    assert bench.heartbeat(leader, 1) == ErrorCode.REBALANCE_IN_PROGRESS
+    bench.wait(1_000)
+    assert bench.responses["new"]["generation_id"] == 2
+
+
+def test_session_restarts_when_the_assignment_is_sent() -> None:
+    bench = Bench()
+    leader, follower = bench.join_new("leader", session=200_000), bench.join_new("follower")
+    bench.wait(6_000)
+    bench.sync("first", follower, 1)
+    bench.wait(30_000)
+    bench.sync("second", leader, 1)
+    bench.wait(9_999)
+    assert bench.group.state == "Stable"
+    bench.wait(1)
+    assert bench.heartbeat(follower, 1) == ErrorCode.UNKNOWN_MEMBER_ID
+
+
+def test_rebalance_completes_when_the_last_pending_member_leaves() -> None:
+    bench = Bench()
+    member = bench.stable("a")["a"]
+    pending = (bench.join("pending") or {})["member_id"]
+    assert bench.join("a", member) is None
+    bench.leave((pending, None))
+    assert bench.responses["a"]["generation_id"] == 2
+
+
+def test_only_member_rebalances_at_once_and_keeps_no_assignment_of_an_abandoned_generation() -> None:
+    bench = Bench()
+    member = bench.stable("a")["a"]
+    for generation, topic in ((2, "u"), (3, "v")):
+        response = bench.join(topic, member, protocols={"range": subscription(topic)}, session=20_000, rebalance=5)
+        assert (response or {})["generation_id"] == generation
+    (row,) = bench.group.record()["members"]
+    assert (row["assignment"], row["session_timeout"], row["rebalance_timeout"]) == (b"", 20_000, 5)
+    assert bench.group.describe_group()["protocol_data"] == ""
+
+
+@pytest.mark.parametrize(
+    ("protocol_type", "metadata", "used", "expires"),
+    [("consumer", subscription("t"), "t", True), ("consumer", b"?", "tu", False), ("x", subscription("t"), "", False)],
+)
+def test_group_uses_the_topics_of_its_members_also_after_loading(
+    protocol_type: str, metadata: bytes, used: str, expires: bool
+) -> None:
+    bench, loaded = Bench(), Bench()
+    member = bench.join_new("a", protocol_type=protocol_type, protocols={"range": metadata})
+    bench.wait(3_000)
+    bench.sync("sync", member, 1, protocol_type=protocol_type)
+    for expected in ((used, expires, "Stable", "range"), ("", True, "Empty", None)):
+        loaded.group.restore(0, bench.records[-1], 0)
+        for group in (bench.group, loaded.group):
+            assert ("".join(filter(group.consumes, "tu")), group.expires, group.state, group.protocol) == expected
+            assert (group.protocol_type, group.generation) == (protocol_type, bench.group.generation)
+        bench.leave((member, None))
+
+
+def test_loaded_group_keeps_its_leader() -> None:
+    bench, loaded = Bench(), Bench()
+    ids = bench.stable("a", "b")
+    for stored, leader in ((ids["b"], ids["b"]), ("gone", ids["a"])):
+        loaded.group.restore(0, {**bench.records[-1], "leader": stored}, 0)
+        assert loaded.group.record()["leader"] == leader

@@ -265,3 +265,46 @@ def test_classic_member_has_no_rebalance_timeout_if_its_revocation_was_not_store
     assert bench.classic_heartbeat("a") == 0
     bench.wait(6_000)
     assert "a" in bench.group.members
+
+
+def test_member_whose_join_was_not_stored_leaves_no_timeout_behind() -> None:
+    bench = Members()
+    bench.group.heartbeat(0, bench.request("a", 0), bench.topics, SESSION, 3, 0)
+    bench.wait(SESSION)
+    assert bench.log == []
+    assert bench.group.deadline > 1 << 60
+
+
+@pytest.mark.parametrize("revoking", [False, True])
+def test_member_that_leaves_takes_its_timeouts_with_it(revoking: bool) -> None:
+    bench = Members()
+    bench.beat("a")
+    bench.beat("b")
+    if revoking:
+        bench.beat("a", 2)
+    bench.wait(1_000)
+    for name in "ab":
+        bench.leave(name)
+    assert (bench.group.since, bench.group.assignment_epoch) == (bench.now, bench.group.epoch)
+    assert bench.group.expired(bench.now) is None
+    assert bench.group.deadline > 1 << 60
+
+
+def test_only_the_records_that_change_are_written() -> None:
+    bench = Members(interval=1_000)
+    bench.beat("a")
+    bench.wait(1_000)
+    bench.log.clear()
+    bench.beat("a", 2)
+    bench.beat("a", 2, rack="r")
+    assert [int.from_bytes(key[:2]) for key, _ in bench.log] == [records.SUBSCRIBED]
+    bench.log.clear()
+    assert bench.beat("a", 2, topics=("missing", "t")).assigned == ALL
+    kinds = [records.SUBSCRIBED, records.EPOCH, records.ASSIGNMENT_EPOCH, records.CURRENT]
+    assert [int.from_bytes(key[:2]) for key, _ in bench.log] == kinds
+    bench.partitions(4)
+    assert bench.beat("a", 3).assigned == ALL, "the interval has not passed"
+    assert (bench.group.epoch, bench.group.state) == (4, "Assigning")
+    bench.wait(1_000)
+    assert bench.beat("a", 3).assigned == partitions(0, 1, 2, 3)
+    bench.check_log()

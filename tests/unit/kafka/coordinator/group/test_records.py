@@ -159,9 +159,10 @@ def test_subscription_with_a_negative_number_or_invalid_text_is_rejected(metadat
         subscribed_topics(metadata)
 
 
-def test_key_that_is_not_utf_8_is_rejected() -> None:
-    with pytest.raises(RemoteProtocolError, match="UTF-8"):
-        records.read_group_key(b"\0\2\0\1\xff")
+@pytest.mark.parametrize("key", [b"\0\2\0\1\xff", b"\0\2\0\2g", b"\0\2\xff\xffg"])
+def test_key_with_invalid_text_or_a_wrong_length_is_rejected(key: bytes) -> None:
+    with pytest.raises(RemoteProtocolError):
+        records.read_group_key(key)
 
 
 def test_tombstone_removes_only_its_own_offset() -> None:

@@ -8,6 +8,7 @@ from tests.unit.kafka.coordinator.group.group_calls import (
     commit,
     delete_groups,
     delete_offset,
+    fetch,
     heartbeat,
     join,
     leave,
@@ -21,7 +22,7 @@ from quorate.kafka.coordinator.group.offsets import CommittedOffset
 from quorate.kafka.coordinator.group.shard import GROUPS_PER_TURN
 from quorate.kafka.coordinator.internal_topics import OFFSETS_TOPIC
 from quorate.kafka.coordinator.transaction.metadata import EMPTY
-from quorate.kafka.metadata.image import MetadataDelta
+from quorate.kafka.metadata.image import MetadataDelta, TopicImage
 from quorate.kafka.protocol import ErrorCode
 
 
@@ -55,11 +56,12 @@ def test_closed_shard_fails_the_requests_that_wait_for_a_group() -> None:
     bench.stable(group_id="rebalancing")
     member = bench.ask(join(group_id="syncing"))["member_id"]
     with bench.stalled():
-        calls = (join(group_id="rebalancing"), sync(member, 1, group_id="syncing"), beat("a"), beat("b"))
+        calls = [join(group_id="rebalancing"), sync(member, 1, group_id="syncing"), beat("a"), beat("b")]
+        calls.append(commit(group_id="simple"))
         replies = [bench.begin(call) for call in calls]
-        assert [reply() for reply in replies] == [None] * 4
+        assert [reply() for reply in replies] == [None] * 5
         bench.resign()
-        assert [error(reply()) for reply in replies] == [ErrorCode.NOT_COORDINATOR] * 4
+        assert [error(reply()) for reply in replies] == [ErrorCode.NOT_COORDINATOR] * 5
 
 
 def test_loaded_classic_member_expires_without_a_heartbeat() -> None:
@@ -250,3 +252,74 @@ def test_silent_member_is_removed_once_the_removal_can_be_stored() -> None:
         assert bench.groups() == {"g": "consumer Stable"}
     bench.advance(1)
     assert bench.groups() == {"g": "consumer Empty"}
+
+
+def test_empty_consumer_group_becomes_classic_and_back() -> None:
+    bench = GroupBench()
+    empty_group(bench, "consumer")
+    bench.ask(leave(bench.stable()))
+    bench.advance(0.01)
+    bench.reload()
+    assert bench.groups() == {"g": "classic Empty"}
+    assert bench.ask(beat("a"))["member_epoch"] == 2
+    bench.reload()
+    assert (bench.groups(), bench.offsets()) == ({"g": "consumer Stable"}, {("t", 0): 5})
+
+
+def test_timers_of_a_replaced_group_do_not_touch_its_successor() -> None:
+    bench = GroupBench(group_min_session_timeout_ms=500)
+    bench.ask(join(version=4, session_timeout_ms=500))
+    assert bench.error(delete_groups("g")) == 0
+    for _ in range(2):
+        bench.ask(join(session_timeout_ms=1000))
+        bench.advance(0.9)
+        assert bench.groups() == {"g": "classic CompletingRebalance"}
+        bench.advance(0.2)
+        assert bench.groups() == {"g": "classic Empty"}
+
+
+def test_offset_in_an_open_transaction_does_not_expire_with_its_predecessor(caplog: pytest.LogCaptureFixture) -> None:
+    bench = GroupBench(offsets_retention_check_interval_ms=500)
+    bench.append(OFFSETS_TOPIC, [old_offset("g")])
+    bench.load(EMPTY)
+    bench.ask(txn_commit(7))
+    bench.reload()
+    bench.advance(0.6)
+    bench.ask(end(version=5))
+    bench.advance(0.01)
+    bench.reload()
+    assert bench.offsets() == {("t", 0): 7}
+    assert "invalid record" not in caplog.text
+
+
+@pytest.mark.parametrize("transactional", [False, True])
+def test_tombstones_of_a_deleted_topic_precede_the_commits_for_its_successor(transactional: bool) -> None:
+    bench = GroupBench()
+    bench.ask(commit(partition=0))
+    bench.ask(commit(partition=1))
+    shard = bench.broker.coordinators.groups.shards.for_key("g")
+    delta = MetadataDelta()
+    delta.deleted[b"?" * 16] = TopicImage("t", b"?" * 16, [])
+    offsets = [(("g", "t", 0), CommittedOffset(7, -1, "", 0))]
+
+    def turn() -> None:
+        bench.broker.coordinators.metadata_changed(bench.image, delta)
+        if transactional:
+            shard.commit_in_transaction(7, 3, offsets, lambda code: None)
+        else:
+            shard.commit(offsets, lambda code: None)
+
+    bench.run(turn)
+    assert bench.offsets() == ({} if transactional else {("t", 0): 7})
+    assert bench.error(fetch([{"name": "t", "partition_indexes": [0]}], stable=True)) == (
+        ErrorCode.UNSTABLE_OFFSET_COMMIT if transactional else 0
+    )
+
+
+def test_group_is_deleted_once_however_many_checks_find_it_expired() -> None:
+    bench = GroupBench(OFFSETS_TOPIC, offsets_retention_check_interval_ms=200)
+    bench.append(OFFSETS_TOPIC, [old_offset("g")])
+    bench.reload()
+    with bench.stalled():
+        bench.advance(0.7)
+    assert [value for _, value in bench.stored(OFFSETS_TOPIC)[1:]] == [None, None]

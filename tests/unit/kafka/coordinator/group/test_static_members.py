@@ -1,5 +1,6 @@
 """Tests for static membership (KIP-345): a member that restarts within its session rejoins without a rebalance."""
 
+import pytest
 from tests.unit.kafka.coordinator.group.group_bench import Bench, subscription
 
 from quorate.kafka.protocol import ErrorCode
@@ -194,3 +195,49 @@ def test_second_restart_during_a_store_is_answered_after_its_own_store() -> None
     }
     bench.commit()
     assert bench.responses["second"]["generation_id"] == 1
+
+
+@pytest.mark.parametrize("syncs", [False, True])
+def test_restarted_member_inherits_the_duty_to_sync(syncs: bool) -> None:
+    bench = Bench()
+    for name in "ab":
+        bench.join(name, instance_id=name, session=100_000)
+    bench.wait(6_000)
+    bench.sync("leader", bench.responses["a"]["member_id"], 1, instance_id="a")
+    member = (bench.join("again", instance_id="b", session=100_000) or {})["member_id"]
+    assert member.startswith("b-")
+    if syncs:
+        bench.sync("follower", member, 1, instance_id="b")
+    bench.wait(60_000)
+    assert bench.heartbeat(member, 1, "b") == (ErrorCode.NONE if syncs else ErrorCode.UNKNOWN_MEMBER_ID)
+
+
+def test_replacement_that_cannot_be_stored_leaves_no_protocols_or_timeouts_behind() -> None:
+    bench = Bench()
+    group(bench)
+    bench.hold = True
+    bench.join("a", instance_id="a", protocols={"range": subscription("u")}, session=20_000, rebalance=20_000)
+    bench.fail(ErrorCode.COORDINATOR_NOT_AVAILABLE)
+    record = bench.group.record()
+    record["members"].sort(key=lambda member: member["group_instance_id"])
+    assert record == bench.records[-1]
+
+
+def test_unfinished_generation_is_not_stored_for_a_restart() -> None:
+    bench = Bench()
+    for name in "ab":
+        bench.join(name, instance_id=name)
+    bench.wait(6_000)
+    bench.sync("sync", bench.responses["b"]["member_id"], 1, instance_id="b")
+    bench.join("again", instance_id="b")
+    assert bench.responses["sync"] == {"error_code": ErrorCode.FENCED_INSTANCE_ID}
+    assert (bench.group.state, bench.records) == ("PreparingRebalance", [])
+
+
+def test_generation_does_not_begin_while_all_its_members_are_absent() -> None:
+    bench = Bench()
+    ids = group(bench, session=100_000)
+    bench.leave((ids["a"], "a"))
+    bench.wait(61_000)
+    assert (bench.group.state, bench.group.generation) == ("PreparingRebalance", 1)
+    assert (bench.join("b", ids["b"], instance_id="b") or {})["generation_id"] == 2

@@ -14,7 +14,7 @@ from tests.unit.kafka.coordinator.transaction.transaction_bench import (
 
 from quorate.kafka.coordinator.internal_topics import OFFSETS_TOPIC, STATE_TOPIC
 from quorate.kafka.coordinator.shards import KEY_MAX
-from quorate.kafka.coordinator.transaction.metadata import COMPLETE_COMMIT, EMPTY, EPOCH_MAX, ONGOING
+from quorate.kafka.coordinator.transaction.metadata import COMPLETE_COMMIT, EMPTY, EPOCH_MAX, ONGOING, unpack_state
 from quorate.kafka.protocol import Api, ErrorCode
 
 
@@ -32,7 +32,7 @@ def test_invalid_requests_are_rejected_and_write_nothing() -> None:
             end(name=""),
             describe(""),
         ],
-        ErrorCode.INVALID_TRANSACTION_TIMEOUT: [init(timeout=0), init(timeout=60_001)],
+        ErrorCode.INVALID_TRANSACTION_TIMEOUT: [init(3, timeout=0), init(timeout=60_001)],
         ErrorCode.INVALID_PRODUCER_ID_MAPPING: [
             *(add(0, name="y"), verify(0, name="y"), add_offsets(name="y"), end(name="y")),
             *(add(0, version=1, producer=8), verify(0, producer=8), add_offsets(1, producer=8)),
@@ -76,6 +76,7 @@ def test_leader_gets_one_response_for_all_its_transactions() -> None:
     }
     assert bench.described("x")["topics"] == [{"topic": "t", "partitions": [0]}]
     assert bench.described("y")["topics"] == [{"topic": "t", "partitions": [1]}]
+    assert unpack_state(bench.stored(STATE_TOPIC)[-1][1] or b"").version == 2
     assert bench.ask(Call(Api.ADD_PARTITIONS_TO_TXN, 5, {"transactions": []}))["results_by_transaction"] == []
     assert bench.ask(describe())["transaction_states"] == []
 
@@ -132,9 +133,10 @@ def test_response_without_a_write_waits_until_the_leadership_is_confirmed() -> N
 def test_request_whose_write_fails_changes_nothing() -> None:
     bench = TransactionBench()
     bench.load(ONGOING)
+    bench.load(EMPTY, "y")
     before = bench.described()
     with bench.refusing(STATE_TOPIC):
-        for call in (init(producer=-1, epoch=-1), add(1), end()):
+        for call in (init(producer=-1, epoch=-1), init(name="y"), add(1), end()):
             assert bench.error(call) == ErrorCode.UNKNOWN_SERVER_ERROR
     assert bench.described() == before
     assert bench.stored("t") == []

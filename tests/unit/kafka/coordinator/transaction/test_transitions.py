@@ -207,6 +207,8 @@ def test_only_the_current_producer_gets_a_new_id_for_its_exhausted_epochs() -> N
     last = state(epoch=EPOCH_MAX - 1)
     assert transitions.initialize(last, 50, 1000, 7, EPOCH_MAX - 1, 99)[:2] == (99, 0)
     assert error_code(transitions.initialize, last, 50, 1000, 7, EPOCH_MAX - 2, 99) == ErrorCode.PRODUCER_FENCED
+    fenced = timed_out_at_the_last_epoch()
+    assert error_code(transitions.initialize, fenced, 70, 1000, 7, EPOCH_MAX - 2, 99) == ErrorCode.PRODUCER_FENCED
     retried = transitions.initialize(last._replace(last_epoch=EPOCH_MAX - 2), 50, 1000, 7, EPOCH_MAX - 2, 99)
     assert retried[:2] == (7, EPOCH_MAX - 1)
 
